@@ -283,9 +283,6 @@ impl Ddl<'_> {
                 None => drop(changed.comments.remove(&Part::Whole)),
             },
         }
-        if (&changed.name, changed.schema) != (&found.name, found.schema) {
-            self.check_not_named_in_bodies(&found)?;
-        }
         self.put_object(changed).await
     }
 

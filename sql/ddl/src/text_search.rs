@@ -182,9 +182,6 @@ impl Ddl<'_> {
         if new.definition != old.definition {
             self.check_definition_change(&old).await?;
         }
-        if (&new.name, new.schema) != (&old.name, old.schema) {
-            self.check_not_named_in_bodies(&old)?;
-        }
         self.put_object(new).await
     }
 

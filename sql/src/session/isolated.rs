@@ -40,8 +40,8 @@ pub(super) struct IsolatedSessions {
     idle: Mutex<Vec<(SessionKey, Box<Session>)>>,
 }
 
-/// The role of an isolated session and, for stored calls, the schema of their functions.
-type SessionKey = (Oid, Option<Oid>);
+/// The role of an isolated session and, for stored calls, the schema and owner of their functions.
+type SessionKey = (Oid, Option<(Oid, Oid)>);
 
 /// The state of the calling session that an isolated one takes over.
 pub(super) struct Caller<'a> {
@@ -70,19 +70,21 @@ impl IsolatedSessions {
         if called.desc.is_strict() && args.iter().any(Datum::is_null) {
             return Ok(Datum::Null);
         }
-        let key = (caller.role, (called.mode == CallMode::Stored).then(|| called.descriptor().schema));
+        let (is_stored, function) = (called.mode == CallMode::Stored, called.descriptor());
+        let key = (caller.role, is_stored.then_some((function.schema, function.owner)));
         let idle = {
             let mut idle = self.idle.lock();
             idle.iter().position(|(own, _)| *own == key).map(|position| idle.swap_remove(position).1)
         };
         let mut session = idle.map_or_else(|| self.start(caller, &called), Ok)?;
-        if called.mode != CallMode::Stored {
+        if !is_stored {
             let mut required = RequiredPrivileges::default();
             required.add(0, called.desc.id(), Privileges::EXECUTE);
             session.check_privileges(&required)?;
         }
-        session.statement_time = Some(caller.transaction_time);
-        session.txn.as_deref_mut().expect("it is always in a transaction").start = caller.transaction_time;
+        let time = if is_stored { TextContext::NO_CLOCK } else { caller.transaction_time };
+        session.statement_time = Some(time);
+        session.txn.as_deref_mut().expect("it is always in a transaction").start = time;
         let polled = {
             let call = pin!(session.call_function(Arc::new(called), args));
             call.poll(&mut Context::from_waker(Waker::noop()))
@@ -103,13 +105,15 @@ impl IsolatedSessions {
     fn start(&self, caller: &Caller<'_>, called: &ResolvedRoutine) -> Result<Box<Session>> {
         let mut settings = caller.settings.clone();
         if called.mode == CallMode::Stored {
-            let path = caller.catalog.stored_call_search_path(called.descriptor());
+            let path = caller.catalog.default_stored_search_path(called.descriptor());
             let path: Vec<String> = path.iter().map(|schema| quote_identifier(schema)).collect();
             settings = Settings::new(&self.login.name);
             settings.set("search_path", Some(&path.join(", ")), false)?;
         }
         let mut session = self.session(caller.node, caller.catalog, settings, called.mode)?;
         (session.definer, session.is_unattended) = (Some(caller.role), caller.is_unattended);
+        session.stored_call_owner = (called.mode == CallMode::Stored).then(|| called.descriptor().owner);
+        session.derived = None;
         Ok(session)
     }
 

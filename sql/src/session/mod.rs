@@ -263,6 +263,8 @@ pub struct Session {
     is_unattended: bool,
     /// The calls that this session runs. Unless they are ordinary ones, see [`isolated`].
     call_mode: cairn_sql_expr::CallMode,
+    /// For stored calls, the owner of their function, whose privileges limit the search path.
+    stored_call_owner: Option<cairn_sql_types::Oid>,
     /// Set if the session belongs to a subscription: the settings that each statement starts with.
     apply_settings: Option<cairn_sql_catalog::settings::SavedSettings>,
     /// The input of the running INSERT or CREATE TABLE AS, if its query is a historical read.
@@ -419,6 +421,7 @@ impl Session {
             definer: None,
             is_unattended: false,
             call_mode: cairn_sql_expr::CallMode::Session,
+            stored_call_owner: None,
             apply_settings: None,
             historical_rows: None,
             saved_roles: Vec::new(),

@@ -229,6 +229,9 @@ impl Default for TextContext {
 }
 
 impl TextContext {
+    /// The [`TextContext::transaction_time`] under which `now` and `today` fail with 0A000.
+    pub const NO_CLOCK: i64 = -1;
+
     /// Returns the type's name as PostgreSQL prints it, including the modifier.
     pub fn type_name(&self, ty: impl Into<Type>) -> String {
         name::format_type_with_names(ty.into(), self.names.as_deref())

@@ -24,9 +24,9 @@ pub struct RowExpression {
     pub ty: Type,
     /// Attribute numbers of the columns that it uses.
     pub columns: Vec<i16>,
-    /// The routines and text search configurations that the bodies of its functions used when it
-    /// was defined. Empty for a generation expression, which is never computed again for an old
-    /// row.
+    /// Its functions, and the routines, types and text search configurations that their bodies used
+    /// when it was defined. Empty for a generation expression, which is never computed again for an
+    /// old row.
     pub body_objects: Arc<[Oid]>,
     /// The bound expression. It also refers to columns by attribute number.
     bound: Arc<OnceLock<Scalar>>,

@@ -195,6 +195,11 @@ impl Settings {
         self.text("session_replication_role") == "replica"
     }
 
+    /// Returns true if `default_text_search_config` differs from its built-in default.
+    pub fn changes_search_configuration(&self) -> bool {
+        !matches!(self.text("default_text_search_config"), "pg_catalog.english" | "english")
+    }
+
     /// Returns `plan_cache_mode`: `Some(true)` forces generic plans, `Some(false)` custom plans.
     pub fn forces_generic_plan(&self) -> Option<bool> {
         [None, Some(true), Some(false)][self.number("plan_cache_mode") as usize]

@@ -17,7 +17,7 @@
 
 pub mod builder;
 pub mod concurrent;
-mod indexed_objects;
+pub mod indexed_objects;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -137,7 +137,7 @@ impl Planner<'_> {
         // Stored values are computed with the default settings. If the session's settings could
         // give another result, the query calls the function normally and does not use the index.
         let body = BodySummary::of(&self.binder, called);
-        body.is_immutable(called) && body.obstacle.is_none() && !body.depends_on_settings
+        body.is_immutable(called) && body.is_same_in_session(&self.binder, called)
     }
 
     /// Returns the body of a SQL function with the arguments substituted, if it is one small

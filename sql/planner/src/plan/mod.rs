@@ -19,7 +19,7 @@ pub mod physical;
 pub mod privileges;
 pub mod spans;
 mod stable_calls;
-pub(crate) mod stored_call;
+pub mod stored_call;
 mod utility;
 pub mod variables;
 
@@ -96,6 +96,8 @@ pub struct PlanSettings {
     /// True if `session_replication_role` is `replica`: the session applies changes from elsewhere,
     /// which already include the effects of triggers and rules.
     pub is_replica: bool,
+    /// True if `default_text_search_config` is not the one that stored calls use.
+    pub changes_search_configuration: bool,
     /// The statement applies rows for a subscription. It may assign identity columns, fires no
     /// statement-level triggers, and ignores FORCE ROW LEVEL SECURITY.
     pub is_applying: bool,
@@ -146,6 +148,7 @@ impl Default for PlanSettings {
             role: 0,
             row_security: RowSecurity::default(),
             is_replica: false,
+            changes_search_configuration: false,
             is_applying: false,
             detached: Vec::new(),
         }

@@ -11,27 +11,39 @@ use std::sync::Arc;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::descriptor::routine::{CalledRoutine, Language};
 use cairn_sql_catalog::descriptor::row_expression::configurations_in;
+use cairn_sql_catalog::descriptor::user_type::TypeForm;
+use cairn_sql_catalog::settings::split_names;
 use cairn_sql_catalog::tree::NO_POSITION;
+use cairn_sql_catalog::{Catalog, CatalogReader, Descriptor};
 use cairn_sql_expr::func::{Volatility, reads_clock};
 use cairn_sql_expr::{CallMode, ResolvedRoutine, Scalar};
-use cairn_sql_types::{Field, Oid, Repr, Result, SqlError, TextContext, Type};
+use cairn_sql_types::{Field, ObjectNames, Oid, Repr, Result, SqlError, TextContext, Type, TypeKind};
 
 use super::logical::{Op, Plan};
 use super::physical::RowSource;
 use super::{Lowered, PlanSettings, rewrite_and_lower, with_stack};
 use crate::bind::{Binder, BoundStatement};
+use crate::lower::Planner;
 use crate::optimize::walk;
-use crate::plpgsql::{AssignTarget, QuerySource, RoutineCode, RowTarget, Slot, Step, compile_called};
+use crate::plpgsql::{
+    AssignTarget, Diagnostic, QuerySource, RoutineCode, RowTarget, Slot, Step, compile_called,
+};
+
+/// The built-in functions whose results change if a type accepts other values.
+const TESTS_OF_VALUES: [&str; 4] = ["enum_first", "enum_last", "enum_range", "pg_input_is_valid"];
 
 /// What the body of a function does, including the functions that it calls.
 #[derive(Default)]
-pub(crate) struct BodySummary {
-    /// The user-defined routines and text search configurations that it uses.
+pub struct BodySummary {
+    /// The function, and the user-defined routines, types and text search configurations that it
+    /// uses. A table stands for its row type.
     pub objects: BTreeSet<Oid>,
     /// Why its results cannot be stored, as the end of "a function that …".
     pub obstacle: Option<String>,
+    /// True if it can tell which values a type accepts, for example by catching errors.
+    pub tests_values: bool,
     /// True if the settings of the binder's session could change its result.
-    pub depends_on_settings: bool,
+    depends_on_settings: bool,
     /// True if it is more than one expression of immutable functions.
     is_mutable: bool,
 }
@@ -40,14 +52,26 @@ impl BodySummary {
     /// Examines a call. Errors in the body become the [`BodySummary::obstacle`].
     pub(crate) fn of(binder: &Binder<'_>, called: &ResolvedRoutine) -> BodySummary {
         let Some(catalog) = binder.catalog.full_catalog() else { return BodySummary::default() };
-        let view = CatalogView {
-            catalog: Arc::new(catalog.clone()),
-            search_path: catalog.stored_call_search_path(called.descriptor()).into(),
-        };
-        let mut walker =
-            Walker { settings: binder.settings, visited: BTreeSet::new(), summary: BodySummary::default() };
-        walker.routine(&view, called);
+        let mut walker = Walker::new(binder, catalog, called);
+        walker.with_search_path(catalog.default_stored_search_path(called.descriptor()), |walker, names| {
+            walker.call(names, called);
+        });
         walker.summary
+    }
+
+    /// Returns true if a call in the binder's session gives the same result as a stored call.
+    pub(crate) fn is_same_in_session(&self, binder: &Binder<'_>, called: &ResolvedRoutine) -> bool {
+        let Some(catalog) = binder.catalog.full_catalog() else { return false };
+        if self.obstacle.is_some() || self.depends_on_settings {
+            return false;
+        }
+        let mut walker = Walker::new(binder, catalog, called);
+        walker.call(
+            &Namespace { catalog: binder.catalog, objects: binder.settings.text.names.clone() },
+            called,
+        );
+        // If the session's search path does not find a name, the stored call is the only meaning.
+        walker.summary.objects.is_subset(&self.objects)
     }
 
     /// Returns true if the function is marked IMMUTABLE, or if PostgreSQL would inline it and find
@@ -70,6 +94,7 @@ pub(crate) fn examine_stored_calls(binder: &Binder<'_>, value: &mut Scalar) -> B
                 Arc::make_mut(called).mode = CallMode::Session;
             }
             all.objects.extend(summary.objects);
+            all.tests_values |= summary.tests_values;
             all.obstacle = all.obstacle.take().or(summary.obstacle);
         }
         value.children_mut().into_iter().for_each(|child| visit(binder, child, all));
@@ -79,19 +104,41 @@ pub(crate) fn examine_stored_calls(binder: &Binder<'_>, value: &mut Scalar) -> B
     all
 }
 
+/// Resolves names through one search path.
+struct Namespace<'a> {
+    catalog: &'a dyn CatalogReader,
+    objects: Option<Arc<dyn ObjectNames>>,
+}
+
 struct Walker<'a> {
+    catalog: &'a Catalog,
+    /// The owner of the outermost function.
+    owner: Oid,
     /// The settings of the calling session.
     settings: &'a PlanSettings,
     visited: BTreeSet<(Oid, Vec<Type>)>,
     summary: BodySummary,
 }
 
-impl Walker<'_> {
+impl<'a> Walker<'a> {
+    fn new(binder: &Binder<'a>, catalog: &'a Catalog, called: &ResolvedRoutine) -> Walker<'a> {
+        let (owner, settings) = (called.descriptor().owner, binder.settings);
+        Walker { catalog, owner, settings, visited: BTreeSet::new(), summary: BodySummary::default() }
+    }
+
+    fn with_search_path(&mut self, path: Vec<String>, visit: impl FnOnce(&mut Self, &Namespace<'_>)) {
+        let search_path = self.catalog.stored_search_path(path, self.owner);
+        let objects = self.settings.text.names.as_ref();
+        let objects = objects.and_then(|names| names.for_role(self.owner, search_path.clone()));
+        let view = CatalogView { catalog: Arc::new(self.catalog.clone()), search_path };
+        visit(self, &Namespace { catalog: &view, objects });
+    }
+
     fn refuse(&mut self, reason: &str) {
         self.summary.obstacle.get_or_insert_with(|| reason.to_owned());
     }
 
-    fn routine(&mut self, view: &CatalogView, called: &ResolvedRoutine) {
+    fn routine(&mut self, view: &Namespace<'_>, called: &ResolvedRoutine) {
         let (desc, routine) = (called.descriptor(), called.routine());
         if !self.visited.insert((desc.id, called.args.clone())) {
             return;
@@ -103,18 +150,19 @@ impl Walker<'_> {
             });
             return self.summary.objects.extend(defined);
         }
-        let has_own_path = routine.settings.iter().any(|(name, _)| name.eq_ignore_ascii_case("search_path"));
-        let view = &match has_own_path {
-            true => CatalogView {
-                catalog: view.catalog.clone(),
-                search_path: view.catalog.owner_search_path(&called.shared_descriptor().into()),
-            },
-            false => view.clone(),
+        let Some((_, path)) =
+            routine.settings.iter().find(|(name, _)| name.eq_ignore_ascii_case("search_path"))
+        else {
+            return self.examine(view, called);
         };
-        let names = self.settings.text.names.as_ref();
-        let names = names.and_then(|names| names.for_role(desc.owner, view.search_path.clone()));
+        let mut path = split_names(path).unwrap_or_default();
+        path.retain(|schema| schema != "$user");
+        self.with_search_path(path, |walker, view| walker.examine(view, called));
+    }
+
+    fn examine(&mut self, view: &Namespace<'_>, called: &ResolvedRoutine) {
         let settings = PlanSettings {
-            text: Arc::new(TextContext { names, ..TextContext::default() }),
+            text: Arc::new(TextContext { names: view.objects.clone(), ..TextContext::default() }),
             values: None,
             assumptions: None,
             variables: None,
@@ -125,37 +173,61 @@ impl Walker<'_> {
         }
     }
 
-    fn body(&mut self, view: &CatalogView, settings: &PlanSettings, called: &ResolvedRoutine) -> Result<()> {
-        let mut code = compile_called(&Binder::new(view, settings, &[]), called, Vec::new())?;
+    fn body(
+        &mut self,
+        view: &Namespace<'_>,
+        settings: &PlanSettings,
+        called: &ResolvedRoutine,
+    ) -> Result<()> {
+        let mut code = compile_called(&Binder::new(view.catalog, settings, &[]), called, Vec::new())?;
         if code.steps.iter().any(is_dynamic) {
             self.refuse("runs EXECUTE");
         }
-        self.summary.is_mutable |= self.visited.len() == 1 && code.fragments.len() != 1;
+        if code.steps.iter().any(reads_call_stack) {
+            self.refuse("reads the call stack");
+        }
+        let is_outermost = self.visited.len() == 1;
+        self.summary.is_mutable |= is_outermost && code.fragments.len() != 1;
+        self.summary.tests_values |= !code.handlers.is_empty();
+        for ty in code.slots.iter().map(|slot| slot.ty).chain([called.result]) {
+            self.data_type(view, ty);
+        }
         for number in 0..code.fragments.len() {
             let fragment = &code.fragments[number];
             let shape = |slot: usize| (code.slots[slot].ty, code.slots[slot].fields.clone());
             let variables = Arc::new(code.variables(fragment.scope, shape));
             let settings = settings.clone().with_variables(Some(variables.clone()));
             let (mut binder, statement) =
-                (Binder::new(view, &settings, &variables.types), fragment.statement()?);
+                (Binder::new(view.catalog, &settings, &variables.types), fragment.statement()?);
             let BoundStatement::Query(tree) = binder.bind_statement(&statement)? else {
                 self.refuse("runs a utility statement");
                 continue;
             };
             let Lowered { mut planner, plan, .. } = rewrite_and_lower(binder, tree)?;
             let used: Vec<Oid> = planner.binder.required_privileges.objects().collect();
-            if called.volatility() != Volatility::Immutable && self.visited.len() == 1 {
+            if called.volatility() != Volatility::Immutable && is_outermost {
                 self.summary.is_mutable |= planner.binder.bind_simple_statement(&statement, None)?.is_none();
             }
-            if let ([column], Some(to)) = (&plan.schema[..], fragment.target_type.or(Some(called.result))) {
-                let is_returned = fragment.target_type.is_some() || code.is_sql;
-                if is_returned && let Ok(cast) = planner.variable_cast(column.ty, to) {
-                    self.expression(view, &cast);
+            match (&plan.schema[..], fragment.target_type.or(code.is_sql.then_some(called.result))) {
+                ([column], Some(to)) => {
+                    if let Ok(cast) = planner.variable_cast(column.ty, to) {
+                        self.expression(view, &cast);
+                    }
+                }
+                // INTO, FOREACH or RAISE may convert the values to text or to any variable's type.
+                (columns, _) => {
+                    let text = &self.settings.text;
+                    let mut targets = code.slots.iter().map(|slot| slot.ty).chain([called.result]);
+                    let has_sensitive_target = targets.any(|ty| text.changes_input_of(ty.kind));
+                    self.summary.depends_on_settings |= columns.iter().any(|column| {
+                        text.changes_output_of(column.ty.kind)
+                            || has_sensitive_target && column.ty.kind != TypeKind::Bool
+                    });
                 }
             }
             self.plan(view, &plan);
             // These are inlined functions, aggregates, and the functions of operators and casts.
-            for desc in used.into_iter().filter_map(|id| view.catalog.routine(id)) {
+            for desc in used.into_iter().filter_map(|id| self.catalog.routine(id)) {
                 if self.summary.objects.insert(desc.id) {
                     let types = desc.definition.inputs().map(|arg| arg.ty).collect();
                     if let Ok(other) = planner.binder.instantiate_routine(desc, types, None, NO_POSITION) {
@@ -168,7 +240,7 @@ impl Walker<'_> {
         Ok(())
     }
 
-    fn plan(&mut self, view: &CatalogView, plan: &Plan) {
+    fn plan(&mut self, view: &Namespace<'_>, plan: &Plan) {
         let reads = |op: &Op| matches!(op, Op::Scan { .. } | Op::TreeScan { .. } | Op::SystemScan { .. });
         if reads(&plan.op) || walk::modifies_rows(&plan.op) {
             self.refuse("uses a table");
@@ -182,16 +254,27 @@ impl Walker<'_> {
                 }
             }
         }
+        // The functions that these operators call are not scalars, so only their types are known.
+        if matches!(plan.op, Op::Aggregate { .. } | Op::Window { .. } | Op::FunctionScan { .. }) {
+            let mut kinds: Vec<TypeKind> = plan.schema.iter().map(|column| column.ty.kind).collect();
+            walk::for_each_own_scalar(plan, &mut |value| kinds.push(value.ty().kind));
+            self.summary.depends_on_settings |=
+                kinds.into_iter().any(|kind| self.settings.text.changes_output_of(kind));
+        }
         walk::for_each_own_scalar(plan, &mut |value| self.expression(view, value));
         walk::inputs(plan).into_iter().for_each(|input| self.plan(view, input));
     }
 
-    fn expression(&mut self, view: &CatalogView, value: &Scalar) {
+    fn expression(&mut self, view: &Namespace<'_>, value: &Scalar) {
         self.summary.objects.extend(configurations_in(value));
         let is_outermost = self.visited.len() == 1;
         self.summary.is_mutable |= is_outermost && value.any(&mut Scalar::is_mutable_call);
-        let text = &self.settings.text;
+        let (settings, text) = (self.settings, &self.settings.text);
         value.any(&mut |part| {
+            self.data_type(view, part.ty());
+            if let Scalar::Call { function, .. } = part {
+                self.summary.tests_values |= TESTS_OF_VALUES.contains(&function.name);
+            }
             match part {
                 Scalar::Routine { called, .. } => self.call(view, called),
                 Scalar::Const { ty, .. } => {
@@ -206,7 +289,9 @@ impl Walker<'_> {
                 }
                 Scalar::Call { function, args, ty, .. } if function.volatility == Volatility::Stable => {
                     self.summary.depends_on_settings |= text.changes_input_of(ty.kind)
-                        || args.iter().any(|arg| text.changes_output_of(arg.ty().kind));
+                        || args.iter().any(|arg| text.changes_output_of(arg.ty().kind))
+                        || settings.changes_search_configuration
+                            && args.iter().map(Scalar::ty).chain([*ty]).any(is_search_type);
                 }
                 _ => {}
             }
@@ -214,10 +299,47 @@ impl Walker<'_> {
         });
     }
 
-    fn call(&mut self, view: &CatalogView, called: &ResolvedRoutine) {
+    /// Records a type with the types that it contains, and examines the constraints of domains.
+    fn data_type(&mut self, view: &Namespace<'_>, ty: Type) {
+        let Some(object) = self.catalog.get(TypeKind::row_type_table(ty.named_oid().0)) else { return };
+        if !self.summary.objects.insert(object.id) {
+            return;
+        }
+        let fields = match object {
+            Descriptor::Relation(table) => table.row_fields(),
+            Descriptor::Type(desc) => match &desc.form {
+                TypeForm::Composite(fields) => fields,
+                TypeForm::Range { subtype: inner, .. } | TypeForm::Multirange(inner) => {
+                    return self.data_type(view, (*inner).into());
+                }
+                TypeForm::Domain(domain) => {
+                    let mut planner = Planner::new(Binder::new(view.catalog, self.settings, &[]));
+                    if let Ok(check) = planner.variable_cast(domain.base, desc.ty()) {
+                        self.expression(view, &check);
+                    }
+                    return self.data_type(view, domain.base);
+                }
+                TypeForm::Enum(_) => return,
+            },
+            _ => return,
+        };
+        for field in fields {
+            self.data_type(view, field.ty);
+        }
+    }
+
+    fn call(&mut self, view: &Namespace<'_>, called: &ResolvedRoutine) {
         self.summary.objects.insert(called.desc.id());
         self.routine(view, called);
     }
+}
+
+fn is_search_type(ty: Type) -> bool {
+    matches!(ty.kind, TypeKind::TsVector | TypeKind::TsQuery)
+}
+
+fn reads_call_stack(step: &Step) -> bool {
+    matches!(step, Step::Diagnostics(_, items) if items.iter().any(|(_, item)| matches!(item, Diagnostic::Context)))
 }
 
 fn is_dynamic(step: &Step) -> bool {

@@ -8,6 +8,7 @@ use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::descriptor::distribution::DISTRIBUTION_COLUMN;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{CatalogReader, DescriptorKind, TriggerDesc};
+use cairn_sql_ddl::index::indexed_objects::check_indexed_functions;
 use cairn_sql_ddl::{Ddl, SchemaChanges};
 use cairn_sql_exec::dml::triggers::{TriggerCall, TriggerOp};
 use cairn_sql_expr::EvalContext;
@@ -279,7 +280,7 @@ async fn try_schema_change(
         session.fire_event(CommandEvent::Start, ddl_command_tag(utility), Vec::new()).await?;
     }
     let before_event = catalog_for_event_triggers(session, utility);
-    let text = session.derived().text.clone();
+    let (text, before) = (session.derived().text.clone(), session.catalog_view().catalog);
     let ddl_env = DdlEnvironment::new(session);
     let txn = session.txn.as_deref_mut().expect("the caller opened one");
     let (saved, isolation) = (txn.changes.clone(), txn.options.isolation);
@@ -364,6 +365,10 @@ async fn try_schema_change(
         outcome.and_then(|()| if cfg!(debug_assertions) { ddl.check_consistency(&saved) } else { Ok(()) });
     let notices = ddl.notices;
     session.swap_txn_and_changes(&mut borrowed_txn, &mut changes);
+    let outcome = outcome.and_then(|()| {
+        let changed = session.local_changes().descriptors.changed_since(&saved.descriptors);
+        check_indexed_functions(&before, &session.catalog_view(), &session.plan_settings(), &changed)
+    });
     let txn = session.txn.as_deref_mut().expect("the statement ran in a transaction");
     let outcome = outcome.and_then(|()| {
         check_writes_stay_published(&node.catalog_of(ddl_env.database), &saved, &txn.changes, &txn.locked)

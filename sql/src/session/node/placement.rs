@@ -1,9 +1,9 @@
 //! Keeps new indexes and partitions, and tables after TRUNCATE or a rewrite, with their tenants.
 //!
-//! A split by load cuts the indexes of a group of tables at the same leading values. Storage that is
-//! created later is cut like a *model*: an older index of its table, or of a sibling partition, with
-//! the same leading columns. Each part then joins the shard of the model's part. Distributed tables
-//! need none of this, because their keys start with the bucket.
+//! A split by load cuts the indexes of a group of tables at the same leading values. Storage that
+//! is created later is cut like a *model*: an older index of its table, or of a sibling partition,
+//! with the same leading columns. Each part then joins the shard of the model's part. Distributed
+//! tables need none of this, because their keys start with the bucket.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

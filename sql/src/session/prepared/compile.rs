@@ -75,11 +75,17 @@ impl Session {
                 };
                 schema.is_some_and(|schema| catalog.get(schema).is_none_or(has_usage))
             });
-            let search_path: Arc<[String]> = search_path.into();
+            let search_path: Arc<[String]> = match self.stored_call_owner {
+                Some(owner) => catalog.stored_search_path(self.settings.search_path(""), owner),
+                None => search_path.into(),
+            };
             let mut text = self.settings.text_context();
             let flags =
                 ["enable_seqscan", "enable_indexscan", "enable_hashjoin", "enable_nestloop", "row_security"];
-            let flags = flags.iter().map(|flag| self.settings.flag(flag)).chain([self.settings.is_replica()]);
+            let flags = flags
+                .iter()
+                .map(|flag| self.settings.flag(flag))
+                .chain([self.settings.is_replica(), self.settings.changes_search_configuration()]);
             let flags: String = flags.map(|is_on| if is_on { '1' } else { '0' }).collect();
             let rules = self.settings.disabled_optimizer_rules();
             let detached = self.detached_partitions(catalog.detach_pending());
@@ -163,6 +169,7 @@ impl Session {
                 false => RowSecurity::ErrorIfApplicable,
             },
             is_replica: self.settings.is_replica(),
+            changes_search_configuration: self.settings.changes_search_configuration(),
             is_applying: self.apply_settings.is_some() && !self.routines.is_nested(),
             detached: self.derived().detached.clone(),
         }

@@ -27,6 +27,8 @@ pub enum DateTimeError {
     UnknownZone(String),
     /// The zone offset is out of range.
     OffsetOverflow,
+    /// The input is relative to the current time, and the context has no clock.
+    NoClock,
 }
 
 impl DateTimeError {
@@ -48,6 +50,9 @@ impl DateTimeError {
                 SqlState::INVALID_PARAMETER_VALUE,
                 format!("time zone \"{name}\" not recognized"),
             ),
+            DateTimeError::NoClock => SqlError::unsupported(format_args!(
+                "the {type_name} \"{input}\" in a function of an index or a generated column"
+            )),
             DateTimeError::OffsetOverflow => SqlError::new(
                 SqlState::INVALID_TIME_ZONE_DISPLACEMENT,
                 format!("time zone displacement out of range: \"{input}\""),
@@ -421,6 +426,11 @@ impl DateTimeFields {
         };
         Ok(Some(match meaning {
             DateKeyword::Filler => return Ok(None),
+            DateKeyword::Special(SpecialValue::Now | SpecialValue::Day(_))
+                if context.transaction_time == TextContext::NO_CLOCK =>
+            {
+                return Err(DateTimeError::NoClock);
+            }
             DateKeyword::Special(SpecialValue::Now) => {
                 let now = now();
                 self.set_date(now.div_euclid(MICROS_PER_DAY));

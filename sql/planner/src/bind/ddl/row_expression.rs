@@ -3,7 +3,6 @@
 //!
 //! This module binds them for the catalog, and lowers what that has stored.
 
-use crate::plan::stored_call::{cannot_store, examine_stored_calls};
 use std::sync::Arc;
 
 use cairn_sql_catalog::tree::{Expr, Form, Node, ROW};
@@ -19,6 +18,7 @@ use crate::bind::expr::subquery::reject_subqueries;
 use crate::bind::scope::{Clause, QueryLevel, Scope, ScopeItem};
 use crate::lower::Planner;
 use crate::plan::PlanSettings;
+use crate::plan::stored_call::{BodySummary, cannot_store, examine_stored_calls};
 
 /// PostgreSQL's invalid_object_definition.
 pub const INVALID_DEFINITION: SqlState = SqlState(*b"42P17");
@@ -323,6 +323,12 @@ impl Binder<'_> {
             all.push(self.stored_row_expression(expression.text.clone(), columns, RowExprKind::IndexKey)?);
         }
         Ok(all)
+    }
+
+    /// Examines the functions of an index or partition key with the current catalog.
+    pub fn examine_key(&self, expression: &RowExpression, table: &TableDesc) -> Result<BodySummary> {
+        let mut value = self.lower_over_row(&expression.text, &table.columns, RowExprKind::IndexKey)?;
+        Ok(examine_stored_calls(self, &mut value))
     }
 
     /// Binds one row expression, unless it is bound already. Not for generated columns.
