@@ -11,3 +11,15 @@ SELECT proconfig FROM pg_proc WHERE proname = 'f';
 SET client_min_messages = warning;
 ALTER FUNCTION f() SET default_text_search_config = 'public.not_yet';
 ALTER FUNCTION f() SET role = postgres;
+
+-- The body is checked under the routine's own search path.
+RESET client_min_messages;
+CREATE SCHEMA util;
+CREATE TABLE util.rates (rate int);
+CREATE FUNCTION util.twice(int) RETURNS int LANGUAGE sql AS 'SELECT $1 * 2';
+CREATE FUNCTION own_path(int) RETURNS bigint LANGUAGE sql SET search_path = "$user", util
+    AS $$ SELECT twice($1) + count(*) FROM rates WHERE 'rates'::regclass IS NOT NULL $$;
+SELECT own_path(4);
+CREATE FUNCTION not_public() RETURNS bigint LANGUAGE sql SET search_path = util AS 'SELECT own_path(4)';
+SET client_min_messages = warning;
+DROP SCHEMA util CASCADE;

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::descriptor::routine::{
     ArgDesc, CalledRoutine, Language, ResultDesc, is_polymorphic_arg,
 };
@@ -14,10 +15,10 @@ use cairn_sql_expr::ResolvedRoutine;
 use cairn_sql_expr::func::{Volatility, cast};
 use cairn_sql_parser::ast::{
     ArgMode, CastContext, CreateRoutine, ObjectName, ReturnType, RoutineArg, RoutineBody, RoutineKind,
-    RoutineName, RoutineType,
+    RoutineName, RoutineOptions, RoutineType, SettingValue,
 };
 use cairn_sql_parser::parse;
-use cairn_sql_types::{Oid, Repr, Result, SqlError, SqlState, Type, TypeKind};
+use cairn_sql_types::{Oid, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind};
 
 use crate::bind::Binder;
 use crate::bind::expr::polymorphic::{PolymorphicTypes, resolve_polymorphic};
@@ -204,7 +205,9 @@ impl Binder<'_> {
         let session = self.settings.values.as_ref().map(|values| values.session.clone());
         let unchecked = session.and_then(|session| session.setting("check_function_bodies"));
         if unchecked.as_deref() != Some("off") {
-            self.check_body(&create.name, &routine, position.filter(|_| !is_sql_body))?;
+            self.in_own_search_path(options, |binder| {
+                binder.check_body(&create.name, &routine, position.filter(|_| !is_sql_body))
+            })?;
         }
         Ok(NewRoutine {
             name: create.name.clone(),
@@ -372,10 +375,35 @@ impl Binder<'_> {
         Ok(uses)
     }
 
+    /// Runs `check` with the search path of a routine's SET clause, if it has one.
+    fn in_own_search_path(
+        &self,
+        options: &RoutineOptions,
+        check: impl FnOnce(&Binder<'_>) -> Result<()>,
+    ) -> Result<()> {
+        let setting = options.settings.iter().rfind(|(name, _)| name == "search_path");
+        let (Some((_, Some(SettingValue::Given(schemas)))), Some(catalog)) =
+            (setting, self.catalog.full_catalog())
+        else {
+            return check(self);
+        };
+        let role = self.settings.role;
+        let user = catalog.roles.get(role).map_or("", |role| role.name.as_str());
+        let mut listed =
+            schemas.iter().map(|name| if name == "$user" { user } else { name }.to_owned()).collect();
+        catalog.retain_usable_schemas(&mut listed, role);
+        let search_path: Arc<[String]> = ["pg_temp".to_owned()].into_iter().chain(listed).collect();
+        let names = self.settings.text.names.as_ref();
+        let names = names.and_then(|names| names.for_role(role, search_path.clone()));
+        let text = Arc::new(TextContext { names, ..(*self.settings.text).clone() });
+        let view = CatalogView { catalog: Arc::new(catalog.clone()), search_path };
+        check(&Binder::new(&view, &PlanSettings { text, ..self.settings.clone() }, &[]))
+    }
+
     /// Validates a routine's body. `body_offset` is the body's offset in the statement, if it
     /// appears there verbatim.
     fn check_body(
-        &mut self,
+        &self,
         routine_name: &ObjectName,
         routine: &RoutineDefinition,
         body_offset: Option<usize>,
