@@ -127,3 +127,11 @@ COPY bare FROM STDIN;
 
 \.
 SELECT count(*) FROM bare;
+-- A correlated subquery calls a writing function only for the rows that match the outer row.
+CREATE TABLE wanted AS SELECT 2 AS a;
+CREATE TABLE offered AS SELECT generate_series(1, 5) AS a;
+CREATE TABLE calls (a int);
+CREATE FUNCTION noted(a int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN INSERT INTO calls VALUES (a); RETURN true; END';
+SELECT a FROM wanted w WHERE EXISTS (SELECT FROM offered o WHERE o.a = w.a AND noted(o.a));
+SELECT a FROM wanted w WHERE NOT EXISTS (SELECT FROM offered o WHERE o.a = w.a AND (SELECT noted(o.a)));
+TABLE calls;

@@ -159,8 +159,11 @@ pub fn existence_source(plan: &IdPlan) -> &IdPlan {
 
 /// Removes the predicates that read `slots` from a plan. Returns the uncorrelated plan, and these
 /// predicates over its columns and those of the outer row. Returns `None` if a slot is read
-/// anywhere else.
+/// anywhere else, or if a correlated plan has effects, which must happen for each outer row.
 pub fn pull_up(cx: &Context<'_>, plan: &IdPlan, slots: &Slots) -> Option<(IdPlan, Vec<Scalar>)> {
+    if is_correlated(plan, slots) && has_effects(plan) {
+        return None;
+    }
     let mut plan = plan.clone();
     let mut predicates = take_correlated(cx, &mut plan, slots)?;
     predicates.iter_mut().for_each(|predicate| replace_slots(predicate, slots));
@@ -186,9 +189,7 @@ fn take_correlated(cx: &Context<'_>, plan: &mut IdPlan, slots: &Slots) -> Option
     }
     // The operator now also sees the rows that the removed predicates reject.
     let mut is_safe = true;
-    for_each_own_scalar(plan, &mut |s| {
-        is_safe &= !s.is_volatile() && (taken.is_empty() || is_safe_to_speculate(s))
-    });
+    for_each_own_scalar(plan, &mut |s| is_safe &= taken.is_empty() || is_safe_to_speculate(s));
     match &mut plan.op {
         Op::Filter { predicates, .. } | Op::Join { kind: JoinKind::Inner, on: predicates, .. } => {
             let correlated: Vec<Scalar>;
