@@ -266,7 +266,13 @@ pub fn constraint(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<
         index.deferred_key.unwrap_or(DeferredKey { exclusion: false, deferrable: false, deferred: false });
     let mut definition = if deferred_key.exclusion {
         let with = |part: &IndexColumn| {
-            let operator = part.exclusion_op.symbol();
+            let symbol = part.exclusion_op.symbol();
+            // An unqualified `=` would compare `citext` as `text`.
+            let extension =
+                Some(part.key_type(&table)).filter(|kind| !kind.is_array()).and_then(|kind| kind.extension());
+            let schema = extension.and_then(|extension| source.reader()?.extension_qualifier(extension));
+            let operator =
+                schema.map_or_else(|| symbol.into(), |schema| format!("OPERATOR({schema}.{symbol})"));
             format!("{} WITH {operator}", column(source, &table, part, pretty))
         };
         let parts: Vec<String> = index.columns.iter().map(with).collect();
