@@ -135,3 +135,5 @@ CREATE FUNCTION noted(a int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN INSERT INTO
 SELECT a FROM wanted w WHERE EXISTS (SELECT FROM offered o WHERE o.a = w.a AND noted(o.a));
 SELECT a FROM wanted w WHERE NOT EXISTS (SELECT FROM offered o WHERE o.a = w.a AND (SELECT noted(o.a)));
 TABLE calls;
+SELECT count(*) FROM offered o WHERE a + 0 = ANY (SELECT o.a FROM wanted WHERE noted(0));
+SELECT count(*) FROM calls WHERE a = 0;

@@ -12,6 +12,7 @@ use cairn_sql_types::{Datum, Type, TypeKind};
 use super::decorrelation::{existence_source, pull_up, replace_slots, split_value};
 use crate::optimize::columns::{Context, IdPlan, as_column};
 use crate::optimize::properties::Properties;
+use crate::optimize::walk::has_effects;
 use crate::plan::logical::{Op, Subquery};
 use crate::plan::physical::JoinKind;
 
@@ -36,6 +37,10 @@ pub fn convert(cx: &Context<'_>, plan: &mut IdPlan, predicates: &mut Vec<Scalar>
             let is_two_valued =
                 || operator.comparison().is_some() && is_not_null(input, left) && is_not_null(source, &value);
             if value.is_volatile() || left.is_volatile() || is_negated && !is_two_valued() {
+                return None;
+            }
+            // The subquery runs for each outer row even if only its select list is correlated.
+            if !slots.is_empty() && has_effects(source) {
                 return None;
             }
             replace_slots(&mut value, slots);
