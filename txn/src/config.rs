@@ -40,6 +40,9 @@ pub struct DbConfig {
     /// The span that stores the catalog. Commits to it change the [`crate::CatalogVersion`]. An
     /// empty end key means no upper bound.
     pub catalog_span: Option<(Bytes, Bytes)>,
+    /// A key of the first shard, outside the catalog span, that counts partial schema changes
+    /// ([`crate::gateway::partial_changes`]). Without it, a schema change needs all shards.
+    pub partial_change_key: Option<Bytes>,
     /// The span whose commits gateways can wait for ([`crate::Db::wait_for_span_commit`]).
     pub subscribed_span: Option<(Bytes, Bytes)>,
     /// The span that stores durable history pins ([`crate::history_pin`]).
@@ -94,6 +97,7 @@ impl Default for DbConfig {
             existence_lock_prefix: None,
             catalog_locks: None,
             catalog_span: None,
+            partial_change_key: None,
             subscribed_span: None,
             history_pin_span: None,
             change_buffer_bytes: 64 << 20,
@@ -223,6 +227,8 @@ cairn_raft::bug_switches! {
         pub ignore_clock_skew: bool,
         /// Does not notify the other shards of a catalog commit.
         pub no_catalog_notice: bool,
+        /// Lets a transaction continue after it has missed a partial schema change.
+        pub ignore_partial_changes: bool,
         /// Makes a participant that has lost its coordinator abort without asking the anchor.
         pub presume_abort: bool,
         /// Makes a participant that has lost its coordinator commit without asking the anchor.

@@ -93,6 +93,8 @@ pub struct LeaseholderClient {
     catalog_version: Mutex<CatalogVersion>,
     /// The newest [`Response::own_catalog_commits`], with its lease.
     own_catalog_commits: Mutex<CatalogVersion>,
+    /// The highest [`Response::partial_change_at`].
+    partial_change_at: AtomicU64,
     heartbeat_seq: AtomicU64,
     /// The oldest read timestamp and oldest transaction number in the last heartbeat.
     last_heartbeat: Mutex<(u64, u64)>,
@@ -218,6 +220,7 @@ impl LeaseholderClient {
             unresponsive: Arc::default(),
             catalog_version: Mutex::default(),
             own_catalog_commits: Mutex::default(),
+            partial_change_at: AtomicU64::new(0),
             heartbeat_seq: AtomicU64::new(0),
             // In a cluster, start with an impossible state to force a first heartbeat. The
             // leaseholder then learns of this incarnation and cleans up after the previous one.
@@ -387,6 +390,11 @@ impl LeaseholderClient {
     /// Returns the newest count of this node's own catalog commits in any response.
     pub(crate) fn own_catalog_commits(&self) -> CatalogVersion {
         *self.own_catalog_commits.lock()
+    }
+
+    /// Returns the highest mark in any response ([`crate::gateway::partial_changes`]).
+    pub(crate) fn partial_change_at(&self) -> Timestamp {
+        Timestamp(self.partial_change_at.load(Ordering::SeqCst))
     }
 
     /// Waits until no abandoned commit of this gateway can still arrive. The catalog version does
@@ -820,6 +828,7 @@ impl LeaseholderClient {
             self.has_seen_other_shards.store(true, Ordering::SeqCst);
         }
         self.gc_threshold.fetch_max(response.gc_threshold, Ordering::SeqCst);
+        self.partial_change_at.fetch_max(response.partial_change_at, Ordering::SeqCst);
         let catalog_version = CatalogVersion { lease: response.lease, count: response.catalog_commit_count };
         let before = {
             // Responses may arrive out of order.

@@ -9,9 +9,9 @@
 //! stale. Each response carries a *coverage checksum*: the sum of `hash(end) - hash(start)` over
 //! the spans that the node serves. The terms of adjacent spans cancel, so the responses add up to
 //! the checksum of the whole key space exactly if there is no gap or overlap, barring a collision
-//! of 64-bit hashes.
+//! of 64-bit hashes. The same holds for the keys of a partial change ([`super::partial_changes`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use futures_util::future::join_all;
 
 use crate::leaseholder::lease::keys::coverage_of;
 use crate::rpc::convert::malformed;
-use crate::rpc::{NodeRequest, NodeResponse, RequestBody, ResponseBody};
+use crate::rpc::{NodeRequest, NodeResponse, RequestBody, ResponseBody, Span};
 use crate::shards::router::Target;
 use crate::{CancelToken, CatalogVersion, Db, TxnError, UnavailableCause, unless_canceled};
 
@@ -33,8 +33,9 @@ const MAX_BACKOFF: Duration = Duration::from_millis(30);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Db {
-    /// Has the leaseholders of all keys execute `request`, possibly more than once. Returns a
-    /// timestamp above their clocks, and the ascending [`NodeResponse::conflicting_shards`].
+    /// Has the leaseholders of all keys, or of [`NodeRequest::spans`], execute `request`, possibly
+    /// more than once. Returns a timestamp above their clocks, and the ascending
+    /// [`NodeResponse::conflicting_shards`].
     /// `planned` is the first shard's catalog version that must still be current.
     #[boxed]
     pub(crate) async fn ask_all_nodes(
@@ -45,7 +46,14 @@ impl Db {
     ) -> Result<(Timestamp, Vec<ShardId>), TxnError> {
         let env = self.store().env();
         let deadline = env.clock.monotonic_nanos() + RETRY_TIMEOUT.as_nanos() as u64;
-        let (mut sources, mut backoff) = (self.shard_per_node.lock().clone(), Duration::ZERO);
+        let is_partial = !request.spans.is_empty();
+        let (mut sources, expected) = if is_partial {
+            let spans = request.spans.iter().map(|span| (span.start.clone(), span.end.clone()));
+            (Vec::new(), coverage_of(&spans.collect::<Vec<_>>()))
+        } else {
+            (self.shard_per_node.lock().clone(), coverage_of(&[(Bytes::new(), Bytes::new())]))
+        };
+        let mut backoff = Duration::ZERO;
         while env.clock.monotonic_nanos() < deadline {
             let requests: Vec<_> =
                 sources.iter().map(|shard_id| self.ask_node(*shard_id, request, planned, cancel)).collect();
@@ -58,7 +66,7 @@ impl Db {
                 };
             }
             let coverage = by_node.values().map(|response| response.coverage).fold(0, u64::wrapping_add);
-            if coverage == coverage_of(&[(Bytes::new(), Bytes::new())]) {
+            if coverage == expected {
                 if by_node.len() < sources.len() {
                     // Fewer requests will do next time.
                     self.shard_per_node.lock().clear();
@@ -77,17 +85,23 @@ impl Db {
                 unless_canceled(cancel, Box::pin(self.refresh_range_cache())).await?;
             }
             backoff = MAX_BACKOFF.min(backoff + BACKOFF_STEP);
-            sources = self.one_shard_per_node();
-            self.shard_per_node.lock().clone_from(&sources);
+            sources = self.one_shard_per_node(&request.spans);
+            if !is_partial {
+                self.shard_per_node.lock().clone_from(&sources);
+            }
         }
         let reason = format!("not all shards had a leaseholder within {} ms", RETRY_TIMEOUT.as_millis());
         Err(TxnError::Unavailable(UnavailableCause::Store(reason)))
     }
 
-    /// Returns the lowest shard id of each presumed leaseholder's node.
-    fn one_shard_per_node(&self) -> Vec<ShardId> {
-        let mut by_node = BTreeMap::new();
-        for &shard_id in self.store().cached_ranges().shard_ids() {
+    /// Returns the lowest shard id of each presumed leaseholder's node. Unless `spans` is empty,
+    /// only shards with keys in them count.
+    fn one_shard_per_node(&self, spans: &[Span]) -> Vec<ShardId> {
+        let (ranges, mut by_node) = (self.store().cached_ranges(), BTreeMap::new());
+        let covering =
+            spans.iter().flat_map(|span| ranges.covering(&span.start, &span.end).into_iter().flatten());
+        let owners: BTreeSet<ShardId> = covering.map(|range| range.shard).collect();
+        for &shard_id in ranges.shard_ids().iter().filter(|id| spans.is_empty() || owners.contains(id)) {
             by_node.entry(self.store().leaseholder_hint(shard_id)).or_insert(shard_id);
         }
         by_node.into_values().collect()

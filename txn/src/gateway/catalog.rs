@@ -50,11 +50,13 @@
 //!
 //! # Costs
 //!
-//! A schema change needs all leaseholders. A transaction that upgrades a weak lock can deadlock
-//! with another strong request that is waiting for it at another shard. A single lock table would
-//! have let the upgrade go first.
+//! A schema change contacts all leaseholders, and waits for a while before it does without some
+//! ([`super::partial_changes`]). A transaction that upgrades a weak lock can deadlock with another
+//! strong request that is waiting for it at another shard. A single lock table would have let the
+//! upgrade go first.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -63,6 +65,7 @@ use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ShardId, injected};
 
 use super::deadlock::with_deadlock_detection;
+use super::partial_changes::{CommitResolver, PartialState};
 use super::participant::{Participant, RequestContext, TxnParts};
 use crate::config::overlaps_span;
 use crate::gateway::moves::following_moves;
@@ -73,7 +76,7 @@ use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
 use crate::txn::{ParticipantHandle, ParticipantState};
-use crate::{Db, Isolation, LockEntry, LockStrength, Txn, TxnError};
+use crate::{CancelToken, Db, Isolation, LockEntry, LockStrength, Txn, TxnError};
 
 /// A version that matches no leaseholder and no cached catalog.
 const UNKNOWN: CatalogVersion = CatalogVersion { lease: u64::MAX, count: u64::MAX };
@@ -96,12 +99,23 @@ pub(crate) struct DeferredLocks {
 /// The notification that a commit sends to all leaseholders between its prepare and vote
 /// steps. Empty for most commits.
 #[derive(Default)]
-pub(crate) struct CatalogNotification(Option<NodeRequest>);
+pub(crate) struct CatalogNotification {
+    request: Option<NodeRequest>,
+    resolver: Option<CommitResolver>,
+}
 
 impl Db {
     /// Fetches the current catalog version, waiting for catalog commits in flight. The result
     /// covers all versions seen from other shards so far.
-    pub async fn fetch_catalog_version(&self) -> Result<CatalogVersion, TxnError> {
+    pub async fn fetch_catalog_version(self: &Arc<Db>) -> Result<CatalogVersion, TxnError> {
+        // Statements then need the first shard for no other reason, and survive its loss. The first
+        // call reads the count in any case, so that it does not change under later transactions.
+        let mut mark = Timestamp(1);
+        if self.is_multi_shard() {
+            mark = self.shards().iter().map(|shard| shard.partial_change_at()).fold(mark, Timestamp::max);
+        }
+        self.learn_partial_changes(mark, &CancelToken::default()).await?;
+        let partial_changes = self.partial_changes.count();
         let reported: Vec<(ShardId, CatalogVersion)> = self
             .other_shards
             .read()
@@ -110,6 +124,10 @@ impl Db {
             .collect();
         let version = self.fetch_first_shard_version().await?;
         let mut covered = self.covered_versions.lock();
+        if self.partial_changes.count() != partial_changes {
+            // The response may precede a commit that has not notified the other shards.
+            return Ok(version);
+        }
         covered.first_shard = covered.first_shard.max(version);
         for (shard_id, reported) in reported {
             let known = covered.other_shards.entry(shard_id).or_default();
@@ -263,6 +281,9 @@ impl Txn {
         key: &[u8],
         hash: KeyHash,
     ) -> ShardId {
+        if self.db.partial_changes.is_locked(key) {
+            return FIRST_SHARD;
+        }
         let holders = self.participants.iter().filter(|state| state.locks.find(key, hash).is_some());
         // The first shard has the lowest id, and any strong lock.
         let holder = holders.min_by_key(|state| state.shard_id);
@@ -324,19 +345,27 @@ impl Txn {
         }
         let requester = Requester { owner: 0, session: self.options.session, node: self.db.node };
         let lock = LockEntry { key: Bytes::copy_from_slice(key), requester, strength, granted: true };
-        let announcement = NodeRequest { increments_version: false, strong_locks: vec![lock].into() };
+        let object = lock.key.clone();
+        let mut announcement = NodeRequest { strong_locks: vec![lock].into(), ..NodeRequest::default() };
         loop {
+            let guarded = Box::pin(self.db.keys_guarded_by(&object));
             let (_, mut conflicting) =
-                self.db.ask_all_nodes(&announcement, None, &self.options.cancel).await?;
+                self.db.announce(&mut announcement, guarded, &mut self.partial, &self.options.cancel).await?;
             conflicting.retain(|shard_id| taken.iter().all(|(locked, _)| locked != shard_id));
             // The holders at all shards finish concurrently, so most need no request of their own.
             // Ask again even after the last, because a weak lock may have moved to another shard.
-            let Some(&shard_id) = conflicting.first() else { return Ok(()) };
+            let Some(&shard_id) = conflicting.first() else { break };
             if self.db.find_shard(shard_id).is_none() {
                 self.db.refresh_range_cache().await;
             }
             taken.push((shard_id, self.lock_at_shard(shard_id, (key, hash), strength).await?));
         }
+        if !announcement.spans.is_empty() {
+            // A holder that was skipped may have voted for a change to the catalog before the mark
+            // was raised. Resolving the lock again brings that change into the node's cache.
+            self.db.keys_guarded_by(&object).await.ok_or(TxnError::StaleCatalog)?;
+        }
+        Ok(())
     }
 
     /// Locks an object at one shard, and returns the strengths that were held there before.
@@ -390,19 +419,25 @@ impl Txn {
             written.any(|(first, last)| overlaps_span(self.db.config.catalog_span.as_ref(), first, last));
         let increments_version = !injected!(self.db.faults(), no_catalog_notice);
         let request = || NodeRequest { increments_version, ..NodeRequest::default() };
-        Ok(CatalogNotification((writes_catalog && self.db.is_multi_shard()).then(request)))
+        let request = (writes_catalog && self.db.is_multi_shard()).then(request);
+        Ok(CatalogNotification { request, resolver: self.commit_resolver.clone() })
     }
 }
 
 impl CatalogNotification {
     /// Returns whether there is nothing to send.
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_none()
+        self.request.is_none()
     }
 
-    /// Notifies all leaseholders, and returns a lower bound for the commit timestamp.
-    pub(crate) async fn send(&self, ctx: &RequestContext<'_>) -> Result<Timestamp, TxnError> {
-        let Some(request) = &self.0 else { return Ok(Timestamp::ZERO) };
-        Ok(ctx.db.ask_all_nodes(request, None, &ctx.options.cancel).await?.0)
+    /// Notifies the leaseholders, and returns a lower bound for the commit timestamp.
+    pub(crate) async fn send(
+        &self,
+        ctx: &RequestContext<'_>,
+        partial: &mut PartialState,
+    ) -> Result<Timestamp, TxnError> {
+        let Some(mut request) = self.request.clone() else { return Ok(Timestamp::ZERO) };
+        let guarded = Box::pin(async { self.resolver.as_ref()?() });
+        Ok(ctx.db.announce(&mut request, guarded, partial, &ctx.options.cancel).await?.0)
     }
 }

@@ -16,6 +16,7 @@ use crate::gateway::catalog::CoveredVersions;
 use crate::gateway::contention_queue::ContentionQueues;
 use crate::gateway::disk_full::DiskFullState;
 use crate::gateway::moves::OpenTxnIds;
+use crate::gateway::partial_changes::PartialChanges;
 use crate::gateway::read_leases::ReadLeases;
 use crate::leaseholder::Leaseholder;
 use crate::shards::router::Router;
@@ -30,6 +31,7 @@ pub struct Db {
     pub(super) read_leases: ReadLeases,
     /// The catalog versions of other shards that are known to be covered by one of the first shard.
     pub(super) covered_versions: Mutex<CoveredVersions>,
+    pub(super) partial_changes: PartialChanges,
     /// One shard of each node that held leases when all were last asked; empty if unknown.
     pub(super) shard_per_node: Mutex<Vec<ShardId>>,
     /// Number of upcoming multi-shard commits that propose no timestamp, because one was
@@ -60,6 +62,7 @@ impl Db {
             open_txns: OpenTxnIds::default(),
             read_leases: ReadLeases::default(),
             covered_versions: Mutex::default(),
+            partial_changes: PartialChanges::default(),
             shard_per_node: Mutex::default(),
             proposal_backoff: AtomicU64::new(0),
             contention_queues: Arc::default(),

@@ -6,6 +6,7 @@
 //! in which the transaction has written.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
@@ -23,6 +24,9 @@ use crate::rpc::{RequestBody, ResponseBody, Span};
 use crate::state::scan::split_by_shard;
 use crate::txn::ScopeKind;
 use crate::{Db, Isolation, Txn, TxnError};
+
+/// How long [`Txn::share_snapshot`] waits for the first shard.
+const FIRST_SHARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request from [`Txn::send_fragment`]. Dropping it discards the response.
 pub struct FragmentCall {
@@ -87,8 +91,8 @@ impl Txn {
     /// Lets fragments read `others` besides the spans that they are sent with, from whichever node
     /// has them. All of `others` counts as read.
     ///
-    /// Returns false if no such fragment may be sent, because the transaction has written there or
-    /// the statement has declared a narrower scope.
+    /// Returns false if no such fragment may be sent, because the transaction has written there,
+    /// the statement has declared a narrower scope, or the first shard does not respond.
     #[boxed]
     pub async fn share_snapshot(&mut self, others: &[(Bytes, Bytes)]) -> Result<bool, TxnError> {
         self.check_running()?;
@@ -105,7 +109,13 @@ impl Txn {
         {
             self.fix_snapshot().await?;
         }
-        self.read_ts().await?;
+        // The gateway will not see the marks of the shards that the fragments read.
+        let (read_ts, runtime) = (self.read_ts().await?, Arc::clone(&self.db.store().env().runtime));
+        tokio::select! {
+            biased;
+            checked = self.check_partial_changes_upto(read_ts) => checked?,
+            () = runtime.sleep(FIRST_SHARD_TIMEOUT) => return Ok(false),
+        }
         self.record_fragment_reads(others, None).map(|()| true)
     }
 

@@ -218,7 +218,9 @@ impl Txn {
         let lease = self.db.read_lease_of(key)?;
         let is_plain =
             self.options.as_of.is_none() && !self.statement.validates_scans && !self.is_skip_locked_scan();
-        (is_plain && self.intents.is_none() && lease.shard_id != self.last_used().shard_id()).then_some(lease)
+        // A lease that was granted after a partial change must not hide it.
+        let is_usable = is_plain && self.intents.is_none() && self.partial.is_current(&self.db);
+        (is_usable && lease.shard_id != self.last_used().shard_id()).then_some(lease)
     }
 
     /// Returns whether `lease` covers the snapshot, which is acquired if necessary. The copy has
@@ -426,6 +428,11 @@ async fn request_lease(weak_db: Weak<Db>, start: Bytes) {
             .send_idempotent(None, request, None, &CancelToken::default())
             .await
             .ok();
+        // Readers of the copy do not see the leaseholder's mark.
+        let mark = db.shard(shard_id).partial_change_at();
+        if reply.is_some() && db.learn_partial_changes(mark, &CancelToken::default()).await.is_err() {
+            reply = None;
+        }
     }
     let mut all = leases.demand.lock();
     let demand = all.entry(start.clone()).or_default();

@@ -113,6 +113,8 @@ pub struct Leaseholder {
     pub(crate) coverage: u64,
     /// When the shard last gained keys from another one; zero if it never has.
     pub(crate) keys_gained_at: Timestamp,
+    /// See [`Leaseholder::partial_change_at`].
+    partial_change_at: AtomicU64,
     /// The transactions that are prepared here for a multi-shard commit.
     pub prepared: PreparedTxns,
     /// Admits large transactions until their commit timestamp is fixed.
@@ -209,6 +211,7 @@ impl Leaseholder {
             keys,
             coverage: coverage_of(&ranges.shard_spans(shard_id)),
             keys_gained_at: Timestamp(since.unwrap_or(0)),
+            partial_change_at: AtomicU64::new(lease.start.0),
             prepared: PreparedTxns::default(),
             large_commits: Gate::default(),
             local_scans: Gate::default(),
@@ -284,6 +287,13 @@ impl Leaseholder {
     /// Makes reads below `threshold` fail from now on.
     pub fn raise_gc_threshold(&self, threshold: Timestamp) {
         self.gc_threshold.fetch_max(threshold.0, Ordering::SeqCst);
+    }
+
+    /// Returns the *mark*: no partial schema change above it has guarded keys of this shard
+    /// ([`crate::gateway::partial_changes`]). It only rises.
+    #[inline]
+    pub(crate) fn partial_change_at(&self) -> Timestamp {
+        Timestamp(self.partial_change_at.load(Ordering::SeqCst))
     }
 
     /// Records a commit at `ts`.

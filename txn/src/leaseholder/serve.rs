@@ -128,6 +128,7 @@ impl Leaseholder {
             own_catalog_commits: self.catalog_commits.own_commits(node).0,
             is_multi_shard: self.keys.is_some(),
             keys_gained_at: self.keys_gained_at.0,
+            partial_change_at: self.partial_change_at().0,
             body: Some(result.unwrap_or_else(|error| ResponseBody::Failed(error.into()))),
         };
         response.encode_to_vec().into()

@@ -108,6 +108,13 @@ impl Shard {
         self.client.catalog_version().max(local.unwrap_or_default())
     }
 
+    /// Returns the highest mark of this shard that the node knows
+    /// ([`crate::gateway::partial_changes`]).
+    pub(crate) fn partial_change_at(&self) -> Timestamp {
+        let local = self.leaseholder().map(|leaseholder| leaseholder.partial_change_at());
+        self.client.partial_change_at().max(local.unwrap_or_default())
+    }
+
     pub(crate) fn set_target(&self, target: Target) {
         *self.target.write() = target;
         self.target_changed.notify_waiters();

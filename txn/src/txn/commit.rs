@@ -76,6 +76,9 @@ impl Txn {
         if self.statement.defers_unique_checks && self.snapshot.read_ts.is_zero() {
             return self.commit_without_snapshot().await;
         }
+        if self.db.is_multi_shard() && self.has_writes() && self.relies_on_other_shards() {
+            self.check_partial_changes().await?;
+        }
         // A commit consumes the buffer. One that fails because of a move has had no effect.
         let may_repeat = may_move && self.intents.is_none();
         let copy =
@@ -115,6 +118,7 @@ impl Txn {
         if self.finished
             || self.intents.is_some()
             || !self.moves.is_settled()
+            || self.partial.is_overtaken
             || !self.participants[handle].participant.restart()
         {
             return false;

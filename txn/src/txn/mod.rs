@@ -43,6 +43,7 @@ use crate::gateway::contention_queue::WriteCandidates;
 use crate::gateway::counters::Increment;
 use crate::gateway::intents::Intents;
 use crate::gateway::moves::Moves;
+use crate::gateway::partial_changes::{CommitResolver, PartialState};
 use crate::gateway::participant::Participant;
 use crate::gateway::read_leases::LeasedReads;
 use crate::gateway::references::VerifiedKeys;
@@ -85,6 +86,9 @@ pub struct Txn {
     pub(crate) deferred_locks: Option<DeferredLocks>,
     /// Set once the transaction has taken a strong lock ([`crate::shards::strong_lock_holders`]).
     pub(crate) strong_lock_activity: Option<Arc<AtomicBool>>,
+    pub(crate) partial: PartialState,
+    /// See [`Txn::prepare_catalog_commit`].
+    pub(crate) commit_resolver: Option<CommitResolver>,
     /// Set while the running statement expects locks ([`Txn::expect_locks`]).
     pub(crate) lock_prefetch: Option<Box<LockPrefetch>>,
     /// The sequence number of new writes.
@@ -131,6 +135,8 @@ impl Txn {
             id,
             leased: Vec::new(),
             moves: Moves::new(db.store().cached_ranges()),
+            partial: PartialState::new(&db),
+            commit_resolver: None,
             db,
             participants: Participants::new(first),
             options,

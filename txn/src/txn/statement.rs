@@ -290,6 +290,9 @@ impl Txn {
             // Only the outermost statement can restart.
             return Err(concurrent_update(b""));
         }
+        if self.partial.is_overtaken {
+            return Err(TxnError::StaleCatalog);
+        }
         let handle = self.last_used();
         if self.participants.except(handle).any(|state| state.participant.is_lost()) {
             return Err(leaseholder_changed());

@@ -18,6 +18,7 @@ use crate::config::overlaps_span;
 use crate::error::{commit_abandoned, leaseholder_changed};
 use crate::gateway::catalog::CatalogNotification;
 use crate::gateway::deadlock::with_deadlock_detection;
+use crate::gateway::partial_changes::{PartialState, highest_mark};
 use crate::gateway::participant::{CommitWrites, PrepareInput, RequestContext};
 use crate::leaseholder::commit::propose::with_grace;
 use crate::leaseholder::commit::record::RecordSpan;
@@ -48,6 +49,10 @@ struct CommitCoordinator<'a> {
     /// [`VoteRequest::participants`].
     spans: Vec<RecordSpan>,
     notification: CatalogNotification,
+    partial: PartialState,
+    /// [`VoteRequest::max_partial_change_at`]. `None` if partial changes cannot have bypassed the
+    /// transaction.
+    max_mark: Option<Timestamp>,
     /// Whether votes were requested for a negotiated timestamp.
     has_voted: bool,
 }
@@ -179,6 +184,9 @@ impl Txn {
     ) -> Result<Timestamp, TxnError> {
         assert!(bounds.contains_key(&anchor_shard), "the anchor shard has writes (record-decides)");
         let (read_ts, floor) = (self.snapshot.read_ts, self.commit_floor());
+        let max_mark =
+            self.relies_on_other_shards().then(|| self.partial.valid_upto(&self.db)).transpose()?;
+        let partial = self.partial;
         let (ctx, mut participants) = self.all_participants();
         participants.sort_by_key(|state| state.shard_id != anchor_shard);
         let (mut parts, mut spans) = (Vec::new(), Vec::new());
@@ -209,10 +217,20 @@ impl Txn {
         }
         // Start local participants last, because they would delay sending the remote requests.
         parts.sort_by_key(|part| !part.state.participant.is_remote());
-        let mut coordinator =
-            CommitCoordinator { ctx, identity, read_ts, floor, spans, notification, has_voted: false };
+        let mut coordinator = CommitCoordinator {
+            ctx,
+            identity,
+            read_ts,
+            floor,
+            spans,
+            notification,
+            partial,
+            max_mark,
+            has_voted: false,
+        };
         let outcome = coordinator.commit(&mut parts).await;
-        let has_voted = coordinator.has_voted;
+        let CommitCoordinator { has_voted, partial, .. } = coordinator;
+        self.partial = partial;
         self.intents.iter_mut().for_each(|intents| intents.has_voted = has_voted);
         outcome
     }
@@ -274,7 +292,7 @@ impl CommitCoordinator<'_> {
     }
 
     /// Prepares all participants, and returns the lowest timestamp at which all can commit.
-    async fn negotiate_timestamp(&self, parts: &mut [CommitPart<'_>]) -> Result<Timestamp, TxnError> {
+    async fn negotiate_timestamp(&mut self, parts: &mut [CommitPart<'_>]) -> Result<Timestamp, TxnError> {
         let ctx = &self.ctx;
         let min_ts = if self.has_references(parts) { ctx.db.now().await? } else { self.read_ts };
         // Wait only at the participant that was blocked last, while nothing is latched elsewhere.
@@ -292,7 +310,13 @@ impl CommitCoordinator<'_> {
             }
             let Some(blocked) = lowest.iter().position(Option::is_none) else {
                 let commit_ts = lowest.into_iter().flatten().fold(min_ts, Timestamp::max);
-                return Ok(commit_ts.max(self.notification.send(ctx).await?));
+                let notified_at = self.notification.send(ctx, &mut self.partial).await?;
+                if self.max_mark.is_some() {
+                    let mark = highest_mark(parts.iter().map(|part| &*part.state));
+                    ctx.db.learn_partial_changes(mark, &ctx.options.cancel).await?;
+                    self.max_mark = Some(self.partial.valid_upto(ctx.db)?);
+                }
+                return Ok(commit_ts.max(notified_at));
             };
             self.end_prepared(parts, Outcome::Aborted).await;
             parts.swap(0, blocked);
@@ -398,6 +422,7 @@ impl CommitCoordinator<'_> {
             } else {
                 Vec::new()
             },
+            max_partial_change_at: self.max_mark.map(|mark| mark.0),
         };
         if is_proposed {
             return Ok(self.prepare(part, false, Some(vote)).await?.is_some());

@@ -47,7 +47,7 @@ pub(crate) enum Participant {
 
 /// The transaction state that every request needs.
 pub(crate) struct RequestContext<'a> {
-    pub(crate) db: &'a Db,
+    pub(crate) db: &'a Arc<Db>,
     pub(crate) options: &'a TxnOptions,
     pub(crate) intents: Option<&'a Intents>,
     /// The request sees the transaction's own writes up to this sequence number.
@@ -307,6 +307,15 @@ impl Participant {
         match self {
             Participant::Local(local) => local.leaseholder.catalog_commits.version(db.node),
             Participant::Remote(remote) => remote.catalog_version(),
+        }
+    }
+
+    /// Returns the leaseholder's mark ([`super::partial_changes`]), as of its last response.
+    #[inline]
+    pub(crate) fn partial_change_at(&self) -> Timestamp {
+        match self {
+            Participant::Local(local) => local.leaseholder.partial_change_at(),
+            Participant::Remote(remote) => remote.client().partial_change_at(),
         }
     }
 

@@ -34,6 +34,21 @@ pub(crate) fn routing_key(key: &[u8], existence_lock_prefix: Option<u8>) -> &[u8
     existence_lock_prefix.and_then(|prefix| key.strip_prefix(&[prefix])).unwrap_or(key)
 }
 
+impl Leaseholder {
+    /// Returns the parts of the bounded `spans` that the shard owns.
+    pub(crate) fn owned_parts(&self, spans: &[Span]) -> Vec<(Bytes, Bytes)> {
+        let whole = [(Bytes::new(), Bytes::new())];
+        let mut parts = Vec::new();
+        for (from, to) in self.keys.as_ref().map_or(&whole[..], |keys| &keys.spans) {
+            for Span { start, end } in spans {
+                let (start, end) = (start.max(from), if to.is_empty() { end } else { end.min(to) });
+                parts.extend((start < end).then(|| (start.clone(), end.clone())));
+            }
+        }
+        parts
+    }
+}
+
 impl ShardKeys {
     /// Returns the keys of a shard, or `None` if it owns the whole key space.
     pub fn of(ranges: &Ranges, shard_id: ShardId, config: &DbConfig) -> Option<ShardKeys> {

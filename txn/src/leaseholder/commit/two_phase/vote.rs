@@ -165,13 +165,19 @@ impl Leaseholder {
         reads: &mut ReadSet,
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
-        let VoteRequest { commit_ts, refresh_from, record_key, participants } = request;
+        let VoteRequest { commit_ts, refresh_from, record_key, participants, max_partial_change_at } =
+            request;
         let (PreparedTxn { identity, writes, .. }, commit_ts) = (&**prepared, Timestamp(commit_ts));
         self.lease()?;
         // Raise the timestamp before waiting for anything, because others may be waiting for it.
         writes.raise(commit_ts);
         self.check_key(&record_key)?;
         self.advance_clock(commit_ts, None).await?;
+        // A partial change raises the mark and then reads the clock, so it is seen here or is above
+        // this commit (invariant `partial-changes`).
+        if max_partial_change_at.is_some_and(|known| Timestamp(known) < self.partial_change_at()) {
+            return Err(leaseholder_changed());
+        }
         let own = OwnWrites {
             latch: writes.latched.as_ref(),
             holder: writes.holder.as_ref(),
