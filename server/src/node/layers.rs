@@ -56,6 +56,7 @@ pub fn db_config() -> DbConfig {
         object_keys_start: SqlNode::object_lock_start(),
         catalog_locks: Some(SqlNode::object_lock_span()),
         catalog_span: Some(SqlNode::catalog_span()),
+        partial_change_key: Some(SqlNode::partial_change_key()),
         subscribed_span: Some(SqlNode::notification_span()),
         history_pin_span: Some(SqlNode::history_pin_span()),
         buckets: BUCKET_BYTES,

@@ -21,6 +21,7 @@ pub mod counter;
 pub mod dependency;
 pub mod describe;
 pub mod descriptor;
+mod guarded_keys;
 pub mod inheritance_tree;
 pub mod key_text;
 pub mod notify;

@@ -512,7 +512,11 @@ impl Session {
             let txn = self.txn.as_deref_mut().expect("the statement ran in a transaction");
             if !error.fields().retryable
                 && error.state() != SqlState::LOCK_NOT_AVAILABLE
-                && let Err(TxnError::StaleCatalog) = Box::pin(txn.txn.take_deferred_locks(true)).await
+                && let Err(TxnError::StaleCatalog) = Box::pin(async {
+                    txn.txn.take_deferred_locks(true).await?;
+                    txn.txn.check_partial_changes().await
+                })
+                .await
             {
                 return Err(TxnError::StaleCatalog.into());
             }
@@ -592,6 +596,7 @@ impl Session {
             }
             let (memory, txn_continues) = (MemoryAccount::new(usize::MAX), txn.explicit);
             let mut cx = txn.context(&self.node, &mut eval, &memory, &self.cancel);
+            let before_rows = sink.mark();
             let mut output = |row: &[Datum]| sink.row(row, &plan.columns, fetch.formats);
             let rows = direct.run(&mut cx, txn_continues, &mut self.scratch, &mut output).await?;
             sink.check_rows()?;
@@ -603,7 +608,10 @@ impl Session {
                 Box::pin(txn.txn.read_ts()).await?;
             }
             self.check_unlocked_plan()?;
-            self.check_temporary_reads(executable).await?;
+            if let Err(error) = self.check_reads(executable).await {
+                sink.rewind(before_rows);
+                return Err(error);
+            }
             self.record_query_stats(compiled, text, started, rows);
             return Ok((Some(command_tag(plan.kind, rows)), PortalState::Done));
         }
@@ -690,15 +698,23 @@ impl Session {
             }
             let batch = self.next_batch_with_routines(operator, eval, memory).await;
             self.routines.in_use.truncate(others);
-            self.check_temporary_reads(executable).await?;
+            self.check_reads(executable).await?;
             return batch;
         }
         let Some(txn) = self.txn.as_deref_mut() else {
             return Err(super::prepared::portal::no_portal(""));
         };
         let batch = operator.next(&mut txn.context(&self.node, eval, memory, &self.cancel)).await;
-        self.check_temporary_reads(executable).await?;
+        self.check_reads(executable).await?;
         batch
+    }
+
+    /// Fails if the tables that a plan has just read may have changed despite its locks.
+    async fn check_reads(&mut self, executable: &Executable) -> Result<()> {
+        if let Some(txn) = self.txn.as_deref_mut() {
+            txn.txn.check_partial_changes().await?;
+        }
+        self.check_temporary_reads(executable).await
     }
 
     /// Returns the next batch of a plan that calls user-defined routines. The routines run on this

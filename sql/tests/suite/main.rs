@@ -28,6 +28,7 @@ mod nodes;
 mod notify;
 mod operators;
 mod parallel;
+mod partial_changes;
 mod pipelines;
 mod plan;
 mod plan_cache;

@@ -29,6 +29,7 @@ pub fn config() -> DbConfig {
         object_keys_start,
         catalog_locks,
         catalog_span,
+        partial_change_key: Some(SqlNode::partial_change_key()),
         subscribed_span,
         history_pin_span: Some(SqlNode::history_pin_span()),
         existence_lock_prefix: Some(cairn_sql_catalog::rowenc::EXISTENCE_LOCK),

@@ -5,6 +5,7 @@ mod conversion;
 mod disk_full;
 pub mod listeners;
 pub(crate) mod metrics;
+mod partial_changes;
 mod placement;
 pub mod statement_stats;
 
@@ -17,6 +18,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use cairn_kv::env::NodeId;
 use cairn_kv::{Timestamp, boxed};
+use cairn_sql_catalog::counter::counters;
 use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
 use cairn_sql_catalog::rowenc::{OBJECT_LOCK, ids};
 use cairn_sql_catalog::system::inspect::InspectedStore;
@@ -29,6 +31,7 @@ use cluster_sessions::ClusterSessions;
 use listeners::{Listeners, run_delivery_task};
 use metrics::SqlMetrics;
 use parking_lot::Mutex;
+use partial_changes::{commit_resolver, lock_resolver};
 use statement_stats::StatementStats;
 
 use super::prepared::plan_cache::PlanCache;
@@ -144,6 +147,7 @@ impl SqlNode {
     ) -> Result<Arc<SqlNode>> {
         cairn_sql_system::install();
         let env = ExecEnv::open(db, inspected).await?;
+        env.db().set_lock_resolver(lock_resolver(&env));
         let node = Arc::new(SqlNode {
             env,
             plans: PlanCache::default(),
@@ -198,6 +202,10 @@ impl SqlNode {
     pub async fn commit_changes(&self, txn: &mut Txn, changes: &SchemaChanges) -> Result<Timestamp> {
         let apply = |catalog: &mut Catalog, ts| changes.apply_to(catalog, Some(ts));
         let before = self.catalog();
+        if let Err(error) = txn.prepare_catalog_commit(commit_resolver(&before, changes)).await {
+            txn.rollback().await;
+            return Err(error.into());
+        }
         let committed = self.env.commit_and_publish(txn, &changes.suspended_sequences, apply).await?;
         self.place_new_storage(&before, changes);
         Ok(committed)
@@ -206,6 +214,11 @@ impl SqlNode {
     /// Returns the key span whose commits the leaseholder counts for the catalog version check.
     pub fn catalog_span() -> (Bytes, Bytes) {
         store::cached_span()
+    }
+
+    /// Returns the key that counts the schema changes that went ahead without some shards.
+    pub fn partial_change_key() -> Bytes {
+        store::system_key(ids::COUNTERS, counters::PARTIAL_CHANGES)
     }
 
     /// Returns the SQL address of the leaseholder of `key`, according to the range cache.
