@@ -189,6 +189,7 @@ impl SchemaChanges {
                         let before = catalog.table(*id).filter(|_| !self.layout_changed.contains(id));
                         table.layout_changed_at = before.map_or(ts, |before| before.layout_changed_at);
                         table.indexes_after_snapshot = Vec::new();
+                        table.forget_body_facts();
                     }
                     catalog.put(object);
                 }

@@ -108,9 +108,14 @@ impl NamedType<'_> {
 
 impl SessionCatalogSource {
     pub fn new(view: &SessionContext) -> SessionCatalogSource {
+        SessionCatalogSource::with_catalog(view, view.catalog.clone())
+    }
+
+    /// Like [`SessionCatalogSource::new`], with another version of the catalog.
+    pub(crate) fn with_catalog(view: &SessionContext, catalog: Arc<Catalog>) -> SessionCatalogSource {
         SessionCatalogSource(Arc::new(SourceState {
             node: view.node.clone(),
-            catalog: view.catalog.clone(),
+            catalog,
             settings: view.settings.clone(),
             search_path: view.search_path.clone(),
             database: view.database.clone(),

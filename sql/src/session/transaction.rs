@@ -18,6 +18,7 @@ use cairn_sql_catalog::rowenc::object_lock;
 use cairn_sql_catalog::settings::{SavedSettings, TxnModes};
 use cairn_sql_catalog::{Catalog, Descriptor, TableDesc};
 use cairn_sql_ddl::SchemaChanges;
+use cairn_sql_ddl::index::indexed_objects;
 use cairn_sql_exec::point::PointPlan;
 use cairn_sql_exec::{Context, MemoryAccount};
 use cairn_sql_expr::EvalContext;
@@ -473,6 +474,9 @@ impl Session {
         if let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.has_called_setval) {
             txn.restart_waiting_inserts().await?;
         }
+        if self.local_changes().has_shared_changes() {
+            self.check_indexed_functions_at_commit().await?;
+        }
         if self.has_queued_events() {
             let txn = &mut self.txn.as_deref_mut().expect("a transaction is committing").txn;
             self.notifications.pre_commit(&self.node, self.id, self.database.id, txn).await?;
@@ -492,6 +496,28 @@ impl Session {
         ddl.write_default_privileges().await?;
         ddl.write_role_settings().await?;
         ddl.write_pending_roles().await
+    }
+
+    /// Fails if this transaction and a concurrent one together would alter the meaning of a
+    /// function in an index or partition key.
+    #[boxed]
+    async fn check_indexed_functions_at_commit(&mut self) -> Result<()> {
+        let is_shared =
+            |object: &Option<Descriptor>| object.as_ref().is_none_or(|object| !object.is_temporary());
+        let descriptors = self.local_changes().descriptors.iter();
+        let changed: Vec<Oid> =
+            descriptors.filter(|(_, object)| is_shared(object)).map(|(id, _)| *id).collect();
+        let before = self.node.catalog_of(self.database.id);
+        let Some((key, strength)) =
+            indexed_objects::commit_lock(&before, &self.catalog_view().catalog, &changed)
+        else {
+            return Ok(());
+        };
+        let txn = &mut self.txn.as_deref_mut().expect("a transaction is committing").txn;
+        txn.lock(&key, strength).await?;
+        self.node.refresh_catalog_for(txn).await?;
+        let (before, after) = (self.node.catalog_of(self.database.id), self.catalog_view().catalog);
+        indexed_objects::check_commit(&self.binding_context(before), &self.binding_context(after), &changed)
     }
 
     fn has_queued_events(&self) -> bool {

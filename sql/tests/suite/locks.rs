@@ -989,7 +989,8 @@ fn gateway_sees_own_schema_change_that_commits_after_cancel() {
             sql(&mut older, "CREATE TABLE other ()").await;
             sql(&mut older, "BEGIN; LOCK other").await;
             sql(&mut changer, "BEGIN; ALTER TABLE t ADD b bigint DEFAULT 7").await;
-            world.rpc.queue_faults(&[RpcFault::Held]);
+            // The commit follows a lock request.
+            world.rpc.queue_faults(&[RpcFault::Delivered, RpcFault::Held]);
             world.rpc.set_default_fault(Some(RpcFault::RequestLost));
             let (cancel, mut rows) = (changer.cancel_token(), BigintSink::default());
             let cancels = async {

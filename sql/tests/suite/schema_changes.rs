@@ -25,6 +25,209 @@ fn add_foreign_key_waits_for_delete_in_referenced_partition() {
 }
 
 #[test]
+fn index_and_overload_that_its_function_would_find_do_not_both_commit() {
+    const OVERLOAD: &str = "CREATE FUNCTION lower(varchar) RETURNS text IMMUTABLE RETURN 'other'";
+    const UNRELATED: &str = "CREATE FUNCTION other(varchar) RETURNS text IMMUTABLE RETURN 'other'";
+    const INDEX: &str = "CREATE INDEX ON t (f(x))";
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut first, mut second) = (Client::new(&local, 1), Client::new(&remote, 2));
+        for (early, late, expected) in [
+            (INDEX, OVERLOAD, Some(SqlState::FEATURE_NOT_SUPPORTED)),
+            (OVERLOAD, INDEX, Some(SqlState::SERIALIZATION_FAILURE)),
+            (INDEX, UNRELATED, None),
+            (UNRELATED, INDEX, None),
+        ] {
+            for is_simultaneous in [false, true] {
+                first.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public").await;
+                first.sql("CREATE TABLE t (x varchar); INSERT INTO t VALUES ('A')").await;
+                let body = "BEGIN RETURN lower(x); END";
+                first
+                    .sql(&format!(
+                        "CREATE FUNCTION f(x varchar) RETURNS text IMMUTABLE LANGUAGE plpgsql AS '{body}'"
+                    ))
+                    .await;
+                first.sql(&format!("BEGIN; {early}")).await;
+                second.sql(&format!("BEGIN; {late}")).await;
+                if is_simultaneous {
+                    let (one, other) = futures_util::join!(first.run("COMMIT"), second.run("COMMIT"));
+                    let failures = usize::from(one.is_err()) + usize::from(other.is_err());
+                    assert_eq!(failures, usize::from(expected.is_some()), "{early}; {late}");
+                } else {
+                    first.sql("COMMIT").await;
+                    let state = second.run("COMMIT").await.err().map(|error| error.state());
+                    assert_eq!(state, expected, "{early}; {late}");
+                }
+                first.sql("DELETE FROM t; SET enable_seqscan = off").await;
+                assert!(first.sql("SELECT x FROM t WHERE f(x) = 'a'").await.is_empty());
+            }
+        }
+    });
+}
+
+/// The definition of a function `f` for an index, and a change that alters its results.
+const CHANGES_OF_MEANING: [(&str, &str); 5] = [
+    (
+        "CREATE TEXT SEARCH CONFIGURATION c (COPY = english);
+         CREATE FUNCTION f(x int) RETURNS text IMMUTABLE LANGUAGE plpgsql
+         AS $$ DECLARE name text = 'c'; BEGIN RETURN to_tsvector(name::regconfig, 'dogs ' || x); END $$",
+        "ALTER TEXT SEARCH CONFIGURATION c ALTER MAPPING FOR asciiword WITH simple",
+    ),
+    (
+        "CREATE SCHEMA s; CREATE DOMAIN d AS int;
+         CREATE FUNCTION f(x int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = s, public
+         AS 'BEGIN RETURN ((x + 0.4)::d * x)::int; END'",
+        "CREATE DOMAIN s.d AS numeric",
+    ),
+    (
+        "CREATE TABLE c (a int); CREATE FUNCTION f(x int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+         AS 'DECLARE v c.a%TYPE = x + 0.4; BEGIN RETURN v * v; END'",
+        "ALTER TABLE c ALTER a TYPE numeric",
+    ),
+    (
+        "CREATE TYPE c AS (a int); CREATE FUNCTION show(c) RETURNS text IMMUTABLE RETURN 'longer';
+         CREATE FUNCTION f(x int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+         AS 'DECLARE v c; BEGIN v.a = 1; RETURN x * length(v::text); END'",
+        "CREATE CAST (c AS text) WITH FUNCTION show(c)",
+    ),
+    (
+        "CREATE FUNCTION g(x bigint) RETURNS int IMMUTABLE RETURN x;
+         CREATE FUNCTION f(x int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN g(x); END'",
+        "CREATE FUNCTION g(x int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN max(v) FROM t; END'",
+    ),
+];
+
+#[test]
+fn meaning_of_an_indexed_function_cannot_change_unnoticed() {
+    const INDEX: &str = "CREATE INDEX i ON t (f(v))";
+    const UNSUPPORTED: SqlState = SqlState::FEATURE_NOT_SUPPORTED;
+    const CONFLICT: SqlState = SqlState::SERIALIZATION_FAILURE;
+    for (definition, change) in CHANGES_OF_MEANING {
+        // Each step has a session and a statement. The last one must fail.
+        let schedules: [(&[(usize, &str)], SqlState); 5] = [
+            (&[(0, INDEX), (1, change)], UNSUPPORTED),
+            (&[(1, "BEGIN"), (1, change), (0, INDEX), (1, "COMMIT")], UNSUPPORTED),
+            (&[(0, "BEGIN"), (0, INDEX), (1, change), (0, "COMMIT")], CONFLICT),
+            (
+                &[
+                    (0, "INSERT INTO t VALUES (3)"),
+                    (0, "BEGIN"),
+                    (0, INDEX),
+                    (1, change),
+                    (0, "INSERT INTO t VALUES (3)"),
+                ],
+                CONFLICT,
+            ),
+            (
+                &[
+                    (0, "CREATE TEMP TABLE t (v int)"),
+                    (0, INDEX),
+                    (0, "DELETE FROM t"),
+                    (1, change),
+                    (0, "DELETE FROM t"),
+                ],
+                SqlState::OBJECT_NOT_IN_STATE,
+            ),
+        ];
+        for (steps, expected) in schedules {
+            let steps = steps.to_vec();
+            with_nodes(1, move |_, nodes| async move {
+                let mut clients = [0, 1].map(|node| Client::new(&nodes[node], 1));
+                clients[0].sql(&format!("CREATE TABLE t (v int); {definition}")).await;
+                let ((last_client, last), earlier) = steps.split_last().expect("there are steps");
+                for (client, sql) in earlier {
+                    clients[*client].sql(sql).await;
+                }
+                let state = clients[*last_client].run(last).await.err().map(|error| error.state());
+                assert_eq!(state, Some(expected), "{steps:?}");
+                clients[0].sql("ROLLBACK; DROP INDEX IF EXISTS i; DELETE FROM t").await;
+            });
+        }
+    }
+}
+
+#[test]
+fn objects_that_an_indexed_function_uses_indirectly_cannot_change() {
+    const AGGREGATE: &str = "AGGREGATE total(int) (SFUNC = step, STYPE = int, INITCOND =";
+    const STEP: &str = "CREATE FUNCTION h(x int, y int = 1) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT x + y';
+        CREATE FUNCTION step(a int, b int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN a + h(b); END'";
+    const NEW_DEFAULT: &str =
+        "CREATE OR REPLACE FUNCTION h(x int, y int = 2) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT x + y'";
+    const SUM: &str = "(SELECT total(v) FROM unnest(ARRAY[x]) v)";
+    for (body, change) in [
+        ("h(x)", NEW_DEFAULT.to_owned()),
+        (SUM, NEW_DEFAULT.to_owned()),
+        (SUM, format!("CREATE OR REPLACE {AGGREGATE} '5')")),
+        (
+            "to_tsvector('c', 'dogs')::text || x",
+            "ALTER TEXT SEARCH CONFIGURATION c DROP MAPPING FOR asciiword".into(),
+        ),
+        ("ts_lexize('d', 'the')::text || x", "ALTER TEXT SEARCH DICTIONARY d (STOPWORDS = english)".into()),
+    ] {
+        for is_temporary in [false, true] {
+            let change = change.clone();
+            with_node(1, move |_, node| async move {
+                let (mut user, mut other) = (Client::new(&node, 1), Client::new(&node, 2));
+                let persistence = if is_temporary { "TEMP" } else { "" };
+                user.sql(&format!(
+                    "{STEP}; CREATE {AGGREGATE} '0'); CREATE TEXT SEARCH CONFIGURATION c (COPY = english);
+                     CREATE TEXT SEARCH DICTIONARY d (TEMPLATE = simple);
+                     CREATE FUNCTION f(x int) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN RETURN {body}; END $$;
+                     CREATE {persistence} TABLE t (v int); CREATE INDEX ON t (f(v)); INSERT INTO t VALUES (1)"
+                )).await;
+                let outcomes = [other.run(&change).await, user.run("DELETE FROM t").await];
+                let expected = match is_temporary {
+                    true => [None, Some(SqlState::OBJECT_NOT_IN_STATE)],
+                    false => [Some(SqlState::FEATURE_NOT_SUPPORTED), None],
+                };
+                assert_eq!(
+                    outcomes.map(|outcome| outcome.err().map(|error| error.state())),
+                    expected,
+                    "{body}: {change}"
+                );
+            });
+        }
+    }
+}
+
+#[test]
+fn function_whose_results_depend_on_names_or_roles_cannot_be_indexed() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql(
+            "CREATE ROLE team; CREATE ROLE member IN ROLE team; CREATE SCHEMA s; GRANT USAGE ON SCHEMA s TO team;
+             CREATE FUNCTION s.g(int) RETURNS int IMMUTABLE RETURN 1; CREATE FUNCTION g(int) RETURNS int IMMUTABLE RETURN 2;
+             CREATE FUNCTION s.h(int) RETURNS int IMMUTABLE RETURN 3; CREATE TABLE t (v int)",
+        ).await;
+        for (body, is_accepted) in [("g(x)", false), ("'t'::regclass::oid::int + x", false), ("h(x)", true)] {
+            client.sql(&format!(
+                "CREATE OR REPLACE FUNCTION f(x int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = s, public
+                 AS $$ BEGIN RETURN {body}; END $$; ALTER FUNCTION f OWNER TO member"
+            )).await;
+            let state = client.run("CREATE INDEX ON t (f(v))").await.err().map(|error| error.state());
+            assert_eq!(state, (!is_accepted).then_some(SqlState::FEATURE_NOT_SUPPORTED), "{body}");
+        }
+        // The function is broken now, which must not block unrelated changes.
+        client.sql("REVOKE team FROM member").await;
+        client.sql("CREATE EXTENSION citext").await;
+        client.sql("CREATE TEXT SEARCH CONFIGURATION c (COPY = english)").await;
+        client.sql("CREATE TABLE u (language regconfig); CREATE INDEX ON u USING gin (to_tsvector(language, 'dogs'))").await;
+        let changed = client.run("ALTER TEXT SEARCH CONFIGURATION c DROP MAPPING FOR asciiword").await;
+        assert_eq!(changed.unwrap_err().state(), SqlState::FEATURE_NOT_SUPPORTED);
+    });
+}
+
+#[test]
+fn type_of_an_indexed_function_can_change_while_the_index_is_dropped() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql("CREATE TYPE mood AS ENUM ('a'); CREATE TABLE t (x mood)").await;
+        client.sql("CREATE FUNCTION f(x mood) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS 'DECLARE m mood = x; BEGIN RETURN m IS NULL; END'").await;
+        client.sql("CREATE INDEX i ON t (f(x))").await;
+        client.sql("DROP INDEX i; ALTER TYPE mood RENAME VALUE 'a' TO 'b'; CREATE INDEX i ON t (f(x))").await;
+    });
+}
+
+#[test]
 fn drop_index_resolves_its_name_again_after_waiting() {
     with_node(1, |_, node| async move {
         let (mut first, mut second) = (Client::new(&node, 1), Client::new(&node, 2));

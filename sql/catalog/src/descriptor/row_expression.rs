@@ -28,6 +28,9 @@ pub struct RowExpression {
     /// when it was defined. Empty for a generation expression, which is never computed again for an
     /// old row.
     pub body_objects: Arc<[Oid]>,
+    /// Hashes of what the results of those bodies depended on. Not stored, and cleared when the
+    /// table is published: from then on, other sessions see the key and cannot alter its meaning.
+    pub body_facts: Arc<[u64]>,
     /// The bound expression. It also refers to columns by attribute number.
     bound: Arc<OnceLock<Scalar>>,
 }
@@ -45,7 +48,14 @@ impl PartialEq for RowExpression {
 impl RowExpression {
     /// Creates an unbound expression.
     pub fn new(text: String, ty: Type, columns: Vec<i16>) -> RowExpression {
-        RowExpression { text, ty, columns, body_objects: Arc::default(), bound: Arc::default() }
+        RowExpression {
+            text,
+            ty,
+            columns,
+            body_objects: Arc::default(),
+            body_facts: Arc::default(),
+            bound: Arc::default(),
+        }
     }
 
     pub fn is_bound(&self) -> bool {
@@ -85,6 +95,7 @@ impl RowExpression {
         let columns = self.columns.iter().map(|attnum| number(*attnum).unwrap_or(*attnum));
         RowExpression {
             body_objects: self.body_objects.clone(),
+            body_facts: self.body_facts.clone(),
             ..RowExpression::new(text, self.ty, columns.collect())
         }
     }

@@ -161,6 +161,11 @@ impl TableDesc {
         }))
     }
 
+    /// Clears [`RowExpression::body_facts`].
+    pub fn forget_body_facts(&mut self) {
+        self.expressions_mut().for_each(|expression| expression.body_facts = Default::default());
+    }
+
     fn unbind_expressions(&mut self) {
         self.expressions_mut().for_each(|expression| *expression = expression.remap(&Some));
     }

@@ -3,16 +3,32 @@
 //! A write finds the old entries of a row by computing them again. If the result changed, the
 //! entries would stay behind, so these objects cannot change while an index or a partition key uses
 //! them. Dependencies keep them from being dropped.
+//!
+//! Each statement is checked against the catalog that it sees. Two transactions can still create a
+//! key and an object that its function would find, so the commit is checked again, under a lock
+//! that orders such commits. No lock is held for longer, which would block unrelated changes while
+//! an index is built. Until then, and for a temporary table, each statement that uses the key
+//! checks it ([`Binder::check_private_keys`]).
 
+use bytes::Bytes;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::descriptor::user_type::TypeForm;
-use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind, ObjectHeader, RowExpression, TableDesc};
+use cairn_sql_catalog::{
+    Catalog, Descriptor, DescriptorKind, IndexDesc, ObjectHeader, RowExpression, TableDesc,
+};
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::PlanSettings;
-use cairn_sql_types::{Oid, Result, SqlError, SqlState};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState, TypeKind};
+use cairn_txn::LockStrength;
 
-use crate::Ddl;
+use crate::{Ddl, name_lock};
+
+/// A version of the catalog, with settings that resolve names in it.
+pub struct BindingContext {
+    pub view: CatalogView,
+    pub settings: PlanSettings,
+}
 
 /// An object that a statement has created, altered or dropped.
 struct Change<'a> {
@@ -25,40 +41,118 @@ struct Change<'a> {
 ///
 /// A function finds the names in its body each time it is compiled, so a new overload or a renamed
 /// schema can do that. The bodies are therefore bound again, and must find the same objects.
-/// `settings` must resolve names in the catalog of `after`.
 pub fn check_indexed_functions(
-    before: &Catalog,
-    after: &CatalogView,
-    settings: &PlanSettings,
+    before: &BindingContext,
+    after: &BindingContext,
     changed: &[Oid],
 ) -> Result<()> {
-    let changes = changed.iter().map(|id| Change { old: before.get(*id), new: after.catalog.get(*id) });
-    let changes: Vec<Change<'_>> = changes.filter(Change::is_visible_to_functions).collect();
+    // The statement may have rebuilt an index under a new id, with the functions of `before`.
+    let is_old = |table: &TableDesc, key: &RowExpression| {
+        before
+            .view
+            .catalog
+            .table(table.id)
+            .is_some_and(|old| key_expressions(old).any(|other| other.text == key.text))
+    };
+    check_old_keys(before, after, changed, &is_old)
+}
+
+fn check_old_keys(
+    before: &BindingContext,
+    after: &BindingContext,
+    changed: &[Oid],
+    is_old: &dyn Fn(&TableDesc, &RowExpression) -> bool,
+) -> Result<()> {
+    let changes: Vec<Change<'_>> =
+        visible_changes(&before.view.catalog, &after.view.catalog, changed).collect();
     if changes.is_empty() {
         return Ok(());
     }
-    for table in after.catalog.tables() {
+    for table in after.view.catalog.tables() {
         for key in key_expressions(table).filter(|key| !key.body_objects.is_empty()) {
-            let is_old = |old: &&_| key_expressions(old).any(|other| other.text == key.text);
-            let mut relevant = changes.iter().filter(|change| change.may_affect(key, before)).peekable();
+            let mut relevant =
+                changes.iter().filter(|change| change.may_affect(key, &before.view.catalog)).peekable();
             let Some(&first) = relevant.peek() else { continue };
-            if before.table(table.id).map(AsRef::as_ref).filter(is_old).is_none() {
+            if !is_old(table, key) {
                 continue;
             }
-            let body = Binder::new(after, settings, &[]).examine_key(key, table)?;
-            let is_rebound =
-                body.obstacle.is_some() || body.objects != key.body_objects.iter().copied().collect();
+            let body = after.binder().examine_key(key, table)?;
+            let earlier = before.binder().examine_key(key, table).ok();
+            let is_rebound = match earlier.filter(|earlier| earlier.obstacle.is_none()) {
+                Some(earlier) => !body.agrees_with(&key.body_objects, earlier.facts),
+                // The function was broken already, for example by a change to roles.
+                None => body.obstacle.is_none() && !body.agrees_with(&key.body_objects, []),
+            };
             let is_redefined = |change: &&Change<'_>| {
                 key.body_objects.contains(&change.object().id) && change.redefines_type(body.tests_values)
             };
             if let Some(change) = relevant.find(is_redefined).or(is_rebound.then_some(first)) {
-                return Err(refusal(after, change.verb(), change.object(), table, &|other| {
+                return Err(refusal(&after.view, change.verb(), change.object(), table, &|other| {
                     std::ptr::eq(other, key)
                 }));
             }
         }
     }
     Ok(())
+}
+
+/// Returns the lock that a transaction must hold from [`check_commit`] until it has committed its
+/// changes to the objects `changed`, if it needs that check. Commits that only add keys do not wait
+/// for each other, and neither do those that add none.
+pub fn commit_lock(before: &Catalog, after: &Catalog, changed: &[Oid]) -> Option<(Bytes, LockStrength)> {
+    let changes_names = visible_changes(before, after, changed).next().is_some();
+    let strength = match (changes_names, new_keys(before, after, changed).next().is_some()) {
+        (false, false) => return None,
+        (true, false) => LockStrength::RowExclusive,
+        (false, true) => LockStrength::Share,
+        (true, true) => LockStrength::Exclusive,
+    };
+    // No schema has an empty name.
+    Some((name_lock(after.database, ""), strength))
+}
+
+/// Like [`check_indexed_functions`], for a whole transaction and the newest committed catalog
+/// `before`. Also fails with 40001 if another transaction has altered the meaning of a new key.
+pub fn check_commit(before: &BindingContext, after: &BindingContext, changed: &[Oid]) -> Result<()> {
+    for (table, _) in new_keys(&before.view.catalog, &after.view.catalog, changed) {
+        after.binder().check_private_keys(table)?;
+    }
+    check_old_keys(before, after, changed, &|table, key| !is_new_key(&before.view.catalog, table, key))
+}
+
+fn visible_changes<'a>(
+    before: &'a Catalog,
+    after: &'a Catalog,
+    changed: &'a [Oid],
+) -> impl Iterator<Item = Change<'a>> {
+    let changes = changed.iter().map(|id| Change { old: before.get(*id), new: after.get(*id) });
+    changes.filter(Change::is_visible_to_functions)
+}
+
+/// Returns the keys with user-defined functions that the tables among `changed` have gained.
+fn new_keys<'a>(
+    before: &'a Catalog,
+    after: &'a Catalog,
+    changed: &'a [Oid],
+) -> impl Iterator<Item = (&'a TableDesc, &'a RowExpression)> {
+    let tables = changed.iter().filter_map(|id| after.table(*id));
+    let keys = tables.flat_map(|table| key_expressions(table).map(move |key| (&**table, key)));
+    keys.filter(|(table, key)| !key.body_objects.is_empty() && is_new_key(before, table, key))
+}
+
+fn is_new_key(before: &Catalog, table: &TableDesc, key: &RowExpression) -> bool {
+    let has_key = |index: &&IndexDesc| index.expressions().any(|other| std::ptr::eq(other, key));
+    // A partition key is as old as its table.
+    let index = table.indexes.iter().find(has_key);
+    before
+        .table(table.id)
+        .is_none_or(|old| index.is_some_and(|new| old.indexes.iter().all(|old| old.id != new.id)))
+}
+
+impl BindingContext {
+    fn binder(&self) -> Binder<'_> {
+        Binder::new(&self.view, &self.settings, &[])
+    }
 }
 
 impl Change<'_> {
@@ -98,7 +192,11 @@ impl Change<'_> {
         // These are found without being named.
         let is_implicit = matches!(
             self.object().kind,
-            DescriptorKind::Schema | DescriptorKind::Extension | DescriptorKind::Operator
+            DescriptorKind::Schema
+                | DescriptorKind::Extension
+                | DescriptorKind::Operator
+                | DescriptorKind::Cast
+                | DescriptorKind::TextSearch(_)
         );
         is_implicit
             || key.body_objects.contains(&self.object().id)
@@ -150,10 +248,24 @@ impl Ddl<'_> {
     /// Fails with 0A000 if an index or partition key uses one of `affected`, which a change of the
     /// locked `object` alters.
     pub(crate) fn check_not_indexed(&self, object: &ObjectHeader, affected: &[Oid]) -> Result<()> {
-        let uses = |expression: &RowExpression| expression.objects().any(|id| affected.contains(&id));
         let view = self.catalog_view();
-        let user = view.catalog.tables().find(|table| key_expressions(table).any(uses));
-        user.map_or(Ok(()), |table| Err(refusal(&view, "changing", object, table, &uses)))
+        for table in view.catalog.tables() {
+            // A column can name any configuration or dictionary.
+            let may_name_it = |attnum: &i16| {
+                let kind = table.position_of(*attnum).map(|position| table.columns[position].ty.kind);
+                matches!(kind, Some(TypeKind::Regconfig | TypeKind::Regdictionary))
+                    && matches!(object.kind, DescriptorKind::TextSearch(_))
+                    && view.catalog.database_of(table) == self.database
+            };
+            let uses = |expression: &RowExpression| {
+                expression.objects().any(|id| affected.contains(&id))
+                    || expression.columns.iter().any(may_name_it)
+            };
+            if key_expressions(table).any(uses) {
+                return Err(refusal(&view, "changing", object, table, &uses));
+            }
+        }
+        Ok(())
     }
 
     /// Fails with 40001 if an object that a table's keys newly use has changed between the start of

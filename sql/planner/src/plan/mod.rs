@@ -104,6 +104,8 @@ pub struct PlanSettings {
     /// Partitions that are being detached. They are no longer read or written through their
     /// parents.
     pub detached: Vec<Oid>,
+    /// True while the body of a function is bound only to examine it ([`stored_call`]).
+    pub is_examining_body: bool,
 }
 
 /// How row-level security policies affect a statement.
@@ -151,6 +153,7 @@ impl Default for PlanSettings {
             changes_search_configuration: false,
             is_applying: false,
             detached: Vec::new(),
+            is_examining_body: false,
         }
     }
 }

@@ -6,18 +6,21 @@
 //! when it runs them ([`CallMode::Stored`]).
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::Arc;
 
 use cairn_sql_catalog::cache::CatalogView;
-use cairn_sql_catalog::descriptor::routine::{CalledRoutine, Language};
+use cairn_sql_catalog::dependency::Part;
+use cairn_sql_catalog::descriptor::routine::{CalledRoutine, Language, RoutineDefinition};
 use cairn_sql_catalog::descriptor::row_expression::configurations_in;
 use cairn_sql_catalog::descriptor::user_type::TypeForm;
+use cairn_sql_catalog::privilege::{AclItem, Privileges};
 use cairn_sql_catalog::settings::split_names;
-use cairn_sql_catalog::tree::NO_POSITION;
-use cairn_sql_catalog::{Catalog, CatalogReader, Descriptor};
+use cairn_sql_catalog::tree::{Constant, Expr, Form, NO_POSITION, Node};
+use cairn_sql_catalog::{Catalog, CatalogReader, Descriptor, FIRST_USER_OID};
 use cairn_sql_expr::func::{Volatility, reads_clock};
 use cairn_sql_expr::{CallMode, ResolvedRoutine, Scalar};
-use cairn_sql_types::{Field, ObjectNames, Oid, Repr, Result, SqlError, TextContext, Type, TypeKind};
+use cairn_sql_types::{Datum, Field, ObjectNames, Oid, Repr, Result, SqlError, TextContext, Type, TypeKind};
 
 use super::logical::{Op, Plan};
 use super::physical::RowSource;
@@ -32,12 +35,19 @@ use crate::plpgsql::{
 /// The built-in functions whose results change if a type accepts other values.
 const TESTS_OF_VALUES: [&str; 4] = ["enum_first", "enum_last", "enum_range", "pg_input_is_valid"];
 
+/// The OIDs of the types `record` and `record[]`.
+const ANONYMOUS_RECORDS: [Oid; 2] = [2249, 2287];
+
 /// What the body of a function does, including the functions that it calls.
 #[derive(Default)]
 pub struct BodySummary {
     /// The function, and the user-defined routines, types and text search configurations that it
     /// uses. A table stands for its row type.
     pub objects: BTreeSet<Oid>,
+    /// Hashes of what its results depend on: the definition of each routine with the types of its
+    /// variables and expressions, the fields of each row type, each enum label and each text search
+    /// object. They compare only within one process.
+    pub facts: BTreeSet<u64>,
     /// Why its results cannot be stored, as the end of "a function that …".
     pub obstacle: Option<String>,
     /// True if it can tell which values a type accepts, for example by catching errors.
@@ -52,11 +62,27 @@ impl BodySummary {
     /// Examines a call. Errors in the body become the [`BodySummary::obstacle`].
     pub(crate) fn of(binder: &Binder<'_>, called: &ResolvedRoutine) -> BodySummary {
         let Some(catalog) = binder.catalog.full_catalog() else { return BodySummary::default() };
-        let mut walker = Walker::new(binder, catalog, called);
-        walker.with_search_path(catalog.default_stored_search_path(called.descriptor()), |walker, names| {
-            walker.call(names, called);
-        });
-        walker.summary
+        let walk = |inverted| {
+            let mut walker = Walker { inverted, ..Walker::new(binder, catalog, called) };
+            let path = catalog.default_stored_search_path(called.descriptor());
+            walker.with_search_path(path, |walker, names| walker.call(names, called));
+            walker
+        };
+        let Walker { mut summary, unsettled, .. } = walk(None);
+        // Changes to roles are not checked: nobody could revoke a membership that its holder had
+        // made an index depend on. They may break a function, but must not alter its results.
+        for schema in unsettled {
+            let other = walk(Some(schema)).summary;
+            if other.obstacle.is_none()
+                && (&other.objects, &other.facts) != (&summary.objects, &summary.facts)
+            {
+                let name = catalog.schema_name(schema);
+                summary.obstacle.get_or_insert(format!(
+                    "would find other objects if its owner's roles allowed or denied the use of schema {name}"
+                ));
+            }
+        }
+        summary
     }
 
     /// Returns true if a call in the binder's session gives the same result as a stored call.
@@ -71,7 +97,15 @@ impl BodySummary {
             called,
         );
         // If the session's search path does not find a name, the stored call is the only meaning.
-        walker.summary.objects.is_subset(&self.objects)
+        walker.summary.objects.is_subset(&self.objects) && walker.summary.facts.is_subset(&self.facts)
+    }
+
+    /// Returns true if the functions still mean what they did when they used `objects` and had
+    /// `facts`. New facts, such as more enum labels, do not alter earlier results.
+    pub fn agrees_with(&self, objects: &[Oid], facts: impl IntoIterator<Item = u64>) -> bool {
+        self.obstacle.is_none()
+            && self.objects == objects.iter().copied().collect()
+            && facts.into_iter().all(|fact| self.facts.contains(&fact))
     }
 
     /// Returns true if the function is marked IMMUTABLE, or if PostgreSQL would inline it and find
@@ -94,6 +128,7 @@ pub(crate) fn examine_stored_calls(binder: &Binder<'_>, value: &mut Scalar) -> B
                 Arc::make_mut(called).mode = CallMode::Session;
             }
             all.objects.extend(summary.objects);
+            all.facts.extend(summary.facts);
             all.tests_values |= summary.tests_values;
             all.obstacle = all.obstacle.take().or(summary.obstacle);
         }
@@ -117,17 +152,45 @@ struct Walker<'a> {
     /// The settings of the calling session.
     settings: &'a PlanSettings,
     visited: BTreeSet<(Oid, Vec<Type>)>,
+    /// The schemas in search paths that are not granted to the owner directly, or to everyone.
+    unsettled: BTreeSet<Oid>,
+    /// One of those, which is searched exactly if the owner may not use it.
+    inverted: Option<Oid>,
     summary: BodySummary,
 }
 
 impl<'a> Walker<'a> {
     fn new(binder: &Binder<'a>, catalog: &'a Catalog, called: &ResolvedRoutine) -> Walker<'a> {
         let (owner, settings) = (called.descriptor().owner, binder.settings);
-        Walker { catalog, owner, settings, visited: BTreeSet::new(), summary: BodySummary::default() }
+        Walker {
+            catalog,
+            owner,
+            settings,
+            visited: BTreeSet::new(),
+            unsettled: BTreeSet::new(),
+            inverted: None,
+            summary: BodySummary::default(),
+        }
     }
 
     fn with_search_path(&mut self, path: Vec<String>, visit: impl FnOnce(&mut Self, &Namespace<'_>)) {
-        let search_path = self.catalog.stored_search_path(path, self.owner);
+        let (catalog, owner) = (self.catalog, self.owner);
+        let mut search_path = catalog.stored_search_path(path.clone(), owner);
+        let allows_owner = |item: &AclItem| {
+            [0, owner].contains(&item.grantee) && !item.privileges.intersection(Privileges::USAGE).is_empty()
+        };
+        let schemas = path.iter().filter_map(|name| catalog.get(catalog.schema_named(name)?));
+        self.unsettled.extend(
+            schemas
+                .filter(|schema| !schema.acl(Part::Whole).iter().any(allows_owner))
+                .map(|schema| schema.id),
+        );
+        if let Some(inverted) = self.inverted.map(|id| catalog.schema_name(id)) {
+            let listed = path
+                .into_iter()
+                .filter(|name| name != "pg_temp" && search_path.contains(name) != (name == inverted));
+            search_path = listed.chain(["pg_temp".to_owned()]).collect();
+        }
         let objects = self.settings.text.names.as_ref();
         let objects = objects.and_then(|names| names.for_role(self.owner, search_path.clone()));
         let view = CatalogView { catalog: Arc::new(self.catalog.clone()), search_path };
@@ -136,6 +199,10 @@ impl<'a> Walker<'a> {
 
     fn refuse(&mut self, reason: &str) {
         self.summary.obstacle.get_or_insert_with(|| reason.to_owned());
+    }
+
+    fn add_fact(&mut self, fact: impl Hash) {
+        self.summary.facts.insert(BuildHasherDefault::<DefaultHasher>::default().hash_one(fact));
     }
 
     fn routine(&mut self, view: &Namespace<'_>, called: &ResolvedRoutine) {
@@ -148,7 +215,9 @@ impl<'a> Walker<'a> {
                 cairn_sql_catalog::FunctionRef::Defined(id) => Some(*id),
                 cairn_sql_catalog::FunctionRef::BuiltIn(..) => None,
             });
-            return self.summary.objects.extend(defined);
+            self.add_fact((desc.id, format!("{aggregate:?}")));
+            let binder = Binder::new(view.catalog, self.settings, &[]);
+            return defined.for_each(|id| self.used_routine(view, &binder, id));
         }
         let Some((_, path)) =
             routine.settings.iter().find(|(name, _)| name.eq_ignore_ascii_case("search_path"))
@@ -166,6 +235,7 @@ impl<'a> Walker<'a> {
             values: None,
             assumptions: None,
             variables: None,
+            is_examining_body: true,
             ..self.settings.clone()
         };
         if let Err(error) = with_stack(|| self.body(view, &settings, called)) {
@@ -192,6 +262,7 @@ impl<'a> Walker<'a> {
         for ty in code.slots.iter().map(|slot| slot.ty).chain([called.result]) {
             self.data_type(view, ty);
         }
+        let mut types: Vec<Type> = code.slots.iter().map(|slot| slot.ty).collect();
         for number in 0..code.fragments.len() {
             let fragment = &code.fragments[number];
             let shape = |slot: usize| (code.slots[slot].ty, code.slots[slot].fields.clone());
@@ -203,6 +274,14 @@ impl<'a> Walker<'a> {
                 self.refuse("runs a utility statement");
                 continue;
             };
+            // Lowering folds constants, and drops a domain that has no constraints.
+            Node::Statement(&tree).walk(&mut |node| {
+                if let Node::Expr(expr) = node {
+                    types.push(expr.ty);
+                    self.object_reference(expr);
+                }
+                true
+            });
             let Lowered { mut planner, plan, .. } = rewrite_and_lower(binder, tree)?;
             let used: Vec<Oid> = planner.binder.required_privileges.objects().collect();
             if called.volatility() != Volatility::Immutable && is_outermost {
@@ -227,16 +306,14 @@ impl<'a> Walker<'a> {
             }
             self.plan(view, &plan);
             // These are inlined functions, aggregates, and the functions of operators and casts.
-            for desc in used.into_iter().filter_map(|id| self.catalog.routine(id)) {
-                if self.summary.objects.insert(desc.id) {
-                    let types = desc.definition.inputs().map(|arg| arg.ty).collect();
-                    if let Ok(other) = planner.binder.instantiate_routine(desc, types, None, NO_POSITION) {
-                        self.routine(view, &other);
-                    }
-                }
-            }
+            used.into_iter().for_each(|id| self.used_routine(view, &planner.binder, id));
             infer_record_variable(&mut code, number, &plan);
         }
+        // The modifier of an anonymous record identifies its fields only within a session.
+        types.retain(|ty| !ANONYMOUS_RECORDS.contains(&ty.named_oid().0));
+        let RoutineDefinition { source, sql_body, settings, strict, args, .. } = called.routine();
+        let defaults: Vec<_> = args.iter().map(|arg| &arg.default).collect();
+        self.add_fact((called.desc.id(), source, sql_body, settings, strict, defaults, types));
         Ok(())
     }
 
@@ -299,8 +376,52 @@ impl<'a> Walker<'a> {
         });
     }
 
+    /// Examines a function that is called without appearing in an expression.
+    fn used_routine(&mut self, view: &Namespace<'_>, binder: &Binder<'_>, id: Oid) {
+        let Some(desc) = self.catalog.routine(id).filter(|_| self.summary.objects.insert(id)) else { return };
+        let types = desc.definition.inputs().map(|arg| arg.ty).collect();
+        if let Ok(called) = binder.instantiate_routine(desc, types, None, NO_POSITION) {
+            self.routine(view, &called);
+        }
+    }
+
+    /// Records the text search objects that the value of `expr` can identify.
+    fn object_reference(&mut self, expr: &Expr) {
+        self.check_not_object_name(expr.ty);
+        if !is_search_object(expr.ty.kind) {
+            return;
+        }
+        let catalog = self.catalog;
+        let objects: Vec<&Descriptor> = match &expr.form {
+            Form::Const(Constant::Value(Datum::Oid(id))) => {
+                let object = catalog.get(*id).filter(|_| *id >= FIRST_USER_OID);
+                self.summary.objects.extend(object.map(|object| object.id));
+                object.into_iter().collect()
+            }
+            _ => {
+                let is_candidate = |object: &&Descriptor| {
+                    object.search_kind().is_some() && catalog.database_of(object) == catalog.database
+                };
+                catalog.all().filter(is_candidate).collect()
+            }
+        };
+        for object in objects {
+            let definition = (catalog.search_configuration(object.id), catalog.search_dictionary(object.id));
+            self.add_fact((object.id, object.schema, &object.name, format!("{definition:?}")));
+        }
+    }
+
+    /// Refuses types such as `regclass`, whose input and output depend on the names of any objects.
+    fn check_not_object_name(&mut self, ty: Type) {
+        let kind = ty.kind.element().unwrap_or(ty.kind);
+        if kind.is_oid_alias() && !is_search_object(kind) {
+            self.refuse("uses an object identifier type");
+        }
+    }
+
     /// Records a type with the types that it contains, and examines the constraints of domains.
     fn data_type(&mut self, view: &Namespace<'_>, ty: Type) {
+        self.check_not_object_name(ty);
         let Some(object) = self.catalog.get(TypeKind::row_type_table(ty.named_oid().0)) else { return };
         if !self.summary.objects.insert(object.id) {
             return;
@@ -319,10 +440,13 @@ impl<'a> Walker<'a> {
                     }
                     return self.data_type(view, domain.base);
                 }
-                TypeForm::Enum(_) => return,
+                TypeForm::Enum(labels) => {
+                    return labels.iter().for_each(|label| self.add_fact((label.id, &label.name)));
+                }
             },
             _ => return,
         };
+        self.add_fact((object.id, fields.iter().map(|field| (&field.name, field.ty)).collect::<Vec<_>>()));
         for field in fields {
             self.data_type(view, field.ty);
         }
@@ -332,6 +456,10 @@ impl<'a> Walker<'a> {
         self.summary.objects.insert(called.desc.id());
         self.routine(view, called);
     }
+}
+
+fn is_search_object(kind: TypeKind) -> bool {
+    matches!(kind, TypeKind::Regconfig | TypeKind::Regdictionary)
 }
 
 fn is_search_type(ty: Type) -> bool {

@@ -7,8 +7,8 @@ use cairn_kv::boxed;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::descriptor::distribution::DISTRIBUTION_COLUMN;
 use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::{CatalogReader, DescriptorKind, TriggerDesc};
-use cairn_sql_ddl::index::indexed_objects::check_indexed_functions;
+use cairn_sql_catalog::{Catalog, CatalogReader, DescriptorKind, TriggerDesc};
+use cairn_sql_ddl::index::indexed_objects::{BindingContext, check_indexed_functions};
 use cairn_sql_ddl::{Ddl, SchemaChanges};
 use cairn_sql_exec::dml::triggers::{TriggerCall, TriggerOp};
 use cairn_sql_expr::EvalContext;
@@ -18,7 +18,7 @@ use cairn_sql_parser::ast::{
 };
 use cairn_sql_planner::plan::Utility;
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
-use cairn_sql_types::Oid;
+use cairn_sql_types::{Oid, TextContext};
 use cairn_txn::{Isolation, LockStrength, Txn, TxnOptions};
 use parking_lot::Mutex;
 
@@ -29,6 +29,7 @@ use super::reindex::reindex_all;
 use super::schema::create_schema;
 use crate::replication::publisher::ddl_check::check_writes_stay_published;
 use crate::replication::subscriber;
+use crate::session::catalog_source::SessionCatalogSource;
 use crate::session::context::SessionContext;
 use crate::session::prepared::plan_cache::Compiled;
 use crate::session::prepared::portal::utility_of;
@@ -90,6 +91,16 @@ impl DdlEnvironment {
             notices: Vec::new(),
             session: None,
         }
+    }
+}
+
+impl Session {
+    /// Returns what the session would bind names with if `catalog` were its catalog.
+    pub(crate) fn binding_context(&mut self, catalog: Arc<Catalog>) -> BindingContext {
+        let (mut settings, session) = (self.plan_settings(), &self.derived().view);
+        let names = SessionCatalogSource::with_catalog(session, catalog.clone());
+        settings.text = Arc::new(TextContext { names: Some(Arc::new(names)), ..(*settings.text).clone() });
+        BindingContext { view: CatalogView { catalog, search_path: session.search_path.clone() }, settings }
     }
 }
 
@@ -367,7 +378,8 @@ async fn try_schema_change(
     session.swap_txn_and_changes(&mut borrowed_txn, &mut changes);
     let outcome = outcome.and_then(|()| {
         let changed = session.local_changes().descriptors.changed_since(&saved.descriptors);
-        check_indexed_functions(&before, &session.catalog_view(), &session.plan_settings(), &changed)
+        let after = session.catalog_view().catalog;
+        check_indexed_functions(&session.binding_context(before), &session.binding_context(after), &changed)
     });
     let txn = session.txn.as_deref_mut().expect("the statement ran in a transaction");
     let outcome = outcome.and_then(|()| {

@@ -172,6 +172,7 @@ impl Session {
             changes_search_configuration: self.settings.changes_search_configuration(),
             is_applying: self.apply_settings.is_some() && !self.routines.is_nested(),
             detached: self.derived().detached.clone(),
+            is_examining_body: false,
         }
     }
 

@@ -223,9 +223,10 @@ impl Binder<'_> {
         purpose: RowExprKind,
     ) -> Result<RowExpression> {
         let mut value = self.lower_over_row(&text, columns, purpose)?;
-        let objects = examine_stored_calls(self, &mut value).objects;
+        let body = examine_stored_calls(self, &mut value);
         let mut expression = make_row_expression(text, value, columns);
-        expression.body_objects = objects.into_iter().collect();
+        expression.body_objects = body.objects.into_iter().collect();
+        expression.body_facts = body.facts.into_iter().collect();
         Ok(expression)
     }
 
@@ -300,6 +301,7 @@ impl Binder<'_> {
     /// Binds the row expressions of a table that are not bound yet. Must be called before planning
     /// for the table or writing its rows.
     pub fn bind_table_expressions(&self, table: &TableDesc) -> Result<()> {
+        self.check_private_keys(table)?;
         let is_unbound = |expression: &RowExpression| !expression.is_bound();
         for (position, column) in table.columns.iter().enumerate() {
             let Some(generated) = column.generated.as_ref().filter(|generated| is_unbound(generated)) else {
@@ -308,6 +310,28 @@ impl Binder<'_> {
             generated.bind(&table.columns, self.lower_generation(&generated.text, &table.columns, position)?);
         }
         table.row_expressions().try_for_each(|expression| self.bind_row_expression(expression, table))
+    }
+
+    /// Fails if another session has altered the meaning of a key that it could not see, because the
+    /// key is uncommitted (40001) or belongs to a temporary table (55000).
+    pub fn check_private_keys(&self, table: &TableDesc) -> Result<()> {
+        // A body that uses a table is refused anyway, and examining its keys might never end.
+        let is_private =
+            |key: &&RowExpression| !key.body_facts.is_empty() && !self.settings.is_examining_body;
+        for key in table.row_expressions().filter(is_private) {
+            if !self.examine_key(key, table)?.agrees_with(&key.body_objects, key.body_facts.iter().copied()) {
+                let message = format!(
+                    "another session has changed the meaning of a function in a key of table \"{}\"",
+                    table.name
+                );
+                return Err(match table.is_temporary() {
+                    true => SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message)
+                        .hint("Drop the index or the table, and create it again."),
+                    false => SqlError::new(SqlState::SERIALIZATION_FAILURE, message),
+                });
+            }
+        }
+        Ok(())
     }
 
     /// Binds a table's row expressions again with the current catalog, ignoring cached results.

@@ -263,8 +263,12 @@ impl Binder<'_> {
         {
             return self.type_call(ty, name, args, position);
         }
+        // Only old definitions name a dictionary by text, which no dependency would protect.
+        let is_retired =
+            |b: &Builtin| b.name == "ts_lexize" && b.args[0] == TypeKind::Text && !self.is_generated;
         let candidates: Vec<_> = lookup_function(name)
             .iter()
+            .filter(|b| !is_retired(b))
             .filter_map(|b| Some((*b, expand_signature(b.args, b.variadic, given.len())?)))
             .collect();
         let signatures: Vec<Vec<TypeKind>> = candidates.iter().map(|(_, s)| s.clone()).collect();
