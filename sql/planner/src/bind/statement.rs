@@ -27,7 +27,8 @@ use super::dml::column_position;
 use super::{Binder, serial_type, without_position};
 use crate::lower::TableChanges;
 use crate::plan::{
-    BoundCopy, CopyTarget, ExplainOptions, NewColumn, NewTable, OutputColumn, PlannedStatement, Utility, plan,
+    BoundCopy, CopyTarget, ExplainOptions, NewColumn, NewTable, OutputColumn, PlannedStatement, Utility,
+    plan, plan_for,
 };
 use crate::rewrite::Rewriter;
 
@@ -287,7 +288,8 @@ impl Binder<'_> {
                 (view, uses) = (Some(descs), used);
             }
             let statement = Statement::Query(source.clone());
-            let PlannedStatement::Query(plan) = plan(&statement, self.catalog, &self.params, self.settings)?
+            let PlannedStatement::Query(plan) =
+                plan_for(&statement, self.catalog, &self.params, self.settings, !table.no_data)?
             else {
                 unreachable!("a query always yields a query plan")
             };

@@ -314,6 +314,17 @@ pub fn plan(
     parameter_types: &[Option<Type>],
     settings: &PlanSettings,
 ) -> Result<PlannedStatement> {
+    plan_for(statement, catalog, parameter_types, settings, true)
+}
+
+/// Like [`plan`]. Unless it `will_run`, a query may name materialized views that are not populated.
+pub(crate) fn plan_for(
+    statement: &Statement,
+    catalog: &dyn CatalogReader,
+    parameter_types: &[Option<Type>],
+    settings: &PlanSettings,
+    will_run: bool,
+) -> Result<PlannedStatement> {
     with_limits(|| {
         let mut binder = Binder::new(catalog, settings, parameter_types);
         let tree = match binder.bind_statement(statement)? {
@@ -321,11 +332,9 @@ pub fn plan(
             BoundStatement::Utility(utility) => return Ok(PlannedStatement::Utility(Box::new(utility))),
         };
         let kind = QueryKind::of(&tree);
-        let plan = finish_plan(
-            rewrite_and_lower(binder, tree)?,
-            kind,
-            catalog_independent::is_independent_query(statement),
-        )?;
+        let mut lowered = rewrite_and_lower(binder, tree)?;
+        lowered.uses.unpopulated.take_if(|_| !will_run);
+        let plan = finish_plan(lowered, kind, catalog_independent::is_independent_query(statement))?;
         Ok(PlannedStatement::Query(plan))
     })
 }
