@@ -183,7 +183,8 @@ fn builds_complete_indexes(seed: u64, faults: TestingKnobs) -> bool {
         (0..NODES).for_each(|node| cluster.set_clock_offset(node, rng.below(MAX_CLOCK_SKEW_MICROS)));
         let (is_done, commits) = (Cell::new(false), Cell::new(0));
         let write = async |number: u32| {
-            let mut client = Client::new(if number % 2 == 0 { &nodes.far } else { &nodes.near }, 10 + number);
+            let mut client =
+                Client::new(if number.is_multiple_of(2) { &nodes.far } else { &nodes.near }, 10 + number);
             let level = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"][number as usize % 3];
             for row in (100 + number..).step_by(8).take_while(|_| !is_done.get()) {
                 let pause = [0, 0, 10, 300, 2_500][rng.below(5) as usize] as f64 / 1_000.0;
