@@ -16,9 +16,9 @@ use cairn_sql_catalog::descriptor::row_expression::configurations_in;
 use cairn_sql_catalog::descriptor::user_type::TypeForm;
 use cairn_sql_catalog::privilege::{AclItem, Privileges};
 use cairn_sql_catalog::settings::split_names;
-use cairn_sql_catalog::tree::{Constant, Expr, Form, NO_POSITION, Node};
+use cairn_sql_catalog::tree::{Call, Constant, Expr, Form, Function, NO_POSITION, Node};
 use cairn_sql_catalog::{Catalog, CatalogReader, Descriptor, FIRST_USER_OID};
-use cairn_sql_expr::func::{Volatility, reads_clock};
+use cairn_sql_expr::func::{Builtin, Volatility, function_by_oid, reads_clock};
 use cairn_sql_expr::{CallMode, ResolvedRoutine, Scalar};
 use cairn_sql_types::{Datum, Field, ObjectNames, Oid, Repr, Result, SqlError, TextContext, Type, TypeKind};
 
@@ -388,6 +388,9 @@ impl<'a> Walker<'a> {
     /// Records the text search objects that the value of `expr` can identify.
     fn object_reference(&mut self, expr: &Expr) {
         self.check_not_object_name(expr.ty);
+        if looks_up_dictionary(expr) {
+            self.refuse("names a dictionary by text");
+        }
         if !is_search_object(expr.ty.kind) {
             return;
         }
@@ -456,6 +459,18 @@ impl<'a> Walker<'a> {
         self.summary.objects.insert(called.desc.id());
         self.routine(view, called);
     }
+}
+
+/// Returns true for the form of `ts_lexize` that old definitions call. No dependency protects its
+/// dictionary.
+pub(crate) fn names_dictionary_by_text(function: &Builtin) -> bool {
+    function.name == "ts_lexize" && function.args[0] == TypeKind::Text
+}
+
+/// Returns true if `expr` is a call that [`names_dictionary_by_text`].
+pub(crate) fn looks_up_dictionary(expr: &Expr) -> bool {
+    let Form::Call(Call { function: Function::BuiltIn(oid), .. }) = expr.form else { return false };
+    function_by_oid(oid).is_some_and(names_dictionary_by_text)
 }
 
 fn is_search_object(kind: TypeKind) -> bool {

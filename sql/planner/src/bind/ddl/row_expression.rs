@@ -18,7 +18,7 @@ use crate::bind::expr::subquery::reject_subqueries;
 use crate::bind::scope::{Clause, QueryLevel, Scope, ScopeItem};
 use crate::lower::Planner;
 use crate::plan::PlanSettings;
-use crate::plan::stored_call::{BodySummary, cannot_store, examine_stored_calls};
+use crate::plan::stored_call::{BodySummary, cannot_store, examine_stored_calls, looks_up_dictionary};
 
 /// PostgreSQL's invalid_object_definition.
 pub const INVALID_DEFINITION: SqlState = SqlState(*b"42P17");
@@ -136,6 +136,17 @@ impl Binder<'_> {
             }
             return Err(SqlError::unsupported(format!("a whole-row reference in {}", purpose.clause()))
                 .at(expr.position));
+        }
+        if purpose.is_persisted()
+            && !matches!(expr.kind, ExprKind::Stored(_))
+            && let Some(call) = value.find(&looks_up_dictionary)
+        {
+            return Err(SqlError::unsupported(format!(
+                "a dictionary that is named by text in {}",
+                purpose.clause()
+            ))
+            .hint("Cast the name to regdictionary.")
+            .at(call.position));
         }
         let mut lowered = self.with_planner(|planner| {
             planner.is_persisted_expr = purpose.is_persisted();

@@ -14,6 +14,7 @@ use cairn_sql_types::{Datum, Repr, Result, Type, TypeKind};
 
 use super::coerce::{arg_types, builtin_call, expand_signature, select_candidate};
 use crate::bind::Binder;
+use crate::plan::stored_call::names_dictionary_by_text;
 
 /// Returns true if calling the type `kind` with `args` constructs a range or multirange.
 fn is_range_constructor(kind: TypeKind, args: &[Expr]) -> bool {
@@ -263,12 +264,11 @@ impl Binder<'_> {
         {
             return self.type_call(ty, name, args, position);
         }
-        // Only old definitions name a dictionary by text, which no dependency would protect.
-        let is_retired =
-            |b: &Builtin| b.name == "ts_lexize" && b.args[0] == TypeKind::Text && !self.is_generated;
+        // A literal must become a `regdictionary`, on which a definition can depend.
+        let is_literal = given.first().is_some_and(|ty| ty.kind == TypeKind::Unknown);
         let candidates: Vec<_> = lookup_function(name)
             .iter()
-            .filter(|b| !is_retired(b))
+            .filter(|b| !(is_literal && names_dictionary_by_text(b)))
             .filter_map(|b| Some((*b, expand_signature(b.args, b.variadic, given.len())?)))
             .collect();
         let signatures: Vec<Vec<TypeKind>> = candidates.iter().map(|(_, s)| s.clone()).collect();
