@@ -7,6 +7,7 @@ use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::env::NodeId;
 use cairn_kv::local_keys;
 use cairn_kv::sim::{Link, Machine, SimRng};
+use cairn_raft::command::{ReplicaDescriptor, ReplicaRole};
 use cairn_raft::debug::dump_log;
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ReplicaProgress, Store, StoreTestingKnobs};
@@ -491,6 +492,45 @@ fn lease_quorum_uses_the_new_voters() {
     assert_eq!((0..20).find(|seed| leases_overlap_after_growing(*seed, StoreTestingKnobs::default())), None);
     let bug = StoreTestingKnobs { keep_old_voters: true, ..StoreTestingKnobs::default() };
     assert!((0..20).any(|seed| leases_overlap_after_growing(seed, bug)), "the injected bug was not detected");
+}
+
+/// The leader fails after it has sent the entry that leaves the joint configuration.
+#[test]
+fn replica_that_is_elected_while_being_demoted_hands_over_its_lease() {
+    let mut has_learner_led = false;
+    for seed in 0..16 {
+        let world = World::joining(seed, StoreTestingKnobs::default(), 4);
+        has_learner_led |= world.run(async {
+            world.start_all().await;
+            reconfigure(&world, &world.ids[..3], 10_000).await;
+            let (leader, _) = world.wait_for_leader(3_000).await;
+            let (store, demoted) = (world.store(leader).expect("it leads"), (leader + 1) % 3);
+            store.add_learner(FIRST_SHARD, world.ids[3]).await.expect("the learner is added");
+            world.sleep(1_000).await;
+            let voters: Vec<NodeId> =
+                world.ids.iter().copied().filter(|id| *id != world.ids[demoted]).collect();
+            store.begin_voter_change(FIRST_SHARD, &voters).await.expect("the change begins");
+            (0..4).filter(|node| *node != leader).for_each(|node| world.cut(node, leader));
+            world.sleep(150).await;
+            drop(store);
+            world.crash(leader);
+            let is_learner_leading = || {
+                let descriptor = world.store(demoted).and_then(|store| store.descriptor(FIRST_SHARD));
+                let is_learner =
+                    |r: &ReplicaDescriptor| r.store == world.ids[demoted] && r.role() == ReplicaRole::Learner;
+                world.serving() == [demoted]
+                    && descriptor.is_some_and(|shard| shard.replicas.iter().any(is_learner))
+            };
+            let mut has_led = false;
+            for _ in 0..3_000 {
+                world.sleep(1).await;
+                has_led |= is_learner_leading();
+            }
+            assert_ne!(world.wait_for_leader(1_000).await.0, demoted, "seed {seed}");
+            has_led
+        });
+    }
+    assert!(has_learner_led);
 }
 
 #[test]

@@ -127,9 +127,20 @@ impl Replica {
         Ok(planned)
     }
 
-    /// Leaves a joint configuration. If this replica is being demoted, another must lead first.
+    /// Returns whether this leader has to complete a change of voters.
+    ///
+    /// A replica that is being demoted can be elected with the entry that leaves the joint
+    /// configuration in its log. It then leads as a learner, which raft-rs allows, and cannot be
+    /// removed until another replica leads.
+    pub(super) fn is_changing_voters(&self) -> bool {
+        is_joint(&self.descriptor)
+            || self.descriptor.replicas.iter().any(|r| r.replica == self.id && !will_vote(r.role()))
+    }
+
+    /// Leaves a joint configuration. If this replica is being demoted, or has been, it transfers the
+    /// leadership instead.
     pub(super) fn maybe_leave_joint(&mut self, liveness: &StoreLiveness, now: ClockReading) {
-        if !is_joint(&self.descriptor) || self.lease().is_none() {
+        if !self.is_changing_voters() || self.lease().is_none() {
             return;
         }
         let stays = |replica: u64| {

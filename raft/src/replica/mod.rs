@@ -55,7 +55,7 @@ use crate::liveness::{ClockReading, StoreLiveness};
 use crate::store::checksum::ExpectedChecksums;
 use crate::store::{Lease, StoreInner, StoreTestingKnobs};
 use crate::wal::shard_log::ShardLog;
-use membership::{conf_state, is_joint, next_replica};
+use membership::{conf_state, next_replica};
 
 pub(crate) use self::apply::ApplyStats;
 pub(crate) use self::boundary::BoundaryRequest;
@@ -352,7 +352,7 @@ impl Replica {
         if self.is_leader() {
             let mut is_idle = self.transfer_target().is_none()
                 && self.outgoing_snapshots.is_empty()
-                && !is_joint(&self.descriptor);
+                && !self.is_changing_voters();
             if !self.check_transfer_timeout(now, step_nanos) {
                 self.tick_snapshots(now);
                 self.maybe_leave_joint(liveness, now);
