@@ -65,7 +65,13 @@ fn index_and_overload_that_its_function_would_find_do_not_both_commit() {
 }
 
 /// The definition of a function `f` for an index, and a change that alters its results.
-const CHANGES_OF_MEANING: [(&str, &str); 5] = [
+const CHANGES_OF_MEANING: [(&str, &str); 6] = [
+    (
+        "CREATE SCHEMA s; CREATE TEXT SEARCH CONFIGURATION c (COPY = english);
+         CREATE FUNCTION f(x int) RETURNS text IMMUTABLE LANGUAGE plpgsql SET search_path = s, public
+         AS $$ DECLARE name text = 'c'; BEGIN RETURN to_tsvector(name::regconfig, 'dogs ' || x); END $$",
+        "CREATE TEXT SEARCH CONFIGURATION s.c (COPY = simple)",
+    ),
     (
         "CREATE TEXT SEARCH CONFIGURATION c (COPY = english);
          CREATE FUNCTION f(x int) RETURNS text IMMUTABLE LANGUAGE plpgsql

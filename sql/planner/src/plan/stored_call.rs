@@ -408,9 +408,11 @@ impl<'a> Walker<'a> {
                 catalog.all().filter(is_candidate).collect()
             }
         };
-        for object in objects {
+        for object in &objects {
+            // A name that is computed could find a new object of that name first.
+            let namesakes = objects.iter().filter(|other| other.name == object.name).count();
             let definition = (catalog.search_configuration(object.id), catalog.search_dictionary(object.id));
-            self.add_fact((object.id, object.schema, &object.name, format!("{definition:?}")));
+            self.add_fact((object.id, object.schema, &object.name, namesakes, format!("{definition:?}")));
         }
     }
 
