@@ -215,6 +215,8 @@ fn function_whose_results_depend_on_names_or_roles_cannot_be_indexed() {
         // The function is broken now, which must not block unrelated changes.
         client.sql("REVOKE team FROM member").await;
         client.sql("CREATE EXTENSION citext").await;
+        let renamed = client.run("ALTER FUNCTION s.h RENAME TO old_h").await;
+        assert_eq!(renamed.unwrap_err().state(), SqlState::FEATURE_NOT_SUPPORTED);
         client.sql("CREATE TEXT SEARCH CONFIGURATION c (COPY = english)").await;
         client.sql("CREATE TABLE u (language regconfig); CREATE INDEX ON u USING gin (to_tsvector(language, 'dogs'))").await;
         let changed = client.run("ALTER TEXT SEARCH CONFIGURATION c DROP MAPPING FOR asciiword").await;

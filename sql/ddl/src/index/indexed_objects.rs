@@ -77,11 +77,15 @@ fn check_old_keys(
                 continue;
             }
             let body = after.binder().examine_key(key, table)?;
-            let earlier = before.binder().examine_key(key, table).ok();
-            let is_rebound = match earlier.filter(|earlier| earlier.obstacle.is_none()) {
-                Some(earlier) => !body.agrees_with(&key.body_objects, earlier.facts),
-                // The function was broken already, for example by a change to roles.
-                None => body.obstacle.is_none() && !body.agrees_with(&key.body_objects, []),
+            let earlier = before.binder().examine_key(key, table)?;
+            let is_rebound = if earlier.obstacle.is_none() {
+                !body.agrees_with(&key.body_objects, earlier.facts)
+            } else {
+                // The function is broken, for example by a change to roles, so its examination is
+                // incomplete. It may work again later, and must then mean what it did.
+                body.objects != earlier.objects
+                    || !earlier.facts.is_subset(&body.facts)
+                    || !relevant.clone().all(|change| change.is_plain_creation())
             };
             let is_redefined = |change: &&Change<'_>| {
                 key.body_objects.contains(&change.object().id) && change.redefines_type(body.tests_values)
@@ -162,6 +166,14 @@ impl Change<'_> {
 
     fn is_renamed(&self) -> bool {
         self.old.zip(self.new).is_some_and(|(old, new)| (&old.name, old.schema) != (&new.name, new.schema))
+    }
+
+    /// Returns whether it creates a relation, an extension or a text search object.
+    fn is_plain_creation(&self) -> bool {
+        let kind = self.object().kind;
+        self.old.is_none()
+            && (kind.is_relation()
+                || matches!(kind, DescriptorKind::Extension | DescriptorKind::TextSearch(_)))
     }
 
     fn verb(&self) -> &'static str {
