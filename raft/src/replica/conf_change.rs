@@ -137,8 +137,8 @@ impl Replica {
             || self.descriptor.replicas.iter().any(|r| r.replica == self.id && !will_vote(r.role()))
     }
 
-    /// Leaves a joint configuration. If this replica is being demoted, or has been, it transfers the
-    /// leadership instead.
+    /// Leaves a joint configuration. If this replica is being demoted, or has been, it transfers
+    /// the leadership instead.
     pub(super) fn maybe_leave_joint(&mut self, liveness: &StoreLiveness, now: ClockReading) {
         if !self.is_changing_voters() || self.lease().is_none() {
             return;
