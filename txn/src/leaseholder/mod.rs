@@ -125,6 +125,8 @@ pub struct Leaseholder {
     intent_batches: Gate,
     /// Admits the prepare steps that a separate vote follows.
     prepares: Gate,
+    /// The monotonic time before which no move begins.
+    settled_at: AtomicU64,
     /// The transactions of earlier leases that have been handed over.
     reservations: Reservations,
     read_leases: GrantedLeases,
@@ -217,6 +219,7 @@ impl Leaseholder {
             local_scans: Gate::default(),
             intent_batches: Gate::default(),
             prepares: Gate::default(),
+            settled_at: AtomicU64::new(0),
             reservations: Reservations::default(),
             read_leases: GrantedLeases::default(),
             existence_lock_prefix: config.existence_lock_prefix,

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -384,4 +385,96 @@ fn move_waits_for_the_votes_of_a_large_commit() {
             join(txn.commit(), mover).await.0.unwrap_or_else(|error| panic!("{written:?}: {error}"));
         });
     }
+}
+
+/// The move waits for a batch of intents, which waits for a lock whose holder must write intents.
+#[test]
+fn move_does_not_hold_back_the_transaction_that_it_waits_for() {
+    let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1_000, ..DbConfig::default() });
+    cluster.run(async {
+        let db = cluster.db(cluster.start_all().await).unwrap();
+        let write = async |txn: &mut Txn| {
+            txn.put(bytes("p"), vec![0; 2_000].into()).await?;
+            txn.put(bytes("q"), bytes("1")).await
+        };
+        let [mut holder, mut waiter] = [(); 2].map(|()| begin(&db, Isolation::ReadCommitted));
+        holder.begin_statement().await.unwrap();
+        holder.get_for_update(b"p").await.unwrap();
+        waiter.begin_statement().await.unwrap();
+        let waiter = async {
+            let _ = write(&mut waiter).await;
+            drop(waiter);
+        };
+        let mover = async {
+            cluster.sleep_ms(20).await;
+            perform(&cluster, &db, Move::Transfer).await;
+        };
+        let holder = async {
+            cluster.sleep_ms(40).await;
+            let start_ms = cluster.now_ms();
+            write(&mut holder).await.unwrap();
+            holder.commit().await.unwrap();
+            cluster.now_ms() - start_ms
+        };
+        let (elapsed_ms, _) = join(holder, join(waiter, mover)).await;
+        assert!(elapsed_ms < 400, "it was held back for {elapsed_ms} ms");
+    });
+}
+
+/// The commit is prepared at one shard, where it blocks readers, and meets a move at the other.
+#[test]
+fn move_does_not_block_the_readers_of_another_shard() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let db = cluster.db(cluster.start_all().await).unwrap();
+        perform(&cluster, &db, Move::Split).await;
+        let insert = async |keys: &[&str]| {
+            let mut txn = begin(&db, Isolation::ReadCommitted);
+            txn.begin_statement().await.unwrap();
+            txn.insert_new(keys.iter().map(|key| (bytes(key), bytes("1"))).collect()).await.unwrap();
+            txn
+        };
+        let (mut both, mut slow) = (insert(&["c", "e", "p"]).await, insert(&["s", "x"]).await);
+        // Only the first commit is slow. The move waits for it with the gate closed.
+        let is_first = Arc::new(AtomicBool::new(true));
+        for db in (0..NODES).filter_map(|node| cluster.db(node)) {
+            let (runtime, is_first) = (Arc::clone(&db.store().env().runtime), Arc::clone(&is_first));
+            on_fault_point(&db, FaultPoint::TimestampChosen, move || {
+                let ms = if is_first.swap(false, Ordering::SeqCst) { 1_900 } else { 0 };
+                runtime.sleep(Duration::from_millis(ms))
+            });
+        }
+        let mover = async {
+            cluster.sleep_ms(20).await;
+            perform(&cluster, &db, Move::Transfer).await;
+        };
+        let writer = async {
+            cluster.sleep_ms(800).await;
+            both.commit().await.unwrap();
+        };
+        let reader = async {
+            cluster.sleep_ms(900).await;
+            let start_ms = cluster.now_ms();
+            assert_eq!(begin(&db, Isolation::Serializable).get(b"d").await.unwrap(), None);
+            cluster.now_ms() - start_ms
+        };
+        let (elapsed_ms, _) = join(reader, join(join(slow.commit(), mover), writer)).await;
+        assert!(elapsed_ms < 100, "the read took {elapsed_ms} ms");
+    });
+}
+
+#[test]
+fn shard_stays_in_place_just_after_a_failover() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        cluster.crash(cluster.start_all().await);
+        let db = cluster.db(cluster.wait_for_leader(3_000).await).unwrap();
+        let mut elapsed_ms = Vec::new();
+        for at in ["m", "t"] {
+            let start_ms = cluster.now_ms();
+            db.create_shard(&bytes(at), &bytes("w"), &CancelToken::default()).await.unwrap();
+            elapsed_ms.push(cluster.now_ms() - start_ms);
+        }
+        assert!(elapsed_ms[0] > 500 && elapsed_ms[1] < 300, "{elapsed_ms:?}");
+    });
 }

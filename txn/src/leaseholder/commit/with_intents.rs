@@ -73,7 +73,9 @@ impl Leaseholder {
         // The first intents may have been rejected because they belong to another shard, and then
         // so does the record.
         self.check_key(&holder.identity.anchor)?;
-        let (commit_ts, guards) = self.fix_commit_timestamp(holder, node, wait_policy.cancel).await?;
+        let admitted = self.enter(&self.large_commits, wait_policy.cancel).await?;
+        let (commit_ts, guards) = self.fix_commit_timestamp(holder, node).await?;
+        drop(admitted);
         let own = OwnWrites { holder: Some(holder), ..OwnWrites::default() };
         self.validate_locks(locks, commit_ts, wait_policy.cancel).await?;
         if isolation == Isolation::Serializable {
@@ -98,14 +100,13 @@ impl Leaseholder {
         outcome.unwrap_or_else(|_| Err(TxnError::Ambiguous("the node is stopping".into())))
     }
 
-    /// Fixes the transaction's commit timestamp, above every read of its keys.
+    /// Fixes the transaction's commit timestamp, above every read of its keys. The caller must have
+    /// entered the gate of large commits.
     pub(crate) async fn fix_commit_timestamp(
         &self,
         holder: &Arc<IntentHolder>,
         node: NodeId,
-        cancel: &crate::CancelToken,
     ) -> Result<(Timestamp, CommitCountGuards), TxnError> {
-        let _admitted = self.enter(&self.large_commits, cancel).await?;
         if !holder.is_pending() {
             // The gateway repeats a commit that has failed here.
             return Err(leaseholder_changed());

@@ -10,6 +10,9 @@
 //!
 //! A transfer, split or merge therefore lets those in progress finish, and makes new ones wait
 //! until the lease has ended or the move is abandoned. It also recalls the shard's read leases.
+//!
+//! An operation in progress may be waiting for a lock whose holder is held back. The first attempts
+//! are therefore brief, and let the waiting operations pass if they fail.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -26,6 +29,14 @@ const RESOLUTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a move waits for each kind of write that it would only interrupt.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The number of attempts that wait for only [`BRIEF_TIMEOUT`], and the pause after each.
+const BRIEF_ATTEMPTS: u32 = 3;
+const BRIEF_TIMEOUT: Duration = Duration::from_millis(100);
+const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a shard stays in place after a failover.
+const SETTLE_TIME: Duration = Duration::from_millis(700);
 
 /// How long a move waits for scans.
 const SCAN_TIMEOUT: Duration = Duration::from_millis(200);
@@ -124,6 +135,32 @@ impl Leaseholder {
     /// keys cannot move until its intents are resolved. Fails if that takes too long.
     #[boxed]
     pub(crate) async fn prepare_move<'a>(&'a self, kind: Move) -> Result<[Closed<'a>; 4], TxnError> {
+        let env = self.store.env();
+        let settled_at = self.settled_at.load(Ordering::Relaxed);
+        if let Some(left) = settled_at.checked_sub(env.clock.monotonic_nanos()) {
+            env.runtime.sleep(Duration::from_nanos(left)).await;
+        }
+        let mut attempts = 0;
+        let [commits, batches, prepares] = loop {
+            if let Some(closed) = self.drain_writes(kind, attempts < BRIEF_ATTEMPTS).await? {
+                break closed;
+            }
+            attempts += 1;
+            env.runtime.sleep(ATTEMPT_PAUSE).await;
+        };
+        while let Some(start) = self.read_leases.find(|_, _| true) {
+            self.recall_read_lease(start, &CancelToken::default()).await?;
+        }
+        let scans = self.local_scans.close();
+        self.poll_until(SCAN_TIMEOUT, || self.local_scans.is_empty()).await;
+        Ok([commits, batches, prepares, scans])
+    }
+
+    /// Closes the gates of writes, and waits for the admitted ones. A brief attempt that times out
+    /// reopens them and returns `None`.
+    async fn drain_writes(&self, kind: Move, is_brief: bool) -> Result<Option<[Closed<'_>; 3]>, TxnError> {
+        let is_brief = is_brief && !self.has_lost_lease();
+        let limit = |timeout| if is_brief { BRIEF_TIMEOUT } else { timeout };
         let commits = self.large_commits.close();
         let is_settled =
             |holder: &IntentHolder| holder.is_pending() || kind == Move::Transfer && holder.is_committed();
@@ -132,22 +169,30 @@ impl Leaseholder {
             self.large_commits.is_empty()
                 && self.intent_holders.list().iter().all(|holder| is_settled(holder))
         };
-        if !self.poll_until(timeout, is_drained).await && kind == Move::Keys {
-            return Err(TxnError::Unavailable(UnavailableCause::LargeTransaction {
-                shard: self.shard_id,
-                timeout_ms: timeout.as_millis() as u64,
-            }));
+        match self.poll_until(limit(timeout), is_drained).await {
+            false if is_brief => return Ok(None),
+            false if kind == Move::Keys => {
+                return Err(TxnError::Unavailable(UnavailableCause::LargeTransaction {
+                    shard: self.shard_id,
+                    timeout_ms: timeout.as_millis() as u64,
+                }));
+            }
+            _ => {}
         }
         let batches = self.intent_batches.close();
-        self.poll_until(WRITE_TIMEOUT, || self.intent_batches.is_empty()).await;
-        let prepares = self.prepares.close();
-        self.poll_until(WRITE_TIMEOUT, || !self.prepared.is_any_before_vote()).await;
-        while let Some(start) = self.read_leases.find(|_, _| true) {
-            self.recall_read_lease(start, &CancelToken::default()).await?;
+        if !self.poll_until(limit(WRITE_TIMEOUT), || self.intent_batches.is_empty()).await && is_brief {
+            return Ok(None);
         }
-        let scans = self.local_scans.close();
-        self.poll_until(SCAN_TIMEOUT, || self.local_scans.is_empty()).await;
-        Ok([commits, batches, prepares, scans])
+        let prepares = self.prepares.close();
+        let have_voted = self.poll_until(limit(WRITE_TIMEOUT), || !self.prepared.is_any_before_vote()).await;
+        Ok((have_voted || !is_brief).then_some([commits, batches, prepares]))
+    }
+
+    /// Delays moves of this shard, whose previous leaseholder has failed. Otherwise one outage
+    /// could follow the other before the waiting clients are served.
+    pub(super) fn delay_moves(&self) {
+        let now = self.store.env().clock.monotonic_nanos();
+        self.settled_at.store(now + SETTLE_TIME.as_nanos() as u64, Ordering::Relaxed);
     }
 
     /// Returns whether `condition` has become true within `timeout`.

@@ -142,6 +142,11 @@ impl Leaseholder {
             );
             has_handover.fetch_or(handed_over.is_some(), Ordering::Relaxed);
         }
+        if !has_handover.load(Ordering::Relaxed)
+            && replicas.keys().any(|node| self.store.is_unresponsive(*node))
+        {
+            self.delay_moves();
+        }
         (reported, handed_over.unwrap_or_default())
     }
 

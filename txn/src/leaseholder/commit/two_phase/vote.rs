@@ -103,7 +103,15 @@ impl Leaseholder {
         }
         let mut guards = PreparedGuards::default();
         if let Some(holder) = &holder {
-            guards.counted = self.fix_commit_timestamp(holder, requester.node, wait_policy.cancel).await?.1;
+            // Waiting for a move would block the readers of the shards that are prepared already.
+            let _admitted = match self.large_commits.try_enter() {
+                Some(admitted) => self.lease().map(|_| Some(admitted))?,
+                None if mode == PrepareMode::Wait => {
+                    self.enter(&self.large_commits, wait_policy.cancel).await?
+                }
+                None => return Ok(None),
+            };
+            guards.counted = self.fix_commit_timestamp(holder, requester.node).await?.1;
         } else if !writes.is_empty() {
             let mut latch;
             if mode == PrepareMode::Wait {
