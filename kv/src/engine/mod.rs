@@ -18,11 +18,13 @@ pub mod rocks;
 #[cfg(batched_iterator)]
 mod rocks_iter;
 mod rocks_public_iter;
+mod row_cache;
 
 pub use ascending::AscendingReader;
 pub use mem::MemEngine;
 pub use overlay::OverlayEngine;
 pub use rocks::{IteratorKind, RocksEngine, RocksOptions};
+pub(crate) use row_cache::RowCache;
 
 /// A column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

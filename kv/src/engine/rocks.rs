@@ -10,7 +10,7 @@ use std::ffi::CStr;
 use std::path::{Path, PathBuf};
 use std::ptr::NonNull;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use rocksdb::compaction_filter::{CompactionFilter, Decision};
@@ -25,8 +25,8 @@ use rocksdb::{
 use super::rocks_iter::BatchedIter;
 use super::rocks_public_iter::PublicIter;
 use super::{
-    BEYOND_ALL_KEYS, Cf, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, SstWriter, WriteBatch,
-    WriteOp,
+    BEYOND_ALL_KEYS, Cf, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, RowCache, SstWriter,
+    WriteBatch, WriteOp,
 };
 use crate::damage::DamageFlag;
 use crate::thresholds::{self, FilterThresholds, SharedThresholds, Thresholds};
@@ -44,7 +44,8 @@ pub trait SpaceReserve: std::fmt::Debug + Send + Sync {
 /// Options for opening a [`RocksEngine`].
 #[derive(Clone, Debug)]
 pub struct RocksOptions {
-    /// Capacity of the block cache, which all column families share. Memory is allocated on demand.
+    /// Capacity of the block cache, which all column families share, and of the row cache. The
+    /// latter takes up to a quarter. Memory is allocated on demand.
     pub cache_bytes: usize,
     /// Background threads for flushes and compactions.
     pub background_jobs: i32,
@@ -118,6 +119,11 @@ pub struct RocksEngine {
     db: Box<DB>,
     path: PathBuf,
     cache: Cache,
+    rows: RowCache,
+    /// See [`RocksOptions::cache_bytes`].
+    cache_bytes: usize,
+    /// The part of `cache_bytes` that the block cache leaves to `rows`.
+    row_cache_share: AtomicUsize,
     thresholds: Arc<SharedThresholds>,
     read: ReadOptions,
     read_flushed: ReadOptions,
@@ -306,6 +312,9 @@ impl RocksEngine {
             db,
             path: path.to_path_buf(),
             cache,
+            rows: RowCache::new(options.cache_bytes / 4),
+            cache_bytes: options.cache_bytes,
+            row_cache_share: AtomicUsize::new(0),
             thresholds,
             read,
             read_flushed,
@@ -549,9 +558,12 @@ impl RocksEngine {
         self.prepare_file_write()?;
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
-        self.db
-            .ingest_external_file_cf_opts(self.handle(cf), &options, vec![&stage.unfinished])
-            .map_err(|error| self.damage.observe(write_error("load", error)))?;
+        let ingest = || {
+            self.db
+                .ingest_external_file_cf_opts(self.handle(cf), &options, vec![&stage.unfinished])
+                .map_err(|error| self.damage.observe(write_error("load", error)))
+        };
+        if cf == Cf::Data { self.rows.ingest(&first, &last, ingest) } else { ingest() }?;
         self.loaded.lock().entry(cf).or_default().add(first, last);
         Ok(())
     }
@@ -559,6 +571,20 @@ impl RocksEngine {
     /// Returns the size of the block cache's contents in bytes.
     pub fn cache_usage(&self) -> usize {
         self.cache.get_usage()
+    }
+
+    /// Returns the size of the row cache's contents in bytes.
+    pub fn row_cache_usage(&self) -> usize {
+        self.rows.bytes()
+    }
+
+    /// Resizes the block cache to what the row cache leaves, in steps of 1/64 of their capacity.
+    fn share_cache(&self) {
+        let used = self.rows.bytes().min(self.cache_bytes);
+        if used.abs_diff(self.row_cache_share.load(Ordering::Relaxed)) > self.cache_bytes / 64 {
+            self.row_cache_share.store(used, Ordering::Relaxed);
+            self.cache.clone().set_capacity(self.cache_bytes - used);
+        }
     }
 
     fn int_property(&self, cf: Cf, name: &str) -> u64 {
@@ -608,7 +634,13 @@ impl RocksEngine {
 
 impl Engine for RocksEngine {
     fn get(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
-        self.get_with(cf, key, &self.read, out)
+        if cf != Cf::Data {
+            return self.get_with(cf, key, &self.read, out);
+        }
+        self.rows.get(key, out, |out| {
+            self.share_cache();
+            self.get_with(cf, key, &self.read, out)
+        })
     }
 
     fn get_flushed(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
@@ -639,7 +671,11 @@ impl Engine for RocksEngine {
                 }
             }
         }
-        self.db.write_opt(out, &self.write).map_err(|error| self.damage.observe(write_error("write", error)))
+        self.share_cache();
+        self.rows.write(batch, || {
+            let written = self.db.write_opt(out, &self.write);
+            written.map_err(|error| self.damage.observe(write_error("write", error)))
+        })
     }
 
     fn flush(&self) -> Result<()> {
@@ -746,9 +782,12 @@ impl Engine for RocksEngine {
         }
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
-        self.db
-            .ingest_external_file_cf_opts(self.handle(cf), &options, links)
-            .map_err(|error| self.damage.observe(write_error("ingest", error)))
+        let ingest = || {
+            self.db
+                .ingest_external_file_cf_opts(self.handle(cf), &options, links)
+                .map_err(|error| self.damage.observe(write_error("ingest", error)))
+        };
+        if cf == Cf::Data { self.rows.ingest(&[], &[], ingest) } else { ingest() }
     }
 
     fn load(&self, cf: Cf, entries: &mut EntrySource<'_>) -> Result<()> {

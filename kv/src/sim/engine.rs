@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::engine::{
-    Cf, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, SharedEngine, SstWriter, WriteBatch,
-    WriteOp,
+    Cf, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, RowCache, SharedEngine, SstWriter,
+    WriteBatch, WriteOp,
 };
 use crate::thresholds::{FilterThresholds, Thresholds};
 use crate::{Error, Result};
@@ -12,20 +12,24 @@ use crate::{Error, Result};
 use super::executor::SimRuntime;
 use super::trace::{Digest, Trace, hash_bytes};
 
+/// Small enough for evictions to be common.
+const ROW_CACHE_BYTES: usize = 16 << 10;
+
 /// Wraps an engine for one incarnation of a simulated node.
 ///
 /// It hashes every operation and result into the trace, and counts operations for scheduled
 /// crashes. It rejects writes after the incarnation has ended, because destructors that run during
-/// a crash must not reach the engine.
+/// a crash must not reach the engine. Like the production engine, it has a row cache.
 pub struct TracedEngine {
     inner: SharedEngine,
+    rows: RowCache,
     runtime: SimRuntime,
     trace: Trace,
 }
 
 impl TracedEngine {
     pub fn new(inner: SharedEngine, runtime: SimRuntime, trace: Trace) -> TracedEngine {
-        TracedEngine { inner, runtime, trace }
+        TracedEngine { inner, rows: RowCache::new(ROW_CACHE_BYTES), runtime, trace }
     }
 
     /// Counts an operation and returns whether it may become durable. Fails if the node has
@@ -47,7 +51,8 @@ impl TracedEngine {
 
 impl Engine for TracedEngine {
     fn get(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
-        let found = self.inner.get(cf, key, out)?;
+        let read = |out: &mut Vec<u8>| self.inner.get(cf, key, out);
+        let found = if cf == Cf::Data { self.rows.get(key, out, read) } else { read(out) }?;
         self.trace_read("get", cf, key, found, out);
         Ok(found)
     }
@@ -76,7 +81,7 @@ impl Engine for TracedEngine {
             let ops: Vec<String> = batch.ops.iter().map(format_op).collect();
             format!("write {}", ops.join("; "))
         });
-        self.inner.write(batch)
+        self.rows.write(batch, || self.inner.write(batch))
     }
 
     fn flush(&self) -> Result<()> {
@@ -130,7 +135,7 @@ impl Engine for TracedEngine {
     fn ingest(&self, cf: Cf, names: &[String]) -> Result<()> {
         let powered = self.operation()?;
         self.trace.event("engine", &[5, cf as u64], || format!("ingest {} {names:?}", cf.name()));
-        if powered { self.inner.ingest(cf, names) } else { Ok(()) }
+        if powered { self.rows.ingest(&[], &[], || self.inner.ingest(cf, names)) } else { Ok(()) }
     }
 
     fn load(&self, cf: Cf, entries: &mut EntrySource<'_>) -> Result<()> {
@@ -143,7 +148,7 @@ impl Engine for TracedEngine {
         })?;
         let (a, b) = digest.value();
         self.trace.event("engine", &[8, cf as u64, a, b], || format!("load {}", cf.name()));
-        if powered { self.inner.load(cf, entries) } else { Ok(()) }
+        if powered { self.rows.ingest(&[], &[], || self.inner.load(cf, entries)) } else { Ok(()) }
     }
 
     fn should_bulk_load(&self, entries: usize, bytes: usize) -> bool {

@@ -74,7 +74,7 @@ pub struct NodeConfig {
     pub insecure: bool,
     /// Names and values of the cluster settings of a new cluster. An existing cluster ignores them.
     pub bootstrap_settings: Vec<(String, String)>,
-    /// Block cache size.
+    /// Combined size of the block cache and the row cache.
     pub cache_bytes: usize,
     /// Maximum number of concurrent sessions.
     pub max_connections: usize,
@@ -572,6 +572,7 @@ impl http::StatusProvider for HttpStatus {
             metrics.gauge("memtable_bytes", "Bytes in memtables", engine.memtable_bytes);
             metrics.gauge("table_bytes", "Bytes of live SST files", engine.table_bytes);
             metrics.gauge("block_cache_bytes", "Bytes in the block cache", cache.cache_usage() as u64);
+            metrics.gauge("row_cache_bytes", "Bytes in the row cache", cache.row_cache_usage() as u64);
             opened.store.metrics().register(metrics.registry());
             if let Some(sql) = self.state.sql_metrics.get() {
                 sql.register(metrics.registry());

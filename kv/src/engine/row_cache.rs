@@ -1,0 +1,334 @@
+//! The row cache: the newest versions of recently read or written keys, by key.
+//!
+//! A point read in an LSM tree probes a filter for each sorted run, searches an index, and decodes
+//! part of a block. That takes several microseconds even if all blocks are in memory. This cache
+//! answers with one hash lookup. Eviction follows S3-FIFO (Yang et al., SOSP 2023), so keys that
+//! are used once do not displace the others.
+//!
+//! Only `data` entries with a payload are cached. Compaction filters never drop those.
+//!
+//! # Consistency
+//!
+//! A read through the cache returns what the engine would have returned at some moment during the
+//! call (invariant `row-cache`). Writes are numbered and run one at a time:
+//!
+//! - A write updates the cache *before* the engine, and stamps its entries with its number. An
+//!   entry is used only after that write has finished, and until then reads go to the engine.
+//! - A read adds what it found, stamped with the last write that had finished before it began. It
+//!   adds nothing if a later write has touched the key's stripe.
+//! - A range deletion or an ingestion voids the entries with lower stamps, by key prefix.
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use hashbrown::DefaultHashBuilder;
+use parking_lot::{Mutex, RwLock};
+use quick_cache::Weighter;
+use quick_cache::unsync::{Cache, DefaultLifecycle};
+
+use super::{Cf, WriteBatch, WriteOp};
+use crate::Result;
+use crate::mvcc::block::COMMON_PREFIX_LEN;
+use crate::version::HEADER_LEN;
+
+/// Larger values are not cached, because copying them costs as much as finding them.
+const MAX_VALUE_BYTES: usize = 4 << 10;
+
+/// The memory of an entry beyond its key and value: its slot, its place in the hash table, and
+/// their unused capacity.
+const ENTRY_OVERHEAD_BYTES: usize = 112;
+
+/// Each stripe has its own lock, and at least [`MIN_STRIPE_BYTES`] if there are several.
+const MAX_STRIPES: usize = 64;
+const MIN_STRIPE_BYTES: usize = 1 << 20;
+
+/// The number of classes of key prefixes that can be voided separately.
+const PREFIX_CLASSES: u64 = 1024;
+
+/// A cache of `data` entries. Its engine must pass all changes of `data` through it.
+pub struct RowCache {
+    stripes: Box<[RwLock<Stripe>]>,
+    /// The number of the last write that has finished. Only grows.
+    finished: AtomicU64,
+    /// Held during a write.
+    writing: Mutex<()>,
+    /// For each class of prefixes, the lowest valid stamp. Only grows.
+    min_stamps: Box<[AtomicU64]>,
+    /// The number of ingestions in progress. No entry is used meanwhile.
+    ingestions: AtomicUsize,
+    bytes: AtomicUsize,
+}
+
+struct Stripe {
+    /// By the checksum of the key. Keys with the same checksum replace each other.
+    entries: Cache<u32, Entry, EntryBytes, DefaultHashBuilder>,
+    /// The number of the last write of any of its keys.
+    last_write: u64,
+}
+
+struct Entry {
+    stamp: u64,
+    key_len: usize,
+    key_and_value: Box<[u8]>,
+}
+
+#[derive(Clone)]
+struct EntryBytes;
+
+impl Weighter<u32, Entry> for EntryBytes {
+    fn weight(&self, _: &u32, entry: &Entry) -> u64 {
+        (entry.key_and_value.len() + ENTRY_OVERHEAD_BYTES) as u64
+    }
+}
+
+impl RowCache {
+    /// Creates a cache that grows to about `capacity` bytes.
+    pub fn new(capacity: usize) -> RowCache {
+        let stripes = (capacity / MIN_STRIPE_BYTES).clamp(1, MAX_STRIPES);
+        let stripe = |_| {
+            let (hasher, lifecycle) = (DefaultHashBuilder::default(), DefaultLifecycle::default());
+            let entries = Cache::with((capacity / stripes) as u64, EntryBytes, hasher, lifecycle);
+            RwLock::new(Stripe { entries, last_write: 0 })
+        };
+        RowCache {
+            stripes: (0..stripes).map(stripe).collect(),
+            finished: AtomicU64::new(0),
+            writing: Mutex::new(()),
+            min_stamps: (0..PREFIX_CLASSES).map(|_| AtomicU64::new(0)).collect(),
+            ingestions: AtomicUsize::new(0),
+            bytes: AtomicUsize::new(0),
+        }
+    }
+
+    /// Returns the memory in use, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Like [`super::Engine::get`] for `data`. Calls `read` if the key is not cached.
+    #[inline]
+    pub fn get(
+        &self,
+        key: &[u8],
+        out: &mut Vec<u8>,
+        read: impl FnOnce(&mut Vec<u8>) -> Result<bool>,
+    ) -> Result<bool> {
+        let (stripe, id) = self.stripe_of(key);
+        let finished = self.finished.load(Ordering::SeqCst);
+        if self.ingestions.load(Ordering::SeqCst) == 0
+            && let Some(entry) = stripe.read().entries.get(&id)
+            && (self.min_stamp(prefix_of(key)).load(Ordering::SeqCst)..=finished).contains(&entry.stamp)
+            && let (cached, value) = entry.key_and_value.split_at(entry.key_len)
+            && cached == key
+        {
+            out.clear();
+            out.extend_from_slice(value);
+            return Ok(true);
+        }
+        let exists = read(out)?;
+        if exists && is_cacheable(out) {
+            let entry = Entry::new(key, out, finished);
+            let mut stripe = stripe.write();
+            if stripe.last_write <= finished {
+                self.set(&mut stripe, id, Some(entry));
+            }
+        }
+        Ok(exists)
+    }
+
+    /// Calls `write`, which must apply `batch` to the engine, and updates the cache.
+    pub fn write(&self, batch: &WriteBatch, write: impl FnOnce() -> Result<()>) -> Result<()> {
+        let _writing = self.writing.lock();
+        let (number, mut deletes_range) = (self.finished.load(Ordering::SeqCst) + 1, false);
+        for op in &batch.ops {
+            if let WriteOp::DeleteRange { cf: Cf::Data, start, end } = op {
+                self.void(start, end, number);
+                deletes_range = true;
+            }
+        }
+        for op in &batch.ops {
+            let (key, value) = match op {
+                // The range may include the key.
+                WriteOp::Put { cf: Cf::Data, key, value } => (key, Some(value).filter(|_| !deletes_range)),
+                WriteOp::Delete { cf: Cf::Data, key } => (key, None),
+                _ => continue,
+            };
+            let entry = value.filter(|value| is_cacheable(value)).map(|value| Entry::new(key, value, number));
+            let (stripe, id) = self.stripe_of(key);
+            let mut stripe = stripe.write();
+            stripe.last_write = number;
+            self.set(&mut stripe, id, entry);
+        }
+        let outcome = write();
+        // The entries of a failed write are void too.
+        let number = number + u64::from(outcome.is_err());
+        if outcome.is_err() {
+            self.void(&[], &[], number);
+        }
+        self.finished.store(number, Ordering::SeqCst);
+        outcome
+    }
+
+    /// Calls `ingest`, which may change any key of `data` from `first` to `last` inclusive. An empty
+    /// `last` means no upper bound. Writes can proceed meanwhile.
+    pub fn ingest(&self, first: &[u8], last: &[u8], ingest: impl FnOnce() -> Result<()>) -> Result<()> {
+        self.ingestions.fetch_add(1, Ordering::SeqCst);
+        let outcome = ingest();
+        let _writing = self.writing.lock();
+        let number = self.finished.load(Ordering::SeqCst) + 1;
+        self.void(first, last, number);
+        self.finished.store(number, Ordering::SeqCst);
+        self.ingestions.fetch_sub(1, Ordering::SeqCst);
+        outcome
+    }
+
+    /// Voids the entries from `first` to `last` whose stamps are below `number`, and some others.
+    fn void(&self, first: &[u8], last: &[u8], number: u64) {
+        let (first, last) = (prefix_of(first), if last.is_empty() { u64::MAX } else { prefix_of(last) });
+        for prefix in (first..=last).take(PREFIX_CLASSES as usize) {
+            self.min_stamp(prefix).store(number, Ordering::SeqCst);
+        }
+    }
+
+    fn min_stamp(&self, prefix: u64) -> &AtomicU64 {
+        &self.min_stamps[(prefix % PREFIX_CLASSES) as usize]
+    }
+
+    fn stripe_of(&self, key: &[u8]) -> (&RwLock<Stripe>, u32) {
+        let id = crc32c::crc32c(key);
+        (&self.stripes[((u64::from(id) * self.stripes.len() as u64) >> 32) as usize], id)
+    }
+
+    /// Adds, replaces or removes an entry.
+    fn set(&self, stripe: &mut Stripe, id: u32, entry: Option<Entry>) {
+        let before = stripe.entries.weight();
+        match entry {
+            Some(entry) => stripe.entries.insert(id, entry),
+            None => drop(stripe.entries.remove(&id)),
+        }
+        let growth = stripe.entries.weight().wrapping_sub(before);
+        if growth != 0 {
+            self.bytes.fetch_add(growth as usize, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Entry {
+    fn new(key: &[u8], value: &[u8], stamp: u64) -> Entry {
+        Entry { stamp, key_len: key.len(), key_and_value: [key, value].concat().into() }
+    }
+}
+
+/// Excludes tombstones, and the entries of indexes that are only scanned.
+fn is_cacheable(stored: &[u8]) -> bool {
+    (HEADER_LEN + 1..=MAX_VALUE_BYTES).contains(&stored.len())
+}
+
+/// Returns the leading bytes of a key, which identify its table or index, as a number that does not
+/// decrease with the key.
+fn prefix_of(key: &[u8]) -> u64 {
+    (0..COMMON_PREFIX_LEN).fold(0, |prefix, at| prefix << 8 | u64::from(key.get(at).copied().unwrap_or(0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::Error;
+    use crate::engine::{Engine, MemEngine};
+
+    fn value(number: u8) -> Vec<u8> {
+        vec![number; HEADER_LEN + usize::from(number % 4) * 200]
+    }
+
+    fn put(key: &'static str, number: u8) -> WriteBatch {
+        let mut batch = WriteBatch::default();
+        batch.put(Cf::Data, key, value(number));
+        batch
+    }
+
+    fn get(cache: &RowCache, engine: &MemEngine, key: &[u8]) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
+        cache.get(key, &mut out, |out| engine.get(Cf::Data, key, out)).unwrap().then_some(out)
+    }
+
+    fn is_cached(cache: &RowCache, key: &str) -> bool {
+        cache.get(key.as_bytes(), &mut Vec::new(), |_| Ok(false)).unwrap()
+    }
+
+    #[test]
+    fn reads_follow_the_engine_during_a_write() {
+        let (cache, engine) = (RowCache::new(1 << 20), MemEngine::default());
+        for (number, before) in [(1, None), (2, Some(value(1)))] {
+            let batch = put("k", number);
+            let write = || {
+                assert_eq!(get(&cache, &engine, b"k"), before);
+                engine.write(&batch)?;
+                assert_eq!(get(&cache, &engine, b"k"), Some(value(number)));
+                Ok(())
+            };
+            cache.write(&batch, write).unwrap();
+            assert!(is_cached(&cache, "k"));
+        }
+        cache.write(&put("k", 3), || Err(Error::Io("the disk is full".into()))).unwrap_err();
+        assert_eq!(get(&cache, &engine, b"k"), Some(value(2)));
+    }
+
+    #[test]
+    fn read_that_a_change_overtakes_is_not_cached() {
+        let mut clear = WriteBatch::default();
+        clear.delete_range(Cf::Data, "a", "z");
+        for (batch, is_ingested) in [(put("k", 2), false), (put("k", 2), true), (clear, false)] {
+            let (cache, engine) = (RowCache::new(1 << 20), MemEngine::default());
+            engine.write(&put("k", 1)).unwrap();
+            let read = |out: &mut Vec<u8>| {
+                let exists = engine.get(Cf::Data, b"k", out);
+                let write = || engine.write(&batch);
+                if is_ingested { cache.ingest(b"k", b"k", write) } else { cache.write(&batch, write) }?;
+                exists
+            };
+            cache.get(b"k", &mut Vec::new(), read).unwrap();
+            assert_ne!(get(&cache, &engine, b"k"), Some(value(1)));
+        }
+    }
+
+    #[test]
+    fn ingestion_keeps_the_entries_of_other_tables() {
+        let cache = RowCache::new(1 << 20);
+        for key in ["tab/1a", "tab/2a"] {
+            cache.write(&put(key, 1), || Ok(())).unwrap();
+        }
+        cache.ingest(b"tab/1", b"tab/1z", || Ok(())).unwrap();
+        assert_eq!([is_cached(&cache, "tab/1a"), is_cached(&cache, "tab/2a")], [false, true]);
+    }
+
+    proptest! {
+        #[test]
+        fn agrees_with_the_engine_and_stays_within_its_capacity(
+            capacity in prop_oneof![Just(0_usize), Just(600), Just(3_000), Just(1 << 22)],
+            batches in prop::collection::vec(
+                (any::<bool>(), prop::collection::vec((0_u8..8, 0_u8..12, any::<u8>()), 1..5)), 1..30),
+        ) {
+            let (cache, engine) = (RowCache::new(capacity), MemEngine::default());
+            let key = |number: u8| vec![1, 0, 0, 0, number / 3, number % 3];
+            for (is_ingested, ops) in batches {
+                let mut batch = WriteBatch::default();
+                for (kind, at, other) in ops {
+                    match kind {
+                        0 => batch.delete(Cf::Data, key(at)),
+                        1 => batch.delete_range(Cf::Data, key(at), key(at + 1 + other % 5)),
+                        _ => batch.put(Cf::Data, key(at), value(other)),
+                    }
+                }
+                let write = || engine.write(&batch);
+                if is_ingested { cache.ingest(&[], &[], write) } else { cache.write(&batch, write) }.unwrap();
+                for key in (0..12).map(key) {
+                    let mut stored = Vec::new();
+                    let exists = engine.get(Cf::Data, &key, &mut stored).unwrap();
+                    prop_assert_eq!(get(&cache, &engine, &key), exists.then_some(stored));
+                }
+                prop_assert!(cache.bytes() <= capacity);
+            }
+        }
+    }
+}
