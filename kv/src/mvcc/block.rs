@@ -23,7 +23,7 @@ use super::{
     LockValue, ProvisionalValue, SeqNum, Strength, TxnId, decode_lock_value, for_each_lock, lock_key,
 };
 use crate::effects::RawWrite;
-use crate::engine::Engine;
+use crate::engine::{Cf, Engine};
 pub use crate::proto::Block;
 use crate::{Error, Result};
 
@@ -62,6 +62,19 @@ pub struct Rows {
 pub type RowOffsets = (Range<usize>, Option<Range<usize>>);
 
 impl Rows {
+    /// Skips the rows before `key`, and returns its row if that is next.
+    pub fn seek(&mut self, key: &[u8]) -> Result<Option<Row>> {
+        loop {
+            let before = self.offset;
+            let Some((own, _)) = self.next_offsets().transpose()? else { return Ok(None) };
+            let order = self.entries[own].cmp(key);
+            if order.is_ge() {
+                self.offset = before;
+                return if order.is_eq() { self.next().transpose() } else { Ok(None) };
+            }
+        }
+    }
+
     /// Advances to the next row and returns its offsets.
     #[inline]
     pub fn next_offsets(&mut self) -> Option<Result<RowOffsets>> {
@@ -198,27 +211,30 @@ pub fn split(stored: &RawWrite, txn_id: &TxnId, at: &[u8]) -> Result<Option<[Raw
     ]))
 }
 
-/// Returns the sequence number and rows of the transaction's block that covers `key`. The block
-/// starts at `first`, or later if a range split divided it. Returns no rows if it has been
-/// resolved.
+/// Returns the transaction's block that covers `key`, or `None` if it has been resolved. The block
+/// starts at `first`, or later if a range split divided it.
 pub fn read_covering_block(
     engine: &dyn Engine,
     txn_id: &TxnId,
     first: &[u8],
     key: &[u8],
-) -> Result<(SeqNum, Vec<Row>)> {
-    let mut found = (0, Vec::new());
-    let next_key = [key, &[0]].concat();
-    for_each_lock(engine, first, &next_key, &mut |_, strength, holder, stored, value| {
-        if strength != Strength::Block || holder != *txn_id {
-            return Ok(true);
+) -> Result<Option<Block>> {
+    let covering = |stored: &[u8], value: Bytes| {
+        decode_block(stored, value).map(|(_, block)| (&block.last[..] >= key).then_some(block))
+    };
+    // A point lookup is much cheaper than opening an iterator.
+    let (stored, mut value) = (lock_key(first, Strength::Block, txn_id), Vec::new());
+    if engine.get(Cf::Lock, &stored, &mut value)?
+        && let Some(block) = covering(&stored, value.into())?
+    {
+        return Ok(Some(block));
+    }
+    let mut found = None;
+    for_each_lock(engine, first, &[key, &[0]].concat(), &mut |_, strength, holder, stored, value| {
+        if strength == Strength::Block && holder == *txn_id {
+            found = covering(stored, Bytes::copy_from_slice(value))?;
         }
-        let (_, block) = decode_block(stored, Bytes::copy_from_slice(value))?;
-        if &block.last[..] < key {
-            return Ok(true);
-        }
-        found = (block.seq, block.rows().collect::<Result<_>>()?);
-        Ok(false)
+        Ok(found.is_none())
     })?;
     Ok(found)
 }
@@ -335,6 +351,14 @@ mod tests {
             assert_eq!(halves.concat(), rows[..512]);
             assert!(split(&stored, &id, b"table9").expect("well-formed").is_none());
         }
+    }
+
+    #[test]
+    fn seek_finds_ascending_keys() {
+        let rows = [row(2, Some("value")), row(4, None), row(6, Some(""))];
+        let mut cursor = pack(&rows, 1)[0].block.rows();
+        let found = [1, 2, 3, 6, 7].map(|number| cursor.seek(&row(number, None).0).expect("well-formed"));
+        assert_eq!(found, [None, Some(rows[0].clone()), None, Some(rows[2].clone()), None]);
     }
 
     /// A new leaseholder keeps the last key of every unresolved block.

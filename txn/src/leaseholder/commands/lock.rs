@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::mvcc::{self, SeqNum};
+use cairn_kv::mvcc::SeqNum;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{FaultPoint, injected};
 
@@ -92,10 +92,6 @@ impl Drop for LockGuard {
         }
     }
 }
-
-/// Maximum number of stored lock entries examined for one key. Other transactions' shared locks may
-/// precede an intent.
-const MAX_LOCKS_PER_KEY: usize = 64;
 
 impl Leaseholder {
     /// Locks `key`, waiting for other transactions. Returns `None` if it was already held strongly
@@ -385,27 +381,15 @@ impl Leaseholder {
         if self.intent_holders.is_empty() {
             return Ok(None);
         }
-        let end = next_key(key);
-        if !self.intent_holders.may_overlap(key, &end, own) {
-            return Ok(None);
+        // An unregistered transaction has either finished, or has its keys latched
+        // ([`crate::leaseholder::commit::two_phase`]).
+        let candidates = self.intent_holders.candidates_for(key, own);
+        for holder in &candidates {
+            if holder.read_single(self.engine(), key)?.is_some() {
+                return Ok(Some(Arc::clone(holder)));
+            }
         }
-        let locks = mvcc::locks(self.engine(), key, &end, MAX_LOCKS_PER_KEY)?;
-        let mut others = locks.iter().filter(|lock| own.is_none_or(|own| own.identity.txn_id != lock.txn_id));
-        // An unregistered transaction has either finished between the two checks, or has its keys
-        // latched ([`crate::leaseholder::commit::two_phase`]).
-        match others.find_map(|lock| self.intent_holders.find(&lock.txn_id)) {
-            Some(holder) => Ok(Some(holder)),
-            None => self.block_of_other(key, own),
-        }
-    }
-
-    /// Returns another transaction that has `key` in an intent block.
-    fn block_of_other(
-        &self,
-        key: &[u8],
-        own: Option<&Arc<IntentHolder>>,
-    ) -> Result<Option<Arc<IntentHolder>>, TxnError> {
-        for holder in self.intent_holders.with_block_containing(key, own) {
+        for holder in candidates {
             if BlockReader::new(&holder).find(self.engine(), key)?.is_some() {
                 return Ok(Some(holder));
             }

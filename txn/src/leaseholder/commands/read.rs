@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::engine::{Cf, Engine};
-use cairn_kv::mvcc::block::{self, Block, Row as BlockRow};
+use cairn_kv::mvcc::block::{self, Block, Rows};
 use cairn_kv::mvcc::{self, LockValue, RowVisitor, Scanner, SeqNum, Strength, TombstoneCache, TxnId};
 use cairn_kv::version::{in_span, physical_end};
 use cairn_raft::{injected, unless_injected};
@@ -65,18 +65,16 @@ fn written(value: Option<Bytes>) -> BufferedValue {
     value.map_or(BufferedValue::Deleted, BufferedValue::Value)
 }
 
-/// Looks up keys in a transaction's intent blocks, caching the last block read.
+/// Looks up strictly ascending keys in a transaction's intent blocks.
 pub struct BlockReader<'a> {
     holder: &'a Arc<IntentHolder>,
-    /// The first and last key of the cached rows.
-    cached_bounds: Option<(Bytes, Bytes)>,
-    seq: SeqNum,
-    rows: Vec<BlockRow>,
+    /// The block that covers the previous key, and its rows after that key.
+    current: Option<(Block, Rows)>,
 }
 
 impl<'a> BlockReader<'a> {
     pub fn new(holder: &'a Arc<IntentHolder>) -> BlockReader<'a> {
-        BlockReader { holder, cached_bounds: None, seq: 0, rows: Vec::new() }
+        BlockReader { holder, current: None }
     }
 
     /// Returns the value of `key` in an unresolved block, and its sequence number.
@@ -85,18 +83,18 @@ impl<'a> BlockReader<'a> {
         engine: &dyn Engine,
         key: &[u8],
     ) -> Result<Option<(SeqNum, BufferedValue)>, TxnError> {
-        let Some(first) = self.holder.block_containing(key) else { return Ok(None) };
-        let is_read = |(begin, end): &(Bytes, Bytes)| *begin == first && &end[..] >= key;
-        if !self.cached_bounds.as_ref().is_some_and(is_read) {
-            (self.seq, self.rows) =
-                block::read_covering_block(engine, &self.holder.identity.txn_id, &first, key)?;
-            self.cached_bounds = self.rows.last().map(|(last, _)| (first, last.clone()));
-            if self.rows.is_empty() {
-                self.holder.narrow(engine, key)?;
-            }
+        if self.current.as_ref().is_none_or(|(block, _)| &block.last[..] < key) {
+            let first = self.holder.block_containing(key);
+            let Some(first) = first.filter(|first| self.holder.may_be_in_block(first, key)) else {
+                return Ok(None);
+            };
+            let found = block::read_covering_block(engine, &self.holder.identity.txn_id, &first, key)?;
+            self.current = found.map(|block| (block.clone(), block.rows()));
         }
-        let found = self.rows.binary_search_by(|(own, _)| own.as_ref().cmp(key));
-        Ok(found.ok().map(|at| (self.seq, written(self.rows[at].1.clone()))))
+        let Some((block, rows)) = &mut self.current else {
+            return self.holder.narrow(engine, key).map(|()| None);
+        };
+        Ok(rows.seek(key)?.map(|(_, value)| (block.seq, written(value))))
     }
 }
 
@@ -424,11 +422,8 @@ impl Leaseholder {
         if !view.holder.may_hold(key) {
             return Ok(None);
         }
-        let (mut stored, mut seen) = (Vec::new(), None);
-        let lock_key = mvcc::lock_key(key, Strength::Intent, &view.holder.identity.txn_id);
-        if self.engine().get(Cf::Lock, &lock_key, &mut stored)? {
-            seen = view.visible(mvcc::decode_lock_value(key, stored.into())?);
-        }
+        let seen = view.holder.read_single(self.engine(), key)?;
+        let mut seen = seen.and_then(|intent| view.visible(intent));
         if let Some((seq, written)) = blocks.find(self.engine(), key)?
             && view.sees(seq)
             && seen.as_ref().is_none_or(|(other, _)| *other < seq)

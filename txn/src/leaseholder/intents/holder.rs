@@ -33,9 +33,9 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_kv::engine::Engine;
+use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::mvcc::block::{self, PackedBlock};
-use cairn_kv::mvcc::{SeqNum, TxnId};
+use cairn_kv::mvcc::{self, LockValue, SeqNum, Strength, TxnId};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
@@ -47,11 +47,15 @@ use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::concurrency::latch::LatchSet;
 use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::state::commit::{KeyWrite, TxnIdentity};
+use crate::state::key_hash::KeyHash;
 
 /// One key is sampled after this many keys, or after [`SAMPLE_BYTES`]. The samples divide intent
 /// resolution into pieces.
 pub(crate) const SAMPLE_KEYS: usize = 512;
 pub(crate) const SAMPLE_BYTES: usize = 64 << 10;
+
+/// The number of blocks whose fingerprints a transaction keeps, at up to 2 KiB each.
+const MAX_FINGERPRINTED_BLOCKS: usize = 256;
 
 /// The state of a transaction with intents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +97,9 @@ pub struct IntentHolder {
     /// The first and last key of each intent block. A block from an earlier leaseholder may be
     /// assumed to extend to the next one ([`IntentHolder::narrow`]).
     blocks: RwLock<BTreeMap<Bytes, Bytes>>,
+    /// The sorted fingerprints of the keys in some blocks, by first key. A block of scattered keys
+    /// covers many others, and each lookup of one would have to read it.
+    fingerprints: RwLock<BTreeMap<Bytes, Box<[u32]>>>,
     /// Inclusive ranges of rolled-back sequence numbers. Set at commit.
     ignored: OnceLock<Vec<(SeqNum, SeqNum)>>,
     /// The keys that it has written, or has proposed to write.
@@ -255,12 +262,12 @@ impl IntentHolder {
             Some((low, high)) => (low.min(detach(&first.key)), high.max(detach(&last.key))),
         });
         written.has_locks |= writes.iter().any(|write| write.values.is_empty());
-        for part in writes
-            .chunk_by(|a, b| a.key.get(..block::COMMON_PREFIX_LEN) == b.key.get(..block::COMMON_PREFIX_LEN))
-        {
+        for part in writes.chunk_by(|a, b| block_prefix(&a.key) == block_prefix(&b.key)) {
             let (low, high) = (&part[0].key, &part[part.len() - 1].key);
-            let bounds =
-                written.single.entry(block_prefix(low)).or_insert_with(|| (detach(low), detach(high)));
+            let bounds = written
+                .single
+                .entry(Bytes::copy_from_slice(block_prefix(low)))
+                .or_insert_with(|| (detach(low), detach(high)));
             if *low < bounds.0 {
                 bounds.0 = detach(low);
             }
@@ -299,6 +306,15 @@ impl IntentHolder {
                 written.samples.push(detach(&packed.first));
             }
         }
+        let mut fingerprints = self.fingerprints.write();
+        for packed in blocks {
+            if fingerprints.len() < MAX_FINGERPRINTED_BLOCKS || fingerprints.contains_key(&packed.first) {
+                let keys = packed.block.rows().map(|row| row.expect("the block was just packed").0);
+                let mut sorted: Box<[u32]> = keys.map(|key| fingerprint(&key)).collect();
+                sorted.sort_unstable();
+                fingerprints.insert(detach(&packed.first), sorted);
+            }
+        }
         let bounds = blocks.iter().map(|packed| (detach(&packed.first), detach(&packed.block.last)));
         self.blocks.write().extend(bounds);
         !std::mem::replace(&mut written.has_record, true)
@@ -308,10 +324,27 @@ impl IntentHolder {
     /// belong to one table or index.
     pub fn has_written(&self, first: &Bytes, last: &Bytes) -> bool {
         let written = self.written.lock();
-        let mut singles = written.single.get(&block_prefix(first)).into_iter().chain(&written.inherited);
+        let mut singles = written.single.get(block_prefix(first)).into_iter().chain(&written.inherited);
         singles.any(|(low, high)| low <= last && high >= first)
             || self.block_containing(first).is_some()
             || self.blocks.read().range::<Bytes, _>(first..=last).next().is_some()
+    }
+
+    /// Returns its individual intent on `key`.
+    pub fn read_single(&self, engine: &dyn Engine, key: &[u8]) -> Result<Option<LockValue>, TxnError> {
+        let may_exist = {
+            let written = self.written.lock();
+            let bounds = written.single.get(block_prefix(key));
+            bounds
+                .into_iter()
+                .chain(&written.inherited)
+                .any(|(low, high)| &low[..] <= key && key <= &high[..])
+        };
+        let (txn_id, mut stored) = (&self.identity.txn_id, Vec::new());
+        if may_exist && engine.get(Cf::Lock, &mvcc::lock_key(key, Strength::Intent, txn_id), &mut stored)? {
+            return Ok(Some(mvcc::decode_lock_value(key, stored.into())?));
+        }
+        Ok(None)
     }
 
     /// Returns the first key of the block whose bounds contain `key`.
@@ -320,6 +353,14 @@ impl IntentHolder {
         let upto = (std::ops::Bound::Unbounded, std::ops::Bound::Included(key));
         let (first, last) = blocks.range::<[u8], _>(upto).next_back()?;
         (&last[..] >= key).then(|| first.clone())
+    }
+
+    /// Returns false if the block that starts at `first` certainly lacks `key`.
+    pub(crate) fn may_be_in_block(&self, first: &[u8], key: &[u8]) -> bool {
+        self.fingerprints
+            .read()
+            .get(first)
+            .is_none_or(|sorted| sorted.binary_search(&fingerprint(key)).is_ok())
     }
 
     /// Determines the true end of the block that contains `key`, if it was assumed to extend to the
@@ -427,6 +468,11 @@ impl IntentHolder {
             .is_some_and(|(low, high)| (end.is_empty() || low.as_ref() < end) && high.as_ref() >= start)
     }
 
+    /// Like [`IntentHolder::may_overlap`], but takes the progress of resolution into account.
+    fn may_be_unresolved(&self, start: &[u8], end: &[u8]) -> bool {
+        self.may_overlap(start, end) && self.unresolved.lock().overlaps(start, end)
+    }
+
     /// Returns whether it may have an intent on `key`.
     pub fn may_hold(&self, key: &[u8]) -> bool {
         self.bounds.read().as_ref().is_some_and(|(low, high)| low.as_ref() <= key && key <= high.as_ref())
@@ -497,9 +543,13 @@ impl IntentHolder {
     }
 }
 
-/// Returns the prefix that all keys of a block share.
-fn block_prefix(key: &Bytes) -> Bytes {
-    Bytes::copy_from_slice(&key[..key.len().min(block::COMMON_PREFIX_LEN)])
+fn fingerprint(key: &[u8]) -> u32 {
+    KeyHash::of(key).0 as u32
+}
+
+/// Returns the prefix that all keys of a block share. It is empty for a key that is too short.
+fn block_prefix(key: &[u8]) -> &[u8] {
+    key.get(..block::COMMON_PREFIX_LEN).unwrap_or_default()
 }
 
 /// Copies a key that will be kept. The original may share its buffer with the whole batch, which
@@ -538,6 +588,7 @@ impl IntentHolders {
             status: Mutex::new(HolderStatus::Pending(Timestamp::ZERO)),
             bounds: RwLock::new(None),
             blocks: RwLock::default(),
+            fingerprints: RwLock::default(),
             ignored: OnceLock::new(),
             written: Mutex::default(),
             ending: AtomicBool::new(false),
@@ -565,7 +616,9 @@ impl IntentHolders {
         let holder = self.register(identity, requester);
         if let Some((low, high)) = key_bounds(spans) {
             holder.widen(&low, &high);
-            holder.written.lock().bounds = Some((low, high));
+            let mut written = holder.written.lock();
+            written.inherited = Some((low, high));
+            written.bounds = written.inherited.clone();
         }
         holder.blocks.write().extend(blocks);
         holder.will_record();
@@ -664,7 +717,7 @@ impl IntentHolders {
             return Vec::new();
         }
         let holders = self.holders.read();
-        let overlapping = holders.iter().filter(|holder| holder.may_overlap(start, end));
+        let overlapping = holders.iter().filter(|holder| holder.may_be_unresolved(start, end));
         let committed = overlapping.filter_map(|holder| Some((holder.committed()?, Arc::clone(holder))));
         let mut committed: Vec<_> = committed.filter(|(commit_ts, _)| *commit_ts <= ts).collect();
         committed.sort_by_key(|(commit_ts, _)| *commit_ts);
@@ -716,16 +769,11 @@ impl IntentHolders {
         })
     }
 
-    /// Returns the other transactions that have a block whose bounds contain `key`.
-    pub fn with_block_containing(
-        &self,
-        key: &[u8],
-        own: Option<&Arc<IntentHolder>>,
-    ) -> Vec<Arc<IntentHolder>> {
-        let holders = self.holders.read();
-        let containing =
-            holders.iter().filter(|holder| !is_own(holder, own) && holder.block_containing(key).is_some());
-        containing.map(Arc::clone).collect()
+    /// Returns the other transactions that may have an intent on `key`.
+    pub fn candidates_for(&self, key: &[u8], own: Option<&Arc<IntentHolder>>) -> Vec<Arc<IntentHolder>> {
+        let (holders, end) = (self.holders.read(), next_key(key));
+        let others = holders.iter().filter(|holder| !is_own(holder, own));
+        others.filter(|holder| holder.may_be_unresolved(key, &end)).map(Arc::clone).collect()
     }
 
     /// Returns the first key at or after `key` at which a block of a committed transaction starts.
@@ -760,7 +808,6 @@ mod tests {
 
     use super::*;
     use crate::state::buffer::BufferedValue;
-    use crate::state::key_hash::KeyHash;
 
     #[test]
     fn kept_keys_do_not_retain_write_buffers() {
