@@ -55,6 +55,9 @@ pub struct DbConfig {
     /// Number of rows that a statement writes individually before it switches to bulk writes
     /// (default 1,000, at least 2). Tests lower it to reach those with small tables.
     pub bulk_threshold_rows: u64,
+    /// Number of keys that can be locked and buffered for the cost of one individual intent
+    /// (default 4; see [`crate::Txn::should_buffer`]). Tests set 0 to get intents from fewer rows.
+    pub locks_per_intent: usize,
     /// Delay before the intents of a committed transaction are resolved, in microseconds (default
     /// 0). Tests use it to make readers encounter such intents.
     pub resolve_lag_micros: u64,
@@ -103,6 +106,7 @@ impl Default for DbConfig {
             change_buffer_bytes: 64 << 20,
             remote_scan_rows: 64,
             bulk_threshold_rows: 1_000,
+            locks_per_intent: 4,
             resolve_lag_micros: 0,
             tombstone_span_min_keys: 64,
             tombstone_span_lag_micros: 50_000,

@@ -53,6 +53,7 @@ fn small(buffer: Option<usize>) -> (StoreConfig, DbConfig) {
         tombstone_lag_micros: 100_000,
         marker_lag_micros: 500_000,
         max_buffer_bytes: buffer.unwrap_or(production.max_buffer_bytes),
+        locks_per_intent: 0,
         ..production
     };
     (store, db)

@@ -205,8 +205,8 @@ fn a_stopped_store_is_read_without_a_change() {
     let create = "CREATE TABLE many (n int PRIMARY KEY)";
     psql(node.port, &["-c", create], "INSERT INTO many SELECT g FROM generate_series(1, 5000) g");
     let create = "CREATE TABLE forest (n int PRIMARY KEY)";
-    psql(node.port, &["-c", create], "INSERT INTO forest SELECT g FROM generate_series(1, 1500) g");
-    psql(node.port, &["-c", "BEGIN"], "INSERT INTO forest SELECT g FROM generate_series(2001, 3200) g");
+    psql(node.port, &["-c", create], "INSERT INTO forest SELECT g FROM generate_series(1, 6500) g");
+    psql(node.port, &["-c", "BEGIN"], "INSERT INTO forest SELECT g FROM generate_series(7001, 13200) g");
     node.kill();
 
     let before = files(&store);
@@ -259,7 +259,7 @@ fn a_stopped_store_is_read_without_a_change() {
     let forest = "SELECT w.state, e.kind, count(w.committed_at), count(*) FROM cairn_internal.log_writes w \
                   JOIN cairn_internal.log_entries e USING (shard_id, log_index) \
                   WHERE w.table_name = 'forest' GROUP BY 1, 2 ORDER BY 1";
-    assert_eq!(rows(port, forest), "committed|intents|1500|1500\nuncommitted|intents|0|1200\n");
+    assert_eq!(rows(port, forest), "committed|intents|6500|6500\nuncommitted|intents|0|6200\n");
     // Another `debug open` can share the store, but a node cannot start on it.
     let other = DebugServer::start(&store);
     assert_eq!(rows(other.port, "SELECT count(*) FROM t"), "400\n");

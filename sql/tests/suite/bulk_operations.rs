@@ -2,11 +2,13 @@
 //! index builds, and bulk loads into a table that the same transaction created or truncated.
 
 use crate::cluster::{Cluster, NODES, delayed, id};
-use crate::nodes::{Client, config, with_node, with_nodes};
+use crate::nodes::{Client, config, with_configured_nodes, with_node, with_nodes};
 use crate::sink::TextSink;
+use cairn_kv::engine::Cf;
 use cairn_raft::store::FIRST_SHARD;
 use cairn_sql::session::SqlNode;
 use cairn_sql::{Result, SqlState};
+use cairn_txn::DbConfig;
 use tokio::sync::oneshot;
 
 impl Client {
@@ -414,5 +416,41 @@ fn merged_index_build_and_delete_with_partial_decoding() {
         client.sql("ALTER TABLE t ALTER n TYPE bigint USING n * 2, ADD d int NOT NULL DEFAULT 3").await;
         assert_eq!(client.sql("SELECT count(*), sum(d) FROM t WHERE n % 2 = 0").await, ["46000|138000"]);
         client.0.close().await;
+    });
+}
+
+/// The rows beyond the bulk threshold are too few to pay for intents.
+#[test]
+fn medium_insert_writes_no_intents_and_checks_its_keys() {
+    let config = DbConfig { locks_per_intent: DbConfig::default().locks_per_intent, ..config() };
+    with_configured_nodes(1, config, |_, [local, remote]| async move {
+        for (table, node) in [("a", &local), ("b", &remote)] {
+            let mut client = Client::new(node, 1);
+            client.sql(&format!("CREATE TABLE {table} (k int PRIMARY KEY, u int UNIQUE, n int)")).await;
+            client.sql(&format!("CREATE INDEX ON {table} (n); INSERT INTO {table} VALUES (0, 0, 0)")).await;
+            let insert = |key: &str, unique: &str, rows: usize| {
+                format!("INSERT INTO {table} SELECT {key}, {unique}, g % 7 FROM generate_series(1, {rows}) g")
+            };
+            // The duplicate is committed, among the first rows, or among the others.
+            for duplicate in ["g % 1500", "1 + g % 1500", "least(g, 1500)"] {
+                for (key, unique, suffix) in [(duplicate, "g", "pkey"), ("g", duplicate, "u_key")] {
+                    let error = client.run(&insert(key, unique, 2_000)).await.expect_err("a duplicate");
+                    assert_eq!(error.fields().constraint, Some(format!("{table}_{suffix}")), "{error:?}");
+                }
+            }
+            for (rows, has_intents, end) in [(8_000, true, "ROLLBACK"), (2_000, false, "COMMIT")] {
+                client.sql(&format!("BEGIN; {}", insert("g", "nullif(g, 1500)", rows))).await;
+                let mut locks = local.db().store().engine().iter(Cf::Lock, &[], &[]).expect("opens");
+                locks.seek_to_first();
+                assert_eq!(locks.valid(), has_intents, "{rows} rows");
+                drop(locks);
+                client.sql(end).await;
+                // The intents are removed in the background.
+                client.sql("SELECT pg_sleep(1)").await;
+            }
+            let count =
+                format!("SET enable_seqscan = off; SELECT count(*), count(u) FROM {table} WHERE n >= 0");
+            assert_eq!(client.sql(&count).await, ["2001|2000"]);
+        }
     });
 }

@@ -34,6 +34,7 @@ pub fn config() -> DbConfig {
         history_pin_span: Some(SqlNode::history_pin_span()),
         existence_lock_prefix: Some(cairn_sql_catalog::rowenc::EXISTENCE_LOCK),
         contention_wait_micros: 500_000,
+        locks_per_intent: 0,
         ..DbConfig::default()
     }
 }
@@ -53,11 +54,20 @@ pub fn with_nodes<F: Future<Output = ()> + Send + 'static>(
     seed: u64,
     test: impl FnOnce(World, [Arc<SqlNode>; 2]) -> F + Send + 'static,
 ) {
+    with_configured_nodes(seed, config(), test);
+}
+
+/// Like [`with_nodes`], with another configuration.
+pub fn with_configured_nodes<F: Future<Output = ()> + Send + 'static>(
+    seed: u64,
+    config: DbConfig,
+    test: impl FnOnce(World, [Arc<SqlNode>; 2]) -> F + Send + 'static,
+) {
     let world = World::new(seed);
     let executor = Arc::clone(&world.executor);
     executor.run(async move {
-        let local = world.open_leaseholder(config()).await;
-        let remote = world.open_gateway(2, config()).await;
+        let local = world.open_leaseholder(config.clone()).await;
+        let remote = world.open_gateway(2, config).await;
         let local = SqlNode::open(local).await.expect("opens");
         let remote = SqlNode::open(remote).await.expect("opens");
         test(world, [local, remote]).await;

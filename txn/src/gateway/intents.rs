@@ -42,6 +42,9 @@ use crate::{ExpectedLock, Isolation, LockKind, LockStrength, Txn, TxnError};
 /// Bytes of each command reserved for framing and the transaction record.
 const COMMAND_MARGIN: usize = 16 << 10;
 
+/// The number of buffered keys from which flushing them costs more than the bulk write itself.
+const MIN_COSTLY_FLUSH_KEYS: usize = 256;
+
 /// The precondition for the keys that are written as intents.
 #[derive(Clone, Copy, PartialEq)]
 enum Precondition {
@@ -228,6 +231,17 @@ impl Txn {
     #[inline]
     pub fn bulk_threshold_rows(&self) -> u64 {
         self.db.config.bulk_threshold_rows
+    }
+
+    /// Returns whether `keys` more keys, with `bytes` in total, are cheaper to lock and buffer than
+    /// to write in bulk. A bulk write would first turn each buffered key into an individual intent,
+    /// and the commit would have to resolve them all.
+    pub fn should_buffer(&self, keys: usize, bytes: usize) -> bool {
+        let buffered = self.buffer.iter().len();
+        self.intents.is_none()
+            && buffered >= MIN_COSTLY_FLUSH_KEYS
+            && keys <= self.db.config.locks_per_intent * buffered
+            && self.buffer.bytes() + bytes <= self.db.config.max_buffer_bytes / 2
     }
 
     /// Bulk-inserts keys, ascending and distinct, directly as intents, after flushing the buffer.

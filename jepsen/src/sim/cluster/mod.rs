@@ -479,6 +479,7 @@ fn configs(injected_bug: Option<ClusterInjectedBug>, faults: TestingKnobs) -> (S
         ..StoreConfig::default()
     };
     let mut db = DbConfig {
+        locks_per_intent: 0,
         gc_ttl_micros: 4_000_000,
         tombstone_lag_micros: 300_000,
         marker_lag_micros: 30_000_000,

@@ -62,6 +62,9 @@ pub(super) fn draw_limits(seed: u64, store: &mut StoreConfig, db: &mut DbConfig)
     db.max_buffer_bytes = *rng.choose(&[1, 100, 400, 2_000, usual.max_buffer_bytes, usual.max_buffer_bytes]);
     db.max_locks = *rng.choose(&[4, 16, usual.max_locks, usual.max_locks]);
     db.bulk_threshold_rows = *rng.choose(&[2, 2, 4, usual.bulk_threshold_rows]);
+    if seed.is_multiple_of(2) {
+        db.locks_per_intent = usual.locks_per_intent;
+    }
     db.resolve_lag_micros = *rng.choose(&[0, 0, 5_000, 20_000, 50_000, 300_000]);
     db.remote_scan_rows = *rng.choose(&[1, 2, usual.remote_scan_rows]);
     db.closed_lag_micros = *rng.choose(&[10_000, 100_000, usual.closed_lag_micros]);

@@ -8,15 +8,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_catalog::activity::{RowChange, TableKey};
-use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch};
+use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch, SortedEntries};
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::large_value::{has_chunks, is_eligible};
 use cairn_sql_catalog::rowenc::layout::{EntryKind, IndexLayout};
 use cairn_sql_expr::EvalContext;
 use cairn_sql_types::batch::{Column, ColumnValues};
 use cairn_sql_types::{Datum, Result, SqlError, TextContext};
-use cairn_txn::{Txn, TxnError};
+use cairn_txn::{LockStrength, Txn, TxnError};
 
 use super::expected_locks::ExpectedLocks;
 use super::load::{BulkLoader, CHUNK_BYTES};
@@ -100,6 +101,7 @@ impl InsertBuffer {
         for key in self.entries.take_vector_entries(&writer.layout) {
             Box::pin(txn.put(key, Bytes::new())).await.map_err(|error| (None, error.into()))?;
         }
+        let should_buffer = txn.should_buffer(self.entries.len(), self.entries.stored_bytes());
         let sorted = self.entries.sort();
         let violation = |entry: &BatchEntry| {
             let row = sorted.row(&writer.layout, entry.tag);
@@ -114,6 +116,7 @@ impl InsertBuffer {
         }
         let written = match &mut self.loader {
             Some(loader) => loader.write(txn, &sorted, writer.has_unique_keys()).await,
+            None if should_buffer => insert_buffered(txn, writer, &sorted).await,
             None => txn.insert_new(sorted.writes()).await,
         };
         match written {
@@ -124,6 +127,35 @@ impl InsertBuffer {
             Err(error) => Err((None, error.into())),
         }
     }
+}
+
+/// Like [`Txn::insert_new`], but locks the unique keys and leaves the entries in the transaction's
+/// write buffer.
+#[boxed]
+async fn insert_buffered(
+    txn: &mut Txn,
+    writer: &TableWriter,
+    sorted: &SortedEntries,
+) -> std::result::Result<(), TxnError> {
+    let is_unique = |entry: &BatchEntry| match entry.index() {
+        0 => writer.row_id_column.is_none(),
+        index => writer.layout.indexes[index].unique,
+    };
+    let writes = sorted.writes();
+    if txn.should_prefetch() {
+        let mut locks = ExpectedLocks::default();
+        for (_, (key, _)) in sorted.entries().iter().zip(&writes).filter(|(entry, _)| is_unique(entry)) {
+            locks.add_row(key.clone(), LockStrength::NO_KEY_UPDATE);
+        }
+        locks.declare(txn);
+    }
+    for (entry, (key, value)) in sorted.entries().iter().zip(writes) {
+        if is_unique(entry) && txn.is_duplicate_key(&key).await? {
+            return Err(TxnError::Exists { key });
+        }
+        txn.put(key, value).await?;
+    }
+    txn.finish_expected_locks().await
 }
 
 /// Buffered inserts into a table and its partitions.
