@@ -34,6 +34,13 @@ use crate::{CancelToken, DbConfig, TxnError, UnavailableCause, unless_canceled};
 /// SST files at both ends of the span in full, up to 64 MiB each.
 const MIN_COMPACTION_BYTES: u64 = 1 << 20;
 
+/// VACUUM rewrites at most this many keys for each deleted one.
+const KEYS_PER_DEAD_KEY: u64 = 20;
+
+/// VACUUM examines this many keys of a span even if it has no history, which may have been compacted
+/// before the tombstones.
+const MIN_SEARCHED_KEYS: u64 = 4096;
+
 /// How often the background task checks whether a threshold is due to rise.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -134,31 +141,32 @@ pub async fn collect(
     // Commit markers keep their lag: resends do not know of VACUUM.
     let target = Thresholds { gc: upto, tombstone: now, marker: Timestamp::ZERO };
     let raised = unless_canceled(cancel, raise(leaseholder, target)).await??;
-    // Finding garbage means scanning the whole span, so skip spans not written since the last
-    // VACUUM.
     let is_dirty =
         |(start, _): &&(Bytes, Bytes)| !leaseholder.compactions.lock().is_clean(leaseholder, start);
     let spans: Vec<(Bytes, Bytes)> = spans.iter().filter(is_dirty).cloned().collect();
     let scanned = spans.clone();
     let scan = move |engine: &dyn Engine| {
         let found = scanned.into_iter().map(|(start, end)| {
-            let has_history = has_history(engine, &start, &end)?;
-            Ok(GarbageStats { has_dead: has_dead_data(engine, &start, &end)?, has_history, start, end })
+            let history = measure_history(engine, &start, &end, raised.gc)?;
+            Ok(GarbageStats { dead_end: find_dead_data(engine, &start, &end, history)?, history, start, end })
         });
         found.collect::<cairn_kv::Result<Vec<_>>>()
     };
     let mut found = unless_canceled(cancel, with_engine(leaseholder, "garbage scan", scan)).await??;
-    found.retain(|span| span.has_dead || span.has_history);
+    found.retain(|span| span.dead_end.is_some() || span.history.versions > 0);
     if !found.is_empty() {
         unless_canceled(cancel, flush(leaseholder)).await??;
     }
-    for GarbageStats { start, end, has_dead, has_history } in found {
+    for GarbageStats { start, end, mut dead_end, history } in found {
         let work = move |engine: &dyn Engine| {
             // Check again: overwritten values count towards the SST size only after the flush.
-            if has_dead || has_dead_data(engine, &start, &end)? {
-                engine.compact(Cf::Data, &start, &end)?;
+            if dead_end.is_none() {
+                dead_end = find_dead_data(engine, &start, &end, history)?;
             }
-            if has_history { engine.compact(Cf::History, &start, &end) } else { Ok(()) }
+            if let Some(dead_end) = dead_end {
+                engine.compact(Cf::Data, &start, &dead_end)?;
+            }
+            if history.has_expired { engine.compact(Cf::History, &start, &end) } else { Ok(()) }
         };
         unless_canceled(cancel, with_engine(leaseholder, "vacuum", work)).await??;
     }
@@ -173,8 +181,36 @@ pub async fn collect(
 struct GarbageStats {
     start: Bytes,
     end: Bytes,
-    has_dead: bool,
-    has_history: bool,
+    /// See [`find_dead_data`].
+    dead_end: Option<Bytes>,
+    history: HistoryStats,
+}
+
+/// The superseded versions in a span.
+#[derive(Clone, Copy, Default)]
+struct HistoryStats {
+    versions: u64,
+    bytes: u64,
+    /// Whether a compaction would drop any.
+    has_expired: bool,
+}
+
+fn measure_history(
+    engine: &dyn Engine,
+    start: &[u8],
+    end: &[u8],
+    threshold: Timestamp,
+) -> cairn_kv::Result<HistoryStats> {
+    let (mut iter, mut stats) =
+        (engine.iter(Cf::History, start, &physical_end(end))?, HistoryStats::default());
+    iter.seek_to_first();
+    while let Some((key, value)) = iter.entry() {
+        stats.versions += 1;
+        stats.bytes += (key.len() + value.len()) as u64;
+        stats.has_expired |= version::header(key, value)?.ts <= threshold;
+        iter.next();
+    }
+    iter.status().map(|()| stats)
 }
 
 /// Returns whether the span contains superseded versions.
@@ -185,25 +221,43 @@ fn has_history(engine: &dyn Engine, start: &[u8], end: &[u8]) -> cairn_kv::Resul
     Ok(iter.valid())
 }
 
-/// Returns whether the span has enough garbage to justify a compaction, which rewrites all of it.
-/// That is the case if at least 1 key in 20 is deleted, or if the (compressed) SST files are
-/// clearly larger than the live data.
-fn has_dead_data(engine: &dyn Engine, start: &[u8], end: &[u8]) -> cairn_kv::Result<bool> {
+/// Returns the end of the leading part of the span that has enough garbage to justify a compaction,
+/// which rewrites all of it. That is the case if 1 key in [`KEYS_PER_DEAD_KEY`] is deleted, or if
+/// the (compressed) SST files are clearly larger than the live data.
+///
+/// Each deleted or overwritten value has left a version in `history`. The search ends where those
+/// could no longer account for enough garbage, so its cost follows the garbage and not the span.
+fn find_dead_data(
+    engine: &dyn Engine,
+    start: &[u8],
+    end: &Bytes,
+    history: HistoryStats,
+) -> cairn_kv::Result<Option<Bytes>> {
     let mut iter = engine.iter(Cf::Data, start, end)?;
-    let (mut keys, mut dead, mut live_bytes) = (0_u64, 0_u64, 0_u64);
+    let (mut keys, mut dead, mut live_bytes, mut dead_end) = (0_u64, 0_u64, 0_u64, Vec::new());
+    let is_dense = |dead, keys| dead > 0 && dead * KEYS_PER_DEAD_KEY >= keys;
     iter.seek_to_first();
     while let Some((key, value)) = iter.entry() {
         keys += 1;
         if version::header(key, value)?.tombstone {
             dead += 1;
+            if is_dense(dead, keys) {
+                key.clone_into(&mut dead_end);
+                dead_end.push(0);
+            }
         } else {
             live_bytes += (key.len() + value.len()) as u64;
+        }
+        if keys > MIN_SEARCHED_KEYS + KEYS_PER_DEAD_KEY * dead.max(history.versions)
+            && live_bytes > KEYS_PER_DEAD_KEY * history.bytes
+        {
+            return Ok((dead >= MIN_SEARCHED_KEYS && !dead_end.is_empty()).then(|| dead_end.into()));
         }
         iter.next();
     }
     iter.status()?;
     let table_bytes = engine.approximate_size(Cf::Data, start, end)?;
-    Ok(dead > 0 && dead * 20 >= keys || table_bytes > live_bytes + MIN_COMPACTION_BYTES)
+    Ok((is_dense(dead, keys) || table_bytes > live_bytes + MIN_COMPACTION_BYTES).then(|| end.clone()))
 }
 
 /// Irreversibly removes everything in `spans` (see [`ClearSpan`]). Their objects were dropped at or
