@@ -10,7 +10,7 @@ use cairn_sql_catalog::rowenc::row::RowLayout;
 use cairn_sql_catalog::statistics::StatsValues;
 use cairn_sql_catalog::{ColumnDesc, ColumnStats, TableDesc, TableStats};
 use cairn_sql_types::jsonb::Jsonb;
-use cairn_sql_types::{Datum, Oid, Result, Type, compare, interrupt, is_equal};
+use cairn_sql_types::{Datum, Oid, Result, Type, TypeKind, compare, interrupt, is_equal};
 use cairn_txn::{Txn, TxnError};
 
 /// Sampled rows per unit of the statistics target, as in PostgreSQL.
@@ -215,6 +215,10 @@ fn compute_column_stats(mut values: Vec<Datum>, rows: f64, ty: Type, target: usi
     let nulls = (seen - values.len()) as f64 / seen.max(1) as f64;
     if !ty.kind.is_ordered() || values.is_empty() {
         return ColumnStats::new(0.0, nulls, StatsValues::default(), ty);
+    }
+    // As in PostgreSQL, documents count as distinct. Their order says nothing about any search.
+    if ty.kind == TypeKind::TsVector {
+        return ColumnStats::new(nulls - 1.0, nulls, StatsValues::default(), ty);
     }
     values.sort_by(|a, b| compare(a, b, ty.kind));
     // The start index and the count of each distinct value.
