@@ -3,13 +3,13 @@
 use crate::descriptor::row_expression::configurations_in;
 use cairn_sql_expr::Scalar;
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::encoding::{self, Direction};
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, TypeKind, interrupt};
+use smallvec::SmallVec;
 
 use super::bucket::{BUCKET_BYTES, BucketRule, IndexStorage, bucket_of_element, row_id_in_bucket};
 use super::inverted::{TermKind, extract_terms};
@@ -365,21 +365,22 @@ impl IndexLayout {
         Ok((!has_null || self.nulls_are_equal).then(|| key.into()))
     }
 
-    /// Returns the keys of a row's entries in an inverted index. Their values are empty. Returns
-    /// `None` if the index is not inverted.
+    /// Returns the ascending keys of a row's entries in an inverted index. Their values are empty.
+    /// Returns `None` if the index is not inverted.
     pub fn inverted_keys(
         &self,
         row: &[Datum],
         primary_key: &[u8],
         text: &TextContext,
-    ) -> Result<Option<BTreeSet<Bytes>>> {
+    ) -> Result<Option<Vec<Bytes>>> {
         let Some(parts) = &self.inverted else { return Ok(None) };
         let programs = self.computed(text)?;
         let programs = programs.as_ref();
-        let mut keys = BTreeSet::new();
         if !has_entry(programs, row)? {
-            return Ok(Some(keys));
+            return Ok(Some(Vec::new()));
         }
+        // A row can have thousands of keys, so they share one allocation.
+        let (mut keys, mut bounds) = (Vec::new(), Vec::new());
         for (n, part) in parts.iter().enumerate() {
             let value = match part.column {
                 Some(position) => Cow::Borrowed(&row[position]),
@@ -388,23 +389,23 @@ impl IndexLayout {
             if self.is_vector {
                 let key =
                     VectorKey::Pending { fingerprint: fingerprint(&value), primary_key }.encode(self.id);
-                check_key(&key)?;
-                keys.insert(key);
-                continue;
+                return check_key(&key).map(|()| Some(vec![key]));
             }
             // No search matches a NULL.
             if value.is_null() {
                 continue;
             }
             for term in interrupt::catch(|| Ok(extract_terms(&value, part.term_kind)))? {
-                let mut key = key::index_prefix(self.id).to_vec();
-                put_term(&mut key, n, &term);
-                key.extend_from_slice(primary_key);
-                check_key(&key)?;
-                keys.insert(key.into());
+                let start = keys.len();
+                keys.extend_from_slice(&key::index_prefix(self.id));
+                put_term(&mut keys, n, &term);
+                keys.extend_from_slice(primary_key);
+                check_key(&keys[start..])?;
+                bounds.push(start..keys.len());
             }
         }
-        Ok(Some(keys))
+        let keys = Bytes::from(keys);
+        Ok(Some(bounds.into_iter().map(|bounds| keys.slice(bounds)).collect()))
     }
 
     /// Returns the value that a vector index has for a row, or `None` if its predicate excludes it.
@@ -445,7 +446,11 @@ impl IndexLayout {
         let (before, after) =
             (self.inverted_keys(old, old_key, text)?, self.inverted_keys(new, new_key, text)?);
         let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
-        let difference = |a: &BTreeSet<Bytes>, b: &BTreeSet<Bytes>| a.difference(b).cloned().collect();
+        let difference = |a: &[Bytes], b: &[Bytes]| {
+            // Copy the keys, so that a few do not keep the buffer of all in memory.
+            let missing = a.iter().filter(|key| b.binary_search(key).is_err());
+            missing.map(|key| Bytes::copy_from_slice(key)).collect()
+        };
         let removed = if self.is_vector { Vec::new() } else { difference(&before, &after) };
         Ok(Some([removed, difference(&after, &before)]))
     }
@@ -514,7 +519,9 @@ impl IndexLayout {
 /// Appends the key element for a term of an inverted index. `part` is the position of the indexed
 /// column.
 pub fn put_term(out: &mut Vec<u8>, part: usize, term: &[u8]) {
-    encoding::put_bytes(out, &[&[part as u8], term].concat(), Direction::Asc);
+    let mut element = SmallVec::<[u8; 128]>::from_slice(&[part as u8]);
+    element.extend_from_slice(term);
+    encoding::put_bytes(out, &element, Direction::Asc);
 }
 
 /// Returns true if the row satisfies the index predicate, or if there is none.
