@@ -2,7 +2,11 @@
 
 use crate::interrupt::Interruptible;
 
+#[inline]
 pub fn lower(c: char) -> char {
+    if c.is_ascii() {
+        return c.to_ascii_lowercase();
+    }
     // If the full mapping has several characters (İ becomes i and a combining dot), the first one
     // is the letter.
     c.to_lowercase().next().unwrap_or(c)

@@ -33,6 +33,8 @@ pub const MAX_LEXEME_BYTES: usize = 2046;
 pub const MAX_POSITION: u16 = 16383;
 /// Maximum number of positions kept per lexeme.
 const MAX_POSITIONS_PER_LEXEME: usize = 255;
+/// With more words in a query, comparing each lexeme with all costs more than parsing it.
+const MAX_SELECTED_WORDS: usize = 32;
 /// Maximum height of a query tree. All operations on a query recurse.
 const MAX_HEIGHT: usize = 500;
 /// Maximum nesting of parentheses and negations in query text.
@@ -226,6 +228,45 @@ impl TsVectorData {
         Ok(TsVectorData::new(lexemes))
     }
 
+    /// Parses a value in its canonical form, but may leave out the lexemes that `query` does not
+    /// mention. Skipping them is many times faster than parsing them.
+    pub fn parse_for(canonical: &str, query: &TsQueryExpr) -> Result<TsVectorData> {
+        let mut words = Vec::new();
+        query.visit(&mut |part| {
+            if let TsQueryExpr::Word { word, is_prefix, .. } = part {
+                words.push((word.as_bytes(), *is_prefix));
+            }
+        });
+        if words.len() > MAX_SELECTED_WORDS {
+            return TsVectorData::parse(canonical);
+        }
+        let (mut selected, mut rest) = (String::new(), canonical);
+        while !rest.is_empty() {
+            interrupt::checkpoint();
+            // The word is quoted, and its quotes and backslashes are doubled.
+            let (bytes, mut end, mut has_escapes) = (rest.as_bytes(), 1, false);
+            while let Some(&byte) = bytes.get(end) {
+                match byte {
+                    b'\'' if bytes.get(end + 1) != Some(&b'\'') => break,
+                    b'\'' | b'\\' => (end, has_escapes) = (end + 2, true),
+                    _ => end += 1,
+                }
+            }
+            if bytes[0] != b'\'' || end >= bytes.len() {
+                return TsVectorData::parse(canonical);
+            }
+            let length =
+                bytes[end..].iter().position(|byte| *byte == b' ').map_or(bytes.len(), |at| end + at + 1);
+            let own = &bytes[1..end];
+            let fits = |&(word, is_prefix): &(&[u8], bool)| own == word || is_prefix && own.starts_with(word);
+            if has_escapes || words.iter().any(fits) {
+                selected.push_str(&rest[..length]);
+            }
+            rest = &rest[length..];
+        }
+        TsVectorData::parse(&selected)
+    }
+
     /// Returns the lexemes that equal `word`, or that start with it if `is_prefix` is set.
     fn find_lexemes(&self, word: &str, is_prefix: bool) -> &[Lexeme] {
         interrupt::checkpoint();
@@ -411,6 +452,17 @@ impl TsQueryExpr {
                 left.visit(visit);
                 right.visit(visit);
             }
+        }
+    }
+
+    /// Returns words that every matching document contains.
+    pub fn common_words(&self) -> Vec<&str> {
+        match self {
+            TsQueryExpr::Word { word, is_prefix: false, .. } => vec![word],
+            TsQueryExpr::And(left, right) | TsQueryExpr::Phrase(left, right, _) => {
+                [left.common_words(), right.common_words()].concat()
+            }
+            _ => Vec::new(),
         }
     }
 

@@ -112,12 +112,20 @@ impl SearchStrategy {
         })
     }
 
-    /// Returns true if a row must have all search terms, and false if one is enough.
-    pub fn needs_all(self) -> bool {
-        matches!(
-            self,
-            SearchStrategy::Contains | SearchStrategy::AllKeys | SearchStrategy::Like | SearchStrategy::ILike
-        )
+    /// Returns true if a row must have all search terms of the query `value`, and false if one is
+    /// enough.
+    pub fn needs_all(self, value: &Datum) -> bool {
+        match self {
+            SearchStrategy::Contains
+            | SearchStrategy::AllKeys
+            | SearchStrategy::Like
+            | SearchStrategy::ILike => true,
+            SearchStrategy::Matches => {
+                let query = value.as_str().and_then(|query| TsQueryExpr::parse(query).ok()?);
+                query.is_some_and(|query| !query.common_words().is_empty())
+            }
+            _ => false,
+        }
     }
 
     /// Returns true if the search is for keys and not for values.
@@ -298,6 +306,9 @@ pub fn extract_query_terms(value: &Datum, kind: TypeKind, search: SearchStrategy
         }
         (SearchStrategy::Element, value) => BTreeSet::from([element_term(value, kind)]),
         (SearchStrategy::Matches, Datum::Text(query)) => match TsQueryExpr::parse(query) {
+            Ok(Some(query)) if search.needs_all(value) => {
+                query.common_words().into_iter().map(word_term).collect()
+            }
             Ok(Some(query)) => match query.required_words() {
                 Some(words) => words.into_iter().map(word_term).collect(),
                 None => BTreeSet::from([vec![ANY]]),
@@ -318,7 +329,7 @@ pub fn extract_query_terms(value: &Datum, kind: TypeKind, search: SearchStrategy
         (_, Datum::Array(keys)) => keys.items.iter().filter_map(Datum::as_str).map(key_term).collect(),
         _ => BTreeSet::new(),
     };
-    if search.needs_all() {
+    if search.needs_all(value) {
         if found.is_empty() {
             return BTreeSet::from([vec![ANY]]);
         }

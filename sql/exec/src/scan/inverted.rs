@@ -1,9 +1,10 @@
 //! Scans an inverted (GIN) index for the rows that contain any or all of several terms.
 //!
 //! The entries of each term are ordered by primary key, so the lists are combined with a merge: a
-//! union for "any" and an intersection for "all".
+//! union for "any" and an intersection for "all". Rows are checked against the whole condition,
+//! so an intersection can drop a term whose entries cost more to read than the rows that they
+//! would exclude.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,11 +19,15 @@ use super::index_cursor::IndexCursor;
 use super::{LOOKUP_ROWS, ScanPlan, fetch_rows};
 use crate::{Context, Operator};
 
+/// About this many index entries can be read for the cost of fetching and checking one row.
+const ENTRIES_PER_ROW: usize = 16;
+
 pub struct InvertedIndexScan {
     plan: Arc<ScanPlan>,
     decoder: Arc<BatchDecoder>,
     /// `None` until the first call.
     terms: Option<Vec<PostingCursor>>,
+    needs_all: bool,
     /// Keys of matching rows that have not been fetched yet.
     matches: Vec<Bytes>,
 }
@@ -30,14 +35,20 @@ pub struct InvertedIndexScan {
 /// A cursor over the entries of one term.
 struct PostingCursor {
     cursor: IndexCursor,
-    /// Primary keys that have been read but not yet merged.
-    buffered: VecDeque<Bytes>,
+    /// The primary keys of the last chunk, concatenated.
+    keys: Vec<u8>,
+    /// The offsets between which they lie.
+    bounds: Vec<usize>,
+    /// The number of those keys that have been merged.
+    merged: usize,
+    /// The number of entries in all chunks so far.
+    entries_read: usize,
 }
 
 impl InvertedIndexScan {
     /// Opens a scan. `decoder` decodes rows of the primary index.
     pub fn new(plan: Arc<ScanPlan>, decoder: Arc<BatchDecoder>) -> InvertedIndexScan {
-        InvertedIndexScan { plan, decoder, terms: None, matches: Vec::new() }
+        InvertedIndexScan { plan, decoder, terms: None, needs_all: false, matches: Vec::new() }
     }
 
     /// Collects the keys of the next matching rows. Finding none marks the end.
@@ -46,58 +57,84 @@ impl InvertedIndexScan {
         if self.terms.is_none() {
             plan.counter.add(cx.node, 1, 0);
             let cursor = IndexCursor::open(&plan.access, &plan.layout, cx.eval, &[])?;
-            let term = |cursor| PostingCursor { cursor, buffered: VecDeque::new() };
-            self.terms = Some(cursor.split().into_iter().map(term).collect());
+            self.terms = Some(cursor.split().into_iter().map(PostingCursor::new).collect());
+            self.needs_all = plan.access.needs_all_terms(cx.eval)?;
         }
         let terms = self.terms.as_mut().expect("the cursors were opened above");
-        let needs_all = plan.access.search().is_some_and(|search| search.needs_all());
-        let index = &plan.layout.indexes[plan.access.index];
+        let (index, mut next) = (&plan.layout.indexes[plan.access.index], Vec::new());
         while self.matches.len() < LOOKUP_ROWS {
-            for term in terms.iter_mut() {
-                term.read_ahead(cx, index).await?;
-            }
-            if needs_all && terms.iter().any(|term| term.buffered.is_empty()) {
-                terms.clear();
-            }
-            let next = terms.iter().filter_map(|term| term.buffered.front());
-            let next = if needs_all { next.max() } else { next.min() };
-            let Some(next) = next.cloned() else { break };
-            let mut matching_terms = 0;
-            for term in terms.iter_mut() {
-                while term.buffered.front().is_some_and(|key| *key < next) {
-                    term.buffered.pop_front();
+            if terms.iter().any(|term| term.peek().is_none()) {
+                if self.needs_all {
+                    let fewest = terms.iter().map(|term| term.entries_read).min().unwrap_or(0);
+                    terms.retain(|term| {
+                        term.peek().is_some()
+                            || term.cursor.is_done()
+                            || term.entries_read <= ENTRIES_PER_ROW * fewest
+                    });
                 }
-                matching_terms += usize::from(term.buffered.front() == Some(&next));
+                for term in terms.iter_mut() {
+                    term.read_ahead(cx, index).await?;
+                }
+                if self.needs_all && terms.iter().any(|term| term.peek().is_none()) {
+                    terms.clear();
+                }
+                terms.retain(|term| term.peek().is_some());
             }
-            if needs_all && matching_terms < terms.len() {
-                continue;
+            let keys = terms.iter().filter_map(PostingCursor::peek);
+            let Some(key) = (if self.needs_all { keys.max() } else { keys.min() }) else { break };
+            key.clone_into(&mut next);
+            for term in terms.iter_mut() {
+                while term.peek().is_some_and(|key| key < &next[..]) {
+                    term.merged += 1;
+                }
             }
-            for term in terms.iter_mut().filter(|term| term.buffered.front() == Some(&next)) {
-                term.buffered.pop_front();
+            let has_next = |term: &PostingCursor| term.peek() == Some(&next[..]);
+            if !self.needs_all || terms.iter().all(has_next) {
+                terms.iter_mut().for_each(|term| term.merged += usize::from(has_next(term)));
+                self.matches.push(plan.layout.key_of_row(&next));
             }
-            self.matches.push(plan.layout.key_of_row(&next));
         }
         Ok(())
     }
 }
 
 impl PostingCursor {
-    /// Buffers at least one key, unless the term has no more entries.
+    fn new(cursor: IndexCursor) -> PostingCursor {
+        PostingCursor { cursor, keys: Vec::new(), bounds: vec![0], merged: 0, entries_read: 0 }
+    }
+
+    /// Returns the next primary key, unless the chunk has ended.
+    fn peek(&self) -> Option<&[u8]> {
+        let end = *self.bounds.get(self.merged + 1)?;
+        Some(&self.keys[self.bounds[self.merged]..end])
+    }
+
+    /// Reads the next chunk if this one has ended and the term has more entries.
     async fn read_ahead(&mut self, cx: &mut Context<'_>, index: &IndexLayout) -> Result<()> {
-        while self.buffered.is_empty() && !self.cursor.is_done() {
-            let (ahead, mut failure) = (&mut self.buffered, None);
-            let mut take = |key: &[u8], value: &[u8]| match index.primary_key(&key[PREFIX_LEN..], value) {
-                Ok(primary_key) => {
-                    ahead.push_back(Bytes::copy_from_slice(primary_key));
-                    ahead.len() < LOOKUP_ROWS
-                }
-                Err(error) => {
-                    failure = Some(error);
-                    false
-                }
+        while self.peek().is_none() && !self.cursor.is_done() {
+            self.keys.clear();
+            self.bounds.truncate(1);
+            self.merged = 0;
+            // All entries start with the same term, so only the first is decoded.
+            let (mut term_len, mut failure) = (None, None);
+            let mut take = |key: &[u8], value: &[u8]| {
+                let start = match term_len {
+                    Some(len) => len,
+                    None => match index.primary_key(&key[PREFIX_LEN..], value) {
+                        Ok(primary_key) => *term_len.insert(key.len() - primary_key.len()),
+                        Err(error) => {
+                            failure = Some(error);
+                            return false;
+                        }
+                    },
+                };
+                self.keys.extend_from_slice(key.get(start..).unwrap_or_default());
+                self.bounds.push(self.keys.len());
+                self.bounds.len() <= LOOKUP_ROWS
             };
             self.cursor.visit(cx, &mut take).await?;
             failure.map_or(Ok(()), Err)?;
+            self.entries_read += self.bounds.len() - 1;
         }
         Ok(())
     }

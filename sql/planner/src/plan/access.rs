@@ -112,6 +112,15 @@ impl AccessPlan {
         }
     }
 
+    /// Returns true if this is an inverted index scan whose rows must be in all of its spans.
+    pub fn needs_all_terms(&self, eval: &EvalContext) -> Result<bool> {
+        let [CompiledKeyCondition::Terms(_, program, search)] = self.conditions.as_slice() else {
+            return Ok(false);
+        };
+        let value = program.eval_row_ref(eval, &[])?;
+        interrupt::catch(|| Ok(search.needs_all(&value)))
+    }
+
     /// Appends to `out` the complete key of the single entry selected by equality on all columns of
     /// a unique index. Returns false if nothing can match, because a value is NULL or is not
     /// representable in the column's type.

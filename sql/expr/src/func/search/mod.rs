@@ -219,8 +219,9 @@ fn websearch_to_tsquery(context: &EvalContext, args: &[Datum]) -> Result<Datum> 
     tsquery_datum(join_balanced(disjuncts, TsQueryExpr::or))
 }
 
-fn matches(document: &TsVectorData, query: Option<TsQueryExpr>) -> Result<Datum> {
-    Ok(Datum::Bool(query.is_some_and(|query| query.matches(document))))
+fn matches(document: &Datum, query: &Datum) -> Result<Datum> {
+    let Some(query) = parse_tsquery(query)? else { return Ok(Datum::Bool(false)) };
+    Ok(Datum::Bool(query.matches(&TsVectorData::parse_for(text(document), &query)?)))
 }
 
 fn tsvector_concat(mut a: TsVectorData, b: TsVectorData) -> TsVectorData {
@@ -348,25 +349,15 @@ static CONFIGURED: &[Builtin] = configured! {
 };
 
 static FUNCTIONS: &[Builtin] = &[
-    Builtin::new(
-        "ts_match_vq",
-        &[TsVector, TsQuery],
-        Bool,
-        Body::Plain(|a| matches(&parse_tsvector(&a[0])?, parse_tsquery(&a[1])?)),
-    )
-    .operator("@@"),
-    Builtin::new(
-        "ts_match_qv",
-        &[TsQuery, TsVector],
-        Bool,
-        Body::Plain(|a| matches(&parse_tsvector(&a[1])?, parse_tsquery(&a[0])?)),
-    )
-    .operator("@@"),
+    Builtin::new("ts_match_vq", &[TsVector, TsQuery], Bool, Body::Plain(|a| matches(&a[0], &a[1])))
+        .operator("@@"),
+    Builtin::new("ts_match_qv", &[TsQuery, TsVector], Bool, Body::Plain(|a| matches(&a[1], &a[0])))
+        .operator("@@"),
     Builtin::new(
         "ts_match_tq",
         &[Text, TsQuery],
         Bool,
-        Body::Context(|c, a| matches(&parse_tsvector(&to_tsvector(c, &a[..1])?)?, parse_tsquery(&a[1])?)),
+        Body::Context(|c, a| matches(&to_tsvector(c, &a[..1])?, &a[1])),
     )
     .stable()
     .operator("@@"),
@@ -374,12 +365,7 @@ static FUNCTIONS: &[Builtin] = &[
         "ts_match_tt",
         &[Text, Text],
         Bool,
-        Body::Context(|c, a| {
-            matches(
-                &parse_tsvector(&to_tsvector(c, &a[..1])?)?,
-                parse_tsquery(&plainto_tsquery(c, &a[1..])?)?,
-            )
-        }),
+        Body::Context(|c, a| matches(&to_tsvector(c, &a[..1])?, &plainto_tsquery(c, &a[1..])?)),
     )
     .stable()
     .operator("@@"),

@@ -48,10 +48,14 @@ pub fn compute_rank(weights: Option<&Datum>, args: &[Datum], rank: RankFn) -> Re
             }
         }
     }
-    let document = parse_tsvector(&args[0])?;
-    let query = parse_tsquery(&args[1])?.filter(|_| !document.0.is_empty());
+    let query = parse_tsquery(&args[1])?.filter(|_| !text(&args[0]).is_empty());
+    let Some(query) = query else { return Ok(Datum::Float4(0.0)) };
     let normalization = args.get(2).map_or(0, int4);
-    Ok(Datum::Float4(query.map_or(0.0, |query| rank(&effective, &document, &query, normalization))))
+    let document = match normalization & (NORM_LOG_LENGTH | NORM_LENGTH | NORM_UNIQUE | NORM_LOG_UNIQUE) {
+        0 => TsVectorData::parse_for(text(&args[0]), &query)?,
+        _ => parse_tsvector(&args[0])?,
+    };
+    Ok(Datum::Float4(rank(&effective, &document, &query, normalization)))
 }
 
 /// Returns the number of lexeme occurrences. A lexeme without positions counts once.
