@@ -125,12 +125,13 @@ async fn replicate_thresholds(leaseholder: &Arc<Leaseholder>, to: Thresholds) ->
 }
 
 /// Vacuums `spans`, keeping the history of the last `retention_micros`. Cancellation skips the
-/// spans that have not been started.
+/// spans that have not been started. See [`crate::Db::vacuum`] for `is_full`.
 #[boxed]
 pub async fn collect(
     leaseholder: &Arc<Leaseholder>,
     spans: &[(Bytes, Bytes)],
     retention_micros: u64,
+    is_full: bool,
     cancel: &CancelToken,
 ) -> Result<(), TxnError> {
     let store = &leaseholder.store;
@@ -141,14 +142,16 @@ pub async fn collect(
     // Commit markers keep their lag: resends do not know of VACUUM.
     let target = Thresholds { gc: upto, tombstone: now, marker: Timestamp::ZERO };
     let raised = unless_canceled(cancel, raise(leaseholder, target)).await??;
-    let is_dirty =
-        |(start, _): &&(Bytes, Bytes)| !leaseholder.compactions.lock().is_clean(leaseholder, start);
+    let is_dirty = |(start, _): &&(Bytes, Bytes)| {
+        is_full || !leaseholder.compactions.lock().is_clean(leaseholder, start)
+    };
     let spans: Vec<(Bytes, Bytes)> = spans.iter().filter(is_dirty).cloned().collect();
     let scanned = spans.clone();
     let scan = move |engine: &dyn Engine| {
         let found = scanned.into_iter().map(|(start, end)| {
             let history = measure_history(engine, &start, &end, raised.gc)?;
-            Ok(GarbageStats { dead_end: find_dead_data(engine, &start, &end, history)?, history, start, end })
+            let dead_end = find_dead_data(engine, &start, &end, (!is_full).then_some(history))?;
+            Ok(GarbageStats { dead_end, history, start, end })
         });
         found.collect::<cairn_kv::Result<Vec<_>>>()
     };
@@ -161,7 +164,7 @@ pub async fn collect(
         let work = move |engine: &dyn Engine| {
             // Check again: overwritten values count towards the SST size only after the flush.
             if dead_end.is_none() {
-                dead_end = find_dead_data(engine, &start, &end, history)?;
+                dead_end = find_dead_data(engine, &start, &end, (!is_full).then_some(history))?;
             }
             if let Some(dead_end) = dead_end {
                 engine.compact(Cf::Data, &start, &dead_end)?;
@@ -225,13 +228,13 @@ fn has_history(engine: &dyn Engine, start: &[u8], end: &[u8]) -> cairn_kv::Resul
 /// which rewrites all of it. That is the case if 1 key in [`KEYS_PER_DEAD_KEY`] is deleted, or if
 /// the (compressed) SST files are clearly larger than the live data.
 ///
-/// Each deleted or overwritten value has left a version in `history`. The search ends where those
-/// could no longer account for enough garbage, so its cost follows the garbage and not the span.
+/// Most deleted or overwritten values have left a version in `history`. If that is given, the search
+/// ends where those could no longer account for enough garbage, so its cost follows the garbage.
 fn find_dead_data(
     engine: &dyn Engine,
     start: &[u8],
     end: &Bytes,
-    history: HistoryStats,
+    history: Option<HistoryStats>,
 ) -> cairn_kv::Result<Option<Bytes>> {
     let mut iter = engine.iter(Cf::Data, start, end)?;
     let (mut keys, mut dead, mut live_bytes, mut dead_end) = (0_u64, 0_u64, 0_u64, Vec::new());
@@ -248,7 +251,8 @@ fn find_dead_data(
         } else {
             live_bytes += (key.len() + value.len()) as u64;
         }
-        if keys > MIN_SEARCHED_KEYS + KEYS_PER_DEAD_KEY * dead.max(history.versions)
+        if let Some(history) = history
+            && keys > MIN_SEARCHED_KEYS + KEYS_PER_DEAD_KEY * dead.max(history.versions)
             && live_bytes > KEYS_PER_DEAD_KEY * history.bytes
         {
             return Ok((dead >= MIN_SEARCHED_KEYS && !dead_end.is_empty()).then(|| dead_end.into()));

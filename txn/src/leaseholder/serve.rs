@@ -631,9 +631,15 @@ impl Leaseholder {
             RequestBody::End(end) => self.handle_end(ctx, end).await,
             RequestBody::CollectGarbage(collect) => {
                 let spans = collect.spans.into_iter().map(|span| (span.start, span.end));
-                gc::collect(self, &spans.collect::<Vec<_>>(), collect.retention_micros, &cancel)
-                    .await
-                    .map(|()| DONE)
+                gc::collect(
+                    self,
+                    &spans.collect::<Vec<_>>(),
+                    collect.retention_micros,
+                    collect.is_full,
+                    &cancel,
+                )
+                .await
+                .map(|()| DONE)
             }
             RequestBody::Load(rpc::LoadRequest { load, others_upto, .. }) => {
                 let at = (load.ts != 0).then_some(Timestamp(load.ts));

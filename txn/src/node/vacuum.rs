@@ -26,12 +26,20 @@ impl Db {
     /// Removes the versions in `spans` that neither open transactions nor reads within
     /// [`Db::history_retention`] need: raises the thresholds, flushes, and compacts if worthwhile.
     /// An empty end key means no upper bound.
+    ///
+    /// Unless `is_full` is set, the search for garbage ends early in a span with little history. It
+    /// can then miss tombstones, which later compactions remove.
     #[boxed]
-    pub async fn vacuum(&self, spans: &[(Bytes, Bytes)], cancel: &CancelToken) -> Result<(), TxnError> {
-        self.collect_older_than(self.config.gc_ttl_micros, spans, cancel).await
+    pub async fn vacuum(
+        &self,
+        spans: &[(Bytes, Bytes)],
+        is_full: bool,
+        cancel: &CancelToken,
+    ) -> Result<(), TxnError> {
+        self.collect_older_than(self.config.gc_ttl_micros, is_full, spans, cancel).await
     }
 
-    /// Like [`Db::vacuum`], but ignores the retention period, which ends historical reads of the
+    /// Like a full [`Db::vacuum`], but ignores the retention period, which ends historical reads of the
     /// whole store. Tests and the simulator use it to stress garbage collection.
     #[boxed]
     pub async fn collect_garbage(
@@ -39,7 +47,7 @@ impl Db {
         spans: &[(Bytes, Bytes)],
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
-        self.collect_older_than(0, spans, cancel).await
+        self.collect_older_than(0, true, spans, cancel).await
     }
 
     /// Runs [`Db::collect_garbage`] on the whole key space.
@@ -51,13 +59,14 @@ impl Db {
     async fn collect_older_than(
         &self,
         retention_micros: u64,
+        is_full: bool,
         spans: &[(Bytes, Bytes)],
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
         for (shard_id, spans) in self.split_spans_by_shard(spans)? {
             match &self.shard(shard_id).target() {
                 Target::Local(leaseholder) => {
-                    let collected = gc::collect(leaseholder, &spans, retention_micros, cancel).await;
+                    let collected = gc::collect(leaseholder, &spans, retention_micros, is_full, cancel).await;
                     collected.map_err(|error| match error {
                         // These errors also occur when the lease ends. Report that instead, so that
                         // the caller retries at the next leaseholder. If the store has failed, keep
@@ -76,6 +85,7 @@ impl Db {
                     let body = RequestBody::CollectGarbage(CollectGarbageRequest {
                         spans: spans.collect(),
                         retention_micros,
+                        is_full,
                     });
                     RemoteTxnHandle::standalone(Arc::clone(client)).send_final(body, cancel).await?;
                 }

@@ -48,9 +48,9 @@ enum MaintenanceCommand<'a> {
     Analyze(&'a Analyze),
 }
 
-/// Executes VACUUM, which runs MVCC garbage collection. It is always as thorough as FULL and
-/// FREEZE require. It also refreshes the row count of tables that have statistics, or with
-/// ANALYZE recomputes the statistics.
+/// Executes VACUUM, which runs MVCC garbage collection. FULL examines every key, and FREEZE needs no
+/// work. It also refreshes the row count of tables that have statistics, or with ANALYZE recomputes
+/// the statistics.
 pub(crate) async fn vacuum(
     cx: &mut CommandContext<'_>,
     vacuum: &Vacuum,
@@ -119,7 +119,7 @@ async fn try_vacuum(cx: &mut CommandContext<'_>, vacuum: &Vacuum, sink: &mut dyn
             unless_canceled(cx.cancel(), garbage::collect(cx.node().env())).await??;
             cx.node().db().collect_all_garbage(cx.cancel()).await?;
         } else {
-            cx.node().db().vacuum(&[(Bytes::new(), Bytes::new())], cx.cancel()).await?;
+            cx.node().db().vacuum(&[(Bytes::new(), Bytes::new())], vacuum.full, cx.cancel()).await?;
         }
         // If this is canceled, the node's background collector finishes the work.
         tokio::select! {
@@ -132,7 +132,7 @@ async fn try_vacuum(cx: &mut CommandContext<'_>, vacuum: &Vacuum, sink: &mut dyn
         for target in tables {
             let options = cx.view().aux_txn_options();
             let mut txn = cx.node().db().begin(options);
-            let outcome = vacuum_table(cx, &mut txn, &target, opts, sink).await;
+            let outcome = vacuum_table(cx, &mut txn, &target, opts, vacuum.full, sink).await;
             txn.rollback().await;
             if outcome? {
                 done.push(target);
@@ -159,6 +159,7 @@ async fn vacuum_table(
     txn: &mut Txn,
     target: &MaintenanceTarget,
     opts: MaintenanceOptions,
+    is_full: bool,
     sink: &mut dyn ResultSink,
 ) -> Result<bool> {
     if target.table.is_partitioned() {
@@ -178,7 +179,7 @@ async fn vacuum_table(
         report_verbose(cx, "vacuuming", &table, sink);
     }
     let spans: Vec<_> = table.index_storage().flat_map(|index| index.spans()).collect();
-    cx.node().db().vacuum(&spans, cx.cancel()).await?;
+    cx.node().db().vacuum(&spans, is_full, cx.cancel()).await?;
     // Dropped indexes are not part of the table, but may be due for removal now.
     cx.node().wake_collector();
     Ok(true)
