@@ -5,10 +5,12 @@ use crate::cluster::{Cluster, NODES, delayed, id};
 use crate::nodes::{Client, config, with_configured_nodes, with_node, with_nodes};
 use crate::sink::TextSink;
 use cairn_kv::engine::Cf;
+use cairn_kv::gc;
 use cairn_raft::store::FIRST_SHARD;
 use cairn_sql::session::SqlNode;
 use cairn_sql::{Result, SqlState};
 use cairn_txn::DbConfig;
+use futures_util::future::join;
 use tokio::sync::oneshot;
 
 impl Client {
@@ -452,5 +454,66 @@ fn medium_insert_writes_no_intents_and_checks_its_keys() {
                 format!("SET enable_seqscan = off; SELECT count(*), count(u) FROM {table} WHERE n >= 0");
             assert_eq!(client.sql(&count).await, ["2001|2000"]);
         }
+    });
+}
+
+/// COPY cannot be restarted. The key is among the rows that are written one by one, among those
+/// that are buffered later, or among those that are written in bulk.
+#[test]
+fn copy_waits_for_a_change_of_one_of_its_keys_and_continues() {
+    let config = DbConfig { locks_per_intent: DbConfig::default().locks_per_intent, ..config() };
+    with_configured_nodes(1, config, |_, [local, remote]| async move {
+        let mut other = Client::new(&local, 1);
+        other.sql("CREATE TABLE t (k int PRIMARY KEY, n int)").await;
+        for node in [&local, &remote] {
+            let mut client = Client::new(node, 2);
+            client.sql("SET default_transaction_isolation = 'read committed'").await;
+            for (key, rows) in [(50, 100), (1_200, 1_500), (5_500, 6_000)] {
+                for is_deleted in [true, false] {
+                    let insert = format!("INSERT INTO t VALUES ({key})");
+                    other.sql("TRUNCATE t").await;
+                    if is_deleted {
+                        other.sql(&insert).await;
+                    }
+                    other
+                        .sql(&format!("BEGIN; {}", if is_deleted { "DELETE FROM t" } else { &insert }))
+                        .await;
+                    let copy = client.copy("t", (1..=rows).map(|k| (k, 0)));
+                    let (copied, _) = join(copy, other.sql("SELECT pg_sleep(1); COMMIT")).await;
+                    let expected = (!is_deleted).then_some(SqlState::UNIQUE_VIOLATION);
+                    assert_eq!(copied.err().map(|error| error.state()), expected, "key {key}");
+                    let count = if is_deleted { rows } else { 1 };
+                    assert_eq!(other.sql("SELECT count(*) FROM t").await, [count.to_string()]);
+                }
+            }
+            client.0.close().await;
+        }
+    });
+}
+
+#[test]
+fn vacuum_follows_the_history_and_vacuum_full_finds_all_tombstones() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql("CREATE TABLE t (k int PRIMARY KEY)").await;
+        client.sql("INSERT INTO t SELECT generate_series(1, 6000)").await;
+        let mut has_tombstones_after = async |statements: &[&str]| {
+            for statement in statements {
+                client.sql(statement).await;
+                // Intents are resolved in the background.
+                client.sql("SELECT pg_sleep(0.5)").await;
+            }
+            let (start, end) = node.catalog().tables().next().expect("a table").row_storage().bounds();
+            let usage = gc::usage(&**node.db().store().engine(), &start, &end, &Default::default());
+            let mut entries = node.db().store().engine().iter(Cf::Data, &start, &end).expect("opens");
+            entries.seek_to_first();
+            let keys = std::iter::from_fn(|| entries.valid().then(|| entries.next())).count();
+            keys as u64 > usage.expect("reads").live_rows
+        };
+        // These rows leave no history, and lie beyond the keys that are always examined.
+        let transient = "INSERT INTO t SELECT generate_series(6001, 6900); DELETE FROM t WHERE k > 6000";
+        assert!(has_tombstones_after(&[transient, "VACUUM t"]).await);
+        assert!(!has_tombstones_after(&["VACUUM FULL t"]).await);
+        assert!(!has_tombstones_after(&["DELETE FROM t WHERE k > 5500", "VACUUM t"]).await);
     });
 }

@@ -96,8 +96,14 @@ impl Txn {
         }
         // As in PostgreSQL, a duplicate is reported regardless of the snapshot.
         let is_strict = std::mem::take(&mut self.options.is_strict);
+        let had_read = self.statement.has_read;
         let found = self.get_newest(key).await;
         self.options.is_strict = is_strict;
+        if self.options.isolation == Isolation::ReadCommitted {
+            // The lock keeps the result true at a later snapshot, so the next check may advance the
+            // snapshot instead of failing. COPY could not be restarted.
+            self.statement.has_read = had_read;
+        }
         match found {
             // The key was absent when it was read earlier, so report a read/write dependency rather
             // than a concurrent update.
