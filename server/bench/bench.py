@@ -21,6 +21,10 @@ TPC-C alone takes about three minutes, and writes tpcc.json and tpcc.md:
 
     make bench BENCH=--tpcc
 
+Twenty-five everyday tasks take about five minutes, and write everyday.json and everyday.md:
+
+    make bench BENCH=--everyday
+
 Backup, restore and archiving take about two minutes, and write backup.json and backup.md:
 
     make bench BENCH='--backup --seconds 8 --scale 20'
@@ -37,6 +41,7 @@ import tempfile
 import applications
 import backup
 import bulk
+import everyday
 import limits
 import oltp
 import replicated
@@ -86,6 +91,8 @@ def main():
     parser.add_argument("--steps", type=int, default=1_000_000, help="iterations of the PL/pgSQL loop")
     parser.add_argument("--bounded", action="store_true", help="skip pgbench rows without a target")
     parser.add_argument("--tpcc", action="store_true", help="only TPC-C, on one node")
+    parser.add_argument("--everyday", action="store_true", help=everyday.__doc__.splitlines()[0])
+    parser.add_argument("--cache-mib", type=int, default=1024, help="with --everyday: each database's cache")
     parser.add_argument("--nodes", type=int, choices=[1, replicated.NODES], default=1, help=replicated.__doc__.splitlines()[0])
     parser.add_argument("--backup", action="store_true", help=backup.__doc__)
     parser.add_argument("--scale", type=int, default=50, help="pgbench scale with --nodes 3 or --backup")
@@ -107,6 +114,11 @@ def main():
         if args.limits:
             results = limits.measure(args, root)
             return publish(args, "limits", results, limits.report(results))
+        if args.everyday:
+            rows = everyday.summarize([run_everyday(args, root) for _ in range(args.runs)], compare)
+            results = replicated.run_metadata(args) | {"everyday": rows}
+            lines = [*comparison(args, results, rows), *everyday.report(rows, args.cache_mib), ""]
+            return publish(args, "everyday", results, "\n".join(lines))
         if args.nodes > 1:
             results = replicated.measure(args, root)
             return publish(args, "replicated", results, replicated.report(results))
@@ -126,6 +138,21 @@ def main():
             for peer in peers:
                 peer.stop()
     publish(args, "results", results, report(args, results))
+
+
+def run_everyday(args, root):
+    """Runs the everyday tasks once, on new servers."""
+    with tempfile.TemporaryDirectory(dir=root) as directory:
+        os.chmod(directory, 0o755)
+        postgres, cairn = peers = [Postgres(directory), Cairn(directory, args.cairn)]
+        postgres.memory_mib = cairn.cache_mib = args.cache_mib
+        try:
+            for peer in peers:
+                peer.start()
+            return everyday.run_steps(peers)
+        finally:
+            for peer in peers:
+                peer.stop()
 
 
 def ticks():
@@ -241,10 +268,11 @@ def count(args, peers):
 def comparison(args, results, rows):
     """Returns the lines of a report's heading and of its table of rows."""
     only = ", only pgbench rows with a target" if args.bounded else ""
+    duration = "" if args.everyday else f", {args.seconds} s per run"
     lines = [
         f"# Cairn vs. PostgreSQL {PG_VERSION}, {results['date']}",
         "",
-        f"`make bench` at {results['commit']}: {results['cores']} cores, {args.seconds} s per run, median of {args.runs}, interleaved{only}.",
+        f"`make bench` at {results['commit']}: {results['cores']} cores{duration}, median of {args.runs}, interleaved{only}.",
         "Ratios above 1: Cairn is faster. pgbench, sysbench and TPC-C: transactions per second; everything else: seconds.",
         "",
         "| benchmark | PostgreSQL | Cairn | ratio | target |",
