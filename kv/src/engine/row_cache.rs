@@ -168,8 +168,8 @@ impl RowCache {
         outcome
     }
 
-    /// Calls `ingest`, which may change any key of `data` from `first` to `last` inclusive. An empty
-    /// `last` means no upper bound. Writes can proceed meanwhile.
+    /// Calls `ingest`, which may change any key of `data` from `first` to `last` inclusive. An
+    /// empty `last` means no upper bound. Writes can proceed meanwhile.
     pub fn ingest(&self, first: &[u8], last: &[u8], ingest: impl FnOnce() -> Result<()>) -> Result<()> {
         self.ingestions.fetch_add(1, Ordering::SeqCst);
         let outcome = ingest();

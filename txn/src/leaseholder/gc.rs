@@ -37,8 +37,8 @@ const MIN_COMPACTION_BYTES: u64 = 1 << 20;
 /// VACUUM rewrites at most this many keys for each deleted one.
 const KEYS_PER_DEAD_KEY: u64 = 20;
 
-/// VACUUM examines this many keys of a span even if it has no history, which may have been compacted
-/// before the tombstones.
+/// VACUUM examines this many keys of a span even if it has no history, which may have been
+/// compacted before the tombstones.
 const MIN_SEARCHED_KEYS: u64 = 4096;
 
 /// How often the background task checks whether a threshold is due to rise.
@@ -228,8 +228,9 @@ fn has_history(engine: &dyn Engine, start: &[u8], end: &[u8]) -> cairn_kv::Resul
 /// which rewrites all of it. That is the case if 1 key in [`KEYS_PER_DEAD_KEY`] is deleted, or if
 /// the (compressed) SST files are clearly larger than the live data.
 ///
-/// Most deleted or overwritten values have left a version in `history`. If that is given, the search
-/// ends where those could no longer account for enough garbage, so its cost follows the garbage.
+/// Most deleted or overwritten values have left a version in `history`. If that is given, the
+/// search ends where those could no longer account for enough garbage, so its cost follows the
+/// garbage.
 fn find_dead_data(
     engine: &dyn Engine,
     start: &[u8],

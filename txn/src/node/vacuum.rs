@@ -39,8 +39,8 @@ impl Db {
         self.collect_older_than(self.config.gc_ttl_micros, is_full, spans, cancel).await
     }
 
-    /// Like a full [`Db::vacuum`], but ignores the retention period, which ends historical reads of the
-    /// whole store. Tests and the simulator use it to stress garbage collection.
+    /// Like a full [`Db::vacuum`], but ignores the retention period, which ends historical reads of
+    /// the whole store. Tests and the simulator use it to stress garbage collection.
     #[boxed]
     pub async fn collect_garbage(
         &self,

@@ -48,9 +48,9 @@ enum MaintenanceCommand<'a> {
     Analyze(&'a Analyze),
 }
 
-/// Executes VACUUM, which runs MVCC garbage collection. FULL examines every key, and FREEZE needs no
-/// work. It also refreshes the row count of tables that have statistics, or with ANALYZE recomputes
-/// the statistics.
+/// Executes VACUUM, which runs MVCC garbage collection. FULL examines every key, and FREEZE needs
+/// no work. It also refreshes the row count of tables that have statistics, or with ANALYZE
+/// recomputes the statistics.
 pub(crate) async fn vacuum(
     cx: &mut CommandContext<'_>,
     vacuum: &Vacuum,
