@@ -6,6 +6,7 @@ use std::fs::read_to_string;
 use std::path::Path;
 
 use cairn_sql_types::memory::{record_allocation, record_free};
+use libmimalloc_sys::{mi_malloc, mi_realloc};
 use mimalloc::MiMalloc;
 use rustix::process::{Resource, getrlimit};
 
@@ -22,7 +23,11 @@ pub struct CountingAllocator;
 unsafe impl GlobalAlloc for CountingAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        counted(unsafe { MiMalloc.alloc(layout) }, layout.size())
+        let block = match is_aligned_by_default(layout.size(), layout.align()) {
+            true => unsafe { mi_malloc(layout.size()) }.cast(),
+            false => unsafe { MiMalloc.alloc(layout) },
+        };
+        counted(block, layout.size())
     }
 
     #[inline]
@@ -40,10 +45,21 @@ unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // The old and the new block both count while the contents are copied.
         record_allocation(size);
-        let moved = unsafe { MiMalloc.realloc(block, layout, size) };
+        let moved: *mut u8 = match is_aligned_by_default(size.min(layout.size()), layout.align()) {
+            true => unsafe { mi_realloc(block.cast(), size) }.cast(),
+            false => unsafe { MiMalloc.realloc(block, layout, size) },
+        };
         record_free(if moved.is_null() { size } else { layout.size() });
         moved
     }
+}
+
+/// Returns whether every block of `size` bytes has this alignment, as C's `malloc` guarantees.
+/// [`MiMalloc`] always asks for an aligned block, which costs about 200 more instructions unless
+/// the size is small or a power of two.
+#[inline]
+fn is_aligned_by_default(size: usize, align: usize) -> bool {
+    align <= 2 * size_of::<usize>() && align <= size
 }
 
 #[inline]
