@@ -625,6 +625,7 @@ fn zip<A: Copy, B: Copy, R>(
 
 /// An operand, by physical representation.
 enum TypedOperand<'a> {
+    I16(KernelOperand<'a, i16>),
     I32(KernelOperand<'a, i32>),
     I64(KernelOperand<'a, i64>),
     F64(KernelOperand<'a, f64>),
@@ -651,6 +652,7 @@ impl<'a> TextOperand<'a> {
 fn to_typed(vector: &Vector) -> TypedOperand<'_> {
     match vector {
         Vector::Column(c) => match c.values() {
+            ColumnValues::I16(v) => TypedOperand::I16(KernelOperand::Column(v)),
             ColumnValues::I32(v) => TypedOperand::I32(KernelOperand::Column(v)),
             ColumnValues::I64(v) => TypedOperand::I64(KernelOperand::Column(v)),
             ColumnValues::F64(v) => TypedOperand::F64(KernelOperand::Column(v)),
@@ -662,6 +664,7 @@ fn to_typed(vector: &Vector) -> TypedOperand<'_> {
             _ => TypedOperand::Other,
         },
         Vector::Const(value) => match value {
+            Datum::Int2(v) => TypedOperand::I16(KernelOperand::Const(*v)),
             Datum::Int4(v) | Datum::Date(v) => TypedOperand::I32(KernelOperand::Const(*v)),
             Datum::Int8(v) | Datum::Time(v) | Datum::Timestamp(v) | Datum::Enum(v) => {
                 TypedOperand::I64(KernelOperand::Const(*v))
@@ -702,6 +705,11 @@ fn compare_rows(comparison: Comparison, left: &Vector, right: &Vector, kind: Typ
         (TypedOperand::I64(a), TypedOperand::I64(b)) => compare_ints(comparison, len, a, b),
         (TypedOperand::I32(a), TypedOperand::I64(b)) => compare_ints(comparison, len, a, b),
         (TypedOperand::I64(a), TypedOperand::I32(b)) => compare_ints(comparison, len, a, b),
+        (TypedOperand::I16(a), TypedOperand::I16(b)) => compare_ints(comparison, len, a, b),
+        (TypedOperand::I16(a), TypedOperand::I32(b)) => compare_ints(comparison, len, a, b),
+        (TypedOperand::I32(a), TypedOperand::I16(b)) => compare_ints(comparison, len, a, b),
+        (TypedOperand::I16(a), TypedOperand::I64(b)) => compare_ints(comparison, len, a, b),
+        (TypedOperand::I64(a), TypedOperand::I16(b)) => compare_ints(comparison, len, a, b),
         (TypedOperand::F64(a), TypedOperand::F64(b)) => {
             zip(len, a, b, |x, y| comparison.holds(compare_f64(x, y)))
         }
@@ -771,6 +779,11 @@ fn arithmetic(call: &Call, left: &Vector, right: &Vector, len: usize) -> Option<
         (TypedOperand::I64(a), TypedOperand::I64(b), TypeKind::Int8) => integers!(a, b, i64, I64),
         (TypedOperand::I32(a), TypedOperand::I64(b), TypeKind::Int8) => integers!(a, b, i64, I64),
         (TypedOperand::I64(a), TypedOperand::I32(b), TypeKind::Int8) => integers!(a, b, i64, I64),
+        (TypedOperand::I16(a), TypedOperand::I16(b), TypeKind::Int2) => integers!(a, b, i16, I16),
+        (TypedOperand::I16(a), TypedOperand::I32(b), TypeKind::Int4) => integers!(a, b, i32, I32),
+        (TypedOperand::I32(a), TypedOperand::I16(b), TypeKind::Int4) => integers!(a, b, i32, I32),
+        (TypedOperand::I16(a), TypedOperand::I64(b), TypeKind::Int8) => integers!(a, b, i64, I64),
+        (TypedOperand::I64(a), TypedOperand::I16(b), TypeKind::Int8) => integers!(a, b, i64, I64),
         (TypedOperand::F64(a), TypedOperand::F64(b), TypeKind::Float8) => {
             let v = match kernel {
                 Kernel::Add => zip(len, a, b, |x, y| x + y),

@@ -341,3 +341,30 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn smallint_kernels_agree_with_numeric_and_report_overflow() {
+    crate::nodes::with_node(1, |_, node| async move {
+        let mut client = crate::nodes::Client::new(&node, 1);
+        let rows = "SELECT nullif(g, 7)::int2 s, (g % 5)::int2 * 2::int2 + 1::int2 t FROM generate_series(-99, 99) g";
+        client.sql(&format!("CREATE TABLE n AS {rows}")).await;
+        for ty in ["int2", "int4", "int8"] {
+            for op in ["+", "-", "*", "%", "<", "="] {
+                for (a, b) in [("s".to_owned(), format!("t::{ty}")), (format!("(-3)::{ty}"), "t".to_owned())]
+                {
+                    let differs =
+                        format!("({a} {op} {b})::text IS DISTINCT FROM ({a}::numeric {op} {b})::text");
+                    assert_eq!(
+                        client.sql(&format!("SELECT sum(({differs})::int) FROM n")).await,
+                        ["0"],
+                        "{differs}"
+                    );
+                }
+            }
+        }
+        for (value, ty) in [("s * 400::int2", "smallint"), ("s + 2147483600", "integer")] {
+            let error = client.run(&format!("SELECT sum({value}) FROM n")).await.expect_err("overflows");
+            assert_eq!(error.message(), format!("{ty} out of range"));
+        }
+    });
+}

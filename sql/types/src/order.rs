@@ -9,12 +9,16 @@ use crate::{Datum, Repr, TypeKind, interrupt, jsonb};
 
 /// Removes trailing spaces, which are insignificant in bpchar.
 pub fn trim_blanks(text: &str) -> &str {
-    text.trim_end_matches(' ')
+    &text[..trim_blank_bytes(text.as_bytes()).len()]
 }
 
 /// Like [`trim_blanks`], for UTF-8 bytes.
 #[inline]
 pub fn trim_blank_bytes(mut text: &[u8]) -> &[u8] {
+    // Wide columns are mostly padding.
+    while let Some(rest) = text.strip_suffix(b"        ") {
+        text = rest;
+    }
     while let [rest @ .., b' '] = text {
         text = rest;
     }
