@@ -42,6 +42,9 @@ pub struct DbConfig {
     pub catalog_span: Option<(Bytes, Bytes)>,
     /// A key of the first shard, outside the catalog span, that counts partial schema changes
     /// ([`crate::gateway::partial_changes`]). Without it, a schema change needs all shards.
+    ///
+    /// It must precede all other written keys. A commit accesses it while it is prepared, and would
+    /// wait for itself if the key lay between two of its intents.
     pub partial_change_key: Option<Bytes>,
     /// The span whose commits gateways can wait for ([`crate::Db::wait_for_span_commit`]).
     pub subscribed_span: Option<(Bytes, Bytes)>,

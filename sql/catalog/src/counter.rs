@@ -158,8 +158,6 @@ pub mod counters {
     pub const OIDS: u64 = 1;
     pub const ROW_IDS: u64 = 2;
     pub const SECRET: u64 = 3;
-    /// See [`cairn_txn::DbConfig::partial_change_key`].
-    pub const PARTIAL_CHANGES: u64 = 4;
     /// Restored tables may contain any row id below this one.
     pub const ROW_ID_FLOOR: u64 = 20;
     /// The number of jobs and replication slots ever created.

@@ -97,6 +97,19 @@ fn changes_to_tables_need_only_their_shards() {
     });
 }
 
+/// The commit counts itself as a partial change while its intents in the first shard are prepared.
+#[test]
+fn change_with_intents_does_not_wait_for_itself() {
+    let cluster = new_cluster(0, TestingKnobs::default());
+    cluster.run(async {
+        let nodes = start(&cluster).await;
+        let mut client = Client::new(&nodes.changer, 1);
+        client.sql("CREATE INDEX by_v ON t (v)").await;
+        client.sql("BEGIN; DROP INDEX by_v; INSERT INTO t SELECT generate_series(9, 8000); COMMIT").await;
+        assert_eq!(client.sql("SELECT count(*) FROM t").await, ["8000"]);
+    });
+}
+
 #[test]
 fn changes_that_any_shard_can_depend_on_need_all() {
     let cluster = new_cluster(0, TestingKnobs::default());

@@ -28,6 +28,9 @@ pub mod vector;
 
 /// Key prefix of rows and index entries.
 pub const DATA: u8 = 0x10;
+
+/// The [`cairn_txn::DbConfig::partial_change_key`], which precedes all other stored keys.
+pub const PARTIAL_CHANGE_KEY: [u8; 5] = [DATA - 1, 0, 0, 0, 0];
 /// Prefix of lock table keys that protect the existence of the key that follows, for foreign key
 /// checks. Such keys are never stored.
 pub const EXISTENCE_LOCK: u8 = 0x1f;

@@ -18,7 +18,6 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use cairn_kv::env::NodeId;
 use cairn_kv::{Timestamp, boxed};
-use cairn_sql_catalog::counter::counters;
 use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
 use cairn_sql_catalog::rowenc::{OBJECT_LOCK, ids};
 use cairn_sql_catalog::system::inspect::InspectedStore;
@@ -218,7 +217,7 @@ impl SqlNode {
 
     /// Returns the key that counts the schema changes that went ahead without some shards.
     pub fn partial_change_key() -> Bytes {
-        store::system_key(ids::COUNTERS, counters::PARTIAL_CHANGES)
+        Bytes::from_static(&cairn_sql_catalog::rowenc::PARTIAL_CHANGE_KEY)
     }
 
     /// Returns the SQL address of the leaseholder of `key`, according to the range cache.
