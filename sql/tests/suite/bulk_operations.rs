@@ -461,10 +461,24 @@ fn medium_insert_writes_no_intents_and_checks_its_keys() {
 /// that are buffered later, or among those that are written in bulk.
 #[test]
 fn copy_waits_for_a_change_of_one_of_its_keys_and_continues() {
+    copy_during_changes("CREATE TABLE t (k int PRIMARY KEY, n int)");
+}
+
+/// A stable function reads at the snapshot of the COPY, which then cannot move.
+#[test]
+fn copy_that_reads_rows_waits_for_a_change_of_one_of_its_keys() {
+    copy_during_changes(
+        "CREATE TABLE limits (n int); INSERT INTO limits VALUES (5);
+         CREATE FUNCTION highest() RETURNS int STABLE LANGUAGE sql AS 'SELECT max(n) FROM limits';
+         CREATE TABLE t (k int PRIMARY KEY, n int CHECK (k > 1 OR n < highest()))",
+    );
+}
+
+fn copy_during_changes(schema: &'static str) {
     let config = DbConfig { locks_per_intent: DbConfig::default().locks_per_intent, ..config() };
-    with_configured_nodes(1, config, |_, [local, remote]| async move {
+    with_configured_nodes(1, config, move |_, [local, remote]| async move {
         let mut other = Client::new(&local, 1);
-        other.sql("CREATE TABLE t (k int PRIMARY KEY, n int)").await;
+        other.sql(schema).await;
         for node in [&local, &remote] {
             let mut client = Client::new(node, 2);
             client.sql("SET default_transaction_isolation = 'read committed'").await;

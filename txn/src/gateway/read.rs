@@ -97,13 +97,24 @@ impl Txn {
         // As in PostgreSQL, a duplicate is reported regardless of the snapshot.
         let is_strict = std::mem::take(&mut self.options.is_strict);
         let had_read = self.statement.has_read;
-        let found = self.get_newest(key).await;
-        self.options.is_strict = is_strict;
+        // Stable functions may have used the snapshot, and must find it again.
+        let keeps_snapshot = self.statement.is_unrestartable
+            && self.options.isolation == Isolation::ReadCommitted
+            && !self.snapshot.is_pending;
+        self.statement.has_read |= keeps_snapshot;
+        let mut found = self.get_newest(key).await;
         if self.options.isolation == Isolation::ReadCommitted {
+            if keeps_snapshot && matches!(found, Err(TxnError::Retry { .. })) {
+                let outer = self.enter_statement(false);
+                self.begin_substatement();
+                found = self.get_newest(key).await;
+                self.leave_statement(outer);
+            }
             // The lock keeps the result true at a later snapshot, so the next check may advance the
-            // snapshot instead of failing. COPY could not be restarted.
+            // snapshot instead of failing.
             self.statement.has_read = had_read;
         }
+        self.options.is_strict = is_strict;
         match found {
             // The key was absent when it was read earlier, so report a read/write dependency rather
             // than a concurrent update.

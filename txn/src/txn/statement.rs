@@ -76,6 +76,8 @@ pub(crate) struct StatementState {
     pub(crate) reads_speculatively: bool,
     /// See [`Txn::defer_unique_checks`].
     pub(crate) defers_unique_checks: bool,
+    /// See [`Txn::set_unrestartable`].
+    pub(crate) is_unrestartable: bool,
 }
 
 /// Whether statements currently run inside another statement, and what they see.
@@ -112,6 +114,7 @@ impl Txn {
         self.participants.remotes_mut().for_each(|remote| remote.discard_batches());
         self.lock_prefetch = None;
         (self.statement.reads_speculatively, self.statement.defers_unique_checks) = (false, false);
+        self.statement.is_unrestartable = false;
         self.advance_command();
         self.statement.start_seq = self.statement.read_seq;
         self.read_points.0.clear();
@@ -123,6 +126,12 @@ impl Txn {
             self.renew_snapshot();
         }
         Ok(())
+    }
+
+    /// Declares that the running statement cannot be restarted after a conflict, like COPY, whose
+    /// input is gone. Under READ COMMITTED, a uniqueness check then uses a snapshot of its own.
+    pub fn set_unrestartable(&mut self) {
+        self.statement.is_unrestartable = true;
     }
 
     /// Begins a part of the running statement that behaves like a statement of its own: it sees the
