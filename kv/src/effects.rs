@@ -358,7 +358,7 @@ impl<'a> Applier<'a> {
 
     /// Moves the current version of `key` to `history`, because a version at `ts` is about to
     /// replace it. Tombstones are not moved (invariant `tombstone-threshold`).
-    fn supersede(&mut self, key: &Bytes, ts: Timestamp, newest: VersionLookup<'_, 'a>) -> Result<()> {
+    fn supersede(&mut self, key: &Bytes, ts: Timestamp, newest: VersionLookup<'_, '_>) -> Result<()> {
         let newest = match newest {
             VersionLookup::Absent => {
                 debug_assert!(self.is_newest(key, None)?, "key marked as fresh already has a version");
@@ -393,7 +393,7 @@ impl<'a> Applier<'a> {
 
     /// Copies the encoded newest version of `key` into `out`, taking the batch into account.
     /// Returns false if there is none.
-    fn find_newest(&mut self, key: &[u8], newest: VersionLookup<'_, 'a>, out: &mut Vec<u8>) -> Result<bool> {
+    fn find_newest(&mut self, key: &[u8], newest: VersionLookup<'_, '_>, out: &mut Vec<u8>) -> Result<bool> {
         self.index_earlier_ops();
         match self.data.get(key) {
             Some((cleared, stored)) if !self.is_cleared(key, *cleared) => {
@@ -480,7 +480,10 @@ impl<'a> Applier<'a> {
         if self.ingest_intents(&intents, commit_ts)? {
             return Ok(());
         }
-        let mut data = AscendingReader::new(self.engine, Cf::Data, &first.key, &last.key);
+        let existing: Vec<Bytes> =
+            intents.iter().filter(|intent| !intent.fresh).map(|intent| intent.key.clone()).collect();
+        let mut data =
+            AscendingReader::new(self.engine, Cf::Data, &first.key, &last.key).expecting(&existing);
         let (mut written, mut versions) = (Vec::with_capacity(intents.len()), Vec::new());
         let before = self.batch.ops.len();
         for CommittedIntent { key, value, fresh, .. } in &intents {

@@ -179,6 +179,37 @@ fn iterators_respect_their_bounds() {
 }
 
 #[test]
+fn get_many_matches_point_lookups() {
+    for subject in TestEngine::all() {
+        let engine = subject.engine();
+        let key = |n: usize| format!("{:03}", n * 37 % 101);
+        let keys: Vec<Bytes> = (0..150).map(|n| key(n).into()).collect();
+        for round in 1..6 {
+            // Values that are too short for the row cache, and others that it holds.
+            for n in (0..101).step_by(round + 1) {
+                put(engine, Cf::Data, &[(&key(n), &format!("{round}").repeat(1 + n % 3 * 20))]);
+            }
+            let mut batch = WriteBatch::default();
+            batch.delete_range(Cf::Data, format!("0{round}0"), format!("0{round}5"));
+            engine.write(&batch).unwrap();
+            if round % 2 == 0 {
+                engine.flush().unwrap();
+            }
+            for _ in ["not cached", "cached"] {
+                let mut values = vec![None; keys.len()];
+                let mut found = |position: usize, value: &[u8]| values[position] = Some(value.to_vec());
+                engine.get_many(&keys, &mut found).unwrap();
+                for (key, value) in keys.iter().zip(values) {
+                    let mut iter = engine.iter(Cf::Data, key, &[&key[..], &[0]].concat()).unwrap();
+                    iter.seek_to_first();
+                    assert_eq!(value.as_deref(), iter.entry().map(|(_, value)| value));
+                }
+            }
+        }
+    }
+}
+
+#[test]
 fn ascending_reader_matches_point_lookups() {
     for subject in TestEngine::all() {
         let engine = subject.engine();
@@ -190,9 +221,14 @@ fn ascending_reader_matches_point_lookups() {
         let entries: Vec<(&str, &str)> = stored.iter().map(|key| (&key[..], &key[..])).collect();
         put(engine, Cf::Data, &entries);
         let all = |step: usize| (0..30_000_u32).step_by(step).map(|n| format!("{n:05}")).collect::<Vec<_>>();
-        for requested in [all(1), all(3), all(1_000), all(7), vec!["00007".into()], vec!["00008".into()]] {
+        for requested in
+            [all(1), all(3), all(14), all(1_000), all(7), vec!["00007".into()], vec!["00008".into()]]
+        {
             let (first, last) = (requested.first().unwrap(), requested.last().unwrap());
-            let mut reads = AscendingReader::new(engine, Cf::Data, first.as_bytes(), last.as_bytes());
+            // Some expected keys are not requested, and the other way round.
+            let expected: Vec<Bytes> = all(2).into_iter().map(Bytes::from).collect();
+            let reads = AscendingReader::new(engine, Cf::Data, first.as_bytes(), last.as_bytes());
+            let mut reads = reads.expecting(&expected);
             let mut out = b"left over".to_vec();
             for key in &requested {
                 let found = reads.get(key.as_bytes(), &mut out).unwrap();

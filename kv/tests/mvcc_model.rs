@@ -336,6 +336,7 @@ impl Harness<'_> {
                 for n in 0..KEYS.len() {
                     self.check_point(&key(n), ts);
                 }
+                self.check_batches(ts, *stop);
                 let (start, end) = (bound(*from), bound(*to));
                 for reverse in [false, true] {
                     self.check_scan(&start, &end, ts, reverse, *stop);
@@ -388,6 +389,35 @@ impl Harness<'_> {
             }
             None => assert!(newest.is_zero()),
         }
+    }
+
+    /// Compares a batch of point reads, and a scan in parts of one key each, with single reads.
+    fn check_batches(&self, ts: u64, stop: usize) {
+        let keys: Vec<Bytes> = (0..KEYS.len()).map(|n| key(n).into()).collect();
+        let (mut results, mut out) = (mvcc::GetResults::default(), Vec::new());
+        if !self.was_rejected(&results.read(self.engine, &keys, Timestamp(ts)), ts) {
+            for (position, key) in keys.iter().enumerate() {
+                let (found, value) = results.get(position);
+                assert_eq!(value, self.model.visible(key, ts).map(|(_, value)| &value[..]));
+                // A compaction in the background may have dropped a tombstone meanwhile.
+                if found.exists {
+                    assert_eq!(found, mvcc::get(self.engine, key, Timestamp(ts), &mut out).unwrap());
+                }
+            }
+        }
+        let scan = || -> Result<(), Error> {
+            let mut scanner = Scanner::new(self.engine, &[], &[], Timestamp(ts), false)?;
+            for key in keys.iter().step_by(stop % KEYS.len() + 1) {
+                let mut found = None;
+                let mut row = |_: &[u8], value: &[u8], _| found.replace(value.to_vec()).is_none();
+                match scanner.for_each_in((key, &prefix_end(key)), 1, &mut row)? {
+                    Some(_) => assert!(ts < self.engine.thresholds().tombstone.0),
+                    None => assert_eq!(found.as_ref(), self.model.visible(key, ts).map(|(_, value)| value)),
+                }
+            }
+            Ok(())
+        };
+        self.was_rejected(&scan(), ts);
     }
 
     fn check_scan(&self, start: &[u8], end: &[u8], ts: u64, reverse: bool, stop: usize) {

@@ -1,6 +1,10 @@
 //! Looks up many keys in ascending order: with an iterator if they are close together, and with
 //! point lookups otherwise.
 
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
 use super::{Cf, Engine, EngineIter};
 use crate::Result;
 
@@ -16,6 +20,9 @@ const FALLBACK_POINT_READS: usize = 256;
 /// Number of initial keys to read with point lookups, so that a short sequence needs no iterator.
 const INITIAL_POINT_READS: usize = 4;
 
+/// The number of expected keys that are looked up together.
+const BATCH_KEYS: usize = 32;
+
 /// Looks up keys in ascending order. It uses an iterator while few stored keys lie between the
 /// requested ones, and point lookups otherwise.
 pub struct AscendingReader<'a> {
@@ -26,6 +33,10 @@ pub struct AscendingReader<'a> {
     iter: Option<Box<dyn EngineIter + Send + 'a>>,
     consecutive_seeks: usize,
     point_reads_left: usize,
+    /// See [`AscendingReader::expecting`]. Those below the last requested key have been removed.
+    expected: &'a [Bytes],
+    /// The values of the leading keys of `expected`.
+    fetched: VecDeque<Option<Vec<u8>>>,
 }
 
 impl<'a> AscendingReader<'a> {
@@ -40,7 +51,17 @@ impl<'a> AscendingReader<'a> {
             iter: None,
             consecutive_seeks: 0,
             point_reads_left: INITIAL_POINT_READS,
+            expected: &[],
+            fetched: VecDeque::new(),
         }
+    }
+
+    /// Names the ascending keys that are likely to be requested, so that point lookups can be
+    /// batched. The column family must be `data`.
+    #[must_use]
+    pub fn expecting(self, expected: &'a [Bytes]) -> AscendingReader<'a> {
+        assert_eq!(self.cf, Cf::Data, "only `data` has batched lookups");
+        AscendingReader { expected, ..self }
     }
 
     /// Copies the value of `key` into `out`. Returns false if the key does not exist. `key` must be
@@ -48,7 +69,7 @@ impl<'a> AscendingReader<'a> {
     pub fn get(&mut self, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
         if self.point_reads_left > 0 {
             self.point_reads_left -= 1;
-            return self.engine.get(self.cf, key, out);
+            return self.get_point(key, out);
         }
         let iter = match &mut self.iter {
             Some(iter) => {
@@ -84,5 +105,26 @@ impl<'a> AscendingReader<'a> {
             Some(_) => Ok(false),
             None => iter.status().map(|()| false),
         }
+    }
+
+    fn get_point(&mut self, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
+        while let [first, rest @ ..] = self.expected
+            && &first[..] < key
+        {
+            self.expected = rest;
+            self.fetched.pop_front();
+        }
+        if self.expected.first().is_none_or(|first| &first[..] != key) {
+            return self.engine.get(self.cf, key, out);
+        }
+        if self.fetched.is_empty() {
+            let keys = &self.expected[..self.expected.len().min(BATCH_KEYS).min(self.point_reads_left + 1)];
+            let mut values = vec![None; keys.len()];
+            self.engine.get_many(keys, &mut |position, value| values[position] = Some(value.to_vec()))?;
+            self.fetched = values.into();
+        }
+        let Some(value) = &self.fetched[0] else { return Ok(false) };
+        out.clone_from(value);
+        Ok(true)
     }
 }

@@ -217,6 +217,10 @@ pub type EntrySink<'a> = dyn FnMut(&[u8], &[u8]) -> Result<()> + 'a;
 /// A callback that passes a sequence of entries to a sink.
 pub type EntrySource<'a> = dyn FnMut(&mut EntrySink<'_>) -> Result<()> + 'a;
 
+/// A callback that receives the position of a requested key and its value. It must not use the
+/// engine.
+pub type ValueSink<'a> = dyn FnMut(usize, &[u8]) + 'a;
+
 /// An upper bound above every stored key, for unbounded spans.
 pub const BEYOND_ALL_KEYS: &[u8] = &[0xff; 64];
 
@@ -224,6 +228,17 @@ pub const BEYOND_ALL_KEYS: &[u8] = &[0xff; 64];
 pub trait Engine: Send + Sync {
     /// Copies the value of `key` into `out`. Returns false if the key does not exist.
     fn get(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool>;
+    /// Like [`Engine::get`] for several keys of `data`. Passes those that exist to `found`, in any
+    /// order. Each key may be read at a different moment.
+    fn get_many(&self, keys: &[Bytes], found: &mut ValueSink<'_>) -> Result<()> {
+        let mut value = Vec::new();
+        for (position, key) in keys.iter().enumerate() {
+            if self.get(Cf::Data, key, &mut value)? {
+                found(position, &value);
+            }
+        }
+        Ok(())
+    }
     /// Like [`Engine::get`], but reads only flushed state.
     fn get_flushed(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool>;
     /// Opens an iterator over `[lower, upper)`. An empty `upper` means unbounded.

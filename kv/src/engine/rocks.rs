@@ -12,6 +12,7 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::compaction_filter::{CompactionFilter, Decision};
 use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
@@ -26,7 +27,7 @@ use super::rocks_iter::BatchedIter;
 use super::rocks_public_iter::PublicIter;
 use super::{
     BEYOND_ALL_KEYS, Cf, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, RowCache, SstWriter,
-    WriteBatch, WriteOp,
+    ValueSink, WriteBatch, WriteOp,
 };
 use crate::damage::DamageFlag;
 use crate::thresholds::{self, FilterThresholds, SharedThresholds, Thresholds};
@@ -640,6 +641,20 @@ impl Engine for RocksEngine {
         self.rows.get(key, out, |out| {
             self.share_cache();
             self.get_with(cf, key, &self.read, out)
+        })
+    }
+
+    fn get_many(&self, keys: &[Bytes], found: &mut ValueSink<'_>) -> Result<()> {
+        self.rows.get_many(keys, found, |keys, found| {
+            self.share_cache();
+            let values = self.db.batched_multi_get_cf_opt(self.handle(Cf::Data), keys, false, &self.read);
+            for (position, (key, value)) in keys.iter().zip(values).enumerate() {
+                let value = value.map_err(|error| read_error(Cf::Data, Some(key), error.as_ref()));
+                if let Some(value) = value.map_err(|error| self.damage.observe(error))? {
+                    found(position, &value);
+                }
+            }
+            Ok(())
         })
     }
 

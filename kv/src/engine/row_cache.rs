@@ -18,14 +18,17 @@
 //!   adds nothing if a later write has touched the key's stripe.
 //! - A range deletion or an ingestion voids the entries with lower stamps, by key prefix.
 
+use std::hint::black_box;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use bytes::Bytes;
 use hashbrown::DefaultHashBuilder;
 use parking_lot::{Mutex, RwLock};
-use quick_cache::Weighter;
 use quick_cache::unsync::{Cache, DefaultLifecycle};
+use quick_cache::{OptionsBuilder, Weighter};
+use smallvec::SmallVec;
 
-use super::{Cf, WriteBatch, WriteOp};
+use super::{Cf, ValueSink, WriteBatch, WriteOp};
 use crate::Result;
 use crate::mvcc::block::COMMON_PREFIX_LEN;
 use crate::version::HEADER_LEN;
@@ -37,9 +40,19 @@ const MAX_VALUE_BYTES: usize = 4 << 10;
 /// their unused capacity.
 const ENTRY_OVERHEAD_BYTES: usize = 112;
 
+/// The part of a full cache that keeps the entries that have been used again. The rest holds the
+/// newest entries. It is far larger than S3-FIFO's usual tenth, because a written row is often read
+/// only much later, and because the entries of a dropped table stay in the main queue.
+const MAIN_QUEUE_FRACTION: f64 = 0.4;
+
 /// Each stripe has its own lock, and at least [`MIN_STRIPE_BYTES`] if there are several.
-const MAX_STRIPES: usize = 64;
+const MAX_STRIPES: usize = u64::BITS as usize;
 const MIN_STRIPE_BYTES: usize = 1 << 20;
+
+/// The number of keys that are looked up together. Their stripes are locked meanwhile.
+const GROUP_KEYS: usize = 16;
+
+const CACHE_LINE_BYTES: usize = 64;
 
 /// The number of classes of key prefixes that can be voided separately.
 const PREFIX_CLASSES: u64 = 1024;
@@ -86,7 +99,10 @@ impl RowCache {
         let stripes = (capacity / MIN_STRIPE_BYTES).clamp(1, MAX_STRIPES);
         let stripe = |_| {
             let (hasher, lifecycle) = (DefaultHashBuilder::default(), DefaultLifecycle::default());
-            let entries = Cache::with((capacity / stripes) as u64, EntryBytes, hasher, lifecycle);
+            let mut options = OptionsBuilder::new();
+            options.weight_capacity((capacity / stripes) as u64).hot_allocation(MAIN_QUEUE_FRACTION);
+            let options = options.build().expect("the capacity is set");
+            let entries = Cache::with_options(options, EntryBytes, hasher, lifecycle);
             RwLock::new(Stripe { entries, last_write: 0 })
         };
         RowCache {
@@ -116,23 +132,93 @@ impl RowCache {
         let finished = self.finished.load(Ordering::SeqCst);
         if self.ingestions.load(Ordering::SeqCst) == 0
             && let Some(entry) = stripe.read().entries.get(&id)
-            && (self.min_stamp(prefix_of(key)).load(Ordering::SeqCst)..=finished).contains(&entry.stamp)
-            && let (cached, value) = entry.key_and_value.split_at(entry.key_len)
-            && cached == key
+            && let Some(value) = self.valid_value(entry, key, finished)
         {
             out.clear();
             out.extend_from_slice(value);
             return Ok(true);
         }
         let exists = read(out)?;
-        if exists && is_cacheable(out) {
-            let entry = Entry::new(key, out, finished);
+        if exists {
+            self.admit(key, out, finished);
+        }
+        Ok(exists)
+    }
+
+    /// Like [`super::Engine::get_many`]. Calls `read` once with the keys that are not cached, if
+    /// there are any.
+    pub fn get_many(
+        &self,
+        keys: &[Bytes],
+        found: &mut ValueSink<'_>,
+        read: impl FnOnce(&[Bytes], &mut ValueSink<'_>) -> Result<()>,
+    ) -> Result<()> {
+        let finished = self.finished.load(Ordering::SeqCst);
+        let mut missing = Vec::new();
+        if self.ingestions.load(Ordering::SeqCst) == 0 {
+            for (first, group) in (0..).step_by(GROUP_KEYS).zip(keys.chunks(GROUP_KEYS)) {
+                self.get_group(group, finished, |offset, value| match value {
+                    Some(value) => found(first + offset, value),
+                    None => missing.push(first + offset),
+                });
+            }
+        } else {
+            missing.extend(0..keys.len());
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let keys: Vec<Bytes> = missing.iter().map(|position| keys[*position].clone()).collect();
+        read(&keys, &mut |position, value| {
+            self.admit(&keys[position], value, finished);
+            found(missing[position], value);
+        })
+    }
+
+    /// Passes the position and cached value of each of up to [`GROUP_KEYS`] keys to `visit`.
+    ///
+    /// A lookup in a large cache mostly waits for memory. The CPU overlaps the waits of several
+    /// lookups only if no atomic update lies between them. All locks are therefore taken first, and
+    /// the entries are loaded before their use is counted.
+    fn get_group(&self, keys: &[Bytes], finished: u64, mut visit: impl FnMut(usize, Option<&[u8]>)) {
+        type Group<T> = SmallVec<[T; GROUP_KEYS]>;
+        let ids: Group<u32> = keys.iter().map(|key| crc32c::crc32c(key)).collect();
+        let mut wanted = ids.iter().fold(0_u64, |wanted, id| wanted | 1 << self.stripe_number(*id));
+        let (mut locked, mut guard_of) = (Group::new(), [0_u8; MAX_STRIPES]);
+        // Lock in ascending order, because a waiting writer makes later readers wait too.
+        while wanted != 0 {
+            let number = wanted.trailing_zeros() as usize;
+            guard_of[number] = locked.len() as u8;
+            locked.push(self.stripes[number].read());
+            wanted &= wanted - 1;
+        }
+        let entries = |id: &u32| &locked[usize::from(guard_of[self.stripe_number(*id)])].entries;
+        let candidates: Group<&Entry> = ids.iter().filter_map(|id| entries(id).peek(id)).collect();
+        let lines = candidates.iter().flat_map(|entry| entry.key_and_value.iter().step_by(CACHE_LINE_BYTES));
+        black_box(lines.fold(0, |sum, byte| sum ^ *byte));
+        for (position, (key, id)) in keys.iter().zip(&ids).enumerate() {
+            visit(position, entries(id).get(id).and_then(|entry| self.valid_value(entry, key, finished)));
+        }
+    }
+
+    /// Returns the value in `entry` if it is that of `key`, for a read that began after the write
+    /// `finished`.
+    #[inline]
+    fn valid_value<'e>(&self, entry: &'e Entry, key: &[u8], finished: u64) -> Option<&'e [u8]> {
+        let valid = self.min_stamp(prefix_of(key)).load(Ordering::SeqCst)..=finished;
+        let (cached, value) = entry.key_and_value.split_at(entry.key_len);
+        (valid.contains(&entry.stamp) && cached == key).then_some(value)
+    }
+
+    /// Adds what a read found that began after the write `finished`.
+    fn admit(&self, key: &[u8], value: &[u8], finished: u64) {
+        if is_cacheable(value) {
+            let ((stripe, id), entry) = (self.stripe_of(key), Entry::new(key, value, finished));
             let mut stripe = stripe.write();
             if stripe.last_write <= finished {
                 self.set(&mut stripe, id, Some(entry));
             }
         }
-        Ok(exists)
     }
 
     /// Calls `write`, which must apply `batch` to the engine, and updates the cache.
@@ -195,7 +281,11 @@ impl RowCache {
 
     fn stripe_of(&self, key: &[u8]) -> (&RwLock<Stripe>, u32) {
         let id = crc32c::crc32c(key);
-        (&self.stripes[((u64::from(id) * self.stripes.len() as u64) >> 32) as usize], id)
+        (&self.stripes[self.stripe_number(id)], id)
+    }
+
+    fn stripe_number(&self, id: u32) -> usize {
+        ((u64::from(id) * self.stripes.len() as u64) >> 32) as usize
     }
 
     /// Adds, replaces or removes an entry.
@@ -302,6 +392,20 @@ mod tests {
         assert_eq!([is_cached(&cache, "tab/1a"), is_cached(&cache, "tab/2a")], [false, true]);
     }
 
+    #[test]
+    fn full_cache_keeps_new_rows_and_rows_in_use() {
+        let cache = RowCache::new(1 << 20);
+        let key = |number: u32| format!("row {number:05}");
+        // The cache has room for about 3,000 rows.
+        for number in 0..10_000 {
+            let mut batch = WriteBatch::default();
+            batch.put(Cf::Data, key(number), value(1));
+            cache.write(&batch, || Ok(())).unwrap();
+            assert!(is_cached(&cache, &key(0)));
+        }
+        assert!((8_500..10_000).all(|number| is_cached(&cache, &key(number))));
+    }
+
     proptest! {
         #[test]
         fn agrees_with_the_engine_and_stays_within_its_capacity(
@@ -322,6 +426,16 @@ mod tests {
                 }
                 let write = || engine.write(&batch);
                 if is_ingested { cache.ingest(&[], &[], write) } else { cache.write(&batch, write) }.unwrap();
+                // Half of the keys, each several times.
+                let keys: Vec<Bytes> = (0..20).map(|number| key(number % 6 * 2).into()).collect();
+                let mut together = vec![None; keys.len()];
+                let mut found = |position: usize, value: &[u8]| together[position] = Some(value.to_vec());
+                cache.get_many(&keys, &mut found, |keys, found| engine.get_many(keys, found)).unwrap();
+                for (key, value) in keys.iter().zip(together) {
+                    let mut stored = Vec::new();
+                    let exists = engine.get(Cf::Data, key, &mut stored).unwrap();
+                    prop_assert_eq!(value, exists.then_some(stored));
+                }
                 for key in (0..12).map(key) {
                     let mut stored = Vec::new();
                     let exists = engine.get(Cf::Data, &key, &mut stored).unwrap();

@@ -22,11 +22,13 @@ use crate::engine::{Cf, Engine, EngineIter};
 use crate::version::{self, HEADER_LEN, escape, in_span, physical_end};
 use crate::{Error, Result, Timestamp};
 
+mod batch;
 pub mod block;
 mod scan;
 mod tombstone_cache;
 mod versions;
 
+pub use batch::GetResults;
 pub use scan::{RowVisitor, Scanner};
 pub use tombstone_cache::{TombstoneCache, TombstoneRun};
 pub use versions::{Version, versions};

@@ -8,6 +8,9 @@ use crate::{Result, Timestamp};
 /// Receives a row's key, value and version timestamp. Returns whether to continue.
 pub type RowVisitor<'a> = dyn FnMut(&[u8], &[u8], Timestamp) -> bool + 'a;
 
+/// The number of entries to step over before seeking. A seek costs about as much.
+const MAX_STEPS_BEFORE_SEEK: usize = 6;
+
 /// Scans the committed versions in `[start, end)` that are visible at `ts`.
 ///
 /// This is a plain scan of `data` as long as no key has a version above `ts`. `history` is opened
@@ -127,6 +130,42 @@ impl<'a> Scanner<'a> {
         }
         self.data.status()?;
         Ok(true)
+    }
+
+    /// Calls `row` for each visible row in `[start, end)`, a part of a forward scanner's span above
+    /// the parts read so far. `end` must not be empty.
+    ///
+    /// Stops when `row` returns false, after `max_keys` keys whether visible or not, or at once
+    /// below the tombstone threshold. Returns the start of the unread remainder, if there is one.
+    pub fn for_each_in(
+        &mut self,
+        (start, end): (&[u8], &[u8]),
+        max_keys: usize,
+        row: &mut RowVisitor<'_>,
+    ) -> Result<Option<Vec<u8>>> {
+        assert!(!self.reverse && !end.is_empty(), "parts are bounded and read forward");
+        if self.history_keys.is_some() {
+            return Ok(Some(start.to_vec()));
+        }
+        let mut steps = 0;
+        while self.data.entry().is_some_and(|(key, _)| key < start) {
+            if steps == MAX_STEPS_BEFORE_SEEK {
+                self.data.seek(start);
+                break;
+            }
+            self.data.next();
+            steps += 1;
+        }
+        let (mut keys, mut more) = (0, true);
+        while let Some((key, _)) = self.data.entry().filter(|(key, _)| *key < end) {
+            if !more || keys == max_keys {
+                return Ok(Some(key.to_vec()));
+            }
+            more = self.visit_data_row(row)?;
+            keys += 1;
+            self.data.next();
+        }
+        self.data.status().map(|()| None)
     }
 
     /// Makes the scan use a tombstone cache. Must be called before the first row is read.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::engine::{
     Cf, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, RowCache, SharedEngine, SstWriter,
-    WriteBatch, WriteOp,
+    ValueSink, WriteBatch, WriteOp,
 };
 use crate::thresholds::{FilterThresholds, Thresholds};
 use crate::{Error, Result};
@@ -55,6 +55,20 @@ impl Engine for TracedEngine {
         let found = if cf == Cf::Data { self.rows.get(key, out, read) } else { read(out) }?;
         self.trace_read("get", cf, key, found, out);
         Ok(found)
+    }
+
+    fn get_many(&self, keys: &[bytes::Bytes], found: &mut ValueSink<'_>) -> Result<()> {
+        // The trace must not depend on which keys are cached.
+        let mut values = vec![None; keys.len()];
+        let mut collect = |position: usize, value: &[u8]| values[position] = Some(value.to_vec());
+        self.rows.get_many(keys, &mut collect, |keys, found| self.inner.get_many(keys, found))?;
+        for (position, (key, value)) in keys.iter().zip(values).enumerate() {
+            self.trace_read("get", Cf::Data, key, value.is_some(), value.as_deref().unwrap_or_default());
+            if let Some(value) = value {
+                found(position, &value);
+            }
+        }
+        Ok(())
     }
 
     fn get_flushed(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
