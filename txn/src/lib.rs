@@ -53,6 +53,7 @@ pub use gateway::partial_changes::GuardedKeys;
 pub use gateway::span_reader::SpanReader;
 pub use leaseholder::catalog_version::CatalogVersion;
 pub use leaseholder::commands::fragment;
+pub use leaseholder::commands::read_batch::SpanPrefix;
 pub use leaseholder::load_sampler::ShardLoad;
 pub use shards::router::Router;
 pub use state::options::{Isolation, TxnOptions};

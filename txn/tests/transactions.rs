@@ -6,6 +6,8 @@
 
 #[path = "transactions/queue.rs"]
 mod queue;
+#[path = "transactions/read_batches.rs"]
+mod read_batches;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,6 +3,7 @@
 //!
 //! - [`db`]: the state that a node's transactions share
 //! - [`read`]: point reads and scans, merged with the transaction's own writes
+//! - [`read_batch`]: several keys or short spans at once, from a leaseholder on this node
 //! - [`batch`]: one request per shard for the reads and locks of many rows
 //! - [`span_reader`]: parallel scans of large spans
 //! - [`fragment`]: scans that a remote leaseholder filters and aggregates
@@ -36,6 +37,7 @@ pub(crate) mod multi_shard;
 pub mod partial_changes;
 pub(crate) mod participant;
 pub mod read;
+pub(crate) mod read_batch;
 pub(crate) mod read_leases;
 pub(crate) mod references;
 pub(crate) mod snapshots;

@@ -11,12 +11,21 @@ use super::participant::{ScanResult, TxnParts};
 use crate::error::{as_concurrent_update, concurrent_update_by};
 use crate::gateway::moves::following_moves;
 use crate::leaseholder::commands::read::{CHUNK_ROWS, RowCallback};
+use crate::leaseholder::commands::read_batch::PointBatch;
 use crate::state::buffer::BufferedValue;
 use crate::state::held_locks::ObservedVersion;
-use crate::state::key_hash::KeyHash;
+use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::CheckedSpan;
 use crate::txn::ParticipantHandle;
 use crate::{Isolation, LockStrength, RetryReason, Scan, Txn, TxnError, Value};
+
+/// The number of keys in the first batch of [`Txn::get_many`], whose caller may stop early, and in
+/// the largest.
+const FIRST_BATCH_KEYS: usize = 8;
+const MAX_BATCH_KEYS: usize = 64;
+
+/// Batches are sized to read about this much at most.
+const MAX_BATCH_BYTES: usize = 128 << 10;
 
 impl Txn {
     /// Reads a key, and records the read for refresh and validation.
@@ -37,9 +46,30 @@ impl Txn {
         keys: &[Bytes],
         row: &mut (dyn FnMut(usize, Option<&[u8]>) -> bool + Send),
     ) -> Result<usize, TxnError> {
-        for (position, key) in keys.iter().enumerate() {
+        let (mut position, mut batch, mut batch_keys) = (0, PointBatch::default(), FIRST_BATCH_KEYS);
+        // Keys that a batch cannot read tend to come in runs, so the next attempt waits for this one.
+        let mut next_batch = 0;
+        while let Some(key) = keys.get(position) {
             self.check_running()?;
             self.maybe_yield(1).await;
+            let ahead = &keys[position..keys.len().min(position + batch_keys)];
+            if position >= next_batch && ahead.len() > 1 && self.buffered(key).is_none() {
+                if let Some((handle, count)) = self.read_points(ahead, &mut batch).await? {
+                    self.rows_since_yield += count - 1;
+                    for (offset, key) in ahead[..count].iter().enumerate() {
+                        let (hash, slot_version, value) = batch.get(offset);
+                        self.record_point(handle, (key, hash), slot_version);
+                        if !row(position + offset, value) {
+                            return Ok(position + offset + 1);
+                        }
+                    }
+                    position += count;
+                    let fitting = MAX_BATCH_BYTES * count / batch.bytes().max(1);
+                    batch_keys = (2 * count).min(fitting).clamp(2, MAX_BATCH_KEYS);
+                    continue;
+                }
+                (next_batch, batch_keys) = (position + FIRST_BATCH_KEYS, batch_keys.min(FIRST_BATCH_KEYS));
+            }
             let keep_going = match self.buffered(key) {
                 Some(written) => row(position, written.value().map(|value| &value[..])),
                 None => {
@@ -47,8 +77,9 @@ impl Txn {
                     row(position, exists.then_some(&self.scratch[..]))
                 }
             };
+            position += 1;
             if !keep_going {
-                return Ok(position + 1);
+                return Ok(position);
             }
         }
         Ok(keys.len())
@@ -379,13 +410,21 @@ impl Txn {
         if at.is_zero() {
             self.adopt_snapshot(handle, found.read_ts)?;
         }
-        if !found.is_own && !self.statement.reads_speculatively {
-            self.statement.has_read = true;
-            if self.tracks_reads() {
-                self.participants[handle].reads.add_point(key, hash, found.slot_version);
-            }
+        if !found.is_own {
+            self.record_point(handle, (key, hash), found.slot_version);
         }
         Ok(found.exists)
+    }
+
+    /// Records that the statement has read the committed version of a key.
+    #[inline]
+    fn record_point(&mut self, handle: ParticipantHandle, (key, hash): (&[u8], KeyHash), slot: SlotVersion) {
+        if !self.statement.reads_speculatively {
+            self.statement.has_read = true;
+            if self.tracks_reads() {
+                self.participants[handle].reads.add_point(key, hash, slot);
+            }
+        }
     }
 
     /// Returns the buffered write of `key` that the running statement sees.

@@ -148,7 +148,7 @@ impl Txn {
     }
 
     #[inline]
-    fn is_in_scope(&self, handle: ParticipantHandle, start: &[u8], end: Option<&[u8]>) -> bool {
+    pub(crate) fn is_in_scope(&self, handle: ParticipantHandle, start: &[u8], end: Option<&[u8]>) -> bool {
         let is_covered = match &self.snapshot.scope.kind {
             ScopeKind::Global => true,
             ScopeKind::FirstRead => self.is_snapshot_valid_at(handle.shard_id()),

@@ -87,7 +87,7 @@ impl LocalParticipant {
 
     /// Identifies the transaction's own intents, which must not block its requests.
     #[inline]
-    fn own(&self) -> OwnWrites<'_> {
+    pub(crate) fn own(&self) -> OwnWrites<'_> {
         OwnWrites { holder: self.holder.as_ref(), ..OwnWrites::default() }
     }
 

@@ -6,6 +6,7 @@ pub mod fragment;
 pub mod load;
 pub mod lock;
 pub mod read;
+pub mod read_batch;
 mod read_changes;
 pub mod refresh;
 pub mod release;

@@ -110,7 +110,7 @@ impl Leaseholder {
         let write_ts = self.choose_timestamp(&latch, read_ts, None).await?;
         holder.push_above(write_ts);
         let trusted = !injected!(self.faults, no_validation);
-        let (mut stored, mut blocks) = (Vec::new(), BlockReader::new(holder));
+        let mut blocks = BlockReader::new(holder);
         let mut locks = Vec::with_capacity(writes.len());
         for write in &writes {
             holder.narrow(self.engine(), &write.key)?;
@@ -131,8 +131,9 @@ impl Leaseholder {
             {
                 exists = written.value().is_some();
             }
-            if holder.may_hold(&write.key) && self.engine().get(Cf::Lock, &key, &mut stored)? {
-                let earlier = mvcc::decode_lock_value(&write.key, Bytes::copy_from_slice(&stored))?;
+            if holder.may_hold(&write.key)
+                && let Some(earlier) = holder.read_single(self.engine(), &write.key)?
+            {
                 intent.values = earlier.values;
                 intent.seen_ts = earlier.seen_ts;
                 intent.fresh = earlier.fresh;

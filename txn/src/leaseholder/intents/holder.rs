@@ -785,11 +785,6 @@ impl IntentHolders {
         holders.iter().filter(|holder| holder.committed().is_some()).filter_map(|h| h.next_block(key)).min()
     }
 
-    /// Returns whether another transaction may have intents in `[start, end)`.
-    pub fn may_overlap(&self, start: &[u8], end: &[u8], own: Option<&Arc<IntentHolder>>) -> bool {
-        self.holders.read().iter().any(|holder| !is_own(holder, own) && holder.may_overlap(start, end))
-    }
-
     /// Returns whether another transaction may have an intent on `key`.
     pub fn may_hold(&self, key: &[u8], own: Option<&Arc<IntentHolder>>) -> bool {
         !self.is_empty()

@@ -1,0 +1,154 @@
+//! Evaluation of several point reads or short scans at once.
+//!
+//! The steps are those of a single read ([`super::read`]), but each is taken for the whole batch:
+//! admission, the check for intents, and then the engine. A batch never waits and never merges
+//! intents. It leaves out the keys and spans that would need either, and the caller reads those
+//! one at a time.
+
+use std::hint::black_box;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_kv::mvcc::{GetResults, Scanner};
+
+use crate::TxnError;
+use crate::leaseholder::concurrency::admit::next_key;
+use crate::leaseholder::{Leaseholder, OwnWrites};
+use crate::state::key_hash::{KeyHash, SlotVersion};
+
+/// Maximum number of keys that a batch visits in one span. The cost of opening an iterator matters
+/// little to a longer span, and an ordinary scan is faster per key.
+const MAX_SPAN_KEYS: usize = 64;
+
+/// A batch of scans ends once its rows have this many bytes.
+const MAX_SCAN_BYTES: usize = 1 << 20;
+
+/// The results of a batch of point reads. It can be reused for further batches.
+#[derive(Default)]
+pub struct PointBatch {
+    /// The hash of each key, and its slot version before the read.
+    slots: Vec<(KeyHash, SlotVersion)>,
+    versions: GetResults,
+}
+
+/// The leading rows of a span.
+#[derive(Clone, Default)]
+pub struct SpanPrefix {
+    /// For each row, the lengths of its key and value as two `u32`, and then both.
+    rows: Bytes,
+    /// The start of the unread remainder. `None` if the whole span was read.
+    pub resume: Option<Bytes>,
+}
+
+impl PointBatch {
+    /// Returns the hash, slot version and value of the key at `position`; see
+    /// [`super::read::PointLookup`].
+    pub fn get(&self, position: usize) -> (KeyHash, SlotVersion, Option<&[u8]>) {
+        let ((hash, slot_version), (found, value)) = (self.slots[position], self.versions.get(position));
+        (hash, if found.newer { slot_version.before_last_write() } else { slot_version }, value)
+    }
+
+    /// Returns the number of bytes that were read.
+    pub fn bytes(&self) -> usize {
+        self.versions.bytes()
+    }
+}
+
+impl SpanPrefix {
+    /// Returns whether no rows are left.
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    /// Removes rows and passes their keys and values to `row`, until that returns false. Returns
+    /// false in that case.
+    pub fn drain(&mut self, mut row: impl FnMut(&[u8], &[u8]) -> bool) -> bool {
+        let (mut rest, mut more) = (&self.rows[..], true);
+        while more && let Some((&[a, b, c, d, e, f, g, h], tail)) = rest.split_first_chunk() {
+            let (key, tail) = tail.split_at(u32::from_ne_bytes([a, b, c, d]) as usize);
+            let (value, tail) = tail.split_at(u32::from_ne_bytes([e, f, g, h]) as usize);
+            (more, rest) = (row(key, value), tail);
+        }
+        self.rows = self.rows.slice_ref(rest);
+        more
+    }
+}
+
+impl Leaseholder {
+    /// Reads the leading `keys` at `ts` into `batch`, and returns their number, which may be zero.
+    /// The reader must have no intents on them, and must confirm the lease afterwards
+    /// ([`Leaseholder::confirm_read`]).
+    pub fn read_points(
+        &self,
+        keys: &[Bytes],
+        ts: Timestamp,
+        own: OwnWrites<'_>,
+        batch: &mut PointBatch,
+    ) -> Result<usize, TxnError> {
+        batch.slots.clear();
+        batch.slots.extend(keys.iter().map(|key| (KeyHash::of(key), SlotVersion::UNKNOWN)));
+        // Load all slots before updating any, so that the waits for memory overlap.
+        black_box(batch.slots.iter().filter(|(hash, _)| self.slots.has_writer(*hash)).count());
+        let mut count = 0;
+        for (key, (hash, slot_version)) in keys.iter().zip(&mut batch.slots) {
+            if !self.owns_key(key) {
+                break;
+            }
+            let Ok(admitted) = self.admit_point(key, *hash, (ts, ts), own) else { break };
+            let holders = &self.intent_holders;
+            if !holders.is_empty() && !holders.committed(key, &next_key(key), ts).is_empty() {
+                break;
+            }
+            (*slot_version, count) = (admitted, count + 1);
+        }
+        batch.versions.read(self.engine(), &keys[..count], ts)?;
+        self.check_not_collected(ts)?;
+        Ok(count)
+    }
+
+    /// Reads the leading rows of the leading `spans` at `ts`, with one iterator. The spans must be
+    /// bounded, ascending and disjoint, belong to this shard and contain no writes of the reader.
+    /// It must confirm the lease afterwards ([`Leaseholder::confirm_read`]).
+    pub fn scan_prefixes(
+        &self,
+        spans: &[(&Bytes, &Bytes)],
+        ts: Timestamp,
+        own: OwnWrites<'_>,
+    ) -> Result<Vec<SpanPrefix>, TxnError> {
+        let mut count = 0;
+        for adjacent in spans.chunk_by(|a, b| a.1 == b.0) {
+            let (start, end) = (adjacent[0].0, adjacent[adjacent.len() - 1].1);
+            if self.admit_span(start, end, (ts, ts), own).is_err()
+                || !self.intent_holders.committed(start, end, ts).is_empty()
+            {
+                break;
+            }
+            count += adjacent.len();
+        }
+        let spans = &spans[..count];
+        let (Some((start, _)), Some((_, end))) = (spans.first(), spans.last()) else { return Ok(Vec::new()) };
+        // The iterator must be opened after admission, to see the writes that preceded it.
+        let mut scanner = Scanner::new(self.engine(), start, end, ts, false)?;
+        self.check_not_collected(ts)?;
+        let (mut rows, mut parts) = (Vec::new(), Vec::with_capacity(count));
+        for (start, end) in spans {
+            let first = rows.len();
+            let resume = scanner.for_each_in((start, end), MAX_SPAN_KEYS, &mut |key, value, _| {
+                rows.extend_from_slice(&(key.len() as u32).to_ne_bytes());
+                rows.extend_from_slice(&(value.len() as u32).to_ne_bytes());
+                rows.extend_from_slice(key);
+                rows.extend_from_slice(value);
+                rows.len() < MAX_SCAN_BYTES
+            })?;
+            parts.push((first..rows.len(), resume));
+            if rows.len() >= MAX_SCAN_BYTES {
+                break;
+            }
+        }
+        let rows = Bytes::from(rows);
+        let prefixes = parts
+            .into_iter()
+            .map(|(place, resume)| SpanPrefix { rows: rows.slice(place), resume: resume.map(Bytes::from) });
+        Ok(prefixes.collect())
+    }
+}
