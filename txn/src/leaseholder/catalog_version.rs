@@ -13,18 +13,22 @@
 //! which they are notified ([`crate::gateway::catalog`]).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_raft::Store;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Leaseholder;
+use super::catalog_log::CatalogLog;
 use crate::TxnError;
 use crate::config::overlaps_span;
 use crate::error::leaseholder_changed;
 use crate::rpc::{NodeId, WireCatalogVersion};
+use crate::state::commit::KeyWrite;
 
 /// Identifies the set of catalog commits by other gateways. If it is unchanged, a gateway's cached
 /// catalog is current.
@@ -61,6 +65,9 @@ pub struct CatalogCommitCounter {
     /// The number of commits by nodes other than this one.
     remote_commits: AtomicU64,
     finished: Notify,
+    log: Mutex<CatalogLog>,
+    /// The source of the log's stamps.
+    store: Weak<Store>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -71,7 +78,12 @@ struct NodeCommits {
 
 impl CatalogCommitCounter {
     /// Creates the counter for `lease`, held by `node`.
-    pub fn new(span: Option<(Bytes, Bytes)>, lease: u64, node: NodeId) -> Arc<CatalogCommitCounter> {
+    pub fn new(
+        span: Option<(Bytes, Bytes)>,
+        lease: u64,
+        node: NodeId,
+        store: Weak<Store>,
+    ) -> Arc<CatalogCommitCounter> {
         Arc::new(CatalogCommitCounter {
             span,
             lease,
@@ -79,18 +91,47 @@ impl CatalogCommitCounter {
             counts: Mutex::default(),
             remote_commits: AtomicU64::new(0),
             finished: Notify::new(),
+            log: Mutex::default(),
+            store,
         })
     }
 
     /// Registers a commit by `node` of keys from `first` to `last`, before it chooses its
-    /// timestamp. Returns `None` if the keys do not overlap the catalog.
-    pub fn begin(
+    /// timestamp. Returns `None` if the keys do not overlap the catalog. `writes` are all
+    /// writes of the commit, if they are in memory.
+    pub(crate) fn begin(
         self: &Arc<CatalogCommitCounter>,
         node: NodeId,
         first: &[u8],
         last: &[u8],
+        writes: Option<&[KeyWrite]>,
     ) -> Option<CatalogCommit> {
-        overlaps_span(self.span.as_ref(), first, last).then(|| self.begin_any(node))
+        if !overlaps_span(self.span.as_ref(), first, last) {
+            return None;
+        }
+        let keys = writes.map(|writes| {
+            let keys = writes.iter().map(|write| &write.key[..]);
+            keys.filter(|key| overlaps_span(self.span.as_ref(), key, key))
+                .map(Bytes::copy_from_slice)
+                .collect()
+        });
+        let mut commit = self.begin_any(node);
+        commit.log_entry = Some(self.log.lock().begin(keys));
+        Some(commit)
+    }
+
+    /// Makes the log usable. The commits of earlier leases must have been finished.
+    pub(super) fn start_log(&self) {
+        self.log.lock().start(self.clock_reading());
+    }
+
+    /// See [`CatalogLog::keys_after`].
+    pub(super) fn keys_after(&self, after: Timestamp) -> Option<Vec<Bytes>> {
+        self.log.lock().keys_after(after)
+    }
+
+    fn clock_reading(&self) -> Timestamp {
+        self.store.upgrade().map_or(Timestamp::MAX, |store| store.hlc().last())
     }
 
     /// Counts a commit by `node` at the first shard.
@@ -100,15 +141,14 @@ impl CatalogCommitCounter {
 
     fn begin_any(self: &Arc<CatalogCommitCounter>, node: NodeId) -> CatalogCommit {
         self.counts.lock().entry(node).or_default().in_flight += 1;
-        CatalogCommit { counter: Arc::clone(self), node }
+        CatalogCommit { counter: Arc::clone(self), node, log_entry: None }
     }
 
     /// Changes every gateway's version. Used when an abandoned commit may still be in flight while
     /// its locks are released. Each gateway then has to fetch a
     /// [`stable`](CatalogCommitCounter::stable) version, which waits for that commit.
     pub fn invalidate(self: &Arc<CatalogCommitCounter>) {
-        self.counts.lock().entry(NO_NODE).or_default().in_flight += 1;
-        drop(CatalogCommit { counter: Arc::clone(self), node: NO_NODE });
+        drop(self.begin_any(NO_NODE));
     }
 
     /// Returns the version for the gateway of `node`.
@@ -176,10 +216,16 @@ impl Leaseholder {
 pub struct CatalogCommit {
     counter: Arc<CatalogCommitCounter>,
     node: NodeId,
+    log_entry: Option<u64>,
 }
 
 impl Drop for CatalogCommit {
     fn drop(&mut self) {
+        if let Some(entry) = self.log_entry {
+            // The clock is read under the lock, so that the stamps ascend.
+            let mut log = self.counter.log.lock();
+            log.finish(entry, self.counter.clock_reading());
+        }
         {
             let mut counts = self.counter.counts.lock();
             let count = counts.entry(self.node).or_default();
@@ -200,18 +246,20 @@ mod tests {
     #[test]
     fn version_counts_finished_commits_of_other_gateways() {
         let span = (Bytes::from_static(b"b"), Bytes::from_static(b"d"));
-        let counter = CatalogCommitCounter::new(Some(span), 7, 1);
-        assert!(counter.begin(2, b"a", b"az").is_none() && counter.begin(2, b"d", b"e").is_none());
+        let counter = CatalogCommitCounter::new(Some(span), 7, 1, Weak::new());
+        assert!(
+            counter.begin(2, b"a", b"az", None).is_none() && counter.begin(2, b"d", b"e", None).is_none()
+        );
         let none = CatalogVersion { lease: 7, count: 0 };
         let one = CatalogVersion { lease: 7, count: 1 };
-        let commit = counter.begin(2, b"a", b"b").expect("it touches the span");
+        let commit = counter.begin(2, b"a", b"b", None).expect("it touches the span");
         assert!(!counter.is_current(1, none) && !counter.is_current(3, none) && counter.is_current(2, none));
         assert_eq!(counter.version(1), none);
         drop(commit);
         assert!(counter.is_current(1, one) && counter.is_current(3, one) && counter.is_current(2, none));
         assert!(!counter.is_current(1, CatalogVersion { lease: 6, count: 1 }));
         assert_eq!((counter.version(1), counter.version(2), counter.version(3)), (one, none, one));
-        drop(counter.begin(1, b"c", b"z"));
+        drop(counter.begin(1, b"c", b"z", None));
         assert_eq!((counter.version(1), counter.version(2)), (one, one));
     }
 }

@@ -18,6 +18,7 @@
 //! There is one [`Leaseholder`] per shard and lease. Its state is organized by user key, regardless
 //! of range boundaries.
 
+mod catalog_log;
 pub mod catalog_version;
 pub mod closed_timestamp;
 pub mod commands;
@@ -233,6 +234,7 @@ impl Leaseholder {
                 config.catalog_span.clone(),
                 lease.sequence,
                 store.identity().store,
+                Arc::downgrade(&store),
             ),
             subscription: SpanSubscription::new(config.subscribed_span.clone()),
             gc_threshold: AtomicU64::new(thresholds.gc.0),

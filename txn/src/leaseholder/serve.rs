@@ -269,6 +269,9 @@ impl Leaseholder {
             RequestBody::ReadChanges(request) => {
                 return Box::pin(self.read_changes(request)).await.map(ResponseBody::Changes);
             }
+            RequestBody::ListCatalogChanges(request) => {
+                return Box::pin(self.catalog_changes(request)).await.map(ResponseBody::CatalogChanges);
+            }
             RequestBody::GrantReadLease(span) => {
                 return Ok(self
                     .grant_read_lease(gateway.node, span)
@@ -387,6 +390,7 @@ impl Leaseholder {
         let no_cancel = CancelToken::default();
         let version = self.while_leased(&no_cancel, self.catalog_commits.stable(node)).await?;
         self.confirm_lease(&no_cancel).await?;
+        self.catalog_commits.start_log();
         Ok(version)
     }
 

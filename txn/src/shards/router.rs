@@ -16,6 +16,7 @@ use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::concurrency::lock_table::LockEntry;
 use crate::leaseholder::node::{NodeState, Routing, ShardChange};
+use crate::proto::CatalogChangesRequest;
 use crate::rpc::convert::malformed;
 use crate::rpc::{EmptyRequest, GatewayId, NodeId, RequestBody, ResponseBody, SplitAt};
 use crate::shards::Shard;
@@ -176,6 +177,37 @@ impl Router {
             )
             .await?
             .catalog_version)
+    }
+
+    /// Returns a superset of the keys in the catalog span that have versions in `(after, upto]`.
+    /// Returns `None` if the caller must read the whole span instead.
+    pub async fn catalog_changes(
+        &self,
+        after: Timestamp,
+        upto: Timestamp,
+    ) -> Result<Option<Vec<Bytes>>, TxnError> {
+        if after >= upto {
+            return Ok(Some(Vec::new()));
+        }
+        let request = CatalogChangesRequest { after: after.0, upto: upto.0 };
+        let response = match self.target() {
+            Target::Local(leaseholder) => match leaseholder.catalog_changes(request).await {
+                Err(TxnError::Retry { .. }) => return Ok(None),
+                response => response?,
+            },
+            // A follower read must not depend on the leaseholder.
+            _ if self.store.closed_timestamp(self.first_shard.id).is_some_and(|closed| upto <= closed.ts) => {
+                return Ok(None);
+            }
+            Target::Remote(client) => {
+                let body = RequestBody::ListCatalogChanges(request);
+                match client.send_idempotent(None, body, None, &CancelToken::default()).await?.body {
+                    ResponseBody::CatalogChanges(response) => response,
+                    _ => return Err(malformed()),
+                }
+            }
+        };
+        Ok(response.is_known.then_some(response.keys))
     }
 
     /// Returns the load of a shard, or `None` if this node is not its leaseholder.

@@ -171,7 +171,7 @@ impl Leaseholder {
     ) -> Result<(), TxnError> {
         let CommitContext { node, isolation, read_ts, reads } = *context;
         let (first, last) = (&writes[0].key, &writes.last().expect("a commit has writes").key);
-        latch.set_catalog_commit(self.catalog_commits.begin(node, first, last));
+        latch.set_catalog_commit(self.catalog_commits.begin(node, first, last, Some(writes)));
         latch.set_subscribed_commit(self.subscription.begin(first, last));
         self.validate_writes(writes, isolation, read_ts, None)?;
         if isolation == Isolation::Serializable {

@@ -113,7 +113,7 @@ impl Leaseholder {
         }
         let bounds = holder.written_bounds();
         let subscription = bounds.as_ref().and_then(|(low, high)| self.subscription.begin(low, high));
-        let catalog = bounds.and_then(|(low, high)| self.catalog_commits.begin(node, &low, &high));
+        let catalog = bounds.and_then(|(low, high)| self.catalog_commits.begin(node, &low, &high, None));
         loop {
             if let Some(ts) = holder.fix_commit_ts(|_| self.store.hlc().try_now()) {
                 return Ok((ts, CommitCountGuards { catalog, _subscription: subscription }));
