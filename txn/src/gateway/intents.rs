@@ -208,8 +208,9 @@ impl Txn {
         self.update_read_points();
         let row_locks = self.participants[handle].locks.iter().filter(|lock| !lock.is_object_lock());
         let exclusive = row_locks.filter(|lock| lock.strengths().allows_writing());
-        let entry =
-            |lock: &HeldLock| (lock.key.clone(), BufferEntry { hash: lock.hash, values: Values::new() });
+        let entry = |lock: &HeldLock| {
+            (lock.key.clone(), BufferEntry { hash: lock.hash, values: Values::new(), is_new: false })
+        };
         let mut entries: Vec<(Bytes, BufferEntry)> = exclusive.map(entry).collect();
         if !entries.is_empty() {
             entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
@@ -344,7 +345,14 @@ impl Txn {
 
     fn entry(&self, (key, value): &Row) -> (Bytes, BufferEntry) {
         let written = value.clone().map_or(BufferedValue::Deleted, BufferedValue::Value);
-        (key.clone(), BufferEntry { hash: KeyHash::of(key), values: smallvec![(self.write_seq, written)] })
+        (
+            key.clone(),
+            BufferEntry {
+                hash: KeyHash::of(key),
+                values: smallvec![(self.write_seq, written)],
+                is_new: false,
+            },
+        )
     }
 
     async fn write_blocks(

@@ -148,7 +148,7 @@ impl Write {
         let skipped = if last_only { values.len() - 1 } else { 0 };
         let values = values[skipped..].iter();
         let values = values.map(|(seq, value)| ProvisionalValue { seq: *seq, value: value.value().cloned() });
-        Write { key: key.clone(), values: values.collect() }
+        Write { key: key.clone(), values: values.collect(), is_new: false }
     }
 }
 
@@ -162,7 +162,7 @@ pub fn decode_writes(
     if writes.is_empty() || !writes.is_sorted_by(|a, b| a.key < b.key) {
         return Err(malformed());
     }
-    let writes = writes.into_iter().map(|Write { key, values }| {
+    let writes = writes.into_iter().map(|Write { key, values, is_new }| {
         let hash = KeyHash::of(&key);
         let lock = locks.find(&key, hash);
         let values: Values = values
@@ -179,6 +179,7 @@ pub fn decode_writes(
             locked: lock.is_some_and(|lock| lock.allows(&values)),
             values,
             observed: lock.and_then(|lock| lock.observed.clone()),
+            is_new,
             key,
         })
     });
@@ -188,7 +189,7 @@ pub fn decode_writes(
 /// Decodes writes that are to be stored as blocks, and returns their common sequence number.
 pub fn decode_block_rows(writes: Vec<Write>) -> Result<(Vec<block::Row>, SeqNum), TxnError> {
     let seq = writes.first().and_then(|write| write.values.first()).ok_or_else(malformed)?.seq;
-    let rows = writes.into_iter().map(|Write { key, mut values }| match values.pop() {
+    let rows = writes.into_iter().map(|Write { key, mut values, .. }| match values.pop() {
         Some(only) if only.seq == seq && values.is_empty() => Ok((key, only.value)),
         _ => Err(malformed()),
     });

@@ -54,6 +54,8 @@ pub struct BufferEntry {
     pub hash: KeyHash,
     /// Never empty.
     pub values: Values,
+    /// Whether the key had no value before these writes; see [`crate::Txn::put_new`].
+    pub is_new: bool,
 }
 
 impl BufferEntry {
@@ -75,11 +77,11 @@ pub struct WriteBuffer {
 
 impl WriteBuffer {
     /// Buffers a write, and discards older values of the key that are not visible at any of
-    /// `points`.
+    /// `points`. `is_new` counts only for the first write of a key.
     pub fn write(
         &mut self,
-        key: Bytes,
-        hash: KeyHash,
+        (key, hash): (Bytes, KeyHash),
+        is_new: bool,
         seq: SeqNum,
         value: BufferedValue,
         points: &ReadPoints,
@@ -90,7 +92,7 @@ impl WriteBuffer {
             std::collections::btree_map::Entry::Vacant(vacant) => {
                 let mut values = SmallVec::new();
                 values.push((seq, value));
-                vacant.insert(BufferEntry { hash, values });
+                vacant.insert(BufferEntry { hash, values, is_new });
             }
             std::collections::btree_map::Entry::Occupied(mut occupied) => {
                 let values = &mut occupied.get_mut().values;
@@ -196,7 +198,7 @@ mod tests {
             BufferedValue::Value(Bytes::from_static(value.as_bytes()))
         });
         let hash = KeyHash::of(&key);
-        buffer.write(key, hash, seq, value, &ReadPoints(SmallVec::from_slice(&[0, 1, 2])));
+        buffer.write((key, hash), false, seq, value, &ReadPoints(SmallVec::from_slice(&[0, 1, 2])));
     }
 
     fn show(buffer: &WriteBuffer, seq: SeqNum) -> String {
@@ -241,6 +243,17 @@ mod tests {
         assert_eq!((show(&buffer, 2), show(&buffer, 99)), ("a=long value ".into(), "a=long again ".into()));
         buffer.rollback_to(2);
         assert_eq!((show(&buffer, 99), buffer.bytes()), ("a=long value ".into(), one));
+    }
+
+    #[test]
+    fn a_key_that_was_deleted_first_is_not_new() {
+        let mut buffer = WriteBuffer::default();
+        put(&mut buffer, "a", 1, None);
+        for key in [b"a", b"b"] {
+            let (key, hash) = (Bytes::from_static(key), KeyHash::of(key));
+            buffer.write((key, hash), true, 1, BufferedValue::Value(Bytes::new()), &ReadPoints::default());
+        }
+        assert!(buffer.iter().map(|(_, entry)| entry.is_new).eq([false, true]));
     }
 
     #[test]

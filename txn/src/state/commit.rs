@@ -32,4 +32,6 @@ pub struct KeyWrite {
     pub locked: bool,
     /// The version observed under the lock.
     pub observed: Option<ObservedVersion>,
+    /// Whether the key is known to have no value; see [`crate::Txn::put_new`].
+    pub is_new: bool,
 }

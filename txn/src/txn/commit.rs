@@ -254,6 +254,7 @@ impl Txn {
                 locked: lock.is_some_and(|lock| lock.allows(&entry.values)),
                 values: entry.values,
                 observed: lock.and_then(|lock| lock.observed.clone()),
+                is_new: entry.is_new,
                 key,
             }
         });

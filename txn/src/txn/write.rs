@@ -25,16 +25,25 @@ impl Txn {
     /// Buffers a write. The key should be locked (by [`Txn::get_for_update`]) unless no other
     /// transaction can write it. A full buffer is flushed as intents first, which may wait.
     pub async fn put(&mut self, key: Bytes, value: Bytes) -> Result<(), TxnError> {
-        self.write(key, BufferedValue::Value(value)).await
+        self.write(key, BufferedValue::Value(value), false).await
+    }
+
+    /// Like [`Txn::put`], for a key that has no value unless this transaction has deleted it. The
+    /// replicas then need not look for a version to supersede.
+    ///
+    /// The caller's locks must keep that true until the commit, as the lock on a new row does for
+    /// its index entries. Otherwise older snapshots lose the previous value.
+    pub async fn put_new(&mut self, key: Bytes, value: Bytes) -> Result<(), TxnError> {
+        self.write(key, BufferedValue::Value(value), true).await
     }
 
     /// Buffers a deletion.
     pub async fn delete(&mut self, key: Bytes) -> Result<(), TxnError> {
         self.verified_keys.delete(&key, self.write_seq);
-        self.write(key, BufferedValue::Deleted).await
+        self.write(key, BufferedValue::Deleted, false).await
     }
 
-    async fn write(&mut self, key: Bytes, value: BufferedValue) -> Result<(), TxnError> {
+    async fn write(&mut self, key: Bytes, value: BufferedValue, is_new: bool) -> Result<(), TxnError> {
         self.check_writable()?;
         self.db.check_disk_space(Some(&key[..]))?;
         let len = check_size(&key, value.value().map_or(0, Bytes::len))?;
@@ -48,7 +57,9 @@ impl Txn {
             self.write_seq > self.statement.start_seq,
             "a statement writes above its start (write-sequence-numbers)"
         );
-        self.buffer.write(key, hash, self.write_seq, value, &self.read_points);
+        // Once there are intents, the buffer no longer shows all deletions.
+        let is_new = is_new && self.intents.is_none();
+        self.buffer.write((key, hash), is_new, self.write_seq, value, &self.read_points);
         self.commit_no_earlier_than(self.statement.started_at);
         Ok(())
     }

@@ -357,6 +357,7 @@ impl LocalParticipant {
                 values: entry.values.clone(),
                 locked: lock.is_some_and(|lock| lock.allows(&entry.values)),
                 observed: lock.and_then(|lock| lock.observed.clone()),
+                is_new: false,
             }
         });
         let writes = writes.collect();

@@ -893,6 +893,7 @@ impl RemoteParticipant {
         let write = |(key, value): &BlockRow| Write {
             key: key.clone(),
             values: vec![ProvisionalValue { seq: conditions.write_seq, value: value.clone() }],
+            is_new: false,
         };
         let writes = rows.iter().map(write).collect();
         let request =
@@ -1100,7 +1101,11 @@ fn commit_request(ctx: &RequestContext<'_>, writes: &CommitWrites, reads: Reads)
         read_ts: writes.read_ts.0,
         floor: writes.floor.0,
         deadline: writes.deadline.0,
-        writes: writes.keys.iter().map(|write| Write::new(&write.key, &write.values, true)).collect(),
+        writes: writes
+            .keys
+            .iter()
+            .map(|write| Write { is_new: write.is_new, ..Write::new(&write.key, &write.values, true) })
+            .collect(),
         reads,
         lease: 0,
     }

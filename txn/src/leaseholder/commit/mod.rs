@@ -461,7 +461,7 @@ impl Leaseholder {
                 key: write.key,
                 ts: commit_ts.0,
                 value: write.values.last().expect("an entry has a value").1.value().cloned(),
-                fresh: seen.as_ref().is_some_and(|seen| seen.ts.is_zero()),
+                fresh: seen.as_ref().map_or(write.is_new && trusted, |seen| seen.ts.is_zero()),
                 supersedes: seen.and_then(|seen| seen.version),
             }
         });

@@ -81,8 +81,14 @@ fn requester(owner: u64) -> Requester {
 /// Latches [`KEY`] for a transaction that has not locked it.
 fn latch(leaseholder: &Arc<Leaseholder>, owner: u64) -> (LatchGuard, Vec<LockGuard>) {
     let values = smallvec![(1, BufferedValue::Deleted)];
-    let mut writes =
-        [KeyWrite { key: KEY.into(), hash: KeyHash::of(KEY), values, locked: false, observed: None }];
+    let mut writes = [KeyWrite {
+        key: KEY.into(),
+        hash: KeyHash::of(KEY),
+        values,
+        locked: false,
+        observed: None,
+        is_new: false,
+    }];
     let wait_policy = WaitPolicy { cancel: &CancelToken::default(), timeout: None };
     block_on(leaseholder.latch_for_write(requester(owner), None, &mut writes, wait_policy))
         .expect("no deadlock")

@@ -824,6 +824,7 @@ mod tests {
                     values: smallvec![(1, BufferedValue::Deleted)],
                     locked: true,
                     observed: None,
+                    is_new: false,
                 };
                 holder.will_write(&keys.map(write).collect::<Vec<_>>());
             }
@@ -848,6 +849,7 @@ mod tests {
             values: smallvec![(2, BufferedValue::Deleted)],
             locked: true,
             observed: None,
+            is_new: false,
         };
         holder.will_write(&keys.iter().map(write).collect::<Vec<_>>());
         let spans = holder.spans();
