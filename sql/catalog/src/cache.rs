@@ -10,6 +10,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::regconfig::SearchKind;
@@ -22,6 +23,7 @@ use crate::descriptor::publication::PublicationDesc;
 use crate::descriptor::role_settings::RoleSettingsDesc;
 use crate::descriptor::routine::find_by_signature;
 use crate::inheritance_tree::InheritanceTree;
+use crate::object_index::ObjectKey;
 use crate::read_set::{Lookup, record};
 use crate::role::Roles;
 use crate::shared_map::SharedMap;
@@ -50,7 +52,10 @@ pub struct Catalog {
     pub roles: Roles,
     /// The current database, in which schema names are resolved.
     pub database: Oid,
-    objects: SharedMap<Oid, Descriptor>,
+    pub(crate) objects: SharedMap<Oid, Descriptor>,
+    pub(crate) object_index: SharedMap<(ObjectKey, Oid), ()>,
+    /// The stored rows from which descriptors were decoded. Replacing a descriptor forgets its row.
+    pub(crate) rows: SharedMap<Oid, Bytes>,
     /// The names of relations, schemas and databases.
     names: SharedMap<QualifiedName, Oid>,
     /// Maps an index name to the OID of its table.
@@ -123,6 +128,8 @@ impl Catalog {
             roles: Roles::default(),
             database: oids::POSTGRES_DATABASE,
             objects: SharedMap::default(),
+            object_index: SharedMap::default(),
+            rows: SharedMap::default(),
             names: SharedMap::default(),
             index_names: SharedMap::default(),
             type_names: SharedMap::default(),
@@ -352,12 +359,27 @@ impl Catalog {
     /// Containment in a schema or database does not count.
     pub fn possible_dependents(&self, object: Oid) -> &[Oid] {
         record(|| Lookup::Everything);
-        let dependents = self.dependents.get_or_init(|| {
+        self.dependency_index().get(&object).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Returns a clone for a transaction to change. The dependency index is built first, so that
+    /// later versions inherit it; it would otherwise be built in the clone and discarded with it.
+    pub fn private_copy(&self) -> Catalog {
+        self.dependency_index();
+        self.clone()
+    }
+
+    fn dependency_index(&self) -> &SharedMap<Oid, Vec<Oid>> {
+        self.dependents.get_or_init(|| {
             let mut dependents = SharedMap::default();
-            self.all().for_each(|dependent| add_dependent(&mut dependents, dependent));
+            self.objects.values().for_each(|dependent| add_dependent(&mut dependents, dependent));
             dependents
-        });
-        dependents.get(&object).map(Vec::as_slice).unwrap_or_default()
+        })
+    }
+
+    /// Counts the objects. The result must not affect a plan, because it is not recorded.
+    pub fn object_count(&self) -> usize {
+        self.objects.len()
     }
 
     /// Returns the OIDs of the objects that may differ from those in the earlier version `before`.
@@ -381,7 +403,14 @@ impl Catalog {
     pub fn put(&mut self, object: impl Into<Descriptor>) {
         let object = object.into();
         let id = object.id;
-        self.remove(id);
+        // Most changes keep all keys, and then copy no part of the largest map.
+        let (old_keys, keys) = (self.remove_except_keys(id), object.object_keys());
+        if old_keys != keys {
+            self.remove_keys(id, old_keys);
+            for key in keys {
+                self.object_index.insert((key, id), ());
+            }
+        }
         let name: QualifiedName = (object.schema, object.name.as_str().into());
         let add_id = |ids: &mut Vec<Oid>| {
             ids.push(id);
@@ -437,7 +466,20 @@ impl Catalog {
     }
 
     pub fn remove(&mut self, id: Oid) {
-        let Some(old) = self.objects.remove(&id) else { return };
+        let keys = self.remove_except_keys(id);
+        self.remove_keys(id, keys);
+    }
+
+    fn remove_keys(&mut self, id: Oid, keys: Vec<ObjectKey>) {
+        for key in keys {
+            self.object_index.remove(&(key, id));
+        }
+    }
+
+    /// Removes an object from all maps but `object_index`, and returns its keys in that one.
+    fn remove_except_keys(&mut self, id: Oid) -> Vec<ObjectKey> {
+        self.rows.remove(&id);
+        let Some(old) = self.objects.remove(&id) else { return Vec::new() };
         let remove_id = |ids: &mut Vec<Oid>| {
             ids.retain(|other| *other != id);
             !ids.is_empty()
@@ -484,6 +526,7 @@ impl Catalog {
             }
             Descriptor::Cast(_) | Descriptor::Extension(_) | Descriptor::RoleSettings(_) => {}
         }
+        old.object_keys()
     }
 }
 

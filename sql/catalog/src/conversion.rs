@@ -34,8 +34,8 @@ impl Catalog {
 
     /// Returns whether an object is stored in the old row of its database.
     pub fn is_embedded(&self, object: &Descriptor) -> bool {
-        object.as_publication().is_some()
-            && self.database_by_id(object.schema).is_some_and(|database| database.embedded.is_some())
+        let embedded = self.database_by_id(object.schema).and_then(|database| database.embedded.as_ref());
+        embedded.is_some_and(|embedded| embedded.publications.iter().any(|found| found.id == object.id))
     }
 
     /// Returns the number of OIDs that [`Catalog::converted_rows`] needs at most.

@@ -13,6 +13,7 @@ use cairn_sql_parser::parse::lex::{self, Token, TokenKind};
 use cairn_sql_types::{Domain, Oid, Type, TypeKind};
 
 use crate::descriptor::cast::UserCastMethod;
+use crate::object_index::ObjectKey;
 use crate::tree::{Definition, is_tree, objects_in};
 use crate::{
     CastDesc, Catalog, ColumnDesc, Descriptor, DescriptorKind, FunctionRef, IndexColumn, ObjectHeader,
@@ -486,7 +487,7 @@ impl Catalog {
             tables.flat_map(|id| self.possible_dependents(id)).copied().collect();
         dependents.insert(object.id);
         if matches!(object.kind, DescriptorKind::Schema | DescriptorKind::Database) {
-            dependents.extend(self.all().filter(|member| member.schema == object.id).map(|member| member.id));
+            dependents.extend(self.objects_with(ObjectKey::Container(object.id)).map(|member| member.id));
         }
         dependents
     }

@@ -49,10 +49,7 @@ impl Catalog {
             (Some(old), Some(new)) if (old.schema, &old.name) == (new.schema, &new.name) => {}
             // A relation can hide one of the same name that is later in a search path, or a type.
             (_, Some(Descriptor::Relation(new))) => {
-                let is_namesake = |other: &&Descriptor| {
-                    matches!(other, Descriptor::Relation(_) | Descriptor::Type(_)) && other.name == new.name
-                };
-                for namesake in self.all().filter(is_namesake) {
+                for namesake in self.namesakes(&new.name).filter(|other| other.name == new.name) {
                     keys.extend(self.keys_guarded_by_lock(namesake.id)?);
                 }
             }

@@ -25,6 +25,7 @@ mod guarded_keys;
 pub mod inheritance_tree;
 pub mod key_text;
 pub mod notify;
+pub mod object_index;
 pub mod operator_class;
 pub mod privilege;
 mod proto;

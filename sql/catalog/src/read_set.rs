@@ -66,7 +66,7 @@ impl CatalogReadSet {
 
     /// Returns whether all lookups have the same results in another version of the catalog.
     pub fn is_unchanged_in(&self, catalog: &Catalog) -> bool {
-        // A reload decodes all descriptors again, so compare their versions. That is not enough
+        // A reload can decode a descriptor again, so compare their versions. That is not enough
         // for uncommitted changes, because a rollback makes a version number available again.
         let are_committed = self.is_published && catalog.is_published();
         let is_same = |(old, new): (&Descriptor, &Descriptor)| {

@@ -1,31 +1,38 @@
 //! A persistent ordered map, whose clones share unchanged data.
 //!
 //! Every DDL statement creates a new catalog version, and test suites create thousands of tables,
-//! so copying all descriptors would be too slow. Entries are stored in copy-on-write chunks. A
-//! clone copies only the chunk pointers, and comparing two versions skips the chunks that they
-//! share.
+//! so copying all descriptors would be too slow. Entries are stored in copy-on-write chunks. The
+//! first change after a clone copies only the chunk pointers and one chunk, and comparing two
+//! versions skips the chunks that they share.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
 const MAX_CHUNK_LEN: usize = 64;
 
+type Chunk<K, V> = Arc<Vec<(K, V)>>;
+
 /// An ordered map that is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct SharedMap<K, V> {
     /// Sorted by key. No chunk is empty.
-    chunks: Vec<Arc<Vec<(K, V)>>>,
+    chunks: Arc<Vec<Chunk<K, V>>>,
 }
 
 impl<K, V> Default for SharedMap<K, V> {
     fn default() -> SharedMap<K, V> {
-        SharedMap { chunks: Vec::new() }
+        SharedMap { chunks: Arc::default() }
     }
 }
 
 impl<K, V> SharedMap<K, V> {
     pub fn is_empty(&self) -> bool {
         self.chunks.is_empty()
+    }
+
+    /// Counts the entries, in time linear in the number of chunks.
+    pub fn len(&self) -> usize {
+        self.chunks.iter().map(|chunk| chunk.len()).sum()
     }
 
     /// Iterates over the entries in key order.
@@ -64,6 +71,13 @@ impl<K: Ord, V> SharedMap<K, V> {
         self.find(|other| other.cmp(key))
     }
 
+    /// Iterates in key order over the entries at or above `key`.
+    pub fn iter_from<'a>(&'a self, key: &K) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, K, V> {
+        let (chunk, Ok(index) | Err(index)) = self.locate(|other| other.cmp(key));
+        let entries = self.chunks[chunk..].iter().flat_map(|chunk| chunk.iter());
+        entries.skip(index).map(|(key, value)| (key, value))
+    }
+
     pub fn contains_key(&self, key: &K) -> bool {
         self.get(key).is_some()
     }
@@ -73,8 +87,9 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     /// Inserts an entry and returns the previous value.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let (chunk, index) = self.locate(|other| other.cmp(&key));
-        let Some(entries) = self.chunks.get_mut(chunk).map(Arc::make_mut) else {
-            self.chunks.push(Arc::new(vec![(key, value)]));
+        let chunks = Arc::make_mut(&mut self.chunks);
+        let Some(entries) = chunks.get_mut(chunk).map(Arc::make_mut) else {
+            chunks.push(Arc::new(vec![(key, value)]));
             return None;
         };
         match index {
@@ -83,7 +98,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         }
         if entries.len() > MAX_CHUNK_LEN {
             let rest = entries.split_off(MAX_CHUNK_LEN / 2);
-            self.chunks.insert(chunk + 1, Arc::new(rest));
+            chunks.insert(chunk + 1, Arc::new(rest));
         }
         None
     }
@@ -92,10 +107,11 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     pub fn remove(&mut self, key: &K) -> Option<V> {
         let (chunk, index) = self.locate(|other| other.cmp(key));
         let index = index.ok()?;
-        let entries = Arc::make_mut(&mut self.chunks[chunk]);
+        let chunks = Arc::make_mut(&mut self.chunks);
+        let entries = Arc::make_mut(&mut chunks[chunk]);
         let (_, value) = entries.remove(index);
         if entries.is_empty() {
-            self.chunks.remove(chunk);
+            chunks.remove(chunk);
         }
         Some(value)
     }
@@ -110,7 +126,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
             self.insert(key.clone(), V::default());
         }
         let (chunk, index) = self.locate(|other| other.cmp(&key));
-        let entries = Arc::make_mut(&mut self.chunks[chunk]);
+        let entries = Arc::make_mut(&mut Arc::make_mut(&mut self.chunks)[chunk]);
         if !change(&mut entries[index.expect("the key is present or was just inserted")].1) {
             self.remove(&key);
         }
@@ -173,6 +189,7 @@ mod tests {
             }
             prop_assert!(map.iter().eq(model.iter()) && copy.0.iter().eq(copy.1.iter()));
             prop_assert!((0..300).all(|key| map.get(&key) == model.get(&key)));
+            prop_assert!((0..300).all(|key| map.iter_from(&key).eq(model.range(key..))));
             prop_assert_eq!(map.is_empty(), model.is_empty());
             let changed = map.changed_since(&copy.0);
             prop_assert!(changed.is_sorted_by(|a, b| a < b));

@@ -3,6 +3,7 @@
 //! They are keyed by OID and versioned like user data, so a historical read finds the descriptors
 //! that were current at its timestamp.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,7 +13,8 @@ use cairn_sql_types::text::split_name;
 use cairn_sql_types::{Oid, Result, SqlError};
 use cairn_txn::{Scan, Txn};
 
-use crate::role::Role;
+use crate::descriptor::namespace;
+use crate::role::{Role, Roles};
 use crate::rowenc::{ids, key};
 use crate::{Catalog, Descriptor, FIRST_USER_OID, ObjectHeader, codec};
 
@@ -33,22 +35,75 @@ pub fn system_key(table: u32, id: u64) -> Bytes {
 #[boxed]
 pub async fn load(txn: &mut Txn) -> Result<Catalog> {
     let mut catalog = Catalog::default();
-    for (_, value) in scan_all(txn, ids::DESCRIPTORS).await? {
-        let object = codec::decode(&value)?;
-        catalog.update_from_row(object.id, Some(&object).filter(|object| !object.name.is_empty()));
-    }
-    for (_, value) in scan_all(txn, ids::ROLES).await? {
-        catalog.roles.put(Arc::new(Role::decode(&value)?));
-    }
-    upgrade_serial_defaults(&mut catalog);
+    refresh(txn, &mut catalog, None, &|_, _| {}).await?;
     Ok(catalog)
+}
+
+/// Adjusts a decoded descriptor before it replaces the one in the first argument.
+pub type Stamp<'a> = dyn Fn(Option<&Descriptor>, &mut Descriptor) + Sync + 'a;
+
+/// Makes `catalog` equal to the stored one at the transaction's snapshot, which may be earlier or
+/// later. If `changed` is given, they must differ in no other keys of [`cached_span`], and only
+/// those are read. Descriptors whose rows are unchanged are kept, and not decoded again.
+#[boxed]
+pub async fn refresh(
+    txn: &mut Txn,
+    catalog: &mut Catalog,
+    changed: Option<&[Bytes]>,
+    stamp: &Stamp<'_>,
+) -> Result<()> {
+    let is_descriptor = |key: &&Bytes| key.starts_with(&key::index_prefix(ids::DESCRIPTORS));
+    // The row of a missing descriptor is empty.
+    let mut rows: BTreeMap<Oid, Bytes> = BTreeMap::new();
+    if let Some(changed) = changed {
+        let keys: Vec<Bytes> = changed.iter().filter(is_descriptor).cloned().collect();
+        let mut values = vec![Bytes::new(); keys.len()];
+        txn.get_many(&keys, &mut |position, value| {
+            values[position] = Bytes::copy_from_slice(value.unwrap_or_default());
+            true
+        })
+        .await?;
+        for (key, value) in keys.iter().zip(values) {
+            let id = encoding::take_i64(&mut &key[key::PREFIX_LEN..]).map_err(key::corrupt)?;
+            rows.extend(id.map(|id| (id as Oid, value)));
+        }
+    } else {
+        rows.extend(scan_all(txn, ids::DESCRIPTORS).await?.into_iter().map(|(id, row)| (id as Oid, row)));
+        for id in catalog.objects.keys().copied().chain(namespace::initial().map(|object| object.id)) {
+            rows.entry(id).or_default();
+        }
+    }
+    rows.retain(|id, row| catalog.rows.get(id) != Some(&*row));
+    for (id, row) in &rows {
+        let mut object = match row.is_empty() {
+            true if catalog.get(*id).is_some_and(|object| catalog.is_embedded(object)) => continue,
+            true => namespace::initial().find(|object| object.id == *id),
+            false => Some(codec::decode(row)?).filter(|object| !object.name.is_empty()),
+        };
+        object.iter_mut().for_each(|object| stamp(catalog.get(*id), object));
+        catalog.update_from_row(*id, object.as_ref());
+        if object.is_some() {
+            catalog.rows.insert(*id, row.clone());
+        }
+    }
+    upgrade_serial_defaults(catalog, rows.into_keys());
+    if changed.is_none_or(|changed| !changed.iter().all(|key| is_descriptor(&key))) {
+        let mut roles = Roles::default();
+        for (_, value) in scan_all(txn, ids::ROLES).await? {
+            roles.put(Arc::new(Role::decode(&value)?));
+        }
+        if !roles.same_as(&catalog.roles) {
+            catalog.roles = roles;
+        }
+    }
+    Ok(())
 }
 
 /// Upgrades SERIAL defaults written by earlier versions, which referred to the sequence by name
 /// instead of by OID.
-fn upgrade_serial_defaults(catalog: &mut Catalog) {
+fn upgrade_serial_defaults(catalog: &mut Catalog, ids: impl IntoIterator<Item = Oid>) {
     let mut changed = Vec::new();
-    for table in catalog.tables() {
+    for table in ids.into_iter().filter_map(|id| catalog.table(id)) {
         let by_oid = |text: &String| {
             resolve_nextval_name(
                 Some(text).filter(|text| !crate::tree::is_tree(text))?,
@@ -208,7 +263,7 @@ mod tests {
             ..TableDesc::default()
         };
         catalog.put(Arc::new(table));
-        upgrade_serial_defaults(&mut catalog);
+        upgrade_serial_defaults(&mut catalog, [20_003]);
         let found =
             catalog.table(20_003).unwrap().columns.iter().map(|column| column.default.clone().unwrap());
         assert!(found.eq(defaults.iter().map(|(_, by_oid)| (*by_oid).to_owned())));

@@ -228,7 +228,7 @@ impl SchemaChanges {
         {
             Some(catalog) => catalog,
             None => {
-                let mut catalog = (**base).clone();
+                let mut catalog = base.private_copy();
                 self.overlay(&mut catalog);
                 self.apply_to(&mut catalog, None);
                 catalog

@@ -12,6 +12,9 @@
 //!   unless it depends on neither the catalog nor the role
 //!   ([`cairn_sql_planner::plan::catalog_independent`]). So does a statement that fails to find a
 //!   name, or that reads the catalog itself.
+//!
+//! If the version has changed, the node asks the leaseholder which rows were written, and reads
+//! those. After a lease change it reads all rows, but decodes only those that differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -69,14 +72,38 @@ impl Drop for Publication {
     }
 }
 
+/// For each database: a catalog of all databases, and the database's view that was derived from it.
+#[derive(Default)]
+struct DatabaseCatalogs(Mutex<BTreeMap<Oid, [Arc<Catalog>; 2]>>);
+
+impl DatabaseCatalogs {
+    /// Returns one database's view of `whole`, in time proportional to its difference from the
+    /// catalog of the previous call.
+    fn restrict(&self, whole: Arc<Catalog>, database: Oid) -> Arc<Catalog> {
+        let mut parts = self.0.lock();
+        let part = match parts.get(&database) {
+            Some([of, part]) if Arc::ptr_eq(of, &whole) => return part.clone(),
+            Some([of, part]) => whole.for_database_since(database, of, part),
+            None => whole.for_database(database).map_or_else(|| whole.clone(), Arc::new),
+        };
+        parts.retain(|id, _| whole.get(*id).is_some());
+        parts.insert(database, [whole, part.clone()]);
+        part
+    }
+}
+
 /// The part of a node's SQL state that the executor and schema changes use.
 pub struct ExecEnv {
     db: Arc<Db>,
     /// Startup time in microseconds since the Unix epoch.
     pub started: u64,
     catalog: RwLock<Arc<Catalog>>,
-    /// For each database: the full catalog, and the database's view that was derived from it.
-    database_catalogs: Mutex<BTreeMap<Oid, [Arc<Catalog>; 2]>>,
+    database_catalogs: DatabaseCatalogs,
+    /// `catalog` includes all commits up to this timestamp.
+    loaded_at: Mutex<Timestamp>,
+    /// The catalog of the last historical read, from which the next one is derived.
+    historical: Mutex<Option<(Timestamp, Arc<Catalog>)>>,
+    historical_databases: DatabaseCatalogs,
     /// The version of `catalog`, readable without the lock.
     version: AtomicU64,
     /// `catalog` includes all changes by other nodes as long as the leaseholder's watch equals this
@@ -146,12 +173,16 @@ impl ExecEnv {
             Ok((secret.clone(), secret))
         })
         .await?;
-        let (mut catalog, ..) = load_catalog(&db).await?;
+        let mut catalog = Catalog::default();
+        let (_, loaded_at) = read_catalog(&db, &mut catalog, None, false).await?;
         catalog.version = 1;
         let node = Arc::new(ExecEnv {
             started: db.store().env().clock.wall_micros(),
             catalog: RwLock::new(Arc::new(catalog)),
-            database_catalogs: Mutex::default(),
+            database_catalogs: DatabaseCatalogs::default(),
+            loaded_at: Mutex::new(loaded_at),
+            historical: Mutex::default(),
+            historical_databases: DatabaseCatalogs::default(),
             version: AtomicU64::new(1),
             watch: Mutex::new(watch),
             refresh_lock: tokio::sync::Mutex::new(()),
@@ -229,16 +260,7 @@ impl ExecEnv {
 
     /// Returns one database's view of the latest cached catalog.
     pub fn catalog_of(&self, database: Oid) -> Arc<Catalog> {
-        let whole = self.catalog();
-        let mut parts = self.database_catalogs.lock();
-        let part = match parts.get(&database) {
-            Some([of, part]) if Arc::ptr_eq(of, &whole) => return part.clone(),
-            Some([of, part]) => whole.for_database_since(database, of, part),
-            None => whole.for_database(database).map_or_else(|| whole.clone(), Arc::new),
-        };
-        parts.retain(|id, _| whole.get(*id).is_some());
-        parts.insert(database, [whole, part.clone()]);
-        part
+        self.database_catalogs.restrict(self.catalog(), database)
     }
 
     /// Returns the latest cached catalog, covering all databases.
@@ -378,39 +400,62 @@ impl ExecEnv {
     /// installing it, if the cached version is no longer `before`: the load may have missed that
     /// change.
     async fn reload(&self, watch: CatalogVersion, before: u64) -> Result<bool> {
-        let (mut loaded, row_id_floor, read_at) = load_catalog(&self.db).await?;
+        let cached = self.catalog();
+        if cached.version != before {
+            return Ok(false);
+        }
+        let mut loaded = (*cached).clone();
+        // The log of a new lease does not reach back far enough.
+        let loaded_at = Some(*self.loaded_at.lock()).filter(|_| watch.lease == self.watch().lease);
+        let (row_id_floor, read_at) = read_catalog(&self.db, &mut loaded, loaded_at, true).await?;
         self.raise_row_id_floor(row_id_floor);
         let mut slot = self.catalog.write();
         if slot.version != before {
             return Ok(false);
-        }
-        let objects: Vec<_> = loaded.all().cloned().collect();
-        for mut object in objects {
-            let old = slot.get(object.id).filter(|old| old.version == object.version);
-            object.header_mut().changed_at = old.map_or(read_at, |old| old.changed_at);
-            if let Some(table) = object.as_table_mut() {
-                let old = old.and_then(Descriptor::as_table);
-                table.layout_changed_at = old.map_or(read_at, |old| old.layout_changed_at);
-            }
-            loaded.put(object);
         }
         let unchanged = loaded.roles.same_as(&slot.roles);
         loaded.roles.changed_at = if unchanged { slot.roles.changed_at } else { read_at };
         loaded.version = before + 1;
         self.version.store(loaded.version, Ordering::Release);
         *slot = Arc::new(loaded);
+        *self.loaded_at.lock() = read_at;
         *self.watch.lock() = watch;
         Ok(true)
     }
 
     /// Loads the catalog as of `ts`.
     pub async fn catalog_at(&self, ts: Timestamp) -> Result<Catalog> {
+        Ok(Arc::unwrap_or_clone(self.historical_catalog(ts).await?))
+    }
+
+    /// Loads one database's view of the catalog as of `ts`.
+    pub async fn database_catalog_at(&self, ts: Timestamp, database: Oid) -> Result<Catalog> {
+        let whole = self.historical_catalog(ts).await?;
+        Ok(Arc::unwrap_or_clone(self.historical_databases.restrict(whole, database)))
+    }
+
+    #[boxed]
+    async fn historical_catalog(&self, ts: Timestamp) -> Result<Arc<Catalog>> {
+        let last = self.historical.lock().clone();
+        let mut catalog = last.as_ref().map_or_else(Catalog::default, |(_, last)| (**last).clone());
         let options = TxnOptions { as_of: Some(ts), read_only: true, ..TxnOptions::default() };
         let mut txn = self.db.begin(options);
-        txn.begin_statement().await?;
-        let catalog = store::load(&mut txn).await;
+        let loaded = async {
+            txn.begin_statement().await?;
+            // This fails if `ts` cannot be read, whether or not the catalog has changed.
+            txn.get(&format_key()).await?;
+            let changed = match last {
+                Some((last, _)) => self.db.catalog_changes(last.min(ts), last.max(ts)).await?,
+                None => None,
+            };
+            store::refresh(&mut txn, &mut catalog, changed.as_deref(), &|_, _| {}).await
+        };
+        let loaded = loaded.await;
         txn.rollback().await;
-        catalog
+        loaded?;
+        let catalog = Arc::new(catalog);
+        *self.historical.lock() = Some((ts, catalog.clone()));
+        Ok(catalog)
     }
 
     /// Allocates an OID.
@@ -487,13 +532,43 @@ impl Drop for IndexBuildGuard {
     }
 }
 
-/// Loads the current catalog from storage. Also returns the row id floor and the read timestamp.
-async fn load_catalog(db: &Arc<Db>) -> Result<(Catalog, u64, Timestamp)> {
+/// Updates `catalog`, which includes all commits up to `loaded_at`, from storage. Returns the row id
+/// floor and the read timestamp. With `stamps_changes`, changed objects get that timestamp as the
+/// time of their change.
+#[boxed]
+async fn read_catalog(
+    db: &Arc<Db>,
+    catalog: &mut Catalog,
+    loaded_at: Option<Timestamp>,
+    stamps_changes: bool,
+) -> Result<(u64, Timestamp)> {
     let mut txn = db.begin(TxnOptions { read_only: true, ..TxnOptions::default() });
     let loaded = async {
         txn.begin_statement().await?;
-        let catalog = store::load(&mut txn).await?;
-        Ok((catalog, counter::read(&mut txn, counters::ROW_ID_FLOOR).await?, txn.read_ts().await?))
+        loop {
+            let row_id_floor = counter::read(&mut txn, counters::ROW_ID_FLOOR).await?;
+            let read_at = txn.read_ts().await?;
+            let changed = match loaded_at {
+                Some(loaded_at) => db.catalog_changes(loaded_at, read_at).await?,
+                None => None,
+            };
+            let changed_at = if stamps_changes { read_at } else { Timestamp::ZERO };
+            let stamp = |old: Option<&Descriptor>, object: &mut Descriptor| {
+                let old = old.filter(|old| old.version == object.version);
+                object.header_mut().changed_at = old.map_or(changed_at, |old| old.changed_at);
+                if let Some(table) = object.as_table_mut() {
+                    let old = old.and_then(Descriptor::as_table);
+                    table.layout_changed_at = old.map_or(changed_at, |old| old.layout_changed_at);
+                }
+            };
+            let mut updated = catalog.clone();
+            store::refresh(&mut txn, &mut updated, changed.as_deref(), &stamp).await?;
+            // The snapshot advances if the shard moves. The keys and stamps hold only for one.
+            if txn.read_ts().await? == read_at {
+                *catalog = updated;
+                return Ok((row_id_floor, read_at));
+            }
+        }
     };
     let loaded = loaded.await;
     txn.rollback().await;

@@ -26,7 +26,8 @@ use cairn_sql_catalog::system::database_stats::DatabaseStats;
 use cairn_sql_catalog::system::inspect::ColumnFilters;
 use cairn_sql_catalog::system::statement_stats::StatementCounters;
 use cairn_sql_catalog::system::{
-    CatalogSource, CursorEntry, PreparedEntry, SequenceEntry, SessionEntry, SettingEntry, StatementEntry,
+    CachedView, CatalogSource, CursorEntry, PreparedEntry, SequenceEntry, SessionEntry, SettingEntry,
+    StatementEntry,
 };
 use cairn_sql_catalog::{
     CastDesc, Catalog, CatalogReader, DatabaseDesc, Descriptor, ExtensionDesc, ObjectHeader, OperatorDesc,
@@ -169,7 +170,7 @@ impl CatalogSource for SessionCatalogSource {
         self.depend_on(DependencyLevel::Volatile).slots.get().map_or(&[], Vec::as_slice)
     }
 
-    fn cached_view(&self, view: Oid) -> Option<Batch> {
+    fn cached_view(&self, view: Oid) -> Option<Arc<CachedView>> {
         self.0.catalog.views.advance(self.0.statistics_generation);
         self.0.catalog.views.get(view, &self.0.environment)
     }
@@ -186,10 +187,8 @@ impl CatalogSource for SessionCatalogSource {
         self.0.catalog.views.put(view, (!is_for_all).then(|| self.0.environment.clone()), rows);
     }
 
-    fn offer_filters(&self, view: Oid, filters: ColumnFilters) {
-        if !filters.0.is_empty() && self.0.catalog.views.allows_partial_build(view) {
-            self.0.filters.set(filters).expect("each scan has its own source");
-        }
+    fn offer_filters(&self, filters: ColumnFilters) {
+        self.0.filters.set(filters).expect("each scan has its own source");
     }
 
     fn required_value(&self, column: &str) -> Option<Datum> {
@@ -198,8 +197,8 @@ impl CatalogSource for SessionCatalogSource {
         Some(value.clone())
     }
 
-    fn relations(&self) -> Vec<Arc<TableDesc>> {
-        self.0.catalog.tables().cloned().collect()
+    fn objects(&self) -> Arc<Catalog> {
+        self.0.catalog.clone()
     }
 
     fn relations_in(&self, database: Oid) -> Vec<Arc<TableDesc>> {
@@ -208,10 +207,6 @@ impl CatalogSource for SessionCatalogSource {
             return self.relations();
         }
         self.depend_on(DependencyLevel::Volatile).node.catalog_of(database).tables().cloned().collect()
-    }
-
-    fn relation(&self, oid: Oid) -> Option<Arc<TableDesc>> {
-        self.0.catalog.table(oid).cloned()
     }
 
     fn collations(&self) -> Vec<Arc<cairn_sql_catalog::CollationDesc>> {
@@ -605,10 +600,9 @@ impl ObjectNames for SessionCatalogSource {
         {
             return Some(names.display_name(found));
         }
-        catalog.tables().find_map(|t| {
-            let index = t.indexes.iter().find(|i| i.id == oid && !i.name.is_empty())?;
-            Some(names.display_index_name(t.schema, &index.name))
-        })
+        let (table, position) = catalog.index_by_id(oid)?;
+        let name = Some(&table.indexes[position].name).filter(|name| !name.is_empty())?;
+        Some(names.display_index_name(table.schema, name))
     }
 
     fn relation_oid(&self, schema: Option<&str>, name: &str) -> Option<u32> {

@@ -57,8 +57,7 @@ pub(super) fn catalog_for_privileges(node: &SqlNode, catalog: &Arc<Catalog>) -> 
 
 /// Loads a database's catalog as of `ts`.
 async fn catalog_at(node: Arc<SqlNode>, ts: Timestamp, database: Oid) -> Result<Arc<Catalog>> {
-    let whole = node.catalog_at(ts).await?;
-    let mut catalog = whole.for_database(database).unwrap_or(whole);
+    let mut catalog = node.database_catalog_at(ts, database).await?;
     catalog.version = historical_version(ts);
     Ok(Arc::new(catalog))
 }

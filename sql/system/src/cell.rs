@@ -48,6 +48,11 @@ pub fn domain_constraint_oid(domain: u32, position: usize) -> u32 {
     DOMAIN_CONSTRAINT_OIDS | ((domain << 4).wrapping_add(position as u32) & !DOMAIN_CONSTRAINT_OIDS)
 }
 
+/// Returns whether an OID is in the range of [`domain_constraint_oid`].
+pub fn is_domain_constraint(oid: u32) -> bool {
+    oid >= DOMAIN_CONSTRAINT_OIDS
+}
+
 /// Returns the OID of the constraint that an index enforces.
 pub fn constraint_oid(index: u32) -> u32 {
     index | CONSTRAINT_OIDS

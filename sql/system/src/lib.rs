@@ -7,6 +7,7 @@
 //! system tables are implemented as such views too. `empty` declares the views for features that
 //! Cairn lacks.
 
+use crate::key_filter::KeyFilter;
 use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::Part;
@@ -300,14 +301,15 @@ fn tables(source: &dyn CatalogSource) -> Vec<Arc<TableDesc>> {
     source.relations().into_iter().filter(|t| t.kind == DescriptorKind::Table).collect()
 }
 
-/// Returns the user-defined views.
-fn views(source: &dyn CatalogSource) -> Vec<Arc<TableDesc>> {
-    source.relations().into_iter().filter(|table| table.is_view()).collect()
+/// Returns the user-defined views that a scan of `view` may need.
+fn views(source: &dyn CatalogSource, view: &SystemView) -> Vec<Arc<TableDesc>> {
+    KeyFilter::of(source, view).relations(source).into_iter().filter(|table| table.is_view()).collect()
 }
 
-/// Returns the sequences with their parameters and state.
-fn sequences(source: &dyn CatalogSource) -> Vec<(Arc<TableDesc>, SequenceEntry)> {
-    let sequences = source.relations().into_iter().filter(|t| t.kind == DescriptorKind::Sequence);
+/// Returns the sequences that a scan of `view` may need, with their parameters and state.
+fn sequences(source: &dyn CatalogSource, view: &SystemView) -> Vec<(Arc<TableDesc>, SequenceEntry)> {
+    let relations = KeyFilter::of(source, view).relations(source);
+    let sequences = relations.into_iter().filter(|t| t.kind == DescriptorKind::Sequence);
     sequences.filter_map(|t| source.sequence(t.id).map(|s| (t, s))).collect()
 }
 

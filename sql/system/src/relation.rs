@@ -9,6 +9,7 @@ use cairn_sql_catalog::{
 use cairn_sql_types::{Field, Oid, Type, TypeKind};
 
 use crate::cell::{PG_CATALOG, is_index_visible};
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, SystemView, all_views};
 
 /// A relation as the system catalogs present it.
@@ -176,25 +177,23 @@ fn table_and_indexes(table: &Arc<TableDesc>) -> Vec<Relation> {
     all
 }
 
-pub(crate) fn relations(source: &dyn CatalogSource) -> Vec<Relation> {
-    let tables = source.relations();
-    let composites = source.types().into_iter().filter(|ty| ty.fields().is_some()).map(Relation::Composite);
+/// Returns the relations that `filter` accepts.
+pub(crate) fn relations(source: &dyn CatalogSource, filter: &KeyFilter) -> Vec<Relation> {
+    let catalog = source.objects();
+    let objects = filter.candidates(&catalog);
+    let tables = objects.iter().filter_map(|object| object.as_table());
+    let composites = objects.iter().filter_map(|object| object.as_type()).filter(|ty| ty.fields().is_some());
     all_views()
         .map(Relation::SystemView)
-        .chain(tables.iter().flat_map(table_and_indexes))
-        .chain(composites)
+        .chain(tables.flat_map(table_and_indexes))
+        .chain(composites.cloned().map(Relation::Composite))
+        .filter(|relation| filter.accepts(relation.oid(), relation.name(), relation.schema()))
         .collect()
 }
 
 /// Finds a relation by OID.
 pub fn find_relation(source: &dyn CatalogSource, oid: Oid) -> Option<Relation> {
-    if let Some(view) = all_views().find(|v| v.oid == oid) {
-        return Some(Relation::SystemView(view));
-    }
-    if let Some(table) = source.relation(oid) {
-        return table_and_indexes(&table).into_iter().next();
-    }
-    relations(source).into_iter().find(|r| r.oid() == oid)
+    relations(source, &KeyFilter { oid: Some(oid), ..KeyFilter::default() }).into_iter().next()
 }
 
 /// Finds a relation by name, in `schema` or along the search path. `pg_catalog` is searched first
@@ -204,9 +203,11 @@ pub(crate) fn find_by_name(source: &dyn CatalogSource, schema: Option<&str>, nam
         Some(schema) => vec![schema.to_owned()],
         None => effective_path(source),
     };
-    let named: Vec<Relation> = relations(source).into_iter().filter(|r| r.name() == name).collect();
-    path.iter()
-        .find_map(|schema| named.iter().find(|r| crate::schema_name(source, r.schema()) == *schema).cloned())
+    let catalog = source.objects();
+    path.iter().filter_map(|schema| catalog.schema_named(schema)).find_map(|schema| {
+        let filter = KeyFilter { oid: None, name: Some(name.to_owned()), schema: Some(schema) };
+        relations(source, &filter).into_iter().next()
+    })
 }
 
 fn effective_path(source: &dyn CatalogSource) -> Vec<String> {

@@ -6,6 +6,7 @@ mod auto_analyze;
 mod batching;
 mod bulk_operations;
 mod catalog_freshness;
+mod catalog_scale;
 mod cluster_settings;
 mod collations;
 mod colocation;

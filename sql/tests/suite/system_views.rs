@@ -74,6 +74,13 @@ fn table(
 }
 
 impl CatalogSource for SampleCatalog {
+    fn objects(&self) -> Arc<cairn_sql_catalog::Catalog> {
+        let mut catalog = cairn_sql_catalog::Catalog::empty();
+        self.relations().into_iter().for_each(|table| catalog.put(table));
+        self.schemas().into_iter().for_each(|schema| catalog.put(schema));
+        Arc::new(catalog)
+    }
+
     fn relations(&self) -> Vec<Arc<TableDesc>> {
         let varchar =
             Type::with_modifier(TypeKind::Varchar, modifier::parse(TypeKind::Varchar, &[20]).unwrap());

@@ -8,6 +8,7 @@ use cairn_sql_types::{Oid, Result, SqlError, SqlState, Type, TypeKind};
 
 use crate::cache::CatalogView;
 use crate::dependency::Part;
+use crate::object_index::ObjectKey;
 use crate::{
     Catalog, CatalogReader, Descriptor, FIRST_USER_OID, IndexColumn, IndexDesc, ObjectHeader, RowExpression,
     TableDesc, oids,
@@ -49,7 +50,7 @@ pub fn collation_name(catalog: Option<&Catalog>, oid: Oid) -> (Oid, &str) {
 impl Catalog {
     /// Returns the user-defined collations in OID order.
     pub fn collations(&self) -> impl Iterator<Item = &Arc<CollationDesc>> {
-        self.all().filter_map(Descriptor::as_collation)
+        self.objects_with(ObjectKey::Auxiliary).filter_map(Descriptor::as_collation)
     }
 
     /// Returns the locale of any collation. That of `default` is the current database's.

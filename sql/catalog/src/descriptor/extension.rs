@@ -12,6 +12,7 @@ use cairn_sql_parser::parse::lex;
 use cairn_sql_types::{Oid, Repr, TypeKind, type_by_name};
 
 use crate::dependency::{ObjectRef, Part};
+use crate::object_index::ObjectKey;
 use crate::tree::{Definition, Expr, Form, Function};
 use crate::{Catalog, Descriptor, IndexColumn, IndexMethod, ObjectHeader, TableDesc};
 
@@ -382,7 +383,7 @@ pub(crate) fn is_unsupported_function(name: &str) -> bool {
 impl Catalog {
     /// Returns the installed extensions in OID order.
     pub fn extensions(&self) -> impl Iterator<Item = &Arc<ExtensionDesc>> {
-        self.all().filter_map(Descriptor::as_extension)
+        self.objects_with(ObjectKey::Auxiliary).filter_map(Descriptor::as_extension)
     }
 
     /// Returns the objects in the current database that use an extension's types, functions or

@@ -12,6 +12,7 @@ use cairn_sql_types::Oid;
 use cairn_sql_types::collation::Locale;
 
 use crate::dependency::Part;
+use crate::object_index::ObjectKey;
 use crate::privilege::{AclItem, DefaultPrivileges, Privileges, default_acl};
 use crate::{Catalog, Descriptor, DescriptorKind, EventTriggerDesc, ObjectHeader, oids};
 
@@ -160,12 +161,12 @@ impl Catalog {
 
     /// Returns the schemas of the current database in OID order, excluding the system schemas.
     pub fn schemas(&self) -> impl Iterator<Item = &Arc<SchemaDesc>> {
-        self.all().filter_map(Descriptor::as_schema).filter(|found| found.schema == self.database)
+        self.objects_with(ObjectKey::Container(self.database)).filter_map(Descriptor::as_schema)
     }
 
     /// Returns all databases in OID order.
     pub fn databases(&self) -> impl Iterator<Item = &Arc<DatabaseDesc>> {
-        self.all().filter_map(Descriptor::as_database)
+        self.objects_with(ObjectKey::Container(0)).filter_map(Descriptor::as_database)
     }
 
     /// Finds a database by OID.

@@ -4,6 +4,7 @@
 
 pub mod database_stats;
 pub mod inspect;
+pub mod lookup;
 pub mod statement_stats;
 mod view_cache;
 
@@ -30,11 +31,11 @@ use crate::role::{Roles, permission_denied};
 use crate::rowenc::bucket::IndexStorage;
 use crate::settings::SettingInfo;
 use crate::{
-    CastDesc, ColumnDesc, DatabaseDesc, DescriptorKind, ExtensionDesc, ObjectHeader, OperatorDesc,
+    CastDesc, Catalog, ColumnDesc, DatabaseDesc, DescriptorKind, ExtensionDesc, ObjectHeader, OperatorDesc,
     RoutineDesc, SchemaDesc, SequenceDesc, TableDesc, TableStats, TypeDesc, oids,
 };
 
-pub use view_cache::SystemViewCache;
+pub use view_cache::{CachedView, MAX_PARTIAL_BUILDS, SystemViewCache};
 
 #[derive(Debug)]
 pub struct SystemView {
@@ -288,8 +289,12 @@ pub struct StatementEntry {
 /// The data source for system views and for functions such as `pg_get_indexdef`: one version of the
 /// catalog, plus the state of the session and the node.
 pub trait CatalogSource: Send + Sync {
+    /// Returns the descriptors of the current database.
+    fn objects(&self) -> Arc<Catalog>;
     /// Returns all relations in OID order.
-    fn relations(&self) -> Vec<Arc<TableDesc>>;
+    fn relations(&self) -> Vec<Arc<TableDesc>> {
+        self.objects().tables().cloned().collect()
+    }
     /// Returns the relations of a database, which need not be the current one.
     fn relations_in(&self, database: Oid) -> Vec<Arc<TableDesc>> {
         let _ = database;
@@ -305,10 +310,10 @@ pub trait CatalogSource: Send + Sync {
     }
     /// Finds a relation by OID.
     fn relation(&self, oid: Oid) -> Option<Arc<TableDesc>> {
-        self.relations().into_iter().find(|t| t.id == oid)
+        self.objects().table(oid).cloned()
     }
     /// Returns the cached contents of a system view, with all columns, if there are any.
-    fn cached_view(&self, view: Oid) -> Option<Batch> {
+    fn cached_view(&self, view: Oid) -> Option<Arc<CachedView>> {
         let _ = view;
         None
     }
@@ -322,9 +327,9 @@ pub trait CatalogSource: Send + Sync {
     fn cache_view(&self, view: Oid, rows: Batch) {
         let _ = (view, rows);
     }
-    /// Offers the equality conditions of a scan to the function that builds the rows of `view`.
-    fn offer_filters(&self, view: Oid, filters: ColumnFilters) {
-        let _ = (view, filters);
+    /// Offers the equality conditions of a scan to the function that builds the view's rows.
+    fn offer_filters(&self, filters: ColumnFilters) {
+        let _ = filters;
     }
     /// Returns the value that the scan requires in a column of the view, if one was offered. The
     /// caller may then omit rows with other values, and the result is not cached.

@@ -3,23 +3,58 @@
 //! Client tools query the same views repeatedly, join them, and use them in correlated subqueries.
 //! Each view is therefore built once per catalog version as a columnar batch, and then scanned like
 //! a table. Migrations alternate between DDL and lookups, though, so the first lookups by name or
-//! OID in a version build only the rows that they ask for.
+//! OID in a version build only the rows that they ask for. Later ones use an index of the batch.
 //!
 //! A view that also depends on the session's *environment* (role, search path and output formats)
 //! is cached per environment. Views whose contents can change without DDL are not cached.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use cairn_sql_types::Oid;
-use cairn_sql_types::batch::Batch;
+use cairn_sql_types::batch::{Batch, ColumnValues};
+use cairn_sql_types::{Datum, Oid};
 use parking_lot::Mutex;
 
 /// Size limit of the cache. When it would be exceeded, the whole cache is cleared.
 const MAX_BYTES: usize = 32 << 20;
 
 /// Number of lookups in a view after which building and caching all its rows is the cheaper way.
-const MAX_PARTIAL_BUILDS: u32 = 16;
+pub const MAX_PARTIAL_BUILDS: usize = 16;
+
+/// All rows of a view, with an index on each column that is built on first use.
+#[derive(Debug)]
+pub struct CachedView {
+    pub rows: Batch,
+    /// For each column, the row numbers in the order of its values.
+    indexes: Vec<OnceLock<Vec<u32>>>,
+}
+
+impl CachedView {
+    /// Returns a superset of the rows in which `column` has exactly `value`, in ascending order.
+    /// Returns `None` unless both are OIDs or strings.
+    pub fn find(&self, column: usize, value: &Datum) -> Option<&[u32]> {
+        match (self.rows.columns[column].values(), value) {
+            (ColumnValues::U32(oids), Datum::Oid(oid)) => Some(self.search(column, |row| oids[row], *oid)),
+            (ColumnValues::Text(names), Datum::Text(name)) => {
+                Some(self.search(column, |row| names.get(row), name.as_bytes()))
+            }
+            _ => None,
+        }
+    }
+
+    fn search<K: Ord>(&self, column: usize, key_of: impl Fn(usize) -> K, key: K) -> &[u32] {
+        let index = self.indexes[column].get_or_init(|| {
+            let mut rows: Vec<u32> = (0..self.rows.rows as u32).collect();
+            rows.sort_by_key(|row| key_of(*row as usize));
+            rows
+        });
+        let end_of = |is_before: fn(Ordering) -> bool| {
+            index.partition_point(|row| is_before(key_of(*row as usize).cmp(&key)))
+        };
+        &index[end_of(Ordering::is_lt)..end_of(Ordering::is_le)]
+    }
+}
 
 /// Cached views, keyed by OID and environment. The environment is `None` if the contents are the
 /// same for all sessions. A clone starts empty, because the catalog is cloned only in order to
@@ -31,9 +66,9 @@ pub struct SystemViewCache(Mutex<ViewCacheState>);
 struct ViewCacheState {
     bytes: usize,
     statistics_generation: u64,
-    views: BTreeMap<(Oid, Option<Arc<str>>), Batch>,
+    views: BTreeMap<(Oid, Option<Arc<str>>), Arc<CachedView>>,
     /// The number of lookups in each view that missed the cache.
-    lookups: BTreeMap<Oid, u32>,
+    lookups: BTreeMap<Oid, usize>,
 }
 
 impl Clone for SystemViewCache {
@@ -53,17 +88,18 @@ impl SystemViewCache {
     }
 
     /// Returns the cached contents of a view, with all columns.
-    pub fn get(&self, view: Oid, environment: &Arc<str>) -> Option<Batch> {
+    pub fn get(&self, view: Oid, environment: &Arc<str>) -> Option<Arc<CachedView>> {
         let views = &self.0.lock().views;
         let shared = views.get(&(view, None));
         shared.or_else(|| views.get(&(view, Some(environment.clone())))).cloned()
     }
 
-    /// Counts a lookup that missed the cache. Returns true if it should build only its own rows.
-    pub fn allows_partial_build(&self, view: Oid) -> bool {
+    /// Counts a lookup that missed the cache. Returns true if it should build only its own rows,
+    /// which `limit` lookups in a row may do.
+    pub fn allows_partial_build(&self, view: Oid, limit: usize) -> bool {
         let mut cache = self.0.lock();
         let lookups = cache.lookups.entry(view).or_default();
-        *lookups = (*lookups + 1) % (MAX_PARTIAL_BUILDS + 1);
+        *lookups = (*lookups + 1) % (limit + 1);
         *lookups > 0
     }
 
@@ -76,6 +112,8 @@ impl SystemViewCache {
             cache.views.clear();
             cache.bytes = 0;
         }
+        let indexes = rows.columns.iter().map(|_| OnceLock::new()).collect();
+        let rows = Arc::new(CachedView { rows, indexes });
         if bytes <= MAX_BYTES && cache.views.insert((view, environment), rows).is_none() {
             cache.bytes += bytes;
         }
@@ -95,7 +133,7 @@ mod tests {
             Batch::new(vec![Arc::new(column)], count)
         };
         let (cache, [ann, bob]) = (SystemViewCache::default(), ["ann", "bob"].map(Arc::<str>::from));
-        let count = |view, environment| cache.get(view, environment).map(|rows| rows.rows);
+        let count = |view, environment| cache.get(view, environment).map(|view| view.rows.rows);
         cache.put(1, None, rows(1));
         cache.put(2, Some(ann.clone()), rows(2));
         assert_eq!([count(1, &ann), count(1, &bob)], [Some(1); 2]);

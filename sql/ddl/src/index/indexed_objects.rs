@@ -14,6 +14,7 @@ use bytes::Bytes;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::descriptor::user_type::TypeForm;
+use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_catalog::{
     Catalog, Descriptor, DescriptorKind, IndexDesc, ObjectHeader, RowExpression, TableDesc,
 };
@@ -68,7 +69,7 @@ fn check_old_keys(
     if changes.is_empty() {
         return Ok(());
     }
-    for table in after.view.catalog.tables() {
+    for table in after.view.catalog.tables_with(ObjectKey::CallsFunctions) {
         for key in key_expressions(table).filter(|key| !key.body_objects.is_empty()) {
             let mut relevant =
                 changes.iter().filter(|change| change.may_affect(key, &before.view.catalog)).peekable();

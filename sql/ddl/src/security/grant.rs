@@ -7,6 +7,7 @@ use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::descriptor::event_trigger::EventTriggerDesc;
 use cairn_sql_catalog::descriptor::extension::BUILT_IN;
+use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_catalog::privilege::{
     AclItem, DefaultPrivileges, DependentGrantsExist, Privileges, default_acl, grant, is_circular, revoke,
     sort,
@@ -103,10 +104,11 @@ impl Ddl<'_> {
                 continue;
             }
             let is_target = |object: &&Arc<TableDesc>| {
-                object.schema == schema
-                    && (object.kind == DescriptorKind::Sequence) == (kind == ObjectKind::Sequence)
+                (object.kind == DescriptorKind::Sequence) == (kind == ObjectKind::Sequence)
             };
-            found.extend(catalog.tables().filter(is_target).map(|object| object.id));
+            found.extend(
+                catalog.tables_with(ObjectKey::Container(schema)).filter(is_target).map(|object| object.id),
+            );
         }
         Ok(found)
     }

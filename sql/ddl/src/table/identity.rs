@@ -60,12 +60,10 @@ impl Ddl<'_> {
         table: &TableDesc,
         position: usize,
     ) -> Result<Option<Arc<TableDesc>>> {
-        let owner = Some((table.id, table.columns[position].attnum));
-        let is_linked = |table: &&Arc<TableDesc>| {
-            table.sequence.as_ref().is_some_and(|s| s.owned_by == owner)
-                && self.identity_column_of(table).is_some()
-        };
-        let found = self.catalog().tables().find(is_linked).map(|sequence| sequence.id);
+        let is_linked = |sequence: &&Arc<TableDesc>| self.identity_column_of(sequence).is_some();
+        let attnum = table.columns[position].attnum;
+        let found =
+            self.catalog().sequences_of_column(table.id, attnum).find(is_linked).map(|found| found.id);
         match found {
             Some(id) => self.lock(id).await,
             None => Ok(None),

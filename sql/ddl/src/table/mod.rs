@@ -22,6 +22,7 @@ use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::publication::Truncations;
 use cairn_sql_catalog::descriptor::sequence::nextval;
 use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, validate};
+use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{
     ColumnDesc, DeferredKey, DescriptorKind, IndexColumn, IndexDesc, IndexMethod, ObjectHeader, TableDesc,
@@ -269,7 +270,7 @@ impl Ddl<'_> {
     ) -> String {
         let catalog = self.catalog();
         choose_name(table, columns, suffix, |name| {
-            let mut others = catalog.tables().filter(|other| other.schema == table.schema);
+            let mut others = catalog.tables_with(ObjectKey::Container(table.schema));
             table.has_constraint(name) || others.any(|other| other.has_constraint(name))
         })
     }
@@ -306,11 +307,7 @@ impl Ddl<'_> {
 
     /// Returns the sequences that the table's columns own.
     pub(crate) fn owned_sequences(&self, table: Oid) -> Vec<Oid> {
-        let owned = |t: &Arc<TableDesc>| {
-            let (owner, _) = t.sequence.as_ref()?.owned_by?;
-            (owner == table).then_some(t.id)
-        };
-        self.catalog().tables().filter_map(owned).collect()
+        self.catalog().tables_with(ObjectKey::OwnedBy(table)).map(|sequence| sequence.id).collect()
     }
 
     /// Executes TRUNCATE. The tables get new, empty indexes, and the old ones become garbage.

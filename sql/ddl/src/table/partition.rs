@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::inheritance_tree::spans_of;
+use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_catalog::tree::remap_columns;
 use cairn_sql_catalog::{
     Catalog, ForeignKeyDesc, IndexColumn, IndexDesc, PartitionBound, TableDesc, TriggerDesc,
@@ -536,7 +537,7 @@ impl Ddl<'_> {
             let child = if *id == table.id { Some(table) } else { catalog.table(*id).map(|child| &**child) };
             let Some(child) = child else { continue };
             let is_used = |name: &str| {
-                let mut others = catalog.tables().filter(|other| other.schema == child.schema);
+                let mut others = catalog.tables_with(ObjectKey::Container(child.schema));
                 child.has_constraint(name) || others.any(|other| other.has_constraint(name))
             };
             for key in child.foreign_keys.iter().filter(|key| key.table == table.id && key.parent.is_none()) {

@@ -279,10 +279,16 @@ impl Ddl<'_> {
     /// parts of the message that describe the altered object.
     fn check_row_type_not_stored(&self, table: &TableDesc, kind: &str, name: &str, used: &str) -> Result<()> {
         let catalog = self.catalog();
-        let mut pending = vec![table.id];
+        // A column can use the row type through domains and composite types.
+        let (mut users, mut pending) = (std::collections::BTreeSet::new(), vec![table.id]);
+        while let Some(used) = pending.pop() {
+            let new = catalog.possible_dependents(used).iter().filter(|id| users.insert(**id));
+            pending.extend(new.filter(|id| catalog.user_type(**id).is_some()));
+        }
+        pending.push(table.id);
         while let Some(ty) = pending.pop() {
             let has = |kind: TypeKind| kind.element().unwrap_or(kind).oid() == ty;
-            for found in catalog.all().filter(|found| found.id != table.id) {
+            for found in users.iter().filter(|id| **id != table.id).filter_map(|id| catalog.get(*id)) {
                 let fields = found.as_type().and_then(|ty| ty.fields());
                 if fields.is_some_and(|fields| fields.iter().any(|field| has(field.ty.kind))) {
                     pending.push(found.id);

@@ -1,21 +1,27 @@
 //! The scan operator for system catalogs and views.
 //!
 //! Rows are generated from the in-memory catalog, from the large object store, or by inspecting the
-//! local store. There are no indexes, so the filter is applied to the generated rows.
+//! local store. A view may use the equality conditions to generate fewer rows. The whole filter is
+//! applied to the rows in any case.
 
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::session::CatalogSession;
 use cairn_sql_catalog::system::inspect::{ColumnFilters, StoreRows};
-use cairn_sql_catalog::system::{CatalogSource, Row, Rows, SystemView};
+use cairn_sql_catalog::system::lookup::LookupScope;
+use cairn_sql_catalog::system::{CatalogSource, MAX_PARTIAL_BUILDS, Row, Rows, SystemView};
 use cairn_sql_expr::{Program, Scalar};
-use cairn_sql_types::batch::{Batch, Column, ColumnValues};
+use cairn_sql_planner::optimize::required_values;
+use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind, interrupt};
 
 use crate::background::compute;
 use crate::large_object::LargeObjectScan;
 use crate::{Context, ExecState, Operator, Plan};
+
+/// The lookup of one object costs about as much as building a view's rows for this many objects.
+const OBJECTS_PER_LOOKUP: usize = 16;
 
 pub struct SystemScanPlan {
     view: &'static SystemView,
@@ -26,8 +32,8 @@ pub struct SystemScanPlan {
     /// The `column = constant` conditions of the filter. A view may use them to avoid generating
     /// all rows.
     equality_hints: Vec<(&'static str, Program)>,
-    /// An output column that the filter compares with one OID, and that OID.
-    oid_key: Option<(usize, Program)>,
+    /// How far the hints narrow the scan.
+    scope: LookupScope,
 }
 
 impl SystemScanPlan {
@@ -42,45 +48,17 @@ impl SystemScanPlan {
             Some(one) => std::slice::from_ref(one),
             None => &[],
         };
-        let hints = conjuncts.iter().filter_map(|conjunct| {
-            let Scalar::Call { function, args, .. } = conjunct else { return None };
-            let (column, value) = match args.as_slice() {
-                [Scalar::Column { index, .. }, value] | [value, Scalar::Column { index, .. }] => {
-                    (*index, value)
-                }
-                _ => return None,
-            };
-            let is_constant = value.is_row_independent() && !value.is_volatile();
-            // Values of these types can be equal without being identical.
-            let is_exact =
-                !function.args.iter().any(|kind| matches!(*kind, TypeKind::Bpchar | TypeKind::Citext));
-            (function.symbol == "=" && is_constant && is_exact)
-                .then(|| (view.columns[columns[column]].0, value))
-        });
-        let hints = hints.map(|(column, value)| Ok((column, Program::compile(value)?)));
-        let oid_key = conjuncts.iter().find_map(oid_key);
+        let required = required_values(view, columns, conjuncts);
+        let positions: Vec<usize> = required.iter().map(|(position, _)| *position).collect();
+        let hints = required.iter().map(|(at, value)| Ok((view.columns[*at].0, Program::compile(value)?)));
         Ok(SystemScanPlan {
-            oid_key: match oid_key {
-                Some((column, value)) => Some((column, Program::compile(value)?)),
-                None => None,
-            },
             view,
             columns: columns.to_vec(),
             filter: filter.map(Program::compile).transpose()?,
+            scope: view.lookup_scope(&positions),
             equality_hints: hints.collect::<Result<_>>()?,
         })
     }
-}
-
-/// Matches `column = value` over OIDs, where the value is fixed during a scan.
-fn oid_key(condition: &Scalar) -> Option<(usize, &Scalar)> {
-    let Scalar::Call { function, args, .. } = condition else { return None };
-    let ([Scalar::Column { index, .. }, value] | [value, Scalar::Column { index, .. }]) = args.as_slice()
-    else {
-        return None;
-    };
-    let is_fixed = matches!(value, Scalar::Const { .. } | Scalar::Param { .. } | Scalar::Outer { .. });
-    (function.name == "oideq" && is_fixed).then_some((*index, value))
 }
 
 struct SystemScan {
@@ -131,16 +109,6 @@ impl Operator for SystemScan {
                         }
                         (SystemScanState::Reading(rows), _) => self.scan_store(cx, move || Ok(rows)).await?,
                     };
-                // Catalogs have no indexes. This cheap OID comparison removes nearly all rows
-                // before the filter runs.
-                if let Some((column, value)) = &self.plan.oid_key
-                    && let Datum::Oid(hints) = value.eval_row(cx.eval, &[])?
-                    && let ColumnValues::U32(oids) = batch.columns[*column].values()
-                {
-                    let rows = (0..oids.len() as u32).filter(|row| oids[*row as usize] == hints).collect();
-                    batch.selection = Some(rows);
-                    batch = batch.compact();
-                }
                 if let Some(filter) = &self.plan.filter
                     && batch.rows > 0
                 {
@@ -174,8 +142,20 @@ impl SystemScan {
         rows: fn(&dyn CatalogSource) -> Vec<Row>,
     ) -> Result<Batch> {
         let (source, view) = (catalog(cx)?, self.plan.view);
-        if let Some(all) = source.cached_view(view.oid) {
-            return Ok(self.project(&all));
+        let (catalog, hints) = (source.objects(), self.hints(cx));
+        if hints.0.iter().any(|(_, value)| matches!(value, Datum::Null)) {
+            return Ok(rows_to_batch(view, &self.plan.columns, &[]));
+        }
+        if let Some(cached) = source.cached_view(view.oid) {
+            let find = |(name, value): &(&str, Datum)| {
+                let column = view.columns.iter().position(|(own, _)| own == name)?;
+                // Other strings can have a collation under which different bytes are equal.
+                (view.columns[column].1 == TypeKind::Name || matches!(value, Datum::Oid(_))).then_some(())?;
+                cached.find(column, value)
+            };
+            let mut batch = self.project(&cached.rows);
+            batch.selection = hints.0.iter().filter_map(find).min_by_key(|rows| rows.len()).map(Into::into);
+            return Ok(batch.compact());
         }
         if matches!(view.name, "pg_replication_slots" | "pg_stat_replication") {
             source.fetch_replication_slots().await?;
@@ -198,7 +178,16 @@ impl SystemScan {
             // Include the sessions on other nodes.
             source.fetch_remote_sessions().await;
         }
-        source.offer_filters(view.oid, self.hints(cx));
+        let cheap_lookups = if self.plan.scope == LookupScope::Object {
+            catalog.object_count() / OBJECTS_PER_LOOKUP
+        } else {
+            0
+        };
+        if !hints.0.is_empty()
+            && catalog.views.allows_partial_build(view.oid, MAX_PARTIAL_BUILDS + cheap_lookups)
+        {
+            source.offer_filters(hints);
+        }
         let rows = interrupt::catch(|| Ok(rows(&*source)))?;
         if !source.is_cacheable() {
             return Ok(rows_to_batch(view, &self.plan.columns, &rows));

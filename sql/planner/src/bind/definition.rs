@@ -86,9 +86,7 @@ impl<'a> Binder<'a> {
         let catalog = self.catalog.full_catalog()?;
         let oid = text.parse().ok().filter(|oid| catalog.get(*oid).is_none())?;
         let owner = match ty.kind {
-            TypeKind::Regclass => {
-                catalog.tables().find(|table| table.indexes.iter().any(|index| index.id == oid))?.id
-            }
+            TypeKind::Regclass => catalog.index_by_id(oid)?.0.id,
             TypeKind::Regtype => catalog.type_header(oid)?.id,
             _ => return None,
         };

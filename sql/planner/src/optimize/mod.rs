@@ -26,6 +26,8 @@ mod validate;
 pub(crate) mod walk;
 
 pub(crate) use access::TableColumns;
+pub use cost::system_view::required_values;
+
 pub use access::implication::implies;
 pub(crate) use access::implication::implies_with;
 pub use cost::{has_outgrown, refresh_table_estimate, table_rows};

@@ -14,6 +14,7 @@ use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::routine::{CalledRoutine, Language, RoutineDefinition};
 use cairn_sql_catalog::descriptor::row_expression::configurations_in;
 use cairn_sql_catalog::descriptor::user_type::TypeForm;
+use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_catalog::privilege::{AclItem, Privileges};
 use cairn_sql_catalog::settings::split_names;
 use cairn_sql_catalog::tree::{Call, Constant, Expr, Form, Function, NO_POSITION, Node};
@@ -405,7 +406,7 @@ impl<'a> Walker<'a> {
                 let is_candidate = |object: &&Descriptor| {
                     object.search_kind().is_some() && catalog.database_of(object) == catalog.database
                 };
-                catalog.all().filter(is_candidate).collect()
+                catalog.objects_with(ObjectKey::Auxiliary).filter(is_candidate).collect()
             }
         };
         for object in &objects {

@@ -127,11 +127,7 @@ fn resolve_target_index(cx: &mut CommandContext<'_>, of: &TableOrIndex) -> Resul
         || SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{}\" does not exist", of.name));
     let oid = oid.ok_or_else(missing)?;
     let found = if of.is_index {
-        let with = |table: &Arc<TableDesc>| {
-            let position = table.indexes.iter().position(|index| index.id == oid)?;
-            Some((table.clone(), position))
-        };
-        catalog.tables().find_map(with)
+        catalog.index_by_id(oid).map(|(table, position)| (table.clone(), position))
     } else {
         catalog.table(oid).filter(|table| !table.indexes.is_empty()).map(|table| (table.clone(), 0))
     };

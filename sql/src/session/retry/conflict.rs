@@ -140,10 +140,7 @@ impl KeyDescriber {
     fn describe_row(&self, key: &[u8]) -> Option<(Arc<TableDesc>, Option<String>)> {
         let KeyDescriber { catalog, text, current } = self;
         let (index, rest) = (index_of(key)?, &key[PREFIX_LEN..]);
-        let locate = |table: &Arc<TableDesc>| {
-            table.indexes.iter().position(|own| own.id == index).map(|position| (table.clone(), position))
-        };
-        let (table, position) = catalog.tables().find_map(locate)?;
+        let (table, position) = catalog.index_by_id(index).map(|(table, at)| (table.clone(), at))?;
         // The key may have been read through a function or view whose owner has more privileges.
         let may_read = |part: Part| {
             !catalog.privileges(current.id, &table, part).intersection(Privileges::SELECT).is_empty()

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::collation::display_collation;
 use cairn_sql_catalog::key_text::format_key_column;
+use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_catalog::{
     CheckDesc, ColumnDesc, DeferredKey, ForeignKeyDesc, IndexColumn, IndexDesc, ReferentialAction, TableDesc,
     ViewDesc,
@@ -239,12 +240,12 @@ fn foreign_key(source: &dyn CatalogSource, table: &TableDesc, key: &ForeignKeyDe
 
 /// Implements `pg_get_constraintdef`. Returns, for example, `PRIMARY KEY (a, b)`.
 pub fn constraint(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<String> {
-    for table in source.relations() {
+    for table in source.objects().tables_with(ObjectKey::Part(oid)) {
         if let Some(found) = table.checks.iter().find(|check| check.id == oid) {
-            return Some(check(source, &table, found, pretty));
+            return Some(check(source, table, found, pretty));
         }
         if let Some(found) = table.foreign_keys.iter().find(|key| key.id == oid) {
-            return foreign_key(source, &table, found);
+            return foreign_key(source, table, found);
         }
     }
     for ty in source.types() {

@@ -172,9 +172,8 @@ fn partition_conditions(
     if !matches!(bound, PartitionBound::Default) {
         return bound_conditions(bound, &columns, parent.id);
     }
-    let relations = source.relations();
-    let others = relations.iter().filter(|other| other.partition_of() == Some(parent.id));
-    let others = others.filter_map(|other| other.bound.as_ref());
+    let catalog = source.objects();
+    let others = catalog.children(parent.id).filter_map(|other| other.bound.as_ref());
     let all: Vec<String> = others
         .filter(|other| !matches!(other, PartitionBound::Default))
         .map(|other| join_conditions(&bound_conditions(other, &columns, parent.id), " AND "))

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::routine::ArgDesc;
+use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_catalog::settings::split_names;
 use cairn_sql_catalog::{RoutineDefinition, RoutineDesc, TriggerDesc};
 use cairn_sql_expr::func::{TSVECTOR_UPDATE_TRIGGER, Volatility, quote_literal};
@@ -183,8 +184,10 @@ pub fn trigger_action(source: &dyn CatalogSource, trigger: &TriggerDesc) -> Stri
 /// Implements `pg_get_triggerdef`. With `pretty`, table names are qualified only if the search path
 /// requires it.
 pub fn trigger(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<String> {
-    let tables = source.relations();
-    let found = tables.iter().find_map(|t| Some((t, t.triggers.iter().find(|trigger| trigger.id == oid)?)));
+    let catalog = source.objects();
+    let found = catalog
+        .tables_with(ObjectKey::Part(oid))
+        .find_map(|t| Some((t, t.triggers.iter().find(|trigger| trigger.id == oid)?)));
     let (table, trigger) = found?;
     let relation = |oid: Oid| {
         let found = source.relation(oid)?;

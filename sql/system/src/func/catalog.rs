@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::session::CatalogSession;
 use cairn_sql_catalog::system::CatalogSource;
-use cairn_sql_catalog::{PartitionStrategy, TableDesc, oids};
+use cairn_sql_catalog::{PartitionStrategy, oids};
 use cairn_sql_expr::EvalContext;
 use cairn_sql_expr::func::args::*;
 use cairn_sql_expr::func::{Body, Builtin, TableFunction, function_by_oid};
@@ -271,9 +271,9 @@ fn serial_sequence(c: &EvalContext, table: &str, column: &str) -> Result<Datum> 
             format!("column \"{column}\" of relation \"{}\" does not exist", table.name),
         ));
     };
-    let column = Some((table.id, column_desc.attnum));
-    let owned = |found: &Arc<TableDesc>| found.sequence.as_ref().is_some_and(|s| s.owned_by == column);
-    text_or_null(source.relations().into_iter().find(owned).map(|sequence| {
+    let catalog = source.objects();
+    let sequence = catalog.sequences_of_column(table.id, column_desc.attnum).next();
+    text_or_null(sequence.map(|sequence| {
         let schema = crate::schema_name(&*source, sequence.schema);
         format!("{}.{}", quote_identifier(&schema), quote_identifier(&sequence.name))
     }))

@@ -1,7 +1,5 @@
 //! `information_schema.columns`: columns of tables and system views.
 
-use std::sync::Arc;
-
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{Identity, SequenceDesc};
@@ -30,10 +28,9 @@ struct ColumnRowNames<'a> {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let by_name = KeyFilter::on(source, "table_name");
-    let (database, types) = (source.database(), source.types());
+    let (database, types, catalog) = (source.database(), source.types(), source.objects());
     let mut rows = Vec::new();
-    for relation in relations(source).into_iter().filter(|r| by_name.accepts_name(r.name())) {
+    for relation in relations(source, &KeyFilter::of(source, &VIEW)) {
         let updatable = match &relation {
             Relation::Table(table) if table.view.is_some() => continue,
             Relation::Table(table) => vec![true; table.columns.len()],
@@ -48,9 +45,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         };
         let sequence = |column: &RelationColumn| {
             column.identity?;
-            let owner = Some((relation.oid(), column.number));
-            let owned = |table: &Arc<TableDesc>| table.sequence.clone().filter(|s| s.owned_by == owner);
-            source.relations().iter().find_map(owned)
+            catalog.sequences_of_column(relation.oid(), column.number).next()?.sequence.clone()
         };
         for (position, column) in relation.columns().iter().enumerate() {
             if let Relation::Table(table) | Relation::UserView(table) = &relation

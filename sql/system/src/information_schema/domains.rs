@@ -10,6 +10,7 @@ use cairn_sql_types::Domain;
 
 use super::data_type::{data_type_name, type_cells};
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::relation::{Relation, RelationColumn, relations};
 use crate::{CatalogSource, Row, deparse};
 
@@ -121,7 +122,7 @@ fn each_column(
     source: &dyn CatalogSource,
     make: impl Fn(&Relation, &RelationColumn) -> Option<Row>,
 ) -> Vec<Row> {
-    let relations = relations(source);
+    let relations = relations(source, &KeyFilter::default());
     let listed = relations.iter().filter(|relation| match relation {
         Relation::Table(table) => table.view.is_none(),
         Relation::SystemView(_) | Relation::UserView(_) => true,

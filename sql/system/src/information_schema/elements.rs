@@ -7,6 +7,7 @@ use cairn_sql_types::Type;
 
 use super::data_type::declared_type;
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::relation::{Relation, RelationColumn, relations};
 use crate::{CatalogSource, Row};
 
@@ -29,7 +30,7 @@ struct TypeUsage {
 
 fn type_usages(source: &dyn CatalogSource) -> Vec<TypeUsage> {
     let mut all = Vec::new();
-    for relation in relations(source) {
+    for relation in relations(source, &KeyFilter::default()) {
         let object_type = match &relation {
             Relation::Table(table) if table.view.is_some() => continue,
             Relation::Table(_) | Relation::SystemView(_) | Relation::UserView(_) => "TABLE",

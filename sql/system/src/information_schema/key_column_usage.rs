@@ -5,6 +5,7 @@ use cairn_sql_catalog::privilege::Privileges;
 
 use super::constraints::{self, TableConstraintKind};
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
@@ -14,7 +15,7 @@ view! {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let database = source.database();
     let mut rows = Vec::new();
-    for table in crate::tables(source) {
+    for table in KeyFilter::of(source, &VIEW).tables(source) {
         let schema = crate::schema_name(source, table.schema);
         for constraint in constraints::of_table(&table) {
             let parent = match &constraint.kind {

@@ -42,5 +42,5 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let is_accessible = |(table, _): &&(std::sync::Arc<TableDesc>, SequenceEntry)| {
         source.has_any_privilege(table, Part::Whole, Privileges::all_for(table.kind))
     };
-    crate::sequences(source).iter().filter(is_standalone).filter(is_accessible).map(row).collect()
+    crate::sequences(source, &VIEW).iter().filter(is_standalone).filter(is_accessible).map(row).collect()
 }

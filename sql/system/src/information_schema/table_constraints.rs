@@ -2,6 +2,7 @@
 
 use super::constraints::{self, TableConstraintKind};
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
@@ -11,7 +12,11 @@ view! {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let database = source.database();
     let mut rows = Vec::new();
-    for table in crate::tables(source).into_iter().filter(|table| crate::can_see_constraints(source, table)) {
+    for table in KeyFilter::of(source, &VIEW)
+        .tables(source)
+        .into_iter()
+        .filter(|table| crate::can_see_constraints(source, table))
+    {
         let schema = crate::schema_name(source, table.schema);
         for constraint in constraints::of_table(&table) {
             let (deferrable, deferred) = constraint.timing();

@@ -10,10 +10,9 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let by_name = KeyFilter::on(source, "table_name");
     let (database, types) = (source.database(), source.types());
     let mut rows = Vec::new();
-    for relation in relations(source).into_iter().filter(|r| by_name.accepts_name(r.name())) {
+    for relation in relations(source, &KeyFilter::of(source, &VIEW)) {
         let kind = match relation {
             Relation::Table(ref table) if table.view.is_some() => continue,
             Relation::Table(ref table) | Relation::UserView(ref table)

@@ -5,6 +5,7 @@ use cairn_sql_parser::ast::TriggerTiming;
 
 use crate::cell::*;
 use crate::deparse::{routine, trigger_condition};
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
@@ -13,7 +14,11 @@ view! {
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
-    for table in source.relations().into_iter().filter(|table| crate::can_see_constraints(source, table)) {
+    for table in KeyFilter::of(source, &VIEW)
+        .relations(source)
+        .into_iter()
+        .filter(|table| crate::can_see_constraints(source, table))
+    {
         for trigger in &table.triggers {
             let events =
                 [("INSERT", trigger.on_insert), ("DELETE", trigger.on_delete), ("UPDATE", trigger.on_update)];

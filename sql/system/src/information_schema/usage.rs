@@ -26,7 +26,7 @@ views! { INFORMATION_SCHEMA {
 /// session's roles own, and the columns that it uses.
 fn view_usages(source: &dyn CatalogSource) -> Vec<(Arc<TableDesc>, Arc<TableDesc>, Vec<i16>)> {
     let mut all = Vec::new();
-    for view in crate::views(source) {
+    for view in crate::views(source, &TABLES_OF_VIEWS) {
         let used: Vec<_> = view.view.iter().flat_map(|view| objects_in(&view.query)).collect();
         for whole in used.iter().filter(|used| used.part == Part::Whole) {
             let columns = used.iter().filter_map(|used| match used.part {
@@ -79,7 +79,7 @@ fn called_routines(source: &dyn CatalogSource, stored: &str) -> Vec<(String, Str
 
 fn routines_of_views(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
-    for view in crate::views(source) {
+    for view in crate::views(source, &ROUTINES_OF_VIEWS) {
         let schema = crate::schema_name(source, view.schema);
         let called = view.view.iter().flat_map(|view| called_routines(source, &view.query));
         rows.extend(called.map(|(other, routine)| {

@@ -30,7 +30,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, context) = (source.database(), source.text());
     let system_rows =
         all_views().map(|view| row(&database, view.schema, view.name, Datum::Null, "NONE", false));
-    let user_rows = views(source).into_iter().filter(|view| can_see_table(source, view)).map(|view| {
+    let user_rows = views(source, &VIEW).into_iter().filter(|view| can_see_table(source, view)).map(|view| {
         let is_owner = source.has_privs_of_role(view.owner);
         let query = is_owner.then(|| deparse::view(source, &view, &context, Layout::default())).flatten();
         let check = match view.view.as_ref().and_then(|view| view.check()) {

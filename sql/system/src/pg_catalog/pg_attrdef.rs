@@ -3,16 +3,18 @@
 use std::sync::Arc;
 
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
     PG_CATALOG "pg_attrdef" 2604 { "oid" Oid, "adrelid" Oid, "adnum" Int2, "adbin" PgNodeTree }
 }
 
-/// Returns all column defaults as (OID, table, attribute number, stored text).
-pub(crate) fn defaults(source: &dyn CatalogSource) -> Vec<(u32, Arc<TableDesc>, i16, String)> {
+/// Returns the column defaults of `tables` as (OID, table, attribute number, stored text). The OIDs
+/// are valid only if these are all relations.
+pub(crate) fn defaults(tables: Vec<Arc<TableDesc>>) -> Vec<(u32, Arc<TableDesc>, i16, String)> {
     let mut all = Vec::new();
-    for table in source.relations() {
+    for table in tables {
         for column in table.columns.iter().filter(|c| !c.hidden) {
             let Some(default) = column.visible_default() else { continue };
             let id = DEFAULT_OIDS + all.len() as u32;
@@ -31,5 +33,5 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("adbin", text(&default)),
         ])
     };
-    defaults(source).into_iter().map(row).collect()
+    defaults(KeyFilter::of(source, &VIEW).relations(source)).into_iter().map(row).collect()
 }

@@ -13,9 +13,8 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let by_relation = KeyFilter::on(source, "attrelid");
     let (mut rows, roles) = (Vec::new(), source.roles());
-    for relation in relations(source).into_iter().filter(|r| by_relation.accepts_oid(r.oid())) {
+    for relation in relations(source, &KeyFilter::of(source, &VIEW)) {
         let grants = |column: &RelationColumn| match &relation {
             Relation::Table(table) | Relation::UserView(table) => {
                 crate::acl_cell(&roles, table, Part::Column(column.number))

@@ -1,6 +1,5 @@
 //! `pg_class`: tables, indexes, sequences and the system views.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::Part;
@@ -18,16 +17,18 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let by_oid = KeyFilter::on(source, "oid");
-    let by_name = KeyFilter::on(source, "relname");
-    let roles = source.roles();
-    let tables = source.relations();
-    let parent_indexes =
-        tables.iter().flat_map(|table| table.indexes.iter().filter_map(|index| index.parent));
-    let parents =
-        tables.iter().flat_map(|table| table.parents.iter().copied()).chain(parent_indexes).collect();
+    let (roles, catalog) = (source.roles(), source.objects());
     let row = |relation: &Relation| {
-        let mut row = row(source, relation, &roles, &parents);
+        let has_children = match relation {
+            Relation::Index(table, position) => {
+                let parent = Some(table.indexes[*position].id);
+                catalog
+                    .children(table.id)
+                    .any(|child| child.indexes.iter().any(|index| index.parent == parent))
+            }
+            _ => catalog.children(relation.oid()).next().is_some(),
+        };
+        let mut row = row(source, relation, &roles, has_children);
         if let Relation::Table(table) = relation
             && !table.rules.is_empty()
         {
@@ -40,9 +41,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         }
         row
     };
-    let is_wanted =
-        |relation: &&Relation| by_oid.accepts_oid(relation.oid()) && by_name.accepts_name(relation.name());
-    relations(source).iter().filter(is_wanted).map(row).collect()
+    relations(source, &KeyFilter::of(source, &VIEW)).iter().map(row).collect()
 }
 
 /// Returns a table's `relhastriggers`. PostgreSQL enforces foreign keys with triggers, so clients
@@ -68,8 +67,7 @@ fn pages(tuples: f32, columns: impl Iterator<Item = TypeKind>) -> u64 {
     (f64::from(tuples.max(0.0)) * (ROW_OVERHEAD + width) / 8192.0).ceil() as u64
 }
 
-/// `parents` holds the relations that have partitions or children.
-fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, parents: &BTreeSet<u32>) -> Row {
+fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, has_children: bool) -> Row {
     let (kind, am, tuples, pages) = match relation {
         Relation::Table(t) => {
             let tuples = source.statistics(t).map_or(-1.0, |s| s.rows as f32);
@@ -167,7 +165,7 @@ fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, parents: 
         ("relchecks", int2(checks)),
         ("relhasrules", flag(matches!(kind, b'v' | b'm'))),
         ("relhastriggers", flag(has_triggers)),
-        ("relhassubclass", flag(parents.contains(&relation.oid()))),
+        ("relhassubclass", flag(has_children)),
         ("relrowsecurity", flag(is_secured)),
         ("relforcerowsecurity", flag(is_forced)),
         ("relispopulated", flag(is_populated)),

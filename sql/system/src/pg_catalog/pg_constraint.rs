@@ -71,9 +71,9 @@ fn action(action: ReferentialAction) -> Datum {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let by_table = KeyFilter::on(source, "conrelid");
+    let filter = KeyFilter::of(source, &VIEW);
     let mut rows = Vec::new();
-    for table in source.relations().into_iter().filter(|table| by_table.accepts_oid(table.id)) {
+    for table in filter.relations(source) {
         for index in table.indexes.iter().filter(|i| i.primary_key || i.constraint) {
             let keys: Vec<i16> = index.positions().map(|position| table.columns[position].attnum).collect();
             let kind = match index.deferred_key {
@@ -135,7 +135,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             rows.push(row(&table, key.id, &key.name, b'f', &key.columns, &more));
         }
     }
-    for ty in source.types() {
+    // The constraints of domains belong to no relation.
+    for ty in if filter.accepts_oid(0) { source.types() } else { Vec::new() } {
         for (place, check) in ty.domain().into_iter().flat_map(|domain| &domain.checks).enumerate() {
             let more = [
                 ("conrelid", oid(0)),

@@ -322,7 +322,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             );
         }
     }
-    for (id, table, attnum, default) in defaults(source) {
+    for (id, table, attnum, default) in defaults(source.relations()) {
         rows.push(relation_dep_row((DEFAULTS, id), table.id, attnum, b'a'));
         rows.extend(text_dep_rows((DEFAULTS, id), &default, &classes));
     }

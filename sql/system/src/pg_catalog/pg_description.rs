@@ -7,6 +7,7 @@ use cairn_sql_catalog::{Descriptor, DescriptorKind};
 
 use super::pg_extension::PLPGSQL;
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row, SystemView, descriptors};
 
 view! {
@@ -65,14 +66,31 @@ pub(crate) fn class_of(kind: DescriptorKind) -> u32 {
     }
 }
 
-/// Returns the comments on the objects in the current database.
-fn local_comments(source: &dyn CatalogSource) -> Vec<CommentEntry> {
+/// Returns a superset of the objects that have this OID, or a part with it.
+fn objects_with_oid(source: &dyn CatalogSource, oid: u32) -> Vec<Descriptor> {
+    let catalog = source.objects();
+    if is_domain_constraint(oid) {
+        return descriptors(source.types());
+    }
+    let filter = KeyFilter { oid: Some(index_of_constraint(oid)), ..KeyFilter::default() };
+    // The catalog also has the databases, and may have the schemas of other databases.
+    let is_local = |object: &&Descriptor| match object {
+        Descriptor::Database(_) | Descriptor::RoleSettings(_) => false,
+        Descriptor::Schema(schema) => schema.schema == catalog.database,
+        _ => true,
+    };
+    filter.candidates(&catalog).into_iter().filter(is_local).cloned().collect()
+}
+
+/// Returns the comments on the objects in the current database. With `only`, it may omit those on
+/// other OIDs.
+fn local_comments(source: &dyn CatalogSource, only: Option<u32>) -> Vec<CommentEntry> {
     let current = source.database();
     let database = source.databases().into_iter().find(|database| database.name == current);
     let plpgsql = database.as_ref().and_then(|database| database.plpgsql_comment.clone());
     let plpgsql = plpgsql.unwrap_or_else(|| BUILT_IN.comment.to_owned());
     let mut all = if plpgsql.is_empty() { Vec::new() } else { vec![(PLPGSQL, 3079, 0, plpgsql)] };
-    for object in objects(source) {
+    for object in only.map_or_else(|| objects(source), |oid| objects_with_oid(source, oid)) {
         let (class, table) = (class_of(object.kind), object.as_table());
         for (part, text) in &object.comments {
             let (id, class, column) = match part {
@@ -117,7 +135,7 @@ fn shared_comments(source: &dyn CatalogSource) -> Vec<CommentEntry> {
 /// catalog of that name.
 pub fn comment(source: &dyn CatalogSource, object: u32, class: Option<&str>, column: i32) -> Option<String> {
     let class = class.map(|name| lookup(None, name).map_or(0, |view| view.oid));
-    let mut all = local_comments(source).into_iter().chain(shared_comments(source));
+    let mut all = local_comments(source, Some(object)).into_iter().chain(shared_comments(source));
     let is_match = |found: &CommentEntry| {
         (found.0, found.2) == (object, column) && class.is_none_or(|class| class == found.1)
     };
@@ -128,7 +146,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let cells = |(object, class, column, description): CommentEntry| {
         vec![oid(object), oid(class), int4(column), text(&description)]
     };
-    local_comments(source).into_iter().map(cells).collect()
+    local_comments(source, KeyFilter::of(source, &VIEW).oid).into_iter().map(cells).collect()
 }
 
 fn shared_rows(source: &dyn CatalogSource) -> Vec<Row> {

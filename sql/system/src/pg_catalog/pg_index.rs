@@ -11,13 +11,9 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let by_table = KeyFilter::on(source, "indrelid");
-    let by_index = KeyFilter::on(source, "indexrelid");
     let mut rows = Vec::new();
-    for table in source.relations().into_iter().filter(|table| by_table.accepts_oid(table.id)) {
-        for index in
-            table.indexes.iter().filter(|i| by_index.accepts_oid(i.id) && is_index_visible(&table, i))
-        {
+    for table in KeyFilter::of(source, &VIEW).relations(source) {
+        for index in table.indexes.iter().filter(|i| is_index_visible(&table, i)) {
             let vector = |kind, items| Datum::array(kind, items);
             let option =
                 |c: &IndexColumn| Datum::Int2(i16::from(c.descending) | i16::from(c.nulls_first) << 1);

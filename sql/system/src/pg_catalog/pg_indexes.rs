@@ -9,14 +9,10 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let by_table = KeyFilter::on(source, "tablename");
-    let by_index = KeyFilter::on(source, "indexname");
     let mut rows = Vec::new();
-    for table in source.relations().into_iter().filter(|table| by_table.accepts_name(&table.name)) {
+    for table in KeyFilter::of(source, &VIEW).relations(source) {
         let schema = crate::schema_name(source, table.schema);
-        for index in
-            table.indexes.iter().filter(|i| by_index.accepts_name(&i.name) && is_index_visible(&table, i))
-        {
+        for index in table.indexes.iter().filter(|i| is_index_visible(&table, i)) {
             rows.push(VIEW.row(&[
                 ("schemaname", name(&schema)),
                 ("tablename", name(&table.name)),

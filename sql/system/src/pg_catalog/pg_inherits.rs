@@ -1,6 +1,7 @@
 //! `pg_inherits`: the parents of child tables, partitions and partition indexes.
 
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
@@ -16,8 +17,13 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("inhdetachpending", flag(detach_pending)),
         ])
     };
+    let (filter, catalog) = (KeyFilter::of(source, &VIEW), source.objects());
+    let mut tables = filter.relations(source);
+    if matches!(source.required_value("inhparent"), Some(Datum::Oid(_))) {
+        tables = tables.iter().flat_map(|parent| catalog.children(parent.id)).cloned().collect();
+    }
     let mut rows = Vec::new();
-    for table in source.relations() {
+    for table in tables {
         rows.extend(
             table
                 .parents

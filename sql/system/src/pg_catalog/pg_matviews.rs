@@ -4,6 +4,7 @@ use cairn_sql_catalog::DescriptorKind;
 use cairn_sql_planner::print::Layout;
 
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row, deparse};
 
 view! {
@@ -12,7 +13,7 @@ view! {
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let (roles, context) = (source.roles(), source.text());
-    let relations = source.relations();
+    let relations = KeyFilter::of(source, &VIEW).relations(source);
     let views = relations.iter().filter(|table| table.kind == DescriptorKind::MaterializedView);
     let row = |view: &std::sync::Arc<TableDesc>| {
         let definition = deparse::view(source, view, &context, Layout::default());

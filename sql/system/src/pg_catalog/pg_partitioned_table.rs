@@ -3,6 +3,7 @@
 use cairn_sql_catalog::{PartitionBound, PartitionStrategy, operator_class};
 
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
@@ -10,14 +11,13 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let relations = source.relations();
-    let mut rows = Vec::new();
+    let relations = KeyFilter::of(source, &VIEW).relations(source);
+    let (catalog, mut rows) = (source.objects(), Vec::new());
     for table in &relations {
         let Some(key) = &table.partition_key else { continue };
-        let is_default = |other: &&std::sync::Arc<TableDesc>| {
-            other.partition_of() == Some(table.id) && matches!(other.bound, Some(PartitionBound::Default))
-        };
-        let default = relations.iter().find(is_default).map_or(0, |other| other.id);
+        let is_default =
+            |other: &&std::sync::Arc<TableDesc>| matches!(other.bound, Some(PartitionBound::Default));
+        let default = catalog.children(table.id).find(is_default).map_or(0, |other| other.id);
         let vector = |kind, items: Vec<Datum>| Datum::array(kind, items);
         let number = |part: &IndexColumn| {
             part.column().map_or(0, |position| table.client_attnum(table.columns[position].attnum))

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use cairn_sql_catalog::{PolicyDesc, ViewDesc};
 
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row, Rows, deparse};
 
 view! {
@@ -29,9 +30,13 @@ pub(crate) static PG_POLICIES: SystemView = SystemView {
     rows: Rows::Catalog(pg_policies_rows),
 };
 
-/// Calls `make` for each policy and collects the rows.
-fn map_policies(source: &dyn CatalogSource, make: impl Fn(&Arc<TableDesc>, &PolicyDesc) -> Row) -> Vec<Row> {
-    let tables = source.relations();
+/// Calls `make` for each policy that a scan of `view` may need, and collects the rows.
+fn map_policies(
+    source: &dyn CatalogSource,
+    view: &SystemView,
+    make: impl Fn(&Arc<TableDesc>, &PolicyDesc) -> Row,
+) -> Vec<Row> {
+    let tables = KeyFilter::of(source, view).relations(source);
     tables.iter().flat_map(|table| table.policies.iter().map(|policy| make(table, policy))).collect()
 }
 
@@ -41,7 +46,7 @@ fn condition(source: &dyn CatalogSource, table: &Arc<TableDesc>, stored: Option<
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    map_policies(source, |table, policy| {
+    map_policies(source, &VIEW, |table, policy| {
         let roles = policy.roles.iter().map(|role| oid(*role)).collect();
         vec![
             oid(policy.id),
@@ -59,7 +64,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
 fn pg_policies_rows(source: &dyn CatalogSource) -> Vec<Row> {
     let roles = source.roles();
     let role = |id: &u32| name(roles.get(*id).map_or("public", |role| &role.name));
-    map_policies(source, |table, policy| {
+    map_policies(source, &PG_POLICIES, |table, policy| {
         vec![
             name(&crate::schema_name(source, table.schema)),
             name(&table.name),

@@ -19,11 +19,10 @@ view! {
 const INTERNAL_LANGUAGE: u32 = 12;
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let by_oid = KeyFilter::on(source, "oid");
-    let by_name = KeyFilter::on(source, "proname");
+    let filter = KeyFilter::on(source, "oid", "proname");
     static BUILT_IN: OnceLock<Vec<Row>> = OnceLock::new();
     let (routines, roles) = (source.routines(), source.roles());
-    let is_wanted = |id: u32, name: &str| by_oid.accepts_oid(id) && by_name.accepts_name(name);
+    let is_wanted = |id: u32, name: &str| filter.accepts_oid(id) && filter.accepts_name(name);
     let routines = routines.iter().filter(|desc| is_wanted(desc.id, &desc.name)).map(|desc| {
         let mut row = routine_row(desc);
         VIEW.set(&mut row, &[("proacl", crate::acl_cell(&roles, desc, Part::Whole))]);

@@ -2,6 +2,7 @@
 //! view.
 
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
@@ -21,7 +22,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("ev_action", text("")),
         ])
     };
-    let relations = source.relations();
+    let relations = KeyFilter::of(source, &VIEW).relations(source);
     let mut rows: Vec<Row> = relations.iter().filter(|relation| relation.view.is_some()).map(row).collect();
     for (table, rule) in relations.iter().flat_map(|table| table.rules.iter().map(move |rule| (table, rule)))
     {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::RuleDesc;
+use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_types::Oid;
 use cairn_sql_types::keyword::quote_identifier;
 
@@ -51,8 +52,10 @@ fn deparse_rule(source: &dyn CatalogSource, table: &Arc<TableDesc>, rule: &RuleD
 /// Implements `pg_get_ruledef`. With `pretty`, the relation's name is qualified only if the search
 /// path requires it.
 pub fn definition(source: &dyn CatalogSource, id: Oid, pretty: bool) -> Option<String> {
-    let relations = source.relations();
-    let mut rules = relations.iter().flat_map(|table| table.rules.iter().map(move |rule| (table, rule)));
+    let catalog = source.objects();
+    let mut rules = catalog
+        .tables_with(ObjectKey::Part(id))
+        .flat_map(|table| table.rules.iter().map(move |rule| (table, rule)));
     let (table, rule) = rules.find(|(_, rule)| rule.id == id)?;
     Some(deparse_rule(source, table, rule, pretty))
 }

@@ -8,7 +8,7 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    crate::sequences(source)
+    crate::sequences(source, &VIEW)
         .into_iter()
         .map(|(table, SequenceEntry { sequence: s, .. })| {
             VIEW.row(&[

@@ -9,7 +9,7 @@ view! {
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let roles = source.roles();
-    crate::sequences(source)
+    crate::sequences(source, &VIEW)
         .into_iter()
         .map(|(table, SequenceEntry { sequence: s, last_value })| {
             VIEW.row(&[

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::StatisticsDesc;
 use cairn_sql_catalog::descriptor::statistics::STATISTICS_KINDS;
+use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_types::keyword::quote_identifier;
 
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
@@ -15,7 +17,7 @@ view! {
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
-    for table in source.relations() {
+    for table in KeyFilter::of(source, &VIEW).relations(source) {
         for object in &table.statistics_objects {
             let keys = object.columns.iter().map(|attnum| Datum::Int2(table.client_attnum(*attnum)));
             rows.push(VIEW.row(&[
@@ -69,8 +71,8 @@ pub(crate) fn is_visible(source: &dyn CatalogSource, id: u32) -> Option<bool> {
 }
 
 fn find(source: &dyn CatalogSource, id: u32) -> Option<(Arc<TableDesc>, StatisticsDesc)> {
-    source.relations().into_iter().find_map(|table| {
+    source.objects().tables_with(ObjectKey::Part(id)).find_map(|table| {
         let object = table.statistics_objects.iter().find(|object| object.id == id)?.clone();
-        Some((table, object))
+        Some((table.clone(), object))
     })
 }

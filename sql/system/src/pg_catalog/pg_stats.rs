@@ -3,6 +3,7 @@
 use cairn_sql_catalog::ColumnDesc;
 
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
@@ -11,7 +12,7 @@ view! {
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
-    for table in crate::tables(source) {
+    for table in KeyFilter::of(source, &VIEW).tables(source) {
         let Some(stats) = source.statistics(&table).filter(|_| !source.is_rls_enforced(&table)) else {
             continue;
         };

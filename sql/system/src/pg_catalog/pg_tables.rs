@@ -10,12 +10,10 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let by_name = KeyFilter::on(source, "tablename");
     let roles = source.roles();
-    let tables = crate::tables(source);
+    let tables = KeyFilter::of(source, &VIEW).tables(source);
     tables
         .iter()
-        .filter(|t| by_name.accepts_name(&t.name))
         .map(|t| {
             VIEW.row(&[
                 ("schemaname", name(&crate::schema_name(source, t.schema))),

@@ -5,6 +5,7 @@ use cairn_sql_catalog::TriggerDesc;
 use cairn_sql_parser::ast::TriggerTiming;
 
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
@@ -12,7 +13,7 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let tables = source.relations();
+    let tables = KeyFilter::of(source, &VIEW).relations(source);
     tables.iter().flat_map(|table| table.triggers.iter().map(|trigger| row(table, trigger))).collect()
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use cairn_sql_catalog::system::DESCRIPTORS;
-use cairn_sql_catalog::{DescriptorKind, TypeForm};
+use cairn_sql_catalog::{DescriptorKind, ObjectHeader, TypeForm};
 use cairn_sql_expr::func::proc_oid;
 use cairn_sql_expr::func::support::{EXTENSION_PREFIXES, IO_FUNCTIONS};
 use cairn_sql_types::array::delimiter;
@@ -35,10 +35,21 @@ struct TypeRow<'a> {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let by_oid = KeyFilter::on(source, "oid");
-    let by_name = KeyFilter::on(source, "typname");
+    let (filter, catalog) = (KeyFilter::of(source, &VIEW), source.objects());
+    // An array type is described with its element type.
+    let element = KeyFilter {
+        oid: filter.oid.map(|oid| catalog.type_header(oid).map_or(oid, |element| element.id)),
+        name: filter.name.as_ref().map(|name| name.strip_prefix('_').unwrap_or(name).to_owned()),
+        schema: filter.schema,
+    };
+    let mut objects = filter.candidates(&catalog);
+    if (element.oid, &element.name) != (filter.oid, &filter.name) {
+        objects.extend(element.candidates(&catalog));
+        objects.sort_unstable_by_key(|object| object.id);
+        objects.dedup_by_key(|object| object.id);
+    }
     let mut rows = Vec::new();
-    let is_wanted = |kind: TypeKind, name: &str| by_oid.accepts_oid(kind.oid()) && by_name.accepts_name(name);
+    let is_wanted = |kind: TypeKind, name: &str| filter.accepts_oid(kind.oid()) && filter.accepts_name(name);
     for info in TYPES.iter().filter(|info| is_wanted(info.kind, info.name)) {
         let pseudo = info.category == Category::Pseudo || info.name == "unknown";
         rows.push(row(&TypeRow {
@@ -56,11 +67,16 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         }));
     }
     for id in SIGNATURE_TYPES {
-        if by_oid.accepts_oid(id) && by_name.accepts_name(bootstrap::TYPES[&id].text("typname")) {
+        if filter.accepts_oid(id) && filter.accepts_name(bootstrap::TYPES[&id].text("typname")) {
             rows.push(signature_type_row(id));
         }
     }
-    for ty in source.types().iter().map(|ty| &**ty).chain(crate::STANDARD_DOMAINS.iter()) {
+    let is_candidate = |built_in: &ObjectHeader| {
+        filter.oid.is_none_or(|oid| TypeKind::row_type_table(oid) == built_in.id)
+            && (filter.accepts_name(&built_in.name) || element.accepts_name(&built_in.name))
+    };
+    let types = objects.iter().filter_map(|object| object.as_type()).map(|ty| &**ty);
+    for ty in types.chain(crate::STANDARD_DOMAINS.iter().filter(|domain| is_candidate(domain))) {
         let kind = ty.type_kind();
         let entry =
             TypeRow { kind, name: &ty.name, schema: ty.schema, owner: ty.owner, class: b'b', relation: 0 };
@@ -122,8 +138,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             rows.push(row(&TypeRow { kind: array, name: &name, ..entry }));
         }
     }
-    let relations = source.relations();
-    let relations = relations.iter().map(|table| &**table).chain(DESCRIPTORS.values());
+    let relations = objects.iter().filter_map(|object| object.as_table()).map(|table| &**table);
+    let relations = relations.chain(DESCRIPTORS.values().filter(|view| is_candidate(view)));
     for table in relations.filter(|table| table.kind != DescriptorKind::Sequence) {
         let entry = TypeRow {
             kind: table.row_type(),

@@ -20,5 +20,5 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("definition", definition.map_or(Datum::Null, Datum::text)),
         ])
     };
-    views(source).iter().map(row).collect()
+    views(source, &VIEW).iter().map(row).collect()
 }

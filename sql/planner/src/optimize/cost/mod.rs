@@ -8,6 +8,7 @@ mod cardinality;
 mod column_groups;
 pub(crate) mod operators;
 mod same_column;
+pub mod system_view;
 mod unseen_values;
 
 use std::cmp::Ordering;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use cairn_sql_catalog::rowenc::bucket::IndexStorage;
 use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, searches_all_rows};
 use cairn_sql_catalog::statistics::{ColumnStats, StatsValues};
-use cairn_sql_catalog::system::{CatalogSource, Rows, SystemView};
+use cairn_sql_catalog::system::CatalogSource;
 use cairn_sql_catalog::{IndexDesc, TableDesc, TableStats};
 use cairn_sql_expr::func::{Builtin, Comparison, like_prefix};
 use cairn_sql_expr::program::evaluate_constant;
@@ -47,16 +48,6 @@ const DEFAULT_RANGE_INEQ_SEL: f64 = 0.005;
 const DEFAULT_ARRAY_LENGTH: f64 = 10.0;
 /// Bytes that a stored row takes in addition to its values.
 const ROW_OVERHEAD_BYTES: usize = 32;
-
-/// Returns the assumed row count of a system view, and a lower limit for the estimate after
-/// filtering. The limit makes the planner scan a store view once, instead of once per row of an
-/// input that it believes to be small.
-pub fn view_rows(view: &SystemView) -> (f64, f64) {
-    match view.rows {
-        Rows::Catalog(_) | Rows::Objects { .. } => (SYSTEM_VIEW_ROWS, 1.0),
-        Rows::Store(_) => (STORE_VIEW_ROWS, SYSTEM_VIEW_ROWS),
-    }
-}
 
 /// Returns the statistics of a table, unless it was empty when analyzed. Such statistics do not
 /// predict its contents, and its size on disk reflects growth only with a delay.

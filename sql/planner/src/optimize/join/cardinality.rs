@@ -7,9 +7,10 @@ use cairn_sql_expr::Scalar;
 use super::PlannedInput;
 use super::graph::{Equivalences, InputSet, JoinGraph, is_subset, members};
 use crate::optimize::columns::{ColumnId, Context, as_column};
+use crate::optimize::cost::system_view::distinct_in_view;
 use crate::optimize::cost::table_rows;
 use crate::optimize::properties::equality_operands;
-use crate::plan::physical::JoinKind;
+use crate::plan::physical::{JoinKind, Op};
 
 /// Lower limit for the fraction of rows that an anti-join returns. Queries tend to look for
 /// exceptions that statistics do not show.
@@ -121,7 +122,12 @@ fn equality_values(cx: &Context<'_>, sides: [&PlannedInput; 2], operands: [&Scal
         return (1.0, 1.0);
     }
     let rows = sides.map(PlannedInput::rows);
-    let [a, b] = match operands.map(|operand| cx.distinct_in_table(operand)) {
+    let in_view = |n: usize| {
+        let Op::SystemScan { view, columns, .. } = &sides[n].path.node.op else { return None };
+        let id = as_column(operands[n])?;
+        distinct_in_view(view, columns[sides[n].path.columns.iter().position(|other| *other == id)?])
+    };
+    let [a, b] = match [0, 1].map(|n| cx.distinct_in_table(operands[n]).or_else(|| in_view(n))) {
         [Some(a), Some(b)] => [a, b],
         [Some(known), None] | [None, Some(known)] => [known; 2],
         // Assume a foreign key to the smaller side.

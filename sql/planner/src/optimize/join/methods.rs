@@ -12,9 +12,11 @@ use crate::optimize::access::RequiredProperties;
 use crate::optimize::access::index_union::equality_expr;
 use crate::optimize::columns::ColumnId;
 use crate::optimize::cost::operators::{Cost, SPAN_REQUEST_COST, existence_cost};
+use crate::optimize::cost::system_view::MAX_VIEW_LOOKUPS;
 use crate::optimize::physical::Path;
-use crate::optimize::rules::parameterized_join::{Parameterized, is_catalog_lookup};
+use crate::optimize::rules::parameterized_join::Parameterized;
 use crate::plan::physical::JoinKind;
+use crate::plan::physical::Op;
 
 /// A lookup join reads all matches. Above this many, a semi-join may do better to stop at the
 /// first.
@@ -134,13 +136,14 @@ impl JoinPlanner<'_> {
         if is_enough {
             return lookup;
         }
-        if let (Shape::Built(path), [only]) = (&left.shape, on)
-            && is_catalog_lookup(&path.node, &input.plan, &graph.conditions[*only].predicate)
+        // A system view is in memory, so its lookups need no requests.
+        if left.rows <= MAX_VIEW_LOOKUPS
+            && matches!(self.inputs[n].path.node.op, Op::SystemScan { .. })
+            && let Some(plan) = self.parameterized(n, on, None)
+            && plan.path.node.cost < full_cost
         {
-            return Some((
-                Method::Parameterized(self.parameterized(n, on, None)?),
-                left.rows * SPAN_REQUEST_COST,
-            ));
+            let cost = left.rows * plan.path.node.cost;
+            return Some((Method::Parameterized(plan), cost));
         }
         // Do not plan the input again if the requests alone cost more than the best plan so far.
         let best = self.cheapest.get(&(left.set | (1 << n))).map_or(f64::MAX, |best| best.cost.total);

@@ -11,7 +11,7 @@ use super::{Path, PhysicalPlanner};
 use crate::optimize::access::{RequiredProperties, best_scan, conjunction, conjuncts};
 use crate::optimize::columns::{ColumnId, IdPlan, all_to_positions, to_positions};
 use crate::optimize::cost::operators::{CPU_OPERATOR_COST, CPU_TUPLE_COST};
-use crate::optimize::cost::view_rows;
+use crate::optimize::cost::system_view::estimate_scan;
 use crate::optimize::join::graph::is_reorderable;
 use crate::plan::logical::Op as Logical;
 use crate::plan::physical::{Op, RowSource};
@@ -71,11 +71,11 @@ impl PhysicalPlanner<'_> {
                 return self.scan_inheritance_tree(tree, columns, ids, &predicates, required);
             }
             Logical::SystemScan { view, columns } => {
-                let (all, min_rows) = view_rows(view);
-                let rows = (all * self.cx.estimator().conjunction_selectivity(&predicates)).max(min_rows);
-                let filter = conjunction(all_to_positions(&predicates, ids));
-                let op = Op::SystemScan { view, columns: columns.clone(), filter };
-                return Path::new(self.cx, op, ids, rows, all * CPU_TUPLE_COST);
+                let selectivity = self.cx.estimator().conjunction_selectivity(&predicates);
+                let conjuncts = all_to_positions(&predicates, ids);
+                let (rows, cost) = estimate_scan(view, columns, &conjuncts, selectivity);
+                let op = Op::SystemScan { view, columns: columns.clone(), filter: conjunction(conjuncts) };
+                return Path::new(self.cx, op, ids, rows, cost);
             }
             Logical::Values { rows } => (Op::Values { rows: rows.clone() }, rows.len() as f64),
             Logical::FunctionScan { sources, ordinality } => (

@@ -6,7 +6,6 @@
 //! barriers as usual.
 
 use cairn_sql_catalog::settings::OptimizerRule;
-use cairn_sql_catalog::system::Rows;
 use cairn_sql_expr::Scalar;
 use cairn_sql_types::{Type, TypeKind};
 
@@ -15,11 +14,9 @@ use crate::optimize::access::RequiredProperties;
 use crate::optimize::columns::{ColumnId, IdPlan, columns_of, substitute};
 use crate::optimize::cost::operators::SPAN_REQUEST_COST;
 use crate::optimize::join::is_fence;
-use crate::optimize::join::lookup::split_filters;
 use crate::optimize::physical::{Path, PhysicalPlanner};
 use crate::optimize::walk::{has_defined_aggregates, has_effects};
-use crate::plan::logical::Op as Logical;
-use crate::plan::physical::{ApplyKind, JoinKind, Node, Op};
+use crate::plan::physical::{ApplyKind, JoinKind, Op};
 
 /// A plan for the matches of one left row.
 pub struct Parameterized {
@@ -81,16 +78,4 @@ impl PhysicalPlanner<'_> {
         let exists = self.cx.reference(exists);
         self.add_filter(path, &[if kind == JoinKind::Anti { Scalar::Not(Box::new(exists)) } else { exists }])
     }
-}
-
-/// Returns whether a join in a correlated subquery follows an OID from one system catalog into
-/// another. Drivers such as asyncpg run such a subquery for every composite type, and a scan that
-/// knows the OID is much cheaper than a join with the whole catalog.
-pub fn is_catalog_lookup(left: &Node, right: &IdPlan, on: &Scalar) -> bool {
-    let Op::SystemScan { filter: Some(filter), .. } = &left.op else { return false };
-    let Logical::SystemScan { view, .. } = &split_filters(right).0.op else { return false };
-    view.is_table()
-        && matches!(view.rows, Rows::Catalog(_))
-        && matches!(on, Scalar::Call { function, .. } if function.name == "oideq")
-        && filter.any(&mut |scalar| matches!(scalar, Scalar::Outer { .. }))
 }
