@@ -43,3 +43,30 @@ fn plans_do_not_scan_the_table_for_few_matches() {
         }
     });
 }
+
+/// With this target, ANALYZE reads about a fifth of the table.
+#[test]
+fn analyze_estimates_a_large_table_from_a_part_of_it() {
+    crate::nodes::with_node(1, |_, node| async move {
+        let mut client = crate::nodes::Client::new(&node, 1);
+        client.sql("CREATE TABLE wide (k int PRIMARY KEY, early bool, pad text)").await;
+        // The rows of the second half are three times as large.
+        let rows = "SELECT g, nullif(g <= 6001, false), repeat('x', 500 + 1000 * (g > 6001)::int) FROM generate_series(1, 12001) g";
+        client.sql(&format!("INSERT INTO wide {rows}")).await;
+        client.sql("SELECT pg_sleep(2); SET default_statistics_target = 1").await;
+        let mut counts = std::collections::BTreeSet::new();
+        for _ in 0..4 {
+            client.sql("ANALYZE wide").await;
+            let table = node.catalog().tables().next().expect("a table").clone();
+            let stats = table.stats.as_ref().expect("analyzed");
+            assert!((10_000.0..14_000.0).contains(&stats.rows), "{} rows", stats.rows);
+            let nulls = stats.columns[1].null_fraction;
+            assert!((0.35..0.65).contains(&nulls), "{nulls}");
+            counts.insert(stats.rows as u64);
+        }
+        assert!(counts.len() > 1, "a full scan would always give {counts:?}");
+        client.sql("DELETE FROM wide WHERE k NOT BETWEEN 3001 AND 3100; SELECT pg_sleep(2)").await;
+        client.sql("ANALYZE wide").await;
+        assert_eq!(client.sql("SELECT reltuples FROM pg_class WHERE relname = 'wide'").await, ["100"]);
+    });
+}

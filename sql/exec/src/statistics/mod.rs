@@ -5,10 +5,11 @@
 //! The worker on the catalog's leaseholder also analyzes the tables that have changed enough.
 //!
 //! Manual ANALYZE is transactional and stores its result in the table descriptor. Automatic ANALYZE
-//! must not: a new descriptor version takes locks, makes every node reload the catalog, and can
+//! must not: a new descriptor version takes locks, makes every node read it again, and can
 //! fail open transactions. Its results have a system table of their own, and the planner uses
 //! whichever result is newer.
 
+mod block_sample;
 mod column_group;
 mod expression_index;
 pub mod sample;

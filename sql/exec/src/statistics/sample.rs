@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use cairn_kv::env::Rng;
-use cairn_sql_catalog::rowenc::bucket::continue_scan;
 use cairn_sql_catalog::rowenc::large_value::{StoredRow, decode_inline};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::row::RowLayout;
@@ -11,7 +10,9 @@ use cairn_sql_catalog::statistics::StatsValues;
 use cairn_sql_catalog::{ColumnDesc, ColumnStats, TableDesc, TableStats};
 use cairn_sql_types::jsonb::Jsonb;
 use cairn_sql_types::{Datum, Oid, Result, Type, TypeKind, compare, interrupt, is_equal};
-use cairn_txn::{Txn, TxnError};
+use cairn_txn::{Db, Txn};
+
+use super::block_sample::BlockSample;
 
 /// Sampled rows per unit of the statistics target, as in PostgreSQL.
 const ROWS_PER_TARGET: usize = 300;
@@ -30,42 +31,64 @@ pub struct Sample {
     memory: usize,
     /// Limit on the common values and on the histogram buckets of a column.
     target: usize,
-    seen: u64,
-    /// Stored size of all rows seen.
-    bytes: u64,
+    blocks: BlockSample,
+    /// The number of rows that have competed for a place in `rows`.
+    offered: u64,
+    /// The estimated number of rows in the table. Like the following totals, it is exact if all
+    /// rows were read.
+    total_rows: f64,
+    /// Stored size of all rows.
+    bytes: f64,
     expression_indexes: Vec<(Oid, u64)>,
-    /// Number of out-of-line values seen, by column. They are not loaded, and are NULL in `rows`.
-    large_values: BTreeMap<usize, u64>,
+    /// Number of out-of-line values, by column. They are not loaded, and are NULL in `rows`.
+    large_values: BTreeMap<usize, f64>,
 }
 
 impl Sample {
-    /// Creates an empty sample for a `default_statistics_target` of at least 1.
-    pub fn new(target: usize) -> Sample {
+    /// Samples `parts`, which are `table` or its leaf partitions, for a `default_statistics_target`
+    /// of at least 1.
+    pub async fn collect(
+        db: &Db,
+        reader: &mut Txn,
+        table: &TableDesc,
+        parts: &[&TableDesc],
+        target: usize,
+    ) -> Result<Sample> {
+        let mut blocks = BlockSample::new(db, parts.iter().copied(), target)?;
+        loop {
+            let mut sample = Sample::new(target, blocks);
+            for part in parts {
+                sample.scan(reader, db, table, part).await?;
+            }
+            match blocks.widen(sample.total_rows, target * ROWS_PER_TARGET) {
+                Some(wider) => blocks = wider,
+                None => return Ok(sample),
+            }
+        }
+    }
+
+    fn new(target: usize, blocks: BlockSample) -> Sample {
         Sample {
             rows: Vec::new(),
             max_rows: target * ROWS_PER_TARGET,
             memory: 0,
             target,
-            seen: 0,
-            bytes: 0,
+            blocks,
+            offered: 0,
+            total_rows: 0.0,
+            bytes: 0.0,
             expression_indexes: Vec::new(),
             large_values: BTreeMap::new(),
         }
     }
 
-    /// Returns the number of rows scanned.
-    pub fn rows_seen(&self) -> u64 {
-        self.seen
+    /// Returns the estimated number of rows in the scanned tables.
+    pub fn total_rows(&self) -> u64 {
+        self.total_rows.round() as u64
     }
 
     /// Scans `part`, which is `table` or one of its partitions. Only sampled rows are decoded.
-    pub async fn scan(
-        &mut self,
-        reader: &mut Txn,
-        rng: &dyn Rng,
-        table: &TableDesc,
-        part: &TableDesc,
-    ) -> Result<()> {
+    async fn scan(&mut self, reader: &mut Txn, db: &Db, table: &TableDesc, part: &TableDesc) -> Result<()> {
         if part.id == table.id {
             self.expression_indexes = super::expression_index::analyze_all(reader, table).await?;
         }
@@ -74,40 +97,38 @@ impl Sample {
         let visible = table.columns.iter().filter(|column| !column.hidden);
         let position = |column: &ColumnDesc| part.columns.iter().position(|own| own.name == column.name);
         let positions: Vec<usize> = visible.filter_map(position).collect();
-        let mut rest = Some(part.row_storage().scan_rows());
-        while let Some(scan) = rest {
-            if reader.cancel_token().is_canceled() {
-                return Err(TxnError::Canceled.into());
-            }
-            let mut failure = None;
-            let mut visit = |key: &[u8], value: &[u8]| {
-                failure = self.offer(rng, &layout.row, &positions, (key, value)).err();
-                failure.is_none()
-            };
-            let next = reader.scan(&scan, &mut visit).await?;
-            failure.map_or(Ok(()), Err)?;
-            rest = continue_scan(scan, next);
-        }
-        Ok(())
+        let (blocks, rng) = (self.blocks, &*db.store().env().rng);
+        let mut visit =
+            |key: &[u8], value: &[u8], weight| self.offer(rng, &layout.row, &positions, (key, value), weight);
+        blocks.scan(db, reader, part, &mut visit).await
     }
 
-    /// Counts a row, and keeps it with the same probability as every earlier row.
+    /// Counts a row that stands for `weight` rows, and keeps it with the same probability as every
+    /// earlier row of the table.
     fn offer(
         &mut self,
         rng: &dyn Rng,
         layout: &RowLayout,
         positions: &[usize],
         (key, value): (&[u8], &[u8]),
+        weight: f64,
     ) -> Result<()> {
-        self.seen += 1;
-        self.bytes += (key.len() + value.len()) as u64;
+        self.total_rows += weight;
+        self.bytes += (key.len() + value.len()) as f64 * weight;
         for (column, _) in StoredRow::new(value)?.columns(layout) {
             if let Some(at) = positions.iter().position(|own| *own == column) {
-                *self.large_values.entry(at).or_default() += 1;
+                *self.large_values.entry(at).or_default() += weight;
             }
         }
+        // Rows that are always read must not be overrepresented.
+        if weight < self.blocks.weight
+            && rng.next_u64() as f64 / u64::MAX as f64 * self.blocks.weight > weight
+        {
+            return Ok(());
+        }
+        self.offered += 1;
         let is_full = self.rows.len() == self.max_rows;
-        let slot = if is_full { (rng.next_u64() % self.seen) as usize } else { self.rows.len() };
+        let slot = if is_full { (rng.next_u64() % self.offered) as usize } else { self.rows.len() };
         if slot >= self.max_rows {
             return Ok(());
         }
@@ -130,7 +151,7 @@ impl Sample {
 
     /// Computes the statistics of `table`. `collected_at` is in microseconds since the Unix epoch.
     pub fn into_stats(mut self, table: &TableDesc, collected_at: u64) -> TableStats {
-        let rows = self.seen as f64;
+        let rows = self.total_rows.round();
         let groups = super::column_group::compute_all(table, &self.rows, rows, self.target);
         let mut columns = Vec::with_capacity(table.columns.len());
         for column in table.columns.iter().rev() {
@@ -140,7 +161,7 @@ impl Sample {
                 let values = self.rows.iter_mut().filter_map(Vec::pop).collect();
                 let mut stats = compute_column_stats(values, rows, column.ty, self.target);
                 if let Some(count) = self.rows.first().and_then(|rest| self.large_values.get(&rest.len())) {
-                    add_large_values(&mut stats, *count as f64, rows);
+                    add_large_values(&mut stats, *count, rows);
                 }
                 stats
             };
@@ -150,12 +171,29 @@ impl Sample {
         columns.reverse();
         TableStats {
             rows,
-            row_bytes: self.bytes / self.seen.max(1),
+            row_bytes: (self.bytes / rows.max(1.0)) as u64,
             columns,
             groups,
             expression_indexes: self.expression_indexes,
             collected_at,
             is_automatic: false,
+        }
+    }
+}
+
+/// Counts the rows of a table, or estimates their number as [`Sample::collect`] does.
+pub async fn count_rows(db: &Db, reader: &mut Txn, table: &TableDesc, target: usize) -> Result<f64> {
+    let mut blocks = BlockSample::new(db, [table], target)?;
+    loop {
+        let mut rows = 0.0_f64;
+        let mut count = |_: &[u8], _: &[u8], weight: f64| {
+            rows += weight;
+            Ok(())
+        };
+        blocks.scan(db, reader, table, &mut count).await?;
+        match blocks.widen(rows, target * ROWS_PER_TARGET) {
+            Some(wider) => blocks = wider,
+            None => return Ok(rows.round()),
         }
     }
 }

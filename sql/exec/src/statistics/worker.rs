@@ -258,11 +258,10 @@ async fn analyze(node: &ExecEnv, table: &Arc<TableDesc>, policy: &Policy, cancel
     let (env, storage) = (node.db().store().env(), TableKey::of(table).storage);
     let before = node.statistics.activity(table);
     let started = env.clock.wall_micros();
-    let mut sample = Sample::new(policy.statistics_target);
     let mut reader = begin_read(node, cancel.clone()).await?;
-    sample.scan(&mut reader, &*env.rng, table, table).await?;
+    let sample = Sample::collect(node.db(), &mut reader, table, &[table], policy.statistics_target).await?;
     reader.rollback().await;
-    let rows = sample.rows_seen() as i64;
+    let rows = sample.total_rows() as i64;
     let mut stats = None;
     if rows.max(before.modified) as f64 > policy.threshold {
         let analyzed = table.clone();

@@ -5,11 +5,10 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::activity::{Activity, TableKey};
-use cairn_sql_catalog::rowenc::bucket::continue_scan;
 use cairn_sql_catalog::rowenc::object_lock;
 use cairn_sql_catalog::{Descriptor, TableDesc, TableStats, store};
 use cairn_sql_ddl::{TempRelations, column_position};
-use cairn_sql_exec::statistics::sample::Sample;
+use cairn_sql_exec::statistics::sample::{Sample, count_rows};
 use cairn_sql_parser::ast::Ident;
 use cairn_sql_types::Oid;
 use cairn_txn::{Isolation, LockStrength, Txn, TxnOptions};
@@ -43,7 +42,7 @@ pub(crate) async fn analyze_table(
     // The transaction's own changes are added when it commits.
     let own = Activity::of_transaction(&cx.txn().txn, now);
     let own: i64 = own.filter(|(changed, _)| *changed == key).map(|(_, delta)| delta.live).sum();
-    let live = if table.is_partitioned() { 0 } else { sample.rows_seen() as i64 - own };
+    let live = if table.is_partitioned() { 0 } else { sample.total_rows() as i64 - own };
     let mut stats = sample.into_stats(table, now);
     let cached = cx.node().statistics.newest(table);
     for (position, column) in stats.columns.iter_mut().enumerate() {
@@ -105,9 +104,12 @@ pub(crate) async fn refresh_row_count(cx: &mut CommandContext<'_>, table: Oid) -
     let Some(cached) = cx.node().statistics.newest(&table) else { return Ok(()) };
     let options = TxnOptions { isolation: Isolation::ReadCommitted, ..cx.view().aux_txn_options() };
     let mut counting = cx.node().db().begin(options);
-    let rows = count_rows(&mut counting, &table).await;
+    let target = cx.settings().number("default_statistics_target") as usize;
+    let db = cx.node().db().clone();
+    counting.begin_statement().await?;
+    let rows = count_rows(&db, &mut counting, &table, target).await;
     counting.rollback().await;
-    let rows = rows? as f64;
+    let rows = rows?;
     if rows == cached.rows {
         return Ok(());
     }
@@ -166,18 +168,17 @@ async fn store_stats(cx: &mut CommandContext<'_>, table: &Arc<TableDesc>, stats:
     Ok(())
 }
 
-/// Scans a table, or all its partitions, once and samples the rows. Only sampled rows are
-/// decoded.
+/// Samples the rows of a table, or of all its partitions. Only sampled rows are decoded.
 async fn sample_table(cx: &mut CommandContext<'_>, table: &Arc<TableDesc>) -> Result<Sample> {
     let catalog = cx.view().catalog.clone();
-    let parts = match table.is_partitioned() {
+    let parts: Vec<Arc<TableDesc>> = match table.is_partitioned() {
         true => {
             catalog.descendants(table.id).into_iter().filter_map(|id| catalog.table(id).cloned()).collect()
         }
         false => vec![table.clone()],
     };
     let target = cx.settings().number("default_statistics_target") as usize;
-    let rng = cx.node().db().store().env().rng.clone();
+    let db = cx.node().db().clone();
     let options = TxnOptions { isolation: Isolation::ReadCommitted, ..cx.view().aux_txn_options() };
     let mut side_txn = cx.node().db().begin(options);
     let txn = cx.txn();
@@ -189,23 +190,7 @@ async fn sample_table(cx: &mut CommandContext<'_>, table: &Arc<TableDesc>) -> Re
     // scan itself, because no other transaction sees its writes.
     let reader = if txn.txn.has_writes() { &mut txn.txn } else { &mut side_txn };
     reader.begin_statement().await?;
-    let mut sample = Sample::new(target);
-    for part in parts.iter().filter(|part| !part.is_partitioned()) {
-        sample.scan(reader, &*rng, table, part).await?;
-    }
-    Ok(sample)
-}
-
-async fn count_rows(txn: &mut Txn, table: &TableDesc) -> Result<u64> {
-    let (mut rest, mut rows) = (Some(table.row_storage().scan_rows()), 0_u64);
-    txn.begin_statement().await?;
-    while let Some(scan) = rest {
-        let mut count = |_: &[u8], _: &[u8]| {
-            rows += 1;
-            true
-        };
-        let next = txn.scan(&scan, &mut count).await?;
-        rest = continue_scan(scan, next);
-    }
-    Ok(rows)
+    let leaves: Vec<&TableDesc> =
+        parts.iter().map(|part| &**part).filter(|part| !part.is_partitioned()).collect();
+    Sample::collect(&db, reader, table, &leaves, target).await
 }
