@@ -44,6 +44,27 @@ impl Hstore {
         found.ok().map(|at| &self.pairs[at])
     }
 
+    /// Looks up `key` in a value in its canonical form, without parsing the other pairs. The inner
+    /// `None` is a NULL value.
+    pub fn find_canonical(canonical: &str, key: &str) -> Option<Option<String>> {
+        let mut reader = HstoreParser { text: canonical, pos: 0 };
+        loop {
+            interrupt::checkpoint();
+            let start = reader.pos;
+            let quoted = reader.skip_quoted()?;
+            let is_match = match quoted.contains('\\') {
+                true => HstoreParser { text: canonical, pos: start }.parse_token('=').ok()??.0 == key,
+                false => quoted == key,
+            };
+            reader.pos += "=>".len();
+            if is_match {
+                let (text, is_quoted) = reader.parse_token(',').ok()??;
+                return Some(is_quoted.then_some(text));
+            }
+            reader.pos += reader.skip_quoted().map_or("NULL".len(), |_| 0) + ", ".len();
+        }
+    }
+
     /// Parses the text form.
     pub fn parse(input: &str) -> Result<Hstore> {
         let mut reader = HstoreParser { text: input, pos: 0 };
@@ -125,7 +146,7 @@ struct HstoreParser<'a> {
     pos: usize,
 }
 
-impl HstoreParser<'_> {
+impl<'a> HstoreParser<'a> {
     fn peek(&self) -> Option<char> {
         self.text[self.pos..].chars().next()
     }
@@ -140,6 +161,20 @@ impl HstoreParser<'_> {
         while self.peek().is_some_and(is_blank) {
             self.pos += 1;
         }
+    }
+
+    /// Skips a quoted token, if one follows. Returns the text between the quotes, still escaped.
+    fn skip_quoted(&mut self) -> Option<&'a str> {
+        let (rest, mut end) = (self.text.get(self.pos..)?.strip_prefix('"')?, 0);
+        loop {
+            match rest.as_bytes().get(end)? {
+                b'"' => break,
+                b'\\' => end += 2,
+                _ => end += 1,
+            }
+        }
+        self.pos += end + 2;
+        Some(&rest[..end])
     }
 
     fn next_is_end(&mut self) -> bool {
@@ -255,5 +290,19 @@ mod tests {
         assert_eq!(Hstore::read_binary(&[0, 0, 0, 1]), None);
         assert_eq!(Hstore::read_binary(&[0, 0, 0, 0, 7]), None);
         assert_eq!(Hstore::read_binary(&[0, 0, 0, 1, 255, 255, 255, 255]), None);
+    }
+
+    #[test]
+    fn lookups_in_the_text_agree_with_the_parsed_value() {
+        let strings = ["", "a", "NULL", "\"", "\\", "é\\\"", "\"=>\"", "a\", \"b", "absent"];
+        for shift in 0..strings.len() {
+            let value = |n: usize| strings[..8].get((n + shift) % strings.len()).map(|text| text.to_string());
+            let hstore = Hstore::new((0..8).map(|n| (strings[n].to_owned(), value(n))).collect());
+            for key in strings {
+                let expected = hstore.get(key).map(|(_, text)| text.clone());
+                assert_eq!(Hstore::find_canonical(&hstore.to_string(), key), expected, "{key} in {hstore}");
+            }
+        }
+        assert_eq!(Hstore::find_canonical("", ""), None);
     }
 }

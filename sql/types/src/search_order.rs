@@ -19,7 +19,7 @@ pub fn compare_search(a: &str, b: &str, kind: TypeKind) -> Ordering {
 /// Returns bytes that sort like the `tsvector` or `tsquery` with the text `source`.
 pub fn sort_key(source: &str, kind: TypeKind) -> Result<Vec<u8>> {
     if kind == TsVector {
-        return Ok(tsvector_key(&TsVectorData::parse(source)?));
+        return Ok(tsvector_key(&TsVectorData::from_canonical(source)));
     }
     let mut key = TsQueryExpr::parse(source)?.as_ref().map_or_else(Vec::new, tsquery_key);
     // Append the text, so that queries that differ only in weights are not equal.

@@ -5,8 +5,14 @@
 //! Values of both types are held in their canonical text form, so rows and keys store them as text.
 //! Their SQL sort order differs from the text order and is implemented with the text search
 //! functions.
+//!
+//! The lexemes of a canonical `tsvector` are sorted and quoted, so matching and ranking find those
+//! of the query by binary search in the text, and parse no others.
 
+use std::borrow::Cow;
+use std::cell::RefCell;
 use std::fmt;
+use std::rc::Rc;
 
 use crate::json::too_deep;
 use crate::search_order::compare_search;
@@ -33,8 +39,10 @@ pub const MAX_LEXEME_BYTES: usize = 2046;
 pub const MAX_POSITION: u16 = 16383;
 /// Maximum number of positions kept per lexeme.
 const MAX_POSITIONS_PER_LEXEME: usize = 255;
-/// With more words in a query, comparing each lexeme with all costs more than parsing it.
-const MAX_SELECTED_WORDS: usize = 32;
+/// A binary search in a `tsvector` turns sequential within this many bytes of its goal.
+const SEQUENTIAL_SEARCH_BYTES: usize = 32;
+/// Total bytes of query text beyond which a thread's cache is emptied.
+const MAX_CACHED_BYTES: usize = 2048;
 /// Maximum height of a query tree. All operations on a query recurse.
 const MAX_HEIGHT: usize = 500;
 /// Maximum nesting of parentheses and negations in query text.
@@ -104,16 +112,110 @@ pub fn weight(letter: u8) -> Result<u8> {
         .ok_or_else(|| SqlError::new(SqlState::INTERNAL, format!("unrecognized weight: {letter}")))
 }
 
-fn write_word(f: &mut fmt::Formatter<'_>, word: &str) -> fmt::Result {
-    f.write_str("'")?;
+fn push_word(out: &mut String, word: &str) {
+    interrupt::checkpoint();
+    out.push('\'');
     for c in word.chars() {
-        interrupt::checkpoint();
         if matches!(c, '\'' | '\\') {
-            write!(f, "{c}")?;
+            out.push(c);
         }
-        write!(f, "{c}")?;
+        out.push(c);
     }
-    f.write_str("'")
+    out.push('\'');
+}
+
+fn push_position(out: &mut String, position: u16) {
+    if position >= 10 {
+        push_position(out, position / 10);
+    }
+    out.push(char::from(b'0' + (position % 10) as u8));
+}
+
+/// A lexeme within the canonical text of a `tsvector`.
+pub struct StoredLexeme<'a> {
+    pub word: Cow<'a, str>,
+    /// The positions as in `1,5A`, or empty.
+    positions: &'a str,
+}
+
+impl StoredLexeme<'_> {
+    fn parse(self) -> Lexeme {
+        let position = |text: &str| {
+            let mut found = LexemePosition { position: 0, weight: 0 };
+            for byte in text.bytes() {
+                match parse_weight_char(byte.into()) {
+                    Some(weight) => found.weight = weight,
+                    None => found.position = found.position.wrapping_mul(10).wrapping_add((byte & 15).into()),
+                }
+            }
+            found
+        };
+        let positions = self.positions.split_terminator(',').map(position).collect();
+        Lexeme { word: self.word.into_owned(), positions }
+    }
+}
+
+/// Returns the lexemes of a `tsvector` in its canonical form, in ascending order.
+pub fn stored_lexemes(mut canonical: &str) -> impl Iterator<Item = StoredLexeme<'_>> {
+    std::iter::from_fn(move || {
+        interrupt::checkpoint();
+        // The word is quoted, and its quotes and backslashes are doubled.
+        let quoted = canonical.strip_prefix('\'')?;
+        let end = quoted.bytes().position(|byte| matches!(byte, b'\'' | b'\\'))?;
+        let (word, rest) = match quoted.as_bytes()[end..] {
+            [b'\\', ..] | [b'\'', b'\'', ..] => {
+                take_word(canonical, |_| false).map(|(word, rest)| (Cow::Owned(word), rest))?
+            }
+            _ => (Cow::Borrowed(&quoted[..end]), &quoted[end + 1..]),
+        };
+        let end = rest.bytes().position(|byte| byte == b' ').unwrap_or(rest.len());
+        canonical = rest.get(end + 1..).unwrap_or_default();
+        Some(StoredLexeme { word, positions: rest[..end].strip_prefix(':').unwrap_or_default() })
+    })
+}
+
+/// Returns the lexemes of a canonical `tsvector` that are not less than `word`.
+fn stored_lexemes_from<'a>(canonical: &'a str, word: &str) -> impl Iterator<Item = StoredLexeme<'a>> {
+    // A space and a quote can also occur within a word or at its end. The next character is then a
+    // second quote, a space or a colon. Words that start with one of those are never probed.
+    let is_boundary =
+        |bytes: &[u8]| matches!(bytes, [b' ', b'\'', next] if !matches!(next, b'\'' | b' ' | b':'));
+    // A lexeme starts at `low`, and all before it are less than `word`.
+    let (mut low, mut high) = (0, canonical.len());
+    while high - low > SEQUENTIAL_SEARCH_BYTES {
+        let middle = low.midpoint(high);
+        let start = canonical.as_bytes()[middle..high].windows(3).position(is_boundary);
+        let is_less =
+            |start: &usize| stored_lexemes(&canonical[*start..]).next().is_some_and(|own| *own.word < *word);
+        match start.map(|offset| middle + offset + 1).filter(is_less) {
+            Some(start) => low = start,
+            None => high = middle,
+        }
+    }
+    stored_lexemes(&canonical[low..]).skip_while(move |own| *own.word < *word)
+}
+
+thread_local! {
+    /// The recently parsed queries on this thread. A statement usually applies the same queries to
+    /// every row.
+    static RECENT: RefCell<Vec<(String, Rc<TsQueryExpr>)>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Like [`TsQueryExpr::parse`], using a small cache per thread.
+pub fn parse_query_cached(text: &str) -> Result<Option<Rc<TsQueryExpr>>> {
+    RECENT.with_borrow_mut(|recent| {
+        if let Some((_, query)) = recent.iter().rev().find(|(cached, _)| cached == text) {
+            return Ok(Some(query.clone()));
+        }
+        if recent.iter().map(|(cached, _)| cached.len()).sum::<usize>() > MAX_CACHED_BYTES {
+            recent.clear();
+        }
+        let query = TsQueryExpr::parse(text)?.map(Rc::new);
+        recent.extend(
+            query.clone().filter(|_| text.len() <= MAX_CACHED_BYTES).map(|query| (text.into(), query)),
+        );
+        Ok(query)
+    })
 }
 
 /// Consumes a word that is either quoted or terminated by a character for which `ends` is true.
@@ -228,43 +330,35 @@ impl TsVectorData {
         Ok(TsVectorData::new(lexemes))
     }
 
-    /// Parses a value in its canonical form, but may leave out the lexemes that `query` does not
-    /// mention. Skipping them is many times faster than parsing them.
-    pub fn parse_for(canonical: &str, query: &TsQueryExpr) -> Result<TsVectorData> {
-        let mut words = Vec::new();
+    /// Parses a value in its canonical form. Faster than [`TsVectorData::parse`].
+    pub fn from_canonical(canonical: &str) -> TsVectorData {
+        TsVectorData(stored_lexemes(canonical).map(StoredLexeme::parse).collect())
+    }
+
+    /// Like [`TsVectorData::from_canonical`], but may leave out the lexemes that `query` does not
+    /// mention. The time for each word of the query is logarithmic in the size of the value.
+    pub fn parse_for(canonical: &str, query: &TsQueryExpr) -> TsVectorData {
+        // Many words or overlapping prefixes could cost more than parsing everything once.
+        let (mut lexemes, mut steps_left) = (Vec::new(), 16 + canonical.len() / 16);
         query.visit(&mut |part| {
-            if let TsQueryExpr::Word { word, is_prefix, .. } = part {
-                words.push((word.as_bytes(), *is_prefix));
+            if let TsQueryExpr::Word { word, is_prefix, .. } = part
+                && steps_left > 0
+            {
+                let fits = |own: &StoredLexeme<'_>| {
+                    if *is_prefix { own.word.starts_with(word.as_str()) } else { *own.word == **word }
+                };
+                let before = lexemes.len();
+                lexemes
+                    .extend(stored_lexemes_from(canonical, word).take_while(fits).map(StoredLexeme::parse));
+                steps_left = steps_left.saturating_sub(1 + lexemes.len() - before);
             }
         });
-        if words.len() > MAX_SELECTED_WORDS {
-            return TsVectorData::parse(canonical);
+        if steps_left == 0 {
+            return TsVectorData::from_canonical(canonical);
         }
-        let (mut selected, mut rest) = (String::new(), canonical);
-        while !rest.is_empty() {
-            interrupt::checkpoint();
-            // The word is quoted, and its quotes and backslashes are doubled.
-            let (bytes, mut end, mut has_escapes) = (rest.as_bytes(), 1, false);
-            while let Some(&byte) = bytes.get(end) {
-                match byte {
-                    b'\'' if bytes.get(end + 1) != Some(&b'\'') => break,
-                    b'\'' | b'\\' => (end, has_escapes) = (end + 2, true),
-                    _ => end += 1,
-                }
-            }
-            if bytes[0] != b'\'' || end >= bytes.len() {
-                return TsVectorData::parse(canonical);
-            }
-            let length =
-                bytes[end..].iter().position(|byte| *byte == b' ').map_or(bytes.len(), |at| end + at + 1);
-            let own = &bytes[1..end];
-            let fits = |&(word, is_prefix): &(&[u8], bool)| own == word || is_prefix && own.starts_with(word);
-            if has_escapes || words.iter().any(fits) {
-                selected.push_str(&rest[..length]);
-            }
-            rest = &rest[length..];
-        }
-        TsVectorData::parse(&selected)
+        lexemes.sort_unstable_by(|a, b| a.word.cmp(&b.word));
+        lexemes.dedup_by(|a, b| a.word == b.word);
+        TsVectorData(lexemes)
     }
 
     /// Returns the lexemes that equal `word`, or that start with it if `is_prefix` is set.
@@ -291,17 +385,18 @@ impl TsVectorData {
 
 impl fmt::Display for TsVectorData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A call of the formatter for each piece would take most of the time.
+        let mut text = String::with_capacity(16 * self.0.len());
         for (n, lexeme) in self.0.iter().enumerate() {
-            f.write_str(if n > 0 { " " } else { "" })?;
-            write_word(f, &lexeme.word)?;
+            text.extend((n > 0).then_some(' '));
+            push_word(&mut text, &lexeme.word);
             for (n, pos) in lexeme.positions.iter().enumerate() {
-                write!(f, "{}{}", if n > 0 { ',' } else { ':' }, pos.position)?;
-                if pos.weight > 0 {
-                    write!(f, "{}", weight_letter(pos.weight))?;
-                }
+                text.push(if n > 0 { ',' } else { ':' });
+                push_position(&mut text, pos.position);
+                text.extend((pos.weight > 0).then(|| weight_letter(pos.weight)));
             }
         }
-        Ok(())
+        f.write_str(&text)
     }
 }
 
@@ -517,7 +612,9 @@ impl fmt::Display for TsQueryExpr {
         };
         let (left, right) = match self {
             TsQueryExpr::Word { word, weights, is_prefix } => {
-                write_word(f, word)?;
+                let mut quoted = String::new();
+                push_word(&mut quoted, word);
+                f.write_str(&quoted)?;
                 if *weights > 0 || *is_prefix {
                     f.write_str(if *is_prefix { ":*" } else { ":" })?;
                 }
@@ -799,7 +896,7 @@ pub fn write_binary(text: &str, kind: TypeKind, out: &mut Vec<u8>) {
         out.push(0);
     };
     if kind == TypeKind::TsVector {
-        let document = TsVectorData::parse(text).unwrap_or_default();
+        let document = TsVectorData::from_canonical(text);
         out.extend_from_slice(&(document.0.len() as i32).to_be_bytes());
         for lexeme in &document.0 {
             put_word(&lexeme.word, out);

@@ -1,8 +1,8 @@
 //! Functions, operators and casts of the `hstore` extension, a map from text keys to nullable text
 //! values.
 //!
-//! A value is held in its text form. Each function parses it into [`Pairs`] and formats the result
-//! again.
+//! A value is held in its text form. A single key is looked up in that text. The other functions
+//! parse it into [`Pairs`] and format the result again.
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ fn fetch(hstore: &Pairs, key: &str) -> Datum {
 }
 
 fn fetchval(a: &[Datum]) -> Result<Datum> {
-    Ok(fetch(&parse_hstore(&a[0])?, text(&a[1])))
+    Ok(Pairs::find_canonical(text(&a[0]), text(&a[1])).flatten().map_or(Datum::Null, Datum::text))
 }
 
 fn slice_array(a: &[Datum]) -> Result<Datum> {
@@ -53,7 +53,7 @@ fn slice_array(a: &[Datum]) -> Result<Datum> {
 }
 
 fn exists(a: &[Datum]) -> Result<Datum> {
-    Ok(Datum::Bool(parse_hstore(&a[0])?.get(text(&a[1])).is_some()))
+    Ok(Datum::Bool(Pairs::find_canonical(text(&a[0]), text(&a[1])).is_some()))
 }
 
 fn is_defined(a: &[Datum]) -> Result<Datum> {

@@ -2,7 +2,7 @@
 //!
 //! The parser splits a text into tokens, and a configuration passes them through dictionaries
 //! that normalize them to lexemes. `tsvector` and `tsquery` values are held in their text form,
-//! so each function parses its arguments and formats its result.
+//! so most functions parse their arguments and format their result.
 
 mod from_json;
 mod headline;
@@ -23,7 +23,7 @@ use cairn_sql_types::interrupt::{self, Interruptible};
 use cairn_sql_types::json::too_deep;
 use cairn_sql_types::text_search::{
     Lexeme, LexemePosition, MAX_LEXEME_BYTES, MAX_POSITION, PrunedQuery, TsQueryExpr, TsQueryParser,
-    TsVectorData, join_balanced, phrase, weight,
+    TsVectorData, join_balanced, parse_query_cached, phrase, stored_lexemes, weight,
 };
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, Type, TypeKind, parse_text, regconfig};
 
@@ -124,8 +124,8 @@ impl SearchConfig {
     }
 }
 
-fn parse_tsvector(value: &Datum) -> Result<TsVectorData> {
-    TsVectorData::parse(text(value))
+fn parse_tsvector(value: &Datum) -> TsVectorData {
+    TsVectorData::from_canonical(text(value))
 }
 
 fn parse_tsquery(value: &Datum) -> Result<Option<TsQueryExpr>> {
@@ -220,8 +220,8 @@ fn websearch_to_tsquery(context: &EvalContext, args: &[Datum]) -> Result<Datum> 
 }
 
 fn matches(document: &Datum, query: &Datum) -> Result<Datum> {
-    let Some(query) = parse_tsquery(query)? else { return Ok(Datum::Bool(false)) };
-    Ok(Datum::Bool(query.matches(&TsVectorData::parse_for(text(document), &query)?)))
+    let Some(query) = parse_query_cached(text(query))? else { return Ok(Datum::Bool(false)) };
+    Ok(Datum::Bool(query.matches(&TsVectorData::parse_for(text(document), &query))))
 }
 
 fn tsvector_concat(mut a: TsVectorData, b: TsVectorData) -> TsVectorData {
@@ -240,7 +240,7 @@ fn setweight(args: &[Datum]) -> Result<Datum> {
     let Datum::Char(letter) = &args[1] else { unreachable!("the binder has checked types") };
     let weight = weight(*letter)?;
     let only = args.get(2).map(|only| &array(only).items);
-    let mut document = parse_tsvector(&args[0])?;
+    let mut document = parse_tsvector(&args[0]);
     let is_selected = |word: &str| {
         only.is_none_or(|only| only.iter().interruptible().any(|item| item.as_str() == Some(word)))
     };
@@ -252,7 +252,7 @@ fn setweight(args: &[Datum]) -> Result<Datum> {
 
 /// Removes the given lexemes from a `tsvector`.
 fn ts_delete(value: &Datum, words: &[Datum]) -> Result<Datum> {
-    let mut document = parse_tsvector(value)?;
+    let mut document = parse_tsvector(value);
     document.0.retain(|lexeme| !words.iter().interruptible().any(|word| word.as_str() == Some(&lexeme.word)));
     display_datum(document)
 }
@@ -303,7 +303,7 @@ fn ts_filter(document: &Datum, letters: &Datum) -> Result<Datum> {
             SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message)
         })?);
     }
-    let mut document = parse_tsvector(document)?;
+    let mut document = parse_tsvector(document);
     document
         .0
         .iter_mut()
@@ -373,7 +373,7 @@ static FUNCTIONS: &[Builtin] = &[
         "tsvector_concat",
         &[TsVector, TsVector],
         TsVector,
-        Body::Plain(|a| display_datum(tsvector_concat(parse_tsvector(&a[0])?, parse_tsvector(&a[1])?))),
+        Body::Plain(|a| display_datum(tsvector_concat(parse_tsvector(&a[0]), parse_tsvector(&a[1])))),
     )
     .operator("||"),
     Builtin::new("setweight", &[TsVector, InternalChar], TsVector, Body::Plain(setweight)),
@@ -383,7 +383,7 @@ static FUNCTIONS: &[Builtin] = &[
         &[TsVector],
         TsVector,
         Body::Plain(|a| {
-            let mut document = parse_tsvector(&a[0])?;
+            let mut document = parse_tsvector(&a[0]);
             document.0.iter_mut().for_each(|lexeme| lexeme.positions.clear());
             display_datum(document)
         }),
@@ -392,7 +392,7 @@ static FUNCTIONS: &[Builtin] = &[
         "length",
         &[TsVector],
         Int4,
-        Body::Plain(|a| Ok(Datum::Int4(parse_tsvector(&a[0])?.0.len() as i32))),
+        Body::Plain(|a| Ok(Datum::Int4(stored_lexemes(text(&a[0])).count() as i32))),
     ),
     Builtin::new(
         "ts_delete",
@@ -411,7 +411,7 @@ static FUNCTIONS: &[Builtin] = &[
         &[TsVector],
         TextArray,
         Body::Plain(|a| {
-            let words = parse_tsvector(&a[0])?.0.into_iter().map(|lexeme| Datum::text(lexeme.word));
+            let words = parse_tsvector(&a[0]).0.into_iter().map(|lexeme| Datum::text(lexeme.word));
             Ok(Datum::array(Text, words.collect()))
         }),
     ),

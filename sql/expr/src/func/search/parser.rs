@@ -162,9 +162,6 @@ fn match_entity(text: &str) -> Option<usize> {
 /// letters.
 fn match_host(text: &str) -> Option<usize> {
     let text = truncate(text, MAX_HOST_LOOKAHEAD);
-    if !text.contains('.') {
-        return None;
-    }
     let (mut end, mut found) = (0, None);
     loop {
         let name = prefix_len(&text[end..], |c| is_ascii_name(c) || c == '-');
@@ -189,9 +186,6 @@ fn match_host(text: &str) -> Option<usize> {
 
 fn match_email(text: &str) -> Option<usize> {
     let text = truncate(text, MAX_HOST_LOOKAHEAD);
-    if !text.contains('@') {
-        return None;
-    }
     let name = prefix_len(text, |c| is_ascii_name(c) || matches!(c, '-' | '.'));
     let rest = text[name..].strip_prefix('@').filter(|_| text[..name].ends_with(is_ascii_name))?;
     match_host(rest).map(|end| name + 1 + end)
@@ -313,6 +307,20 @@ pub fn tokenize(text: &str) -> Vec<Token<'_>> {
         interrupt::checkpoint();
         let rest = &text[at..];
         let can_begin = c.is_ascii_alphanumeric();
+        // Most tokens are plain words before a space, which no other rule can match.
+        if c.is_ascii_alphabetic() {
+            let length = rest.bytes().take_while(u8::is_ascii_alphanumeric).count();
+            if rest.as_bytes().get(length).is_none_or(u8::is_ascii_whitespace) {
+                let has_digits = rest[..length].bytes().any(|byte| byte.is_ascii_digit());
+                found.push(
+                    at,
+                    at + length,
+                    if has_digits { TokenType::NumWord } else { TokenType::AsciiWord },
+                );
+                at += length;
+                continue;
+            }
+        }
         let single = match c {
             '<' if rest.starts_with("<!--") && last_comment.is_none_or(|end| end < at) => None,
             '<' => match_tag(rest).map(|length| (length, TokenType::Tag)),
@@ -323,8 +331,7 @@ pub fn tokenize(text: &str) -> Vec<Token<'_>> {
             }
             _ => None,
         };
-        let single = single
-            .or_else(|| match_email(rest).filter(|_| can_begin).map(|length| (length, TokenType::Email)));
+        let single = single.or_else(|| Some((can_begin.then(|| match_email(rest))??, TokenType::Email)));
         if let Some((length, kind)) = single {
             found.push(at, at + length, kind);
             at += length;

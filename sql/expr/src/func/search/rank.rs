@@ -1,10 +1,12 @@
 //! `ts_rank` and `ts_rank_cd`, using the formulas of PostgreSQL's `tsrank.c`.
 
 use cairn_sql_types::interrupt::{self, Interruptible};
-use cairn_sql_types::text_search::{Lexeme, LexemePosition, MAX_POSITION, TsQueryExpr, TsVectorData};
+use cairn_sql_types::text_search::{
+    Lexeme, LexemePosition, MAX_POSITION, TsQueryExpr, TsVectorData, parse_query_cached,
+};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState};
 
-use super::{parse_tsquery, parse_tsvector};
+use super::parse_tsvector;
 use crate::func::args::*;
 
 /// The numeric weight of each label, in the order D, C, B, A.
@@ -48,12 +50,12 @@ pub fn compute_rank(weights: Option<&Datum>, args: &[Datum], rank: RankFn) -> Re
             }
         }
     }
-    let query = parse_tsquery(&args[1])?.filter(|_| !text(&args[0]).is_empty());
+    let query = parse_query_cached(text(&args[1]))?.filter(|_| !text(&args[0]).is_empty());
     let Some(query) = query else { return Ok(Datum::Float4(0.0)) };
     let normalization = args.get(2).map_or(0, int4);
     let document = match normalization & (NORM_LOG_LENGTH | NORM_LENGTH | NORM_UNIQUE | NORM_LOG_UNIQUE) {
-        0 => TsVectorData::parse_for(text(&args[0]), &query)?,
-        _ => parse_tsvector(&args[0])?,
+        0 => TsVectorData::parse_for(text(&args[0]), &query),
+        _ => parse_tsvector(&args[0]),
     };
     Ok(Datum::Float4(rank(&effective, &document, &query, normalization)))
 }

@@ -28,7 +28,7 @@ fn token_types(parser: &Datum) -> Result<Rows> {
 }
 
 fn unnest_tsvector(args: &[Datum]) -> Result<Rows> {
-    Ok(Box::new(parse_tsvector(&args[0])?.0.into_iter().map(|lexeme| {
+    Ok(Box::new(parse_tsvector(&args[0]).0.into_iter().map(|lexeme| {
         let places = lexeme.positions.iter();
         let positions = places.clone().map(|place| Datum::Int2(place.position as i16)).collect();
         let weights = places.map(|place| Datum::text(weight_letter(place.weight).to_string())).collect();
