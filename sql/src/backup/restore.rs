@@ -15,6 +15,7 @@ use cairn_sql_catalog::FIRST_USER_OID;
 use cairn_sql_catalog::counter::{self, counters};
 use cairn_sql_catalog::rowenc::key::index_prefix;
 use cairn_sql_catalog::rowenc::large_object::{entry_owner, storage_index_id};
+use cairn_sql_catalog::rowenc::large_value::is_chunk_key;
 use cairn_sql_catalog::settings::Settings;
 use cairn_sql_ddl::garbage::{self, GarbageReason};
 use cairn_sql_ddl::restore::{
@@ -111,6 +112,7 @@ struct Restore<'a> {
 /// Consecutive parts of one index.
 struct LoadedParts {
     parts: Vec<SegmentPart>,
+    /// Without the chunks of large values.
     entries: u64,
     /// Uncompressed.
     bytes: usize,
@@ -283,8 +285,9 @@ async fn load_parts(
                 if loads.last().is_none_or(|load| load.len() + key.len() + value.len() > MAX_LOAD_BYTES) {
                     loads.push(Vec::with_capacity(capacity));
                 }
-                entries += 1;
-                rewriter.pack(key, value, &mut scratch, loads.last_mut().expect("there is a load"))
+                rewriter.pack(key, value, &mut scratch, loads.last_mut().expect("there is a load"))?;
+                entries += u64::from(!is_chunk_key(&scratch));
+                Ok(())
             })?;
         }
         Ok((LoadedParts { parts, entries, bytes: loads.iter().map(Vec::len).sum() }, loads))

@@ -17,6 +17,7 @@ use cairn_sql_catalog::rowenc::DATA;
 use cairn_sql_catalog::rowenc::bucket::IndexStorage;
 use cairn_sql_catalog::rowenc::key::{PREFIX_LEN, index_prefix};
 use cairn_sql_catalog::rowenc::large_object;
+use cairn_sql_catalog::rowenc::large_value::is_chunk_key;
 use cairn_sql_catalog::{Descriptor, SequenceDesc, codec};
 use cairn_sql_types::Oid;
 use cairn_txn::{Isolation, Scan, Txn, TxnOptions};
@@ -171,7 +172,7 @@ impl Snapshot {
                         return false;
                     }
                     entries::push(&mut encoded, &segment_key(key), Some(value));
-                    count += 1;
+                    count += u64::from(!is_chunk_key(key));
                     true
                 };
                 next = txn.scan(&Scan { start, end: end.clone(), reverse: false }, &mut on_entry).await?;
