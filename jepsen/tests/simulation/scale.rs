@@ -283,17 +283,20 @@ fn remote_transactions_survive_a_lease_transfer_on_a_slow_network() {
 fn large_commits_in_several_shards_apply_in_order_on_all_replicas() {
     ScaleCluster::run(6, Topology::local(3), async |cluster| {
         cluster.create_tables(3, 1).await;
-        cluster.sql(0, "ALTER TABLE t ADD filler text").await;
+        // A composite value stays inline, and so is not compressed.
+        cluster.sql(0, "CREATE TYPE padding AS (a text)").await;
+        cluster.sql(0, "ALTER TABLE t ADD filler padding").await;
         let writer = async |id: u64| {
             for _ in 0..10 {
-                let sql = format!("UPDATE t SET n = n + 1, filler = repeat(n::text, 40000) WHERE id = {id}");
+                let sql =
+                    format!("UPDATE t SET n = n + 1, filler.a = repeat(n::text, 40000) WHERE id = {id}");
                 cluster.sql(id as usize % 3, &sql).await;
             }
         };
         futures_util::future::join_all([0, 1, 8, 9, 16, 17].map(writer)).await;
         let leaseholder = (0..3).find(|node| cluster.db(*node).has_lease()).unwrap();
         cluster.crash(leaseholder);
-        let complete = "SELECT count(*) FROM t WHERE n = 10 AND filler = repeat('9', 40000)";
+        let complete = "SELECT count(*) FROM t WHERE n = 10 AND (filler).a = repeat('9', 40000)";
         assert_eq!(cluster.sql((leaseholder + 1) % 3, complete).await, ["6"]);
     });
 }

@@ -11,7 +11,7 @@ use cairn_sql_catalog::TableDesc;
 use cairn_sql_expr::func::Body;
 use cairn_sql_expr::{Program, Scalar, SequenceRef, collect_sequences};
 use cairn_sql_parser::ast::{LockWait, RowLock};
-use cairn_sql_planner::optimize::filters_build_side;
+use cairn_sql_planner::optimize::{filter_without_recheck, filters_build_side};
 use cairn_sql_planner::plan::access::AccessPlan;
 use cairn_sql_planner::plan::choice::PruningPlan;
 use cairn_sql_planner::plan::physical::{
@@ -33,6 +33,7 @@ use crate::dml::writer::{TableWriter, WriteOperation};
 use crate::join::hash::HashJoinPlan;
 use crate::join::lookup::LookupJoinPlan;
 use crate::join::nested_loop::{LateralJoinPlan, NestedLoopPlan};
+use crate::length_columns::with_length_columns;
 use crate::operator::append::AppendPlan;
 use crate::operator::apply::{ApplyPlan, SubplanKind, Subquery};
 use crate::operator::conditional::ConditionalPlan;
@@ -52,6 +53,7 @@ use crate::pushdown::rows::RowPushdownPlan;
 use crate::scan::ScanPlan;
 use crate::scan::filter::ScanFilter;
 use crate::scan::function::{FunctionScanPlan, FunctionSource};
+use crate::scan::inverted::ExactSearch;
 use crate::scan::prefetch::IndexLookup;
 use crate::scan::system::SystemScanPlan;
 use crate::vector_index::scan::VectorScanPlan;
@@ -63,7 +65,16 @@ use crate::{Plan, PlanRef};
 pub fn compile(root: &Node, rules: &Arc<WriteConstraints>) -> Result<PlanRef> {
     let (foreign_keys, is_plain_insert) =
         (ForeignKeyChecks::new(rules)?, matches!(root.op, Op::Insert { .. }));
-    Compiler { is_plain_insert, foreign_keys, ..Compiler::for_query(rules) }.compile_node(root)
+    let root = with_length_columns(root);
+    Compiler { is_plain_insert, foreign_keys, ..Compiler::for_query(rules) }.compile_node(&root)
+}
+
+/// Compiles a query whose caller needs no out-of-line values in the `omitted` output columns.
+pub(crate) fn compile_omitting(root: &Node, omitted: &[usize]) -> Result<PlanRef> {
+    let rules = Arc::default();
+    let mut compiler = Compiler::for_query(&rules);
+    compiler.omitted.trace(root, omitted);
+    compiler.compile_node(root)
 }
 
 /// Compiles the root of a fragment. `scan_roles` tells what the scan with a node number reads.
@@ -375,8 +386,16 @@ impl Compiler<'_> {
                 if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
             }
             Op::TableScan { table, access, columns, filter, limit } => {
-                let access = AccessPlan::new(access)?;
                 let is_pure = Effects::of(filter).is_empty();
+                let exact_search = filter
+                    .as_ref()
+                    .filter(|_| is_pure)
+                    .and_then(|filter| filter_without_recheck((table, columns), access, filter))
+                    .map(|rest| {
+                        ExactSearch::new(table, (columns, &unused_columns, self.omitted.of(node)), rest)
+                    })
+                    .transpose()?;
+                let access = AccessPlan::new(access)?;
                 let scan_filter = ScanFilter::new(filter.as_ref().filter(|_| is_pure))?;
                 let reads_ahead = limit.is_none() && !self.ancestor_effects.is_unknown;
                 let pushdown = (is_pure && self.scan_roles.is_none()).then(|| {
@@ -402,7 +421,8 @@ impl Compiler<'_> {
                         *limit,
                         pushdown,
                     )
-                    .with_role(role),
+                    .with_role(role)
+                    .with_exact_search(exact_search),
                 ));
                 if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
             }

@@ -17,6 +17,7 @@ pub mod copy;
 pub mod dml;
 mod join;
 pub mod large_object;
+mod length_columns;
 pub mod node;
 mod operator;
 pub mod parallel;

@@ -28,6 +28,7 @@ use crate::dml::modify::{Assignments, apply_assignments, assigned_columns};
 use crate::dml::omitted_columns::OmittedOutputs;
 use crate::dml::pipeline::{OldRow, RowLock, delete_row, insert_row, update_row};
 use crate::dml::writer::{TableWriter, WriteOperation, WriteState};
+use crate::length_columns::{length_source, with_length_columns};
 use crate::operator::limit::eval_row_count;
 use crate::partitions::WriteTarget;
 use crate::statistics::scans::ScanCounter;
@@ -107,6 +108,8 @@ struct RowDecoder {
     row_key: Option<usize>,
     /// Output position of `xmin`.
     xid: Option<usize>,
+    /// Table position and output position of each column of which only the length is needed.
+    lengths: Vec<(usize, usize)>,
     width: usize,
 }
 
@@ -115,7 +118,12 @@ impl RowDecoder {
         let mut key: Vec<(TypeKind, Option<usize>)> =
             layout.primary().columns.iter().map(|c| (c.kind, None)).collect();
         let (mut values, mut row_key, mut xid) = (Vec::new(), None, None);
+        let mut lengths = Vec::new();
         for (out, column) in columns.iter().enumerate() {
+            if let Some(measured) = length_source(table, *column) {
+                lengths.push((measured, out));
+                continue;
+            }
             if *column >= table.columns.len() {
                 let target = if *column == table.columns.len() { &mut row_key } else { &mut xid };
                 *target = Some(out);
@@ -131,9 +139,10 @@ impl RowDecoder {
         while key.last().is_some_and(|(_, out)| out.is_none()) {
             key.pop();
         }
-        RowDecoder { key, values, row_key, xid, width: columns.len() }
+        RowDecoder { key, values, row_key, xid, lengths, width: columns.len() }
     }
 
+    /// Decodes a stored row. Its out-of-line values are left NULL.
     fn decode(&self, layout: &TableLayout, key: &[u8], value: &[u8], row: &mut Vec<Datum>) -> Result<()> {
         row.clear();
         row.resize(self.width, Datum::Null);
@@ -145,10 +154,14 @@ impl RowDecoder {
             }
         }
         if !self.values.is_empty() {
-            let reader = RowReader::new(&layout.row, value)?;
+            let reader = RowReader::new(&layout.row, StoredRow::new(value)?.inline)?;
             for (column, out) in &self.values {
                 row[*out] = reader.datum(*column)?;
             }
+        }
+        for (column, out) in &self.lengths {
+            let length = large_value::value_length(&layout.row, value, *column)?;
+            row[*out] = length.map_or(Datum::Null, |length| Datum::Int4(length as i32));
         }
         if let Some(out) = self.row_key {
             row[out] = Datum::Bytea(key.into());
@@ -168,7 +181,7 @@ impl RowDecoder {
         row: &mut Vec<Datum>,
     ) -> Result<()> {
         let stored = StoredRow::new(value)?;
-        self.decode(layout, key, stored.inline, row)?;
+        self.decode(layout, key, value, row)?;
         let is_needed = |column: usize| self.values.iter().any(|(own, _)| *own == column);
         if stored.columns(&layout.row).any(|(column, _)| is_needed(column)) {
             let mut whole = Vec::new();
@@ -229,7 +242,7 @@ impl PointPlan {
     pub fn new(plan: &QueryPlan) -> Result<Option<PointPlan>> {
         match plan.fast_path {
             None => Ok(None),
-            Some(FastPathKind::PointRead) => Self::compile_read(&plan.root),
+            Some(FastPathKind::PointRead) => Self::compile_read(&with_length_columns(&plan.root)),
             Some(FastPathKind::UpdateByKey) => Self::compile_update(&plan.root, &plan.constraints),
             Some(FastPathKind::DeleteByKey) => Self::compile_delete(&plan.root, &plan.constraints),
             Some(FastPathKind::InsertRow) => Self::compile_insert(&plan.root, &plan.constraints),
@@ -456,7 +469,8 @@ impl PointUpdate {
         let mut new = apply_assignments(&self.assignments, &row[..width], row, cx).await?;
         let mut state = WriteState::new(false);
         let old = OldRow { key, values: &row[..width], lock: RowLock::Newest { member: None, stored } };
-        update_row(cx, &mut state, &self.writer, old, &mut new).await?;
+        let retained = self.writer.retained_columns(row, cx.eval)?;
+        update_row(cx, &mut state, &self.writer, old, &mut new, &retained).await?;
         if let Some(foreign_keys) = &self.foreign_keys {
             foreign_keys.run_checks(cx, &mut state.events).await?;
         }

@@ -34,6 +34,57 @@ fn with_client<F: Future<Output = ()> + Send + 'static>(test: impl FnOnce(Client
     with_node(1, |_, node| test(Client::new(&node, 1)));
 }
 
+#[test]
+fn range_with_one_unknown_end_is_selective() {
+    with_client(|mut client| async move {
+        let setup = "CREATE TABLE r (id int PRIMARY KEY, n int, note int); CREATE INDEX ON r (n);
+                     INSERT INTO r SELECT g, g, g FROM generate_series(1, 5000) g; ANALYZE r";
+        client.sql(setup).await;
+        client.sql("SET plan_cache_mode = force_generic_plan").await;
+        client.sql("PREPARE q(int) AS SELECT note FROM r WHERE n BETWEEN 10 AND $1").await;
+        let plan = client.sql("EXPLAIN EXECUTE q(20)").await.concat();
+        assert!(plan.contains("r_n_idx"), "{plan}");
+    });
+}
+
+/// A lookup join reads the short spans of many left rows together, and the others one at a time.
+#[test]
+fn lookup_join_finds_the_rows_of_short_long_and_written_spans() {
+    with_client(|mut client| async move {
+        client
+            .sql(
+                "CREATE TABLE child (id int PRIMARY KEY, parent int, note int);
+                 CREATE INDEX ON child (parent);
+                 INSERT INTO child SELECT g, CASE WHEN g > 1000 THEN 7 ELSE g / 3 * 2 END, g
+                   FROM generate_series(1, 6000) g;
+                 CREATE TABLE probe AS SELECT g, nullif(g * 37 % 700, 5) AS k FROM generate_series(1, 900) g;
+                 ANALYZE",
+            )
+            .await;
+        for change in [
+            "SELECT",
+            "BEGIN; DELETE FROM child WHERE id % 50 = 0",
+            "UPDATE child SET parent = 9 WHERE id < 9",
+        ] {
+            client.sql(change).await;
+            // The first is read from the index alone.
+            for column in ["id", "note"] {
+                let query = |key: &str| {
+                    format!(
+                        "SELECT g, count({column}), sum({column}) FROM probe LEFT JOIN child ON {key} = k GROUP BY g ORDER BY g"
+                    )
+                };
+                client.sql("RESET enable_hashjoin").await;
+                let expected = client.sql(&query("parent + 0")).await;
+                client.sql("SET enable_hashjoin = off").await;
+                let plan = client.sql(&format!("EXPLAIN {}", query("parent"))).await.concat();
+                assert!(plan.contains("Lookup"), "{plan}");
+                assert_eq!(client.sql(&query("parent")).await, expected);
+            }
+        }
+    });
+}
+
 /// Selective conditions on the table `t` of `SETUP`.
 const CONDITIONS: &[&str] = &[
     "id = 77",

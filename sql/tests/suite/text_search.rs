@@ -66,6 +66,14 @@ fn intersections_of_common_and_rare_terms_agree_with_a_sequential_scan() {
             "words @@ 'rare1 | third2 & part1'",
             "words @@ '(rare1 | rare2) & (third0 | third1)'",
             "words @@ 'rare9:* & part1'",
+            "words @@ 'rare1 | rare2' AND k % 3 = 0",
+            "words @@ 'rare1' AND words @@ 'third1'",
+            "words @@ 'third1 & rare7'",
+            "words @@ 'rare1 & (third1 | third2)'",
+            "words @@ 'rare1 <-> third1'",
+            "tags = '{rare1,third1}'",
+            "tags @> '{rare1,NULL}'",
+            "'rare1' = ANY (tags)",
             "tags @> '{all,rare99}'",
             "tags @> '{all,third0}'",
             "tags && '{rare1,part1,none}'",
@@ -83,16 +91,18 @@ fn intersections_of_common_and_rare_terms_agree_with_a_sequential_scan() {
 proptest! {
     #[test]
     fn parsing_for_a_query_keeps_the_lexemes_that_it_mentions(
-        lexemes in prop::collection::vec(("[ab' \\\\:é]{1,3}", 0..3_u16), 0..12),
+        lexemes in prop::collection::vec(("[ab' \\\\:é]{1,3}", 0..3_u16), 0..120),
         (word, is_prefix) in ("[ab' \\\\:é]{1,2}", any::<bool>()),
     ) {
         let lexeme = |(word, count): (String, u16)| Lexeme {
             word,
-            positions: (1..=count).map(|position| LexemePosition { position, weight: 1 }).collect(),
+            positions: (1..=count).map(|position| LexemePosition { position: position * 99, weight: position as u8 - 1 }).collect(),
         };
         let document = TsVectorData::new(lexemes.into_iter().map(lexeme).collect());
         let query = TsQueryExpr::Word { word: word.clone(), weights: 0, is_prefix };
-        let part = TsVectorData::parse_for(&document.to_string(), &query).unwrap();
+        let part = TsVectorData::parse_for(&document.to_string(), &query);
+        prop_assert_eq!(&TsVectorData::from_canonical(&document.to_string()), &document);
+        prop_assert_eq!(&TsVectorData::parse(&document.to_string()).unwrap(), &document);
         let mentioned = |lexemes: Vec<Lexeme>| -> Vec<Lexeme> {
             lexemes.into_iter().filter(|own| own.word == word || is_prefix && own.word.starts_with(&word)).collect()
         };

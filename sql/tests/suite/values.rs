@@ -1,7 +1,7 @@
 //! Property tests of value ordering, hashing and key encoding, and of merging partial aggregates.
 
 use cairn_kv::encoding::Direction;
-use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermKind, extract_query_terms, extract_terms};
+use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermKind, TermSearch, extract_terms};
 use cairn_sql_catalog::rowenc::value::{decode_datum, encode_datum};
 use cairn_sql_expr::EvalContext;
 use cairn_sql_expr::func::aggregate::{Aggregate, AggregateKind};
@@ -193,7 +193,7 @@ proptest! {
         let (whole, part) = (parse_value(&whole, kind), parse_value(&part, kind));
         let (Datum::Jsonb(a), Datum::Jsonb(b)) = (&whole, &part) else { unreachable!("both values are jsonb") };
         if contains(a.root(), b.root()) {
-            let wanted = extract_query_terms(&part, kind, SearchStrategy::Contains);
+            let wanted = TermSearch::new(&part, kind, SearchStrategy::Contains).terms;
             prop_assert!(wanted.is_subset(&extract_terms(&whole, TermKind::Values)));
             prop_assert!(wanted.is_subset(&extract_terms(&whole, TermKind::ValuesAndKeys)));
         }

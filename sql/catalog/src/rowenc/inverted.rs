@@ -1,19 +1,19 @@
 //! Inverted (GIN) indexes. A row has one entry for each *term* extracted from its value, so that
 //! rows can be found by the contents of their documents, arrays and texts.
 //!
-//! Terms are short; long ones are replaced by a hash. Matching terms do not prove that a row
-//! matches, so a scan always rechecks the value. Every non-NULL value also has the term [`ANY`],
-//! which is searched if the query yields no more specific term.
+//! Terms are short; long ones are replaced by a hash. Matching terms often do not prove that a row
+//! matches, and a scan then rechecks the value ([`TermSearch::is_exact`]). Every non-NULL value
+//! also has the term [`ANY`], which is searched if the query yields no more specific term.
 
 use std::collections::BTreeSet;
 
 use cairn_kv::encoding::{self, Direction};
-use cairn_sql_expr::func::contrib::pg_trgm::{Trigram, like_pattern_trigrams, trigrams};
+use cairn_sql_expr::func::contrib::pg_trgm::{Trigram, like_pattern_trigrams, trigram_sequence};
 use cairn_sql_types::hstore::{Hstore, Pair};
 use cairn_sql_types::jsonb::{self, JsonbRef, JsonbValue};
 use cairn_sql_types::key::put_key;
-use cairn_sql_types::text_search::{TsQueryExpr, TsVectorData};
-use cairn_sql_types::{Datum, TypeKind, jsonpath};
+use cairn_sql_types::text_search::{self, TsQueryExpr};
+use cairn_sql_types::{Datum, TypeKind, interrupt, jsonpath};
 use ring::digest::{Context, Digest, SHA256};
 
 use super::jsonpath_terms::{existence_terms, predicate_terms};
@@ -112,22 +112,6 @@ impl SearchStrategy {
         })
     }
 
-    /// Returns true if a row must have all search terms of the query `value`, and false if one is
-    /// enough.
-    pub fn needs_all(self, value: &Datum) -> bool {
-        match self {
-            SearchStrategy::Contains
-            | SearchStrategy::AllKeys
-            | SearchStrategy::Like
-            | SearchStrategy::ILike => true,
-            SearchStrategy::Matches => {
-                let query = value.as_str().and_then(|query| TsQueryExpr::parse(query).ok()?);
-                query.is_some_and(|query| !query.common_words().is_empty())
-            }
-            _ => false,
-        }
-    }
-
     /// Returns true if the search is for keys and not for values.
     pub fn is_for_keys(self) -> bool {
         matches!(self, SearchStrategy::Key | SearchStrategy::AnyKey | SearchStrategy::AllKeys)
@@ -183,43 +167,68 @@ fn element_term(element: &Datum, kind: TypeKind) -> Vec<u8> {
     hash_if_long(term)
 }
 
-fn trigram_terms(trigrams: BTreeSet<Trigram>) -> impl Iterator<Item = Vec<u8>> {
-    trigrams.into_iter().map(|trigram| [&[TRIGRAM], String::from_iter(trigram).as_bytes()].concat())
+fn put_trigram(term: &mut Vec<u8>, trigram: Trigram) {
+    term.push(TRIGRAM);
+    for letter in trigram {
+        term.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+    }
 }
 
-/// Extracts the terms of a non-NULL value.
+/// Returns the distinct terms of a non-NULL value.
 pub fn extract_terms(value: &Datum, term_kind: TermKind) -> BTreeSet<Vec<u8>> {
-    let mut terms = BTreeSet::from([vec![ANY]]);
+    let mut terms = BTreeSet::new();
+    for_each_term(value, term_kind, &mut |term| {
+        terms.insert(term.to_vec());
+    });
+    terms
+}
+
+/// Passes the terms of a non-NULL value to `found`, in any order and possibly more than once.
+pub(super) fn for_each_term(value: &Datum, term_kind: TermKind, found: &mut dyn FnMut(&[u8])) {
+    found(&[ANY]);
     if let TermKind::Scalar(kind) = term_kind {
-        terms.insert(element_term(value, kind));
-        return terms;
+        return found(&element_term(value, kind));
     }
+    let mut term = Vec::with_capacity(MAX_TERM_BYTES);
+    let mut found_string = |tag: u8, string: &str| {
+        term.clear();
+        term.push(tag);
+        term.extend_from_slice(string.as_bytes());
+        if term.len() <= MAX_TERM_BYTES { found(&term) } else { found(&hash_if_long(term.clone())) }
+    };
     match value {
         Datum::Jsonb(document) => {
             let root = document.root();
             if term_kind == TermKind::ValuesAndKeys {
-                terms.extend(top_level_keys(root).map(key_term));
+                top_level_keys(root).for_each(|key| found_string(KEY, key));
             }
-            for_each_leaf_term(root, &mut vec![LEAF], None, &mut |term| {
-                terms.insert(term);
-            });
+            term.clear();
+            term.push(LEAF);
+            for_each_leaf_term(root, &mut term, None, found);
         }
         Datum::Array(array) => {
             let elements = array.items.iter().filter(|element| !element.is_null());
-            terms.extend(elements.map(|element| element_term(element, array.element)));
+            elements.for_each(|element| found(&element_term(element, array.element)));
         }
-        Datum::Text(text) if term_kind == TermKind::Trigrams => terms.extend(trigram_terms(trigrams(text))),
+        Datum::Text(text) if term_kind == TermKind::Trigrams => {
+            for trigram in trigram_sequence(text) {
+                interrupt::checkpoint();
+                term.clear();
+                put_trigram(&mut term, trigram);
+                found(&term);
+            }
+        }
         Datum::Text(pairs) if term_kind == TermKind::HstorePairs => {
-            let hstore = Hstore::parse(pairs).unwrap_or_default();
-            terms.extend(hstore.pairs.iter().flat_map(|pair| [key_term(&pair.0), pair_term(pair)]));
+            for pair in &Hstore::parse(pairs).unwrap_or_default().pairs {
+                found(&key_term(&pair.0));
+                found(&pair_term(pair));
+            }
         }
         Datum::Text(document) => {
-            let words = TsVectorData::parse(document).unwrap_or_default();
-            terms.extend(words.0.iter().map(|lexeme| word_term(&lexeme.word)));
+            text_search::stored_lexemes(document).for_each(|lexeme| found_string(WORD, &lexeme.word));
         }
         _ => {}
     }
-    terms
 }
 
 /// Returns the strings that the `?` operator tests.
@@ -239,7 +248,7 @@ fn for_each_leaf_term(
     node: JsonbRef<'_>,
     path: &mut Vec<u8>,
     hash: Option<&Context>,
-    found: &mut dyn FnMut(Vec<u8>),
+    found: &mut dyn FnMut(&[u8]),
 ) {
     match node.value() {
         JsonbValue::Object(object) => {
@@ -254,7 +263,17 @@ fn for_each_leaf_term(
         JsonbValue::Array(array) => {
             array.iter().for_each(|element| for_each_leaf_term(element, path, hash, found))
         }
-        _ => found(leaf_term(node, path, hash)),
+        _ => {
+            // Most terms are short, and can be built at the end of the path.
+            let length = path.len();
+            jsonb::put_key(node, path);
+            if path.len() <= MAX_TERM_BYTES {
+                found(path);
+            } else {
+                found(&leaf_term(node, &path[..length], hash));
+            }
+            path.truncate(length);
+        }
     }
 }
 
@@ -293,11 +312,82 @@ fn path_hash(path: &[u8], length: usize, before: Option<&Context>) -> Option<Box
 /// ones.
 const MAX_REQUIRED_TERMS: usize = 3;
 
-/// Returns the terms to search for, given a query value of type `kind`. An empty set means that
-/// nothing can match.
-pub fn extract_query_terms(value: &Datum, kind: TypeKind, search: SearchStrategy) -> BTreeSet<Vec<u8>> {
-    let mut found: BTreeSet<Vec<u8>> = match (search, value) {
-        (_, Datum::Null) => return BTreeSet::new(),
+/// The terms that a scan reads for a query value.
+#[derive(Debug, Default)]
+pub struct TermSearch {
+    /// Empty if nothing can match.
+    pub terms: BTreeSet<Vec<u8>>,
+    /// Whether a row must have all terms. Otherwise one is enough.
+    pub needs_all: bool,
+    /// Whether every row with these terms satisfies the operator of the search strategy, so that
+    /// it needs no recheck.
+    pub is_exact: bool,
+}
+
+impl TermSearch {
+    /// Extracts the terms of a query value of type `kind`.
+    pub fn new(value: &Datum, kind: TypeKind, strategy: SearchStrategy) -> TermSearch {
+        let mut search = match (strategy, value) {
+            (_, Datum::Null) => return TermSearch::default(),
+            (SearchStrategy::Matches, Datum::Text(query)) => match text_search::parse_query_cached(query) {
+                Ok(Some(query)) => TermSearch::for_text_query(&query),
+                _ => return TermSearch::default(),
+            },
+            _ => TermSearch {
+                terms: query_terms(value, kind, strategy),
+                needs_all: matches!(
+                    strategy,
+                    SearchStrategy::Contains
+                        | SearchStrategy::AllKeys
+                        | SearchStrategy::Like
+                        | SearchStrategy::ILike
+                ),
+                is_exact: terms_decide(value, kind, strategy),
+            },
+        };
+        if search.needs_all && search.terms.is_empty() {
+            search.terms.insert(vec![ANY]);
+        }
+        // Keep the longest terms, which are probably the most selective.
+        if search.needs_all && search.terms.len() > MAX_REQUIRED_TERMS {
+            let mut terms: Vec<Vec<u8>> = search.terms.into_iter().collect();
+            terms.sort_by_key(Vec::len);
+            search.terms = terms.split_off(terms.len() - MAX_REQUIRED_TERMS).into_iter().collect();
+            search.is_exact = false;
+        }
+        search.is_exact &= !search.terms.iter().any(|term| matches!(term[0], ANY | HASH));
+        search
+    }
+
+    fn for_text_query(query: &TsQueryExpr) -> TermSearch {
+        let common = query.common_words();
+        let needs_all = !common.is_empty();
+        let terms = match if needs_all { Some(common) } else { query.required_words() } {
+            Some(words) => words.into_iter().map(word_term).collect(),
+            None => BTreeSet::from([vec![ANY]]),
+        };
+        // The index has neither weights nor positions, and a scan applies a single operator.
+        let mut is_exact = true;
+        query.visit(&mut |part| {
+            is_exact &= match part {
+                TsQueryExpr::Word { weights, is_prefix, .. } => *weights == 0 && !is_prefix,
+                TsQueryExpr::And(..) => needs_all,
+                TsQueryExpr::Or(..) => !needs_all,
+                TsQueryExpr::Not(_) | TsQueryExpr::Phrase(..) => false,
+            }
+        });
+        TermSearch { terms, needs_all, is_exact }
+    }
+
+    /// Returns whether the query value has no specific terms, so that a scan visits every row.
+    pub fn visits_all_rows(&self) -> bool {
+        self.terms.contains(&[ANY][..])
+    }
+}
+
+/// Returns all terms of a non-NULL query value other than a `tsquery`.
+fn query_terms(value: &Datum, kind: TypeKind, strategy: SearchStrategy) -> BTreeSet<Vec<u8>> {
+    match (strategy, value) {
         (SearchStrategy::Contains | SearchStrategy::Overlaps, value) => {
             let term_kind = if kind == TypeKind::Hstore { TermKind::HstorePairs } else { TermKind::Values };
             let mut found = extract_terms(value, term_kind);
@@ -305,45 +395,38 @@ pub fn extract_query_terms(value: &Datum, kind: TypeKind, search: SearchStrategy
             found
         }
         (SearchStrategy::Element, value) => BTreeSet::from([element_term(value, kind)]),
-        (SearchStrategy::Matches, Datum::Text(query)) => match TsQueryExpr::parse(query) {
-            Ok(Some(query)) if search.needs_all(value) => {
-                query.common_words().into_iter().map(word_term).collect()
-            }
-            Ok(Some(query)) => match query.required_words() {
-                Some(words) => words.into_iter().map(word_term).collect(),
-                None => BTreeSet::from([vec![ANY]]),
-            },
-            _ => BTreeSet::new(),
-        },
         (SearchStrategy::PathExists | SearchStrategy::PathMatches, path) => {
             let extract =
-                if search == SearchStrategy::PathExists { existence_terms } else { predicate_terms };
+                if strategy == SearchStrategy::PathExists { existence_terms } else { predicate_terms };
             let path = path.as_str().and_then(|path| jsonpath::parse_cached(path).ok());
             let terms = path.and_then(|path| extract(&path.root, None));
             terms.unwrap_or_else(|| vec![vec![ANY]]).into_iter().collect()
         }
         (SearchStrategy::Like | SearchStrategy::ILike, Datum::Text(pattern)) => {
-            trigram_terms(like_pattern_trigrams(pattern)).collect()
+            let term = |trigram| {
+                let mut term = Vec::new();
+                put_trigram(&mut term, trigram);
+                term
+            };
+            like_pattern_trigrams(pattern).into_iter().map(term).collect()
         }
         (SearchStrategy::Key, Datum::Text(key)) => BTreeSet::from([key_term(key)]),
         (_, Datum::Array(keys)) => keys.items.iter().filter_map(Datum::as_str).map(key_term).collect(),
         _ => BTreeSet::new(),
-    };
-    if search.needs_all(value) {
-        if found.is_empty() {
-            return BTreeSet::from([vec![ANY]]);
-        }
-        // Keep the longest terms, which are probably the most selective.
-        if found.len() > MAX_REQUIRED_TERMS {
-            let mut terms: Vec<Vec<u8>> = found.into_iter().collect();
-            terms.sort_by_key(Vec::len);
-            found = terms.split_off(terms.len() - MAX_REQUIRED_TERMS).into_iter().collect();
-        }
     }
-    found
 }
 
-/// Returns whether a query value has no specific terms, so that a search visits every row.
-pub fn searches_all_rows(value: &Datum, kind: TypeKind, search: SearchStrategy) -> bool {
-    extract_query_terms(value, kind, search).contains(&[ANY][..])
+/// Returns whether the result of [`query_terms`] says everything about the value that the operator
+/// tests. That excludes the structure of a document, the order of trigrams, and NULL elements.
+fn terms_decide(value: &Datum, kind: TypeKind, strategy: SearchStrategy) -> bool {
+    use TypeKind as Kind;
+    // Values of these types are equal exactly if their keys are.
+    let is_simple =
+        |kind| matches!(kind, Kind::Int2 | Kind::Int4 | Kind::Int8 | Kind::Uuid | Kind::Text | Kind::Varchar);
+    match (strategy, value) {
+        (SearchStrategy::Key, _) => true,
+        (SearchStrategy::Element, _) => is_simple(kind),
+        (_, Datum::Array(array)) => is_simple(array.element) && !array.items.iter().any(Datum::is_null),
+        _ => false,
+    }
 }

@@ -12,7 +12,7 @@ use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, TypeK
 use smallvec::SmallVec;
 
 use super::bucket::{BUCKET_BYTES, BucketRule, IndexStorage, bucket_of_element, row_id_in_bucket};
-use super::inverted::{TermKind, extract_terms};
+use super::inverted::{TermKind, extract_terms, for_each_term};
 use super::key::{self, PREFIX_LEN};
 use super::row::{KeyColumn, RowLayout};
 use super::value::min_encoded_size;
@@ -382,10 +382,7 @@ impl IndexLayout {
         // A row can have thousands of keys, so they share one allocation.
         let (mut keys, mut bounds) = (Vec::new(), Vec::new());
         for (n, part) in parts.iter().enumerate() {
-            let value = match part.column {
-                Some(position) => Cow::Borrowed(&row[position]),
-                None => Cow::Owned(computed_value(programs, n, row)?),
-            };
+            let value = part.value(programs, n, row)?;
             if self.is_vector {
                 let key =
                     VectorKey::Pending { fingerprint: fingerprint(&value), primary_key }.encode(self.id);
@@ -406,6 +403,38 @@ impl IndexLayout {
         }
         let keys = Bytes::from(keys);
         Ok(Some(bounds.into_iter().map(|bounds| keys.slice(bounds)).collect()))
+    }
+
+    /// Passes the keys of [`IndexLayout::inverted_keys`] to `found` without the primary key, in any
+    /// order and possibly more than once. The index must not be a vector index.
+    pub(super) fn for_each_term_prefix(
+        &self,
+        row: &[Datum],
+        text: &TextContext,
+        found: &mut dyn FnMut(&[u8]),
+    ) -> Result<()> {
+        let programs = self.computed(text)?;
+        let programs = programs.as_ref();
+        if !has_entry(programs, row)? {
+            return Ok(());
+        }
+        let mut prefix = Vec::with_capacity(64);
+        prefix.extend_from_slice(&key::index_prefix(self.id));
+        for (n, part) in self.inverted.iter().flatten().enumerate() {
+            let value = part.value(programs, n, row)?;
+            if value.is_null() {
+                continue;
+            }
+            interrupt::catch(|| {
+                for_each_term(&value, part.term_kind, &mut |term| {
+                    prefix.truncate(PREFIX_LEN);
+                    put_term(&mut prefix, n, term);
+                    found(&prefix);
+                });
+                Ok(())
+            })?;
+        }
+        Ok(())
     }
 
     /// Returns the value that a vector index has for a row, or `None` if its predicate excludes it.
@@ -513,6 +542,21 @@ impl IndexLayout {
             EntryKind::Unique => Bytes::copy_from_slice(primary_key),
             EntryKind::Plain | EntryKind::Absent => Bytes::new(),
         }
+    }
+}
+
+impl InvertedColumn {
+    /// Returns the indexed value of a row. This is column `n` of the index.
+    fn value<'a>(
+        &self,
+        programs: Option<&ReadyPrograms<'_>>,
+        n: usize,
+        row: &'a [Datum],
+    ) -> Result<Cow<'a, Datum>> {
+        Ok(match self.column {
+            Some(position) => Cow::Borrowed(&row[position]),
+            None => Cow::Owned(computed_value(programs, n, row)?),
+        })
     }
 }
 

@@ -21,6 +21,7 @@ pub mod key;
 pub mod large_object;
 pub mod large_value;
 pub mod layout;
+pub mod posting_lists;
 pub mod row;
 pub mod size;
 pub mod value;

@@ -4,7 +4,8 @@
 //! [`BulkLoader`] loads new rows into a table that the same transaction has created.
 //!
 //! Entries are encoded and sorted in *parts* on background tasks. The parts that fit in memory form
-//! a *run*, which is merged and written in *chunks* of one command each.
+//! a *run*, which is merged and written in *chunks* of one command each. The entries of
+//! inverted indexes are kept as posting lists until they are written.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use cairn_kv::effects::BulkLoad;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch, EntryMerge, SortedEntries};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
+use cairn_sql_catalog::rowenc::posting_lists::{PostingBatch, PostingMerge, SortedPostings};
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_exec::dml::load::{BulkLoader, CHUNK_BYTES, LoadReceiver, MAX_IN_FLIGHT, spawn_load};
 use cairn_sql_exec::dml::writer::describe_key;
@@ -33,9 +35,9 @@ use crate::SchemaChanges;
 const PART_ROWS: usize = 32_768;
 const PART_BYTES: usize = 8 << 20;
 
-/// Estimated ratio of the size of a row's inverted index entries to the size of the row. It is
-/// large because each term repeats the row's key.
-const INVERTED_EXPANSION: usize = 32;
+/// Estimated ratio of the memory that a row's terms take before they are sorted to the size of the
+/// row, if few of them repeat.
+const INVERTED_EXPANSION: usize = 8;
 
 /// Builds some indexes of a table. Background tasks encode and sort the entries in parts while more
 /// rows are read. When the memory limit is reached, the parts are merged and written in chunks,
@@ -63,9 +65,10 @@ pub struct IndexBuilder<'a> {
     /// row's number in the run.
     run_rows: u64,
     /// Parts being sorted, oldest first.
-    sorting: VecDeque<oneshot::Receiver<Result<SortedEntries>>>,
+    sorting: VecDeque<oneshot::Receiver<Result<(SortedEntries, SortedPostings)>>>,
     parts: Vec<SortedEntries>,
-    /// Memory used by `parts` and `rows`.
+    postings: Vec<SortedPostings>,
+    /// Memory used by `parts`, `postings` and `rows`.
     bytes: usize,
     /// The rows of the current run, for reporting duplicate keys. Kept only if an index is unique
     /// and the primary index, which would contain them, is not being built.
@@ -90,7 +93,9 @@ pub enum Destination {
 /// Encodes rows as entries of the indexes being built. Shared with the sort tasks.
 struct EntryEncoder {
     layout: TableLayout,
+    /// The positions of the ordered indexes, and those of the inverted ones.
     positions: Vec<usize>,
+    inverted: Vec<usize>,
     /// The table position of each column in the input batches.
     columns: Vec<usize>,
     /// The transaction id to store in the rows.
@@ -162,8 +167,10 @@ impl<'a> IndexBuilder<'a> {
             positions.iter().partition(|position| table.indexes[**position].method.is_vector());
         let vector_index = |position: usize| (position, SegmentBuilder::new(table, &table.indexes[position]));
         let unique = positions.iter().any(|position| table.indexes[*position].unique);
-        let is_inverted = positions.iter().any(|position| table.indexes[*position].is_inverted());
-        let part_bytes = PART_BYTES.min(memory / 4) / if is_inverted { INVERTED_EXPANSION } else { 1 };
+        let (inverted, positions): (Vec<usize>, Vec<usize>) =
+            positions.iter().partition(|position| table.indexes[**position].is_inverted());
+        let part_bytes =
+            PART_BYTES.min(memory / 4) / if inverted.is_empty() { 1 } else { INVERTED_EXPANSION };
         let rows = (unique && !positions.contains(&0)).then(Vec::new);
         let (layout, columns) = (TableLayout::new(table), columns.to_vec());
         IndexBuilder {
@@ -172,6 +179,7 @@ impl<'a> IndexBuilder<'a> {
             encoder: Arc::new(EntryEncoder {
                 layout,
                 positions,
+                inverted,
                 columns,
                 xid: eval.xid(),
                 text: eval.text.clone(),
@@ -187,6 +195,7 @@ impl<'a> IndexBuilder<'a> {
             run_rows: 0,
             sorting: VecDeque::new(),
             parts: Vec::new(),
+            postings: Vec::new(),
             bytes: 0,
             rows,
             runs: 0,
@@ -199,7 +208,7 @@ impl<'a> IndexBuilder<'a> {
     /// Adds a batch of rows.
     pub async fn add(&mut self, txn: &mut Txn, batch: Batch) -> Result<()> {
         self.add_vectors(txn, &batch).await?;
-        if self.encoder.positions.is_empty() {
+        if self.encoder.positions.is_empty() && self.encoder.inverted.is_empty() {
             return Ok(());
         }
         let bytes = batch.memory();
@@ -259,9 +268,10 @@ impl<'a> IndexBuilder<'a> {
     /// Waits for the oldest part that is being sorted.
     async fn take_part(&mut self) -> Result<()> {
         let Some(outcome) = self.sorting.pop_front() else { return Ok(()) };
-        let part = outcome.await.map_err(|_| node_stopping_error())??;
-        self.bytes += part.bytes();
+        let (part, postings) = outcome.await.map_err(|_| node_stopping_error())??;
+        self.bytes += part.bytes() + postings.bytes();
         self.parts.push(part);
+        self.postings.push(postings);
         Ok(())
     }
 
@@ -291,6 +301,12 @@ impl<'a> IndexBuilder<'a> {
             merge.pack(CHUNK_BYTES).map_err(|entry| self.duplicate_key_error(entry, &run))?
         {
             self.write_chunk(txn, entries, may_exist, &run).await?;
+        }
+        // These come second, so that a duplicate primary key has been reported.
+        let postings = std::mem::take(&mut self.postings);
+        let mut merge = PostingMerge::new(&postings);
+        while let Some(entries) = merge.pack(CHUNK_BYTES) {
+            self.write_chunk(txn, entries, false, &run).await?;
         }
         Ok(())
     }
@@ -428,12 +444,13 @@ impl EntryEncoder {
 
     /// Encodes and sorts the entries for some rows, which are tagged with numbers starting at
     /// `first`.
-    fn sort(&self, batches: &[Batch], first: u64) -> Result<SortedEntries> {
+    fn sort(&self, batches: &[Batch], first: u64) -> Result<(SortedEntries, SortedPostings)> {
         let rows: usize = batches.iter().map(|batch| batch.rows).sum();
         let (count, bytes) = (rows * self.positions.len(), batches.iter().map(Batch::memory).sum::<usize>());
         // Allow 32 extra bytes per entry for the key prefix and the columns that make the key
         // unique.
-        let mut entries = EntryBatch::with_capacity(count, bytes + count * 32);
+        let mut entries = EntryBatch::with_capacity(count, if count > 0 { bytes + count * 32 } else { 0 });
+        let mut postings = PostingBatch::default();
         let mut row = vec![Datum::Null; self.layout.row.width()];
         let mut tag = first;
         for batch in batches {
@@ -446,10 +463,13 @@ impl EntryEncoder {
                     (self.xid, &self.text),
                     tag,
                 )?;
+                if !self.inverted.is_empty() {
+                    postings.add(&self.layout, &self.inverted, &row, &self.text)?;
+                }
                 tag += 1;
             }
         }
-        Ok(entries.sort())
+        Ok((entries.sort(), postings.sort()))
     }
 }
 

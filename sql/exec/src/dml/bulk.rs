@@ -101,7 +101,10 @@ impl InsertBuffer {
         for key in self.entries.take_vector_entries(&writer.layout) {
             Box::pin(txn.put(key, Bytes::new())).await.map_err(|error| (None, error.into()))?;
         }
-        let should_buffer = txn.should_buffer(self.entries.len(), self.entries.stored_bytes());
+        let should_buffer = match &self.loader {
+            Some(loader) => loader.should_buffer(txn, self.entries.len()),
+            None => txn.should_buffer(self.entries.len(), self.entries.stored_bytes()),
+        };
         let sorted = self.entries.sort();
         let violation = |entry: &BatchEntry| {
             let row = sorted.row(&writer.layout, entry.tag);
@@ -115,8 +118,8 @@ impl InsertBuffer {
             return Err(violation(entry));
         }
         let written = match &mut self.loader {
+            _ if should_buffer => insert_buffered(txn, writer, &sorted).await,
             Some(loader) => loader.write(txn, &sorted, writer.has_unique_keys()).await,
-            None if should_buffer => insert_buffered(txn, writer, &sorted).await,
             None => txn.insert_new(sorted.writes()).await,
         };
         match written {
@@ -153,7 +156,10 @@ async fn insert_buffered(
         if is_unique(entry) && txn.is_duplicate_key(&key).await? {
             return Err(TxnError::Exists { key });
         }
-        txn.put(key, value).await?;
+        match entry.index() {
+            0 => txn.put(key, value).await?,
+            index => writer.put_new_entry(txn, index, key, value).await?,
+        }
     }
     txn.finish_expected_locks().await
 }
@@ -245,8 +251,19 @@ pub(crate) struct PendingChanges {
     bulk: ChangeBuffer,
 }
 
-/// The old values, key and new values of a row. `None` means that the row is deleted.
-type QueuedChange = (Vec<Datum>, Vec<u8>, Option<Vec<Datum>>);
+/// The owned form of a [`RowModification`].
+struct QueuedChange {
+    old: Vec<Datum>,
+    key: Vec<u8>,
+    new: Option<Vec<Datum>>,
+    retained: Vec<usize>,
+}
+
+impl QueuedChange {
+    fn as_change(&self) -> RowModification<'_> {
+        RowModification { old: &self.old, key: &self.key, new: self.new.as_deref(), retained: &self.retained }
+    }
+}
 
 /// Size of the queued values at which the statement switches to bulk writes, even with few rows.
 pub(crate) const BULK_THRESHOLD_BYTES: usize = 1 << 20;
@@ -275,18 +292,18 @@ impl PendingChanges {
                 && has_chunks(cx.txn, writer.layout.primary().storage()).await?;
         }
         if !self.has_chunks && !std::mem::replace(&mut self.is_bulk, true) {
-            for (old, key, new) in std::mem::take(&mut self.queued) {
-                self.add_to_bulk(cx, writer, RowModification { old: &old, key: &key, new: new.as_deref() })
-                    .await?;
+            for queued in std::mem::take(&mut self.queued) {
+                self.add_to_bulk(cx, writer, queued.as_change()).await?;
             }
         }
         Box::pin(self.write_queued(cx, writer, state)).await
     }
 
-    fn enqueue(&mut self, RowModification { old, key, new }: RowModification<'_>) {
+    fn enqueue(&mut self, RowModification { old, key, new, retained }: RowModification<'_>) {
         let values = old.iter().chain(new.into_iter().flatten());
         self.bytes += values.map(|value| size_of::<Datum>() + value.heap_size()).sum::<usize>();
-        self.queued.push((old.to_vec(), key.to_vec(), new.map(<[Datum]>::to_vec)));
+        let (old, key, new) = (old.to_vec(), key.to_vec(), new.map(<[Datum]>::to_vec));
+        self.queued.push(QueuedChange { old, key, new, retained: retained.to_vec() });
     }
 
     /// Buffers the deletion of a batch of rows by key alone, and returns their number. Returns
@@ -311,7 +328,7 @@ impl PendingChanges {
         writer: &TableWriter,
         change: RowModification<'_>,
     ) -> Result<()> {
-        let RowModification { old, key, new } = change;
+        let RowModification { old, key, new, .. } = change;
         let is_added = match new {
             Some(new) => self.bulk.update(writer, (old, key), new, cx.eval)?,
             None => self.bulk.delete(writer, old, key, &cx.eval.text)?,
@@ -347,15 +364,14 @@ impl PendingChanges {
     ) -> Result<()> {
         if self.queued.len() > 1 && cx.txn.should_prefetch() {
             let mut locks = ExpectedLocks::default();
-            for (old, key, new) in &self.queued {
-                locks.add_change(writer, RowModification { old, key, new: new.as_deref() }, cx.eval);
+            for queued in &self.queued {
+                locks.add_change(writer, queued.as_change(), cx.eval);
             }
             locks.declare(cx.txn);
         }
         self.bytes = 0;
-        for (old, key, new) in std::mem::take(&mut self.queued) {
-            lock_and_write(cx, state, writer, RowModification { old: &old, key: &key, new: new.as_deref() })
-                .await?;
+        for queued in std::mem::take(&mut self.queued) {
+            lock_and_write(cx, state, writer, queued.as_change()).await?;
         }
         Ok(())
     }

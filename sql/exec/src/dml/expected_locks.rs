@@ -67,7 +67,7 @@ impl ExpectedLocks {
         change: RowModification<'_>,
         eval: &EvalContext,
     ) {
-        let RowModification { old, key, new } = change;
+        let RowModification { old, key, new, .. } = change;
         self.add_row(Bytes::copy_from_slice(key), writer.change_lock_strength(old, new));
         let (old_keys, new_keys) = (
             writer.unique_keys(old, &eval.text),
@@ -113,11 +113,11 @@ impl ExpectedLocks {
                     row[*column] = value;
                 }
             }
-            target.writer.compute_generated(new.insert(to_stored(row)), eval).ok()?;
+            target.recompute_generated(new.insert(to_stored(row)), eval).ok()?;
         }
         self.add_change(
             target.writer,
-            RowModification { old: &to_stored(old.to_vec()), key, new: new.as_deref() },
+            RowModification { old: &to_stored(old.to_vec()), key, new: new.as_deref(), retained: &[] },
             eval,
         );
         Some(())

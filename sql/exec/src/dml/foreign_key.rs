@@ -45,13 +45,15 @@ use self::prefetch::prefetch_children;
 use super::event_queue::{EventQueue, QueuedEvent};
 use super::expected_locks::ExpectedLocks;
 use super::modify::{Assignments, apply_assignments, assigned_columns};
+use super::omitted_columns::omitted_by_cascade;
 use super::pipeline::{OldRow, RowLock, delete_row, update_row};
 use super::triggers::{AfterTriggerEvent, DeferredTrigger, StatementTriggers, TriggerOp};
 use super::writer::{TableWriter, WriteOperation, WriteState};
+use crate::compile::compile_omitting;
 use crate::operator::lock_rows::concurrent_update_error;
 use crate::scan::prefetch::{IndexLookup, PrefetchProgress};
 use crate::scan::read_row;
-use crate::{Context, ExecState, Operator, PlanRef, compile};
+use crate::{Context, ExecState, Operator, PlanRef};
 
 /// Number of keys to check in one batch.
 const CHECK_BATCH_KEYS: usize = 1024;
@@ -711,13 +713,14 @@ impl InboundForeignKey {
             true => Some(Box::new([writer(&inbound.on_update)?, writer(&inbound.on_delete)?])),
             false => None,
         };
+        let omitted = if updates { Vec::new() } else { omitted_by_cascade(&inbound.child, rules) };
         Ok(InboundForeignKey {
             writers,
             key: inbound.key.clone(),
             child: inbound.child.clone(),
             columns: positions(table, &inbound.key.referenced),
             index: inbound.index,
-            child_lookup: compile(&inbound.rows, &Arc::default())?,
+            child_lookup: compile_omitting(&inbound.rows, &omitted)?,
             index_lookups: IndexLookup::find_in(&inbound.rows, true)?,
             is_index_lookup: is_index_lookup(&inbound.rows),
             on_update: compiled(&inbound.on_update)?,
@@ -1230,7 +1233,7 @@ async fn apply_action(
     let old = OldRow { key, values: row, lock: RowLock::Locked { seen: Some(&seen), verb } };
     let Some(assignments) = assignments else { return delete_row(cx, state, writer, old).await.map(|_| ()) };
     let mut new = apply_assignments(assignments, row, removed.new.as_deref().unwrap_or_default(), cx).await?;
-    update_row(cx, state, writer, old, &mut new).await.map(|_| ())
+    update_row(cx, state, writer, old, &mut new, &[]).await.map(|_| ())
 }
 
 impl TableWriter {

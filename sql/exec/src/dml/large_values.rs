@@ -41,19 +41,34 @@ impl<'a> LockedRow<'a> {
 }
 
 impl TableWriter {
-    /// Returns the out-of-line values that an update has neither loaded nor assigned, with the
+    /// Returns the omitted columns whose assignment selects the old value, as in
+    /// `body = coalesce(NULL, body)`. `input` is the row that the assignments are evaluated on. If
+    /// such a value is out of line, the result of its assignment is meaningless.
+    pub(crate) fn retained_columns(&self, input: &[Datum], eval: &EvalContext) -> Result<Vec<usize>> {
+        let mut retained = Vec::new();
+        for (column, condition) in &self.retentions {
+            if input[*column].is_null() && condition.is_true(eval, input)? {
+                retained.push(*column);
+            }
+        }
+        Ok(retained)
+    }
+
+    /// Returns the out-of-line values that an update has neither loaded nor replaced, with the
     /// positions of their columns. Such a value is NULL in `old`, which a loaded one cannot be.
     #[inline]
     pub(super) fn kept_values(
         &self,
         locked: LockedRow<'_>,
         old: &[Datum],
+        retained: &[usize],
     ) -> Result<Vec<(usize, Reference)>> {
         if !has_references(locked.stored) {
             return Ok(Vec::new());
         }
         let columns = StoredRow::new(locked.stored)?.columns(&self.layout.row);
-        Ok(columns.filter(|(column, _)| old[*column].is_null() && !self.assigned.contains(column)).collect())
+        let is_replaced = |column: &usize| self.assigned.contains(column) && !retained.contains(column);
+        Ok(columns.filter(|(column, _)| old[*column].is_null() && !is_replaced(column)).collect())
     }
 
     /// Like [`TableWriter::check_row`], for a new row that lacks the values in `kept`.

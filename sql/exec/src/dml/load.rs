@@ -38,6 +38,12 @@ impl BulkLoader {
         BulkLoader { node, building, in_flight: VecDeque::new(), has_loaded: false }
     }
 
+    /// Returns whether this many entries are cheaper as ordinary writes, which are sent with the
+    /// commit.
+    pub fn should_buffer(&self, txn: &Txn, entries: usize) -> bool {
+        !self.has_loaded && (entries as u64) < txn.bulk_threshold_rows()
+    }
+
     /// Writes new entries, whose keys must be distinct. The transaction sees them after
     /// [`BulkLoader::flush`]. With `may_exist`, a key that already exists is reported before this
     /// returns.
@@ -48,16 +54,6 @@ impl BulkLoader {
         entries: &SortedEntries,
         may_exist: bool,
     ) -> std::result::Result<(), TxnError> {
-        if !self.has_loaded && (entries.entries().len() as u64) < txn.bulk_threshold_rows() {
-            // A few entries are cheaper as ordinary writes, which are sent with the commit.
-            for (key, value) in entries.writes() {
-                if may_exist && txn.get_newest(&key).await?.is_some() {
-                    return Err(TxnError::Exists { key });
-                }
-                txn.put(key, value).await?;
-            }
-            return Ok(());
-        }
         if txn.may_have_touched(entries.keys()) {
             return txn.insert_new(entries.writes()).await;
         }

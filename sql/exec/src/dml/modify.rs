@@ -518,13 +518,13 @@ async fn insert_on_conflict(
             let (seen, proposed) = (member.to_root_row(&existing), member.to_root_row(row));
             let new =
                 eval_do_update(root_writer, conflict, insert_state, cx, [&seen, &proposed, &[xmin]]).await?;
-            new.map(|new| member.merge_root_row(&existing, new))
+            new.map(|(new, retained)| (member.merge_root_row(&existing, new), retained))
         }
     };
     if let Some(writes) = &writes {
         *state = *writes.take();
     }
-    let Some(mut new) = new else { return Ok(None) };
+    let Some((mut new, retained)) = new else { return Ok(None) };
     if state.has_changed(&key) {
         // A data-modifying CTE that a subquery ran has changed the row. A statement changes each
         // row at most once.
@@ -536,7 +536,7 @@ async fn insert_on_conflict(
     }
     let lock = RowLock::Newest { member: target.position, stored: &value };
     let old = OldRow { key: &key, values: &existing, lock };
-    if update_row(cx, state, root_writer, old, &mut new).await?.is_none() {
+    if update_row(cx, state, root_writer, old, &mut new, &retained).await?.is_none() {
         return Ok(None);
     }
     state.mark_changed(&key);
@@ -559,15 +559,16 @@ pub fn assigned_columns(assignments: &Assignments) -> impl Fn(usize) -> bool {
     move |column| assignments.iter().any(|(assigned, _)| *assigned == column)
 }
 
-/// Computes the new row for DO UPDATE, or returns `None` if its WHERE clause rejects the row.
-/// `seen` holds the existing row, the proposed row and the existing row's `xmin`.
+/// Computes the new row for DO UPDATE and its [`TableWriter::retained_columns`], or returns `None`
+/// if its WHERE clause rejects the row. `seen` holds the existing row, the proposed row and the
+/// existing row's `xmin`.
 async fn eval_do_update(
     root_writer: &TableWriter,
     conflict: &OnConflictPlan,
     insert_state: &mut InsertState,
     cx: &mut Context<'_>,
     seen: [&[Datum]; 3],
-) -> Result<Option<Vec<Datum>>> {
+) -> Result<Option<(Vec<Datum>, Vec<usize>)>> {
     let (existing, seen) = (seen[0], seen.concat());
     let (subqueries, InsertState { exec_state, cached_results, .. }) = (&conflict.subqueries, insert_state);
     if let Some(filter) = &conflict.filter
@@ -580,7 +581,7 @@ async fn eval_do_update(
     for (column, program) in &conflict.assignments {
         new[*column] = evaluate(program, subqueries, cached_results, &seen, exec_state, cx).await?;
     }
-    Ok(Some(new))
+    Ok(Some((new, root_writer.retained_columns(&seen, cx.eval)?)))
 }
 
 /// Returns a copy of `old` with the assignments applied. They are evaluated on `input`.
@@ -650,7 +651,10 @@ async fn update(
         let mut new = apply_assignments(&plan.assignments, &input[..width], &input, cx).await?;
         let lock = if may_buffer { RowLock::Buffered(pending) } else { RowLock::Unlocked };
         let old = OldRow { key: &key, values: &input[..width], lock };
-        let Some(target) = update_row(cx, state, &plan.writer, old, &mut new).await? else { continue };
+        let retained = plan.writer.retained_columns(&input, cx.eval)?;
+        let Some(target) = update_row(cx, state, &plan.writer, old, &mut new, &retained).await? else {
+            continue;
+        };
         if plan.has_tableoid && target.position.is_some() {
             input[width + 1] = Datum::Oid(target.writer.table.id);
         }
@@ -763,7 +767,7 @@ async fn merge(
             (MergeActionPlan::Update(assignments), Some(key)) => {
                 WriteTarget::table(writer).check_policies(cx, PolicyEvent::MergeUpdate, values).await?;
                 let mut new = apply_assignments(assignments, values, &input, cx).await?;
-                update_row(cx, state, writer, OldRow { key, values, lock }, &mut new).await?.is_some()
+                update_row(cx, state, writer, OldRow { key, values, lock }, &mut new, &[]).await?.is_some()
             }
             (MergeActionPlan::Delete, Some(key)) => {
                 WriteTarget::table(writer).check_policies(cx, PolicyEvent::MergeDelete, values).await?;

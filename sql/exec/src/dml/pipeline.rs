@@ -68,6 +68,8 @@ pub struct RowModification<'a> {
     pub key: &'a [u8],
     /// `None` deletes the row.
     pub new: Option<&'a [Datum]>,
+    /// See [`TableWriter::retained_columns`].
+    pub retained: &'a [usize],
 }
 
 /// Inserts a row into `root` or one of its partitions. `row_id` is used if that table has a hidden
@@ -114,12 +116,14 @@ pub async fn finish_insert(
 /// Replaces a row of `root`, or of a table that inherits from it, with `new`, which has the same
 /// layout as `old`. Returns the table that now stores the row and leaves the stored values in
 /// `new`, in that table's layout. Returns `None` if the row is gone or a trigger skipped it.
+/// `retained` comes from [`TableWriter::retained_columns`] of `root`.
 pub async fn update_row<'w>(
     cx: &mut Context<'_>,
     state: &mut WriteState,
     root: &'w TableWriter,
     old: OldRow<'_>,
     new: &mut Vec<Datum>,
+    retained: &[usize],
 ) -> Result<Option<WriteTarget<'w>>> {
     let mut member_row = None;
     let Some((target, old)) = locate(cx, root, old, Some(new), &mut member_row).await? else {
@@ -130,13 +134,15 @@ pub async fn update_row<'w>(
         state.unmark_changed(old.key);
         return Ok(None);
     }
-    writer.compute_generated(new, cx.eval)?;
+    target.recompute_generated(new, cx.eval)?;
     if let Some(partition) = target.new_partition(new, cx.eval)? {
         // Box the future, so that other updates do not pay for its size.
         return move_row(cx, state, target, partition, old, new).await;
     }
     check_new_row(cx, target, PolicyEvent::Update, new).await?;
-    let change = RowModification { old: old.values, key: old.key, new: Some(new) };
+    let in_target = |column: &usize| target.member().map_or(Some(*column), |member| member.columns[*column]);
+    let retained: Vec<usize> = retained.iter().filter_map(in_target).collect();
+    let change = RowModification { old: old.values, key: old.key, new: Some(new), retained: &retained };
     apply_change(cx, state, target, change, old.lock).await?;
     Ok(Some(target))
 }
@@ -157,7 +163,7 @@ pub async fn delete_row(
         state.unmark_changed(old.key);
         return Ok(false);
     }
-    let change = RowModification { old: old.values, key: old.key, new: None };
+    let change = RowModification { old: old.values, key: old.key, new: None, retained: &[] };
     apply_change(cx, state, target, change, old.lock).await?;
     Ok(true)
 }
@@ -317,12 +323,12 @@ async fn write_change(
     cx: &mut Context<'_>,
     state: &mut WriteState,
     target: WriteTarget<'_>,
-    RowModification { old, key, new }: RowModification<'_>,
+    RowModification { old, key, new, retained }: RowModification<'_>,
     stored: Option<&Bytes>,
 ) -> Result<()> {
     let locked = LockedRow::new(key, stored);
     match new {
-        Some(new) => target.writer.update(cx.txn, state, old, locked, new, cx.eval).await?,
+        Some(new) => target.writer.update(cx.txn, state, old, locked, (new, retained), cx.eval).await?,
         None => target.writer.delete(cx.txn, state, old, locked, None, &cx.eval.text).await?,
     }
     let event = if new.is_some() { TriggerOp::Update } else { TriggerOp::Delete };

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
+use cairn_sql_catalog::descriptor::routine::RoutineDesc;
 use cairn_sql_catalog::inheritance_tree::TreeMember;
 use cairn_sql_catalog::{ColumnDesc, TableDesc, TriggerDesc};
 use cairn_sql_expr::Program;
@@ -33,6 +34,8 @@ pub struct TableTriggers {
     /// Each trigger with its WHEN condition, which is evaluated on the OLD columns followed by the
     /// NEW columns.
     all: Vec<(TriggerDesc, Option<Program>)>,
+    /// For each trigger, see [`TriggerCall::function`].
+    functions: Vec<Option<Arc<RoutineDesc>>>,
     /// Positions of the columns that trigger functions can see.
     visible_columns: Vec<usize>,
 }
@@ -119,7 +122,11 @@ fn fires_on(trigger: &TriggerDesc, event: TriggerOp) -> bool {
 impl TableTriggers {
     /// Compiles the triggers of a table. Returns `None` if there are none. `assigned` holds the
     /// positions of the columns that updates assign, for `UPDATE OF`.
-    pub fn new(rules: &TableConstraints, assigned: &[usize]) -> Result<Option<Arc<TableTriggers>>> {
+    pub fn new(
+        rules: &TableConstraints,
+        functions: &BTreeMap<Oid, Arc<RoutineDesc>>,
+        assigned: &[usize],
+    ) -> Result<Option<Arc<TableTriggers>>> {
         if rules.triggers.is_empty() {
             return Ok(None);
         }
@@ -135,6 +142,7 @@ impl TableTriggers {
         Ok(Some(Arc::new(TableTriggers {
             table: rules.table.clone(),
             all: compiled.collect::<Result<_>>()?,
+            functions: rules.triggers.iter().map(|(own, _)| functions.get(&own.function).cloned()).collect(),
             visible_columns: columns.map(|(position, _)| position).collect(),
         })))
     }
@@ -194,6 +202,7 @@ impl TableTriggers {
             let firing = TriggerCall {
                 table: &self.table,
                 trigger: &self.all[number].0,
+                function: self.functions[number].as_ref(),
                 event,
                 old: old.map(|row| self.record(row)),
                 new: new.as_deref().map(|row| self.record(row)),
@@ -221,7 +230,8 @@ impl TableTriggers {
             if self.check_when(cx, number, None, None).await? {
                 let trigger = &self.all[number].0;
                 let tables = self.transition_tables(cx, trigger, event, changed)?;
-                cx.fire(TriggerCall { table: &self.table, trigger, event, old: None, new: None, tables })
+                let (table, function) = (&self.table, None);
+                cx.fire(TriggerCall { table, trigger, function, event, old: None, new: None, tables })
                     .await?;
             }
         }
@@ -319,8 +329,8 @@ async fn fire_after_row_triggers(
                     }
                 };
                 let caller = cx.switch_role(role);
-                let fired =
-                    cx.fire(TriggerCall { table: &triggers.table, trigger, event, old, new, tables }).await;
+                let (table, function) = (&triggers.table, triggers.functions[number].as_ref());
+                let fired = cx.fire(TriggerCall { table, trigger, function, event, old, new, tables }).await;
                 cx.restore_role(caller);
                 fired?;
             }
@@ -547,6 +557,8 @@ impl TriggerOp {
 pub struct TriggerCall<'a> {
     pub table: &'a Arc<TableDesc>,
     pub trigger: &'a TriggerDesc,
+    /// The definition that the statement was planned for. `None` selects the current one.
+    pub function: Option<&'a Arc<RoutineDesc>>,
     pub event: TriggerOp,
     /// The OLD row; `None` for a statement-level trigger.
     pub old: Option<Datum>,

@@ -45,6 +45,11 @@ pub struct TableWriter {
     /// Positions of the columns whose out-of-line values the statement need not load
     /// ([`super::omitted_columns`]).
     pub(crate) omitted: Vec<usize>,
+    /// The omitted columns whose assignment may select the old value, each with the condition under
+    /// which it does. The condition is over the same row as the assignment.
+    pub(super) retentions: Vec<(usize, Program)>,
+    /// Positions of columns that the statement's updates are known not to change.
+    pub(super) unchanged: Vec<usize>,
     /// Columns of the unique keys that foreign keys can reference.
     key_columns: Vec<usize>,
     /// Position and expression of each generated column.
@@ -215,10 +220,11 @@ impl TableWriter {
         let (routine_checks, checks) =
             if calls_routines { (checks, Vec::new()) } else { (Vec::new(), checks) };
         let key_constraints = TableKeyConstraints::new(&table, rules)?;
+        let functions = &rules.trigger_functions;
         let triggers = rules
             .tables
             .get(&table.id)
-            .map(|rules| TableTriggers::new(rules, assigned))
+            .map(|rules| TableTriggers::new(rules, functions, assigned))
             .transpose()?
             .flatten();
         let partition_of = rules.partition_roots.iter().find(|(id, ..)| *id == table.id);
@@ -239,6 +245,8 @@ impl TableWriter {
             not_null,
             assigned: assigned.to_vec(),
             omitted: Vec::new(),
+            retentions: Vec::new(),
+            unchanged: Vec::new(),
             key_columns,
             generated,
             checks,
@@ -402,6 +410,18 @@ impl TableWriter {
 }
 
 impl WriteTarget<'_> {
+    /// Computes the generated columns of an updated row, except those whose inputs cannot have
+    /// changed. Such inputs may be omitted.
+    pub(super) fn recompute_generated(self, row: &mut [Datum], eval: &EvalContext) -> Result<()> {
+        for (position, value) in &self.writer.generated {
+            let in_root = self.member().map_or(Some(*position), |member| member.root_position(*position));
+            if in_root.is_none_or(|column| !self.root.unchanged.contains(&column)) {
+                row[*position] = value.eval_row(eval, row)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Runs the checks of policies or views for `moment` on a row of this table.
     pub async fn check_policies(
         self,
@@ -554,7 +574,11 @@ impl TableWriter {
         let key = Bytes::copy_from_slice(key);
         for (position, index) in self.layout.indexes.iter().enumerate().skip(1) {
             match index.inverted_keys(row, &key[PREFIX_LEN..], &eval.text)? {
-                Some(keys) => put_all(txn, keys).await?,
+                Some(keys) => {
+                    for key in keys {
+                        self.put_new_entry(txn, position, key, Bytes::new()).await?;
+                    }
+                }
                 None => self.insert_entry(txn, state, position, index, row, &key[PREFIX_LEN..], eval).await?,
             }
         }
@@ -624,8 +648,20 @@ impl TableWriter {
         if kind == EntryKind::Absent {
             return Ok(());
         }
-        txn.put(key, IndexLayout::entry_value(kind, primary_key)).await?;
-        Ok(())
+        Ok(self.put_new_entry(txn, position, key, IndexLayout::entry_value(kind, primary_key)).await?)
+    }
+
+    /// Writes a new row's entry for the index at `position`.
+    pub(super) async fn put_new_entry(
+        &self,
+        txn: &mut Txn,
+        position: usize,
+        key: Bytes,
+        value: Bytes,
+    ) -> std::result::Result<(), cairn_txn::TxnError> {
+        // An entry exists only together with its row, except in these indexes.
+        let may_exist = self.layout.indexes[position].is_vector || self.table.indexes[position].is_incomplete;
+        if may_exist { txn.put(key, value).await } else { txn.put_new(key, value).await }
     }
 
     /// Replaces a row. The caller has locked it for the columns that the statement assigns. The
@@ -636,10 +672,10 @@ impl TableWriter {
         state: &mut WriteState,
         old: &[Datum],
         locked: LockedRow<'_>,
-        new: &[Datum],
+        (new, retained): (&[Datum], &[usize]),
         eval: &EvalContext,
     ) -> Result<()> {
-        let (old_key, kept) = (locked.key, self.kept_values(locked, old)?);
+        let (old_key, kept) = (locked.key, self.kept_values(locked, old, retained)?);
         if kept.is_empty() {
             self.check_row(new, eval)?;
         } else {

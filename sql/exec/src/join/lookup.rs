@@ -5,6 +5,7 @@
 //! the join first collects the primary keys of the matches and then fetches those rows with batched
 //! lookups.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -29,6 +30,9 @@ use crate::{Context, ExecState, Operator, Plan, PlanRef};
 
 /// Maximum number of matches to collect before fetching their rows.
 const MAX_PENDING_MATCHES: usize = 4096;
+
+/// Cursors are opened together until they have this many spans.
+const READ_AHEAD_SPANS: usize = 256;
 
 pub struct LookupJoinPlan {
     kind: JoinKind,
@@ -79,8 +83,8 @@ struct LookupBatch {
     /// The next left row to look up. All matches of earlier rows have been found.
     next_row: usize,
     prefetched: PrefetchProgress,
-    /// The cursor over the remaining index entries of that row, if its lookup has started.
-    open_cursor: Option<IndexCursor>,
+    /// The cursors over the remaining index entries of that row and of some following ones.
+    cursors: VecDeque<IndexCursor>,
     /// The matches found: `left[i]` is the left row and `keys[i]` is the key of the table row.
     left: Vec<u32>,
     keys: Vec<Bytes>,
@@ -104,7 +108,7 @@ impl LookupBatch {
             batch,
             next_row: 0,
             prefetched: PrefetchProgress::default(),
-            open_cursor: None,
+            cursors: VecDeque::new(),
             left: Vec::new(),
             keys: Vec::new(),
             fetched: 0,
@@ -124,14 +128,28 @@ impl LookupBatch {
         cx: &mut Context<'_>,
         row: &mut Vec<Datum>,
     ) -> Result<IndexCursor> {
-        if let Some(rest) = self.open_cursor.take() {
-            return Ok(rest);
+        if let Some(cursor) = self.cursors.pop_front() {
+            return Ok(cursor);
         }
         if self.prefetched.is_due(self.next_row, cx.txn) {
             self.prefetched.end = self.prefetch(plan, cx).await?;
         }
         read_row(&self.batch, self.next_row, row);
-        IndexCursor::open(&plan.access, &plan.layout, cx.eval, row)
+        let first = IndexCursor::open(&plan.access, &plan.layout, cx.eval, row)?;
+        if cx.txn.should_prefetch() {
+            return Ok(first);
+        }
+        let (mut spans, mut cursors) = (first.span_count(), vec![first]);
+        while spans < READ_AHEAD_SPANS && self.next_row + cursors.len() < self.batch.rows {
+            read_row(&self.batch, self.next_row + cursors.len(), row);
+            // The row reports an error when its turn comes.
+            let Ok(cursor) = IndexCursor::open(&plan.access, &plan.layout, cx.eval, row) else { break };
+            spans += cursor.span_count().max(1);
+            cursors.push(cursor);
+        }
+        IndexCursor::read_ahead(&mut cursors, cx.txn).await?;
+        self.cursors = cursors.into();
+        Ok(self.cursors.pop_front().expect("the next row has a cursor"))
     }
 
     /// Prefetches the index entries of the next left rows, and returns the first row not covered.
@@ -155,7 +173,7 @@ impl LookupBatch {
         if cursor.is_done() {
             self.next_row += 1;
         } else {
-            self.open_cursor = Some(cursor);
+            self.cursors.push_front(cursor);
         }
     }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use cairn_kv::encoding;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
+use cairn_sql_catalog::rowenc::large_value::value_length;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::row::{self, AttributeLocation, ColumnSlot, RowLayout, RowReader};
 use cairn_sql_catalog::rowenc::value::{ColumnAppender, appender_for, validate_column};
@@ -18,6 +19,7 @@ use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
 
 use self::large_values::DeferredRow;
+use crate::length_columns::length_source;
 
 /// The source of an output column.
 enum OutputSource {
@@ -29,15 +31,18 @@ enum OutputSource {
     RowKey,
     /// The `xmin` system column.
     Xid,
+    /// The length of the column at this position in the table.
+    Length(usize),
 }
 
 /// Returns the type of scan column `position`. The two positions after the table's columns are the
-/// row key and `xmin`.
+/// row key and `xmin`. The length columns follow.
 pub fn scan_column_kind(table: &TableDesc, position: usize) -> TypeKind {
     match position.checked_sub(table.columns.len()) {
         None => table.columns[position].ty.kind,
         Some(0) => TypeKind::Bytea,
-        Some(_) => TypeKind::Xid,
+        Some(1) => TypeKind::Xid,
+        Some(_) => TypeKind::Int4,
     }
 }
 
@@ -71,6 +76,8 @@ pub struct BatchDecoder {
     row_keys: Vec<usize>,
     /// Output columns that receive `xmin`.
     xids: Vec<usize>,
+    /// Output columns that receive a length, each with the position of the measured column.
+    lengths: Vec<(usize, usize)>,
     /// Output columns that are never read. They are filled with NULL.
     unused_columns: Vec<usize>,
     /// See [`BatchDecoder::omitting`].
@@ -84,7 +91,9 @@ impl BatchDecoder {
             .iter()
             .map(|c| match *c {
                 c if c == table.columns.len() => OutputSource::RowKey,
-                c if c > table.columns.len() => OutputSource::Xid,
+                c if c > table.columns.len() => {
+                    length_source(table, c).map_or(OutputSource::Xid, OutputSource::Length)
+                }
                 c => match layout.row.location(c) {
                     AttributeLocation::Key(n) => OutputSource::Key(n),
                     _ => OutputSource::Value(c),
@@ -147,6 +156,7 @@ impl BatchDecoder {
         let mut key_elements: Vec<(TypeKind, Vec<usize>)> =
             elements.into_iter().map(|kind| (kind, Vec::new())).collect();
         let (mut value_columns, mut row_keys, mut xids) = (Vec::new(), Vec::new(), Vec::new());
+        let mut lengths = Vec::new();
         for (output, source) in sources.into_iter().enumerate() {
             match source {
                 OutputSource::Key(n) => key_elements[n].1.push(output),
@@ -156,6 +166,7 @@ impl BatchDecoder {
                 }
                 OutputSource::RowKey => row_keys.push(output),
                 OutputSource::Xid => xids.push(output),
+                OutputSource::Length(column) => lengths.push((output, column)),
             }
         }
         while key_elements.last().is_some_and(|(_, outputs)| outputs.is_empty()) {
@@ -168,6 +179,7 @@ impl BatchDecoder {
             value_columns,
             row_keys,
             xids,
+            lengths,
             unused_columns: Vec::new(),
             omitted_columns: Vec::new(),
         }
@@ -197,8 +209,14 @@ impl BatchDecoder {
             self.key_elements.pop();
         }
         self.value_columns.retain(|stored| is_read(&stored.output));
+        self.lengths.retain(|(output, _)| is_read(output));
         self.unused_columns = unused_columns.to_vec();
         self
+    }
+
+    /// Returns whether any output comes from the value of an entry, and not from its key.
+    pub fn reads_values(&self) -> bool {
+        !(self.value_columns.is_empty() && self.xids.is_empty() && self.lengths.is_empty())
     }
 
     fn null_column(&self, output: usize, rows: usize) -> Column {
@@ -257,7 +275,8 @@ impl BatchBuilder<'_> {
         Ok(value.len())
     }
 
-    /// Starts a row with its key columns and system columns.
+    /// Starts a row with its key columns, system columns and lengths. `value` is the whole stored
+    /// row, with its references.
     #[inline(always)]
     fn add_key(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         let mut rest = &key[PREFIX_LEN..];
@@ -272,6 +291,12 @@ impl BatchBuilder<'_> {
         }
         for output in &self.decoder.xids {
             self.columns[*output].push(&Datum::Oid(row::xid_of(value)));
+        }
+        for (output, column) in &self.decoder.lengths {
+            match value_length(self.decoder.layout(), value, *column)? {
+                Some(length) => self.columns[*output].push_i32(length as i32),
+                None => self.columns[*output].push_null(),
+            }
         }
         self.rows += 1;
         Ok(())

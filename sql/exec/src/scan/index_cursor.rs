@@ -17,7 +17,7 @@ use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::access::{AccessPlan, Span};
 use cairn_sql_types::{Datum, Result, TypeKind};
-use cairn_txn::Scan;
+use cairn_txn::{Scan, SpanPrefix, Txn};
 
 use super::bucket_merge::BucketMerge;
 use crate::Context;
@@ -27,6 +27,8 @@ const MAX_LOOKUP_KEYS: usize = 512;
 
 /// Iterates over the index entries selected by an access path.
 pub struct IndexCursor {
+    /// Entries that precede `spans`; see [`IndexCursor::read_ahead`].
+    read_ahead: SpanPrefix,
     spans: VecDeque<Span>,
     reverse: bool,
     /// For a unique index, the number of columns that make up a complete key. 0 for a non-unique
@@ -72,6 +74,7 @@ impl IndexCursor {
                 Some(Box::new(FanOut { pending, is_ordered: !access.is_unordered, merge: None, entries: 0 }));
         }
         let mut cursor = IndexCursor {
+            read_ahead: SpanPrefix::default(),
             spans: spans.into(),
             reverse: access.reverse,
             key_columns: if index.unique { index.columns.len() } else { 0 },
@@ -86,6 +89,7 @@ impl IndexCursor {
     /// Opens a forward cursor over spans that are each within one bucket.
     pub fn over(spans: Vec<Span>, index: &IndexLayout) -> IndexCursor {
         IndexCursor {
+            read_ahead: SpanPrefix::default(),
             spans: spans.into(),
             reverse: false,
             key_columns: if index.unique { index.columns.len() } else { 0 },
@@ -111,6 +115,38 @@ impl IndexCursor {
             }
         }
         Ok(IndexCursor::over(spans, index))
+    }
+
+    /// Reads the first entries of several new cursors in one batch, as far as that is possible.
+    /// Afterwards the cursors support only [`IndexCursor::visit`] and [`IndexCursor::is_done`].
+    pub async fn read_ahead(cursors: &mut [IndexCursor], txn: &mut Txn) -> Result<()> {
+        let is_plain = |cursor: &IndexCursor| !cursor.reverse && cursor.fan_out.is_none();
+        let (mut readers, mut spans) = (Vec::new(), Vec::new());
+        for cursor in cursors.iter_mut().filter(|cursor| is_plain(cursor)) {
+            if let Some(span) = cursor.spans.front()
+                && !(cursor.key_columns > 0 && is_point_span(span, cursor.key_columns))
+            {
+                spans.push((span.start.clone(), span.end.clone()));
+                readers.push(cursor);
+            }
+        }
+        if spans.len() < 2 {
+            return Ok(());
+        }
+        for (cursor, prefix) in readers.into_iter().zip(txn.scan_prefixes(&spans).await?) {
+            let Some(mut prefix) = prefix else { continue };
+            match prefix.resume.take() {
+                Some(resume) => cursor.spans[0].start = resume,
+                None => drop(cursor.spans.pop_front()),
+            }
+            cursor.read_ahead = prefix;
+        }
+        Ok(())
+    }
+
+    /// Returns the number of spans that are listed so far.
+    pub fn span_count(&self) -> usize {
+        self.spans.len()
     }
 
     /// Returns whether the remaining spans are worth sending with a fragment. Single keys and lists
@@ -170,14 +206,6 @@ impl IndexCursor {
         self.fan_out.as_ref().map(|fan_out| fan_out.entries)
     }
 
-    /// Splits the cursor of an index that is not bucketed into one cursor per span.
-    pub fn split(self) -> Vec<IndexCursor> {
-        self.spans
-            .iter()
-            .map(|span| IndexCursor { spans: [span.clone()].into(), fan_out: None, ..self })
-            .collect()
-    }
-
     /// Hints that the caller will read up to `entries` entries, so that requests to other nodes
     /// should fetch as many.
     pub fn expect_entries(&mut self, entries: u32) {
@@ -195,7 +223,9 @@ impl IndexCursor {
     }
 
     pub fn is_done(&self) -> bool {
-        self.spans.is_empty() && self.fan_out.as_ref().is_none_or(|fan_out| fan_out.merge.is_none())
+        self.spans.is_empty()
+            && self.read_ahead.is_empty()
+            && self.fan_out.as_ref().is_none_or(|fan_out| fan_out.merge.is_none())
     }
 
     /// Calls `row` with the key and value of the next entries until it returns false. May return
@@ -206,6 +236,9 @@ impl IndexCursor {
         cx: &mut Context<'_>,
         row: &mut (dyn FnMut(&[u8], &[u8]) -> bool + Send),
     ) -> Result<()> {
+        if !self.read_ahead.is_empty() && !self.read_ahead.drain(&mut *row) || self.is_done() {
+            return Ok(());
+        }
         if self.fan_out.is_none() {
             return self.visit_spans(cx, row).await;
         }

@@ -1,22 +1,25 @@
 //! Scans an inverted (GIN) index for the rows that contain any or all of several terms.
 //!
 //! The entries of each term are ordered by primary key, so the lists are combined with a merge: a
-//! union for "any" and an intersection for "all". Rows are checked against the whole condition,
-//! so an intersection can drop a term whose entries cost more to read than the rows that they
-//! would exclude.
+//! union for "any" and an intersection for "all". Rows are rechecked against the whole
+//! condition unless the terms decide it. An intersection drops a term whose entries cost more to
+//! read than the rows that they would exclude, and rechecks from then on.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
-use cairn_sql_catalog::rowenc::layout::IndexLayout;
+use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout};
+use cairn_sql_expr::Scalar;
 use cairn_sql_types::Result;
 use cairn_sql_types::batch::Batch;
 
 use super::decode::BatchDecoder;
+use super::filter::ScanFilter;
 use super::index_cursor::IndexCursor;
-use super::{LOOKUP_ROWS, ScanPlan, fetch_rows};
+use super::{LOOKUP_ROWS, SCAN_ROWS, ScanPlan, fetch_rows};
 use crate::{Context, Operator};
 
 /// About this many index entries can be read for the cost of fetching and checking one row.
@@ -28,8 +31,35 @@ pub struct InvertedIndexScan {
     /// `None` until the first call.
     terms: Option<Vec<PostingCursor>>,
     needs_all: bool,
+    /// Whether the terms decide the searched condition for all of `matches`.
+    is_exact: bool,
     /// Keys of matching rows that have not been fetched yet.
     matches: Vec<Bytes>,
+}
+
+/// Replaces the decoder and the filter of a scan while it needs no recheck.
+pub(crate) struct ExactSearch {
+    /// Skips the columns that only the recheck reads.
+    decoder: BatchDecoder,
+    filter: ScanFilter,
+}
+
+impl ExactSearch {
+    /// `conditions` is the scan's filter without the recheck. `unused_columns` lists the outputs
+    /// that the parent does not read. See [`ScanPlan::new`] for the other arguments.
+    pub(crate) fn new(
+        table: &TableDesc,
+        (columns, unused_columns, omitted): (&[usize], &[usize], &[usize]),
+        conditions: Vec<Scalar>,
+    ) -> Result<ExactSearch> {
+        let (filter, mut unused_columns) = (Scalar::And(conditions), unused_columns.to_vec());
+        filter.for_each_column(&mut |column| unused_columns.retain(|unused| *unused != column));
+        let decoder = BatchDecoder::for_rows(table, &Arc::new(TableLayout::new(table)), columns);
+        Ok(ExactSearch {
+            decoder: decoder.without_columns(&unused_columns).omitting(omitted),
+            filter: ScanFilter::new(Some(&filter))?,
+        })
+    }
 }
 
 /// A cursor over the entries of one term.
@@ -48,7 +78,14 @@ struct PostingCursor {
 impl InvertedIndexScan {
     /// Opens a scan. `decoder` decodes rows of the primary index.
     pub fn new(plan: Arc<ScanPlan>, decoder: Arc<BatchDecoder>) -> InvertedIndexScan {
-        InvertedIndexScan { plan, decoder, terms: None, needs_all: false, matches: Vec::new() }
+        InvertedIndexScan {
+            plan,
+            decoder,
+            terms: None,
+            needs_all: false,
+            is_exact: false,
+            matches: Vec::new(),
+        }
     }
 
     /// Collects the keys of the next matching rows. Finding none marks the end.
@@ -56,9 +93,10 @@ impl InvertedIndexScan {
         let plan = &self.plan;
         if self.terms.is_none() {
             plan.counter.add(cx.node, 1, 0);
-            let cursor = IndexCursor::open(&plan.access, &plan.layout, cx.eval, &[])?;
-            self.terms = Some(cursor.split().into_iter().map(PostingCursor::new).collect());
-            self.needs_all = plan.access.needs_all_terms(cx.eval)?;
+            let (search, spans) = plan.access.term_spans(&plan.layout, cx.eval)?;
+            let open = |span| IndexCursor::over(vec![span], &plan.layout.indexes[plan.access.index]);
+            self.terms = Some(spans.into_iter().map(open).map(PostingCursor::new).collect());
+            (self.needs_all, self.is_exact) = (search.needs_all, search.is_exact);
         }
         let terms = self.terms.as_mut().expect("the cursors were opened above");
         let (index, mut next) = (&plan.layout.indexes[plan.access.index], Vec::new());
@@ -66,11 +104,13 @@ impl InvertedIndexScan {
             if terms.iter().any(|term| term.peek().is_none()) {
                 if self.needs_all {
                     let fewest = terms.iter().map(|term| term.entries_read).min().unwrap_or(0);
+                    let count = terms.len();
                     terms.retain(|term| {
                         term.peek().is_some()
                             || term.cursor.is_done()
                             || term.entries_read <= ENTRIES_PER_ROW * fewest
                     });
+                    self.is_exact &= terms.len() == count;
                 }
                 for term in terms.iter_mut() {
                     term.read_ahead(cx, index).await?;
@@ -115,6 +155,8 @@ impl PostingCursor {
             self.keys.clear();
             self.bounds.truncate(1);
             self.merged = 0;
+            // Chunks grow, because each opens new storage iterators.
+            let chunk_entries = self.entries_read.clamp(LOOKUP_ROWS, SCAN_ROWS);
             // All entries start with the same term, so only the first is decoded.
             let (mut term_len, mut failure) = (None, None);
             let mut take = |key: &[u8], value: &[u8]| {
@@ -130,7 +172,7 @@ impl PostingCursor {
                 };
                 self.keys.extend_from_slice(key.get(start..).unwrap_or_default());
                 self.bounds.push(self.keys.len());
-                self.bounds.len() <= LOOKUP_ROWS
+                self.bounds.len() <= chunk_entries
             };
             self.cursor.visit(cx, &mut take).await?;
             failure.map_or(Ok(()), Err)?;
@@ -151,11 +193,21 @@ impl Operator for InvertedIndexScan {
                 if self.matches.is_empty() {
                     return Ok(None);
                 }
-                let (mut batch, fetched) =
-                    fetch_rows(cx, &self.matches, &self.decoder, &self.plan.filter, LOOKUP_ROWS).await?;
+                let (decoder, filter) = match self.plan.exact_search.as_ref().filter(|_| self.is_exact) {
+                    Some(exact) => (&exact.decoder, &exact.filter),
+                    None => (&*self.decoder, &self.plan.filter),
+                };
+                // Under SKIP LOCKED, it is the fetch that leaves out the locked rows.
+                let (mut batch, fetched) = if decoder.reads_values() || cx.txn.is_skip_locked_scan() {
+                    fetch_rows(cx, &self.matches, decoder, filter, LOOKUP_ROWS).await?
+                } else {
+                    let mut rows = decoder.start(self.matches.len());
+                    self.matches.iter().try_for_each(|key| rows.add(key, &[]).map(drop))?;
+                    (rows.into_batch()?, self.matches.len())
+                };
                 self.matches.drain(..fetched);
                 self.plan.counter.add(cx.node, 0, batch.len());
-                self.plan.filter.filter(cx.eval, &mut batch)?;
+                filter.filter(cx.eval, &mut batch)?;
                 if !batch.is_empty() {
                     return Ok(Some(batch));
                 }

@@ -34,7 +34,7 @@ use cairn_txn::Txn;
 use self::decode::{BatchBuilder, BatchDecoder};
 use self::filter::ScanFilter;
 use self::index_cursor::IndexCursor;
-use self::inverted::InvertedIndexScan;
+use self::inverted::{ExactSearch, InvertedIndexScan};
 use self::parallel::{KeySample, ParallelScan, ParallelScanStep, ScanPipeline};
 use self::prefilter::PrefilterPass;
 use self::runtime_filter::RuntimeFilter;
@@ -77,6 +77,7 @@ pub struct ScanPlan {
     counter: ScanCounter,
     pushdown: Option<RowPushdownPlan>,
     role: ScanRole,
+    exact_search: Option<Box<ExactSearch>>,
 }
 
 impl ScanPlan {
@@ -111,6 +112,7 @@ impl ScanPlan {
             limit,
             pushdown,
             role: ScanRole::Whole,
+            exact_search: None,
         }
     }
 
@@ -120,6 +122,11 @@ impl ScanPlan {
             self.counter = slice.counter.clone();
         }
         ScanPlan { role, ..self }
+    }
+
+    /// Lets an inverted index scan skip the recheck if its terms turn out to be exact.
+    pub(crate) fn with_exact_search(self, exact_search: Option<ExactSearch>) -> ScanPlan {
+        ScanPlan { exact_search: exact_search.map(Box::new), ..self }
     }
 
     fn open_cursor(&self, eval: &EvalContext) -> Result<IndexCursor> {

@@ -143,6 +143,11 @@ impl Planner<'_> {
                 }
             }
         }
+        let triggers = constraints.tables.values().flat_map(|table| &table.triggers);
+        let functions =
+            triggers.filter(|(trigger, _)| trigger.for_each_row).map(|(trigger, _)| trigger.function);
+        constraints.trigger_functions =
+            functions.filter_map(|id| Some((id, self.catalog.routine(id)?))).collect();
         Ok(constraints)
     }
 

@@ -30,6 +30,7 @@ pub use cost::system_view::required_values;
 
 pub use access::implication::implies;
 pub(crate) use access::implication::implies_with;
+pub use access::index_conditions::filter_without_recheck;
 pub use cost::{has_outgrown, refresh_table_estimate, table_rows};
 pub use explain::document::{Measurements, explain_document};
 pub use explain::explain;

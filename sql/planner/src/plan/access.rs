@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use cairn_kv::encoding;
 use cairn_sql_catalog::rowenc::bucket::with_first_byte;
-use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, extract_query_terms};
+use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermSearch};
 use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout, put_term};
 use cairn_sql_catalog::rowenc::row::KeyColumn;
 use cairn_sql_catalog::rowenc::{DATA, key};
@@ -112,13 +112,17 @@ impl AccessPlan {
         }
     }
 
-    /// Returns true if this is an inverted index scan whose rows must be in all of its spans.
-    pub fn needs_all_terms(&self, eval: &EvalContext) -> Result<bool> {
-        let [CompiledKeyCondition::Terms(_, program, search)] = self.conditions.as_slice() else {
-            return Ok(false);
+    /// Evaluates the condition of an inverted index scan. Returns the search, and the span of each
+    /// of its terms. Panics unless [`AccessPlan::search`] returns a strategy.
+    pub fn term_spans(&self, layout: &TableLayout, eval: &EvalContext) -> Result<(TermSearch, Vec<Span>)> {
+        let [CompiledKeyCondition::Terms(column, program, strategy)] = self.conditions.as_slice() else {
+            unreachable!("the access path searches an inverted index")
         };
         let value = program.eval_row_ref(eval, &[])?;
-        interrupt::catch(|| Ok(search.needs_all(&value)))
+        let search = interrupt::catch(|| Ok(TermSearch::new(&value, program.ty().kind, *strategy)))?;
+        let ranges = term_ranges(&key::index_prefix(layout.indexes[self.index].id), *column, &search);
+        let spans = ranges.into_iter().map(|(start, end)| Span { start: start.into(), end: end.into() });
+        Ok((search, spans.collect()))
     }
 
     /// Appends to `out` the complete key of the single entry selected by equality on all columns of
@@ -327,20 +331,26 @@ impl CompiledKeyCondition {
             }
             CompiledKeyCondition::Terms(n, program, search) => {
                 let value = program.eval_row_ref(eval, row)?;
-                let span = |term: Vec<u8>| {
-                    let mut key = Vec::with_capacity(term.len() + 4);
-                    put_term(&mut key, *n, &term);
-                    let end = encoding::prefix_end(&key);
-                    (key, end)
-                };
+                let search = interrupt::catch(|| Ok(TermSearch::new(&value, program.ty().kind, *search)))?;
                 // The term is always the first element of the key, whichever index column it comes
                 // from.
-                let terms = interrupt::catch(|| Ok(extract_query_terms(&value, program.ty().kind, *search)))?;
-                (0, terms.into_iter().map(span).collect())
+                (0, term_ranges(&[], *n, &search))
             }
         };
         Ok(RangeCondition::Column(column, values))
     }
+}
+
+/// Returns for each term of a search on index column `column` the keys that start with `prefix` and
+/// the term.
+fn term_ranges(prefix: &[u8], column: usize, search: &TermSearch) -> KeyRanges {
+    let range = |term: &Vec<u8>| {
+        let mut key = prefix.to_vec();
+        put_term(&mut key, column, term);
+        let end = encoding::prefix_end(&key);
+        (key, end)
+    };
+    search.terms.iter().map(range).collect()
 }
 
 /// Returns the type in which to compare a column with a value. For a `char(n)` column this is the

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_sql_catalog::descriptor::routine::RoutineDesc;
 use cairn_sql_catalog::inheritance_tree::InheritanceTree;
 use cairn_sql_catalog::tree::PolicyEvent;
 use cairn_sql_catalog::{ForeignKeyDesc, TableDesc, TriggerDesc};
@@ -28,6 +29,9 @@ pub struct WriteConstraints {
     pub partition_roots: Vec<(Oid, Arc<InheritanceTree>, usize)>,
     /// The checks of policies and views on the rows that the statement itself writes.
     pub policies: Vec<PolicyCheck<Node>>,
+    /// The user-defined functions of the row triggers in `tables`, by OID. The statement runs these
+    /// definitions even if they are replaced meanwhile, because it loads only what they use.
+    pub trigger_functions: BTreeMap<Oid, Arc<RoutineDesc>>,
 }
 
 /// A check of written rows: the condition of one restrictive policy, the OR of the permissive ones,

@@ -13,6 +13,7 @@ mod parse;
 mod raise;
 mod reader;
 pub mod sql;
+mod trigger_rows;
 
 use std::sync::Arc;
 
@@ -30,6 +31,7 @@ use crate::plan::variables::{Variable, Variables};
 pub use conditions::condition_sqlstate;
 pub use loops::LoopState;
 pub use raise::reraise;
+pub use trigger_rows::TriggerRowUse;
 
 /// A compiled routine body.
 #[derive(Debug, Default)]

@@ -179,7 +179,8 @@ async fn fire_deferred(session: &mut Session, catalog: &Catalog, events: &[Defer
         };
         if let Some((table, trigger)) = find_trigger(catalog, pending) {
             let (old, new) = (pending.old.clone(), pending.new.clone());
-            let firing = TriggerCall { table, trigger, event: pending.event, old, new, tables: Vec::new() };
+            let (event, tables) = (pending.event, Vec::new());
+            let firing = TriggerCall { table, trigger, function: None, event, old, new, tables };
             let caller = (session.current_role() != pending.role).then(|| session.switch_role(pending.role));
             let fired = session.fire_isolated(firing, pending.role).await;
             if let Some(caller) = caller {

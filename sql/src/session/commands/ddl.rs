@@ -449,7 +449,8 @@ async fn fire_truncate(session: &mut Session, truncate: &Truncate, timing: Trigg
             let txn = session.txn.as_deref_mut().expect("the caller opened one");
             txn.txn.begin_substatement();
             let (event, tables) = (TriggerOp::Truncate, Vec::new());
-            let call = TriggerCall { table: &table, trigger, event, old: None, new: None, tables };
+            let call =
+                TriggerCall { table: &table, trigger, function: None, event, old: None, new: None, tables };
             session.fire_isolated(call, table.owner).await?;
         }
     }

@@ -345,7 +345,7 @@ impl Session {
     /// Fires a trigger. Returns the row that the trigger function returned, or NULL.
     pub(crate) fn fire_trigger<'a>(&'a mut self, firing: TriggerCall<'a>) -> BoxFuture<'a, Result<Datum>> {
         Box::pin(async move {
-            let TriggerCall { table, trigger, event, old, new, tables } = firing;
+            let TriggerCall { table, trigger, function, event, old, new, tables } = firing;
             if trigger.function == TSVECTOR_UPDATE_TRIGGER.1 {
                 let visible = table.columns.iter().filter(|column| !column.hidden);
                 let columns: Vec<&str> = visible.map(|column| column.name.as_str()).collect();
@@ -357,7 +357,7 @@ impl Session {
                     &new.unwrap_or(Datum::Null),
                 );
             }
-            let routine = self.trigger_routine(trigger, table)?;
+            let routine = self.trigger_routine(trigger, function, table)?;
             let mut frame = self.new_frame(routine.clone(), Vec::new(), true);
             let timing = match trigger.timing {
                 TriggerTiming::Before => "BEFORE",

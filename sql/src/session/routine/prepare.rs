@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_sql_catalog::cache::CatalogView;
-use cairn_sql_catalog::descriptor::routine::{CalledRoutine, is_polymorphic_arg};
+use cairn_sql_catalog::descriptor::routine::{CalledRoutine, RoutineDesc, is_polymorphic_arg};
 use cairn_sql_catalog::{TableDesc, TriggerDesc};
 use cairn_sql_expr::func::Volatility;
 use cairn_sql_expr::{Program, ResolvedRoutine};
@@ -99,6 +99,7 @@ impl Session {
     pub(super) fn trigger_routine(
         &mut self,
         trigger: &TriggerDesc,
+        planned: Option<&Arc<RoutineDesc>>,
         table: &Arc<TableDesc>,
     ) -> Result<Arc<CompiledRoutine>> {
         self.invalidate_stale_routines();
@@ -110,7 +111,13 @@ impl Session {
             collation: None,
             trigger: trigger.id,
         };
-        if let Some(cached) = self.routines.compiled.get(&key) {
+        let is_planned = |desc: &Arc<RoutineDesc>| {
+            planned
+                .is_none_or(|own| Arc::ptr_eq(own, desc) || own.definition.source == desc.definition.source)
+        };
+        if let Some(cached) = self.routines.compiled.get(&key)
+            && cached.desc.as_ref().is_some_and(is_planned)
+        {
             return Ok(cached.clone());
         }
         let view = self.catalog_view();
@@ -119,16 +126,20 @@ impl Session {
             let message = format!("function with OID {function} does not exist");
             SqlError::new(crate::SqlState::UNDEFINED_FUNCTION, message)
         })?;
+        // The function was replaced during the statement, whose rows may lack what it now reads.
+        let replaced = planned.filter(|_| !is_planned(&desc));
         let called = ResolvedRoutine {
             record_types: None,
-            desc: desc.clone(),
+            desc: replaced.unwrap_or(&desc).clone(),
             args: Vec::new(),
             result: Type::new(table.row_type()),
             columns: table.row_fields().into(),
             mode: cairn_sql_expr::CallMode::Session,
         };
         let routine = self.compile_routine(&called, trigger_variables(Some(table)))?;
-        self.routines.compiled.insert(key, routine.clone());
+        if replaced.is_none() {
+            self.routines.compiled.insert(key, routine.clone());
+        }
         Ok(routine)
     }
 

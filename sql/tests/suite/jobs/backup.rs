@@ -8,10 +8,11 @@ use super::{column, connect, sleep_ms, with_cluster};
 #[test]
 fn incremental_backups_restore_each_state() {
     with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
-        // About 5 MB, which makes several segments.
-        admin.sql("CREATE TABLE t (id int PRIMARY KEY, v text)").await;
+        // About 5 MB, which makes several segments. Values below 8 KiB are stored uncompressed.
+        admin.sql("CREATE TABLE t (id int PRIMARY KEY, v text, w text)").await;
         let fill = |ids: &str| {
-            format!("INSERT INTO t SELECT g, repeat(md5(g::text), 500) FROM generate_series({ids}) g")
+            let value = "repeat(md5(g::text), 250)";
+            format!("INSERT INTO t SELECT g, {value}, {value} FROM generate_series({ids}) g")
         };
         let summary = "SELECT count(*), sum(id), sum(hashtext(id || left(v, 40)) + length(v)::int8) FROM";
         let mut states = Vec::new();

@@ -2,6 +2,7 @@
 
 mod model;
 mod shards;
+mod unread;
 
 use bytes::Bytes;
 use cairn_sql::session::SqlNode;
@@ -71,7 +72,7 @@ fn statements_on_small_columns_neither_read_nor_write_chunks() {
             client
                 .script(
                     "SELECT j FROM t WHERE id = 1 => XX001
-                 SELECT count(j) FROM t => XX001
+                 SELECT count(DISTINCT j) FROM t => XX001
                  UPDATE t SET n = n + 1 WHERE id = 1 RETURNING n => 2
                  UPDATE t SET n = n + 1 WHERE n = 2
                  UPDATE t SET n = n + i FROM generate_series(1, 2) i WHERE id = i
@@ -89,6 +90,26 @@ fn statements_on_small_columns_neither_read_nor_write_chunks() {
             client.sql("DROP INDEX terms; DELETE FROM t").await;
         });
     }
+}
+
+#[test]
+fn an_inverted_index_scan_reads_the_value_only_to_recheck_it() {
+    with_node(1, async |_, node| {
+        let mut client = Client::new(&node, 1);
+        let script = "CREATE TABLE t (id int PRIMARY KEY, n int, j jsonb, note text)
+            CREATE INDEX ON t USING gin (j)
+            INSERT INTO t VALUES (1, 5, jsonb_build_object('k', 1, 'pad', repeat('x', 200000))), (2, 6, '7')";
+        client.script(script).await;
+        damage(&node, chunk_keys(&node).await, None).await;
+        let script = "SET enable_seqscan = off
+            SELECT id FROM t WHERE j ? 'k' => 1
+            SELECT id FROM t WHERE j ? 'k' AND note IS NULL => 1
+            SELECT n FROM t WHERE j ?& '{k,pad}' AND n > 0 => 5
+            SELECT count(*) FROM t WHERE j ?| '{k,other}' AND n > 5 => 0
+            SELECT id FROM t WHERE j @> jsonb_build_object('k', 1) => XX001
+            DROP INDEX t_j_idx; DELETE FROM t";
+        client.script(script).await;
+    });
 }
 
 #[test]

@@ -11,7 +11,7 @@ use super::chunk_keys;
 use crate::nodes::{Client, with_nodes};
 
 /// How often a value repeats its seed, by the seed modulo 4: inline, 1 chunk, and 2 chunks.
-const REPEATS: [usize; 4] = [1, 6600, 6600, 26300];
+const REPEATS: [usize; 4] = [1, 900, 6600, 26300];
 
 const SCHEMAS: &[&str] = &[
     "CREATE TABLE t (id int PRIMARY KEY, n int, a text NOT NULL, b text)",
@@ -26,6 +26,13 @@ const SCHEMAS: &[&str] = &[
     "CREATE TABLE t (id int PRIMARY KEY, n int, a text, b text);
      CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.b := OLD.a; RETURN NEW; END';
      CREATE TRIGGER f BEFORE UPDATE ON t FOR EACH ROW WHEN (NEW.n > 3) EXECUTE FUNCTION f()",
+    "CREATE TABLE t (id int PRIMARY KEY, n int, a text NOT NULL, b text); CREATE INDEX ON t (n, left(b, 10));
+     CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.n := OLD.n + 1; RETURN NEW; END';
+     CREATE TRIGGER f BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION f()",
+    "CREATE TABLE t (id int PRIMARY KEY, n int, a text, b text);
+     CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql
+        AS 'BEGIN IF OLD.id % 2 = 0 THEN RETURN OLD; END IF; RETURN coalesce(NEW, OLD); END';
+     CREATE TRIGGER f BEFORE UPDATE OR DELETE ON t FOR EACH ROW EXECUTE FUNCTION f()",
     "CREATE TABLE t (id int PRIMARY KEY, n int REFERENCES t ON UPDATE CASCADE ON DELETE CASCADE, a text, b text)",
 ];
 
@@ -37,6 +44,14 @@ const STATEMENTS: &[&str] = &[
     "INSERT INTO t VALUES (#, #, v(#)) ON CONFLICT (id) DO UPDATE SET n = excluded.n",
     "INSERT INTO t VALUES (#, #, v(#)) ON CONFLICT (id) DO UPDATE SET b = excluded.a WHERE t.a > v(#)",
     "INSERT INTO t VALUES (#, #, v(#)) ON CONFLICT (id) DO UPDATE SET n = # RETURNING b",
+    "INSERT INTO t VALUES (#, #, v(#), v(nullif(# % 2, 0))) ON CONFLICT (id) DO UPDATE SET b = coalesce(excluded.b, t.b)",
+    "INSERT INTO t VALUES (#, #, v(#), v(#)) ON CONFLICT (id) DO UPDATE SET b = coalesce(t.b, excluded.b)",
+    "UPDATE t SET b = CASE WHEN id < # THEN b WHEN id < # THEN v(#) END, a = a",
+    "UPDATE t SET b = coalesce(CASE WHEN n > # THEN b END, nullif(a, v(#))) WHERE id = #",
+    "UPDATE t SET b = CASE WHEN b IS NULL THEN v(#) ELSE b END, n = least(octet_length(a), #)",
+    "DELETE FROM t WHERE id > # AND b IS NULL",
+    "SELECT t.id, s.b IS NULL, octet_length(t.a) % 10 FROM t LEFT JOIN t s ON s.id = t.n + #",
+    "SELECT a, b IS NULL FROM t WHERE b IS NOT NULL AND a > v(#)",
     "UPDATE t SET n = # WHERE id = #",
     "UPDATE t SET n = # WHERE id = # AND a > v(#) RETURNING b",
     "UPDATE t SET n = # WHERE n > # RETURNING to_jsonb(t) ->> 'a'",

@@ -26,7 +26,9 @@ fn readers_see_the_chunks_of_their_row_version() {
         let mut reader = Client::new(&SqlNode::open(cluster.db(2).unwrap()).await.unwrap(), 2);
         reader
             .script(
-                "SELECT count(*), count(a), sum(n) FROM t => 3|3|210000
+                "SELECT count(*), sum(length(a)), sum(n) FROM t => 3|210000|210000
+             SELECT count(a), sum(octet_length(a)) FROM t => 3|210000
+             SELECT id FROM t WHERE a IS NOT NULL => 1,2,3
              SELECT id FROM t WHERE a > 'x' => 1,2,3
              UPDATE t SET n = n WHERE n > 0",
             )

@@ -28,7 +28,7 @@ use cairn_kv::encoding::{self, Direction};
 use cairn_sql_types::{Repr, Result, TypeKind};
 
 pub use self::read::{
-    decode_chunk, decode_columns, decode_inline, decode_row, decode_with, has_chunks, load,
+    decode_chunk, decode_columns, decode_inline, decode_row, decode_with, has_chunks, load, value_length,
 };
 pub use self::write::LargeValue;
 use super::key::{PREFIX_LEN, ROWS_END};

@@ -9,8 +9,8 @@ use cairn_txn::{Scan, Txn, TxnError};
 
 use super::{CHUNK_BYTES, LZ4, Reference, StoredRow, UNCOMPRESSED};
 use crate::rowenc::key::PREFIX_LEN;
-use crate::rowenc::row::RowLayout;
-use crate::rowenc::value::decode_datum;
+use crate::rowenc::row::{RowLayout, RowReader};
+use crate::rowenc::value::{decode_datum, encode_datum};
 
 /// Decodes a complete row. `key` includes the index prefix. See [`load`] for `txn` and the errors.
 pub async fn decode_row(
@@ -77,6 +77,21 @@ pub fn decode_inline<'a>(
     let stored = StoredRow::new(value)?;
     layout.decode(&key[PREFIX_LEN..], stored.inline, row)?;
     Ok(stored)
+}
+
+/// Returns the size in bytes of a column's encoded value in a stored row, or `None` for NULL. It
+/// reads no chunks. The column must not be stored in the key alone.
+pub fn value_length(layout: &RowLayout, value: &[u8], column: usize) -> Result<Option<usize>> {
+    let (stored, slot) = (StoredRow::new(value)?, layout.slot(column));
+    if let Some((_, reference)) = stored.columns(layout).find(|(own, _)| *own == column) {
+        return Ok(Some(reference.bytes()));
+    }
+    let reader = RowReader::new(layout, stored.inline)?;
+    match reader.missing(slot) {
+        Some(Datum::Null) => Ok(None),
+        Some(default) => Ok(Some(encode_datum(default, layout.kind(column))?.len())),
+        None => Ok(reader.bytes(slot)?.map(<[u8]>::len)),
+    }
 }
 
 /// Returns the encoded values for pairs of row key and reference, with batched reads.
@@ -153,9 +168,13 @@ pub async fn has_chunks(txn: &mut Txn, index: IndexStorage) -> Result<bool> {
 
 /// Returns the part of a value that a stored chunk holds, or `None` if the chunk is malformed.
 pub fn decode_chunk(chunk: &[u8]) -> Option<Cow<'_, [u8]>> {
+    decode_chunk_within(chunk, CHUNK_BYTES)
+}
+
+fn decode_chunk_within(chunk: &[u8], max_bytes: usize) -> Option<Cow<'_, [u8]>> {
     match chunk {
         [UNCOMPRESSED, bytes @ ..] => Some(Cow::Borrowed(bytes)),
-        [LZ4, compressed @ ..] => lz4_flex::block::decompress(compressed, CHUNK_BYTES).ok().map(Cow::Owned),
+        [LZ4, compressed @ ..] => lz4_flex::block::decompress(compressed, max_bytes).ok().map(Cow::Owned),
         _ => None,
     }
 }
@@ -170,7 +189,7 @@ impl Reference {
             let message = format!("chunk {number} of a large value in attribute {attnum} {problem}");
             Err(SqlError::new(SqlState::DATA_CORRUPTED, message))
         };
-        match chunk.map(decode_chunk) {
+        match chunk.map(|chunk| decode_chunk_within(chunk, length)) {
             None => return damaged("is missing"),
             Some(Some(bytes)) if bytes.len() == length => value.extend_from_slice(&bytes),
             Some(_) => return damaged("is malformed"),

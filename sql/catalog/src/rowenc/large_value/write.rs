@@ -3,16 +3,19 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use cairn_sql_types::{Datum, Result, SqlError, SqlState, memory};
+use cairn_sql_types::{Datum, Repr, Result, SqlError, SqlState, memory};
 use ring::digest::{SHA256, digest};
 
 use super::{CHUNK_BYTES, FORMAT, LZ4, Reference, UNCOMPRESSED, is_eligible};
 use crate::rowenc::layout::TableLayout;
-use crate::rowenc::row::{AttributeLocation, HAS_XID};
+use crate::rowenc::row::{AttributeLocation, HAS_XID, RowReader};
 use crate::rowenc::value::{borrow_encoded, encode_datum, min_encoded_size};
 
-/// A larger value is always stored out of line.
-const MAX_INLINE_VALUE_BYTES: usize = 64 << 10;
+/// A larger value is stored out of line. Below this size, copying the value with its row costs less
+/// than another key, which may also be in another shard.
+const MAX_INLINE_VALUE_BYTES: usize = 8 << 10;
+/// The same limit for vectors, which a search reads for every candidate, and for primary keys.
+const MAX_INLINE_SEARCHED_BYTES: usize = 64 << 10;
 /// Smaller values follow, largest first, while together they exceed this size.
 const MAX_INLINE_TOTAL_BYTES: usize = 1 << 20;
 
@@ -32,16 +35,37 @@ impl TableLayout {
     /// enough that it may need [`TableLayout::large_row_value`].
     #[inline]
     pub fn small_row_value(&self, row: &[Datum], xid: u32, out: &mut Vec<u8>) -> Result<bool> {
-        if row.iter().map(min_encoded_size).sum::<usize>() > MAX_INLINE_VALUE_BYTES {
+        if row.iter().any(|datum| min_encoded_size(datum) > MAX_INLINE_VALUE_BYTES) {
             return Ok(false);
         }
         let start = out.len();
         self.row.encode(row, xid, out)?;
-        let is_small = out.len() - start <= MAX_INLINE_VALUE_BYTES;
+        let is_small = out.len() - start <= MAX_INLINE_VALUE_BYTES || self.fits_inline(&out[start..])?;
         if !is_small {
             out.truncate(start);
         }
         Ok(is_small)
+    }
+
+    /// Returns whether no value of a newly encoded row belongs out of line.
+    fn fits_inline(&self, encoded: &[u8]) -> Result<bool> {
+        let reader = RowReader::new(&self.row, encoded)?;
+        for column in (0..self.row.width()).filter(|column| self.is_movable(*column)) {
+            if reader.bytes(self.row.slot(column))?.map_or(0, <[u8]>::len) > self.inline_limit(column) {
+                return Ok(false);
+            }
+        }
+        Ok(encoded.len() <= MAX_INLINE_TOTAL_BYTES)
+    }
+
+    fn is_movable(&self, column: usize) -> bool {
+        is_eligible(self.row.kind(column)) && !matches!(self.row.location(column), AttributeLocation::Key(_))
+    }
+
+    fn inline_limit(&self, column: usize) -> usize {
+        let is_searched = self.row.kind(column).repr() == Repr::Vector
+            || self.row.key_columns().iter().any(|key| key.column == Some(column));
+        if is_searched { MAX_INLINE_SEARCHED_BYTES } else { MAX_INLINE_VALUE_BYTES }
     }
 
     /// Appends a row's encoded value, and returns the values whose chunks the caller must store
@@ -60,15 +84,14 @@ impl TableLayout {
         let kept_bytes: usize = kept.iter().map(|(_, reference)| reference.bytes()).sum();
         let mut inline_bytes = 0;
         for (column, datum) in row.iter().enumerate().filter(|(column, _)| !inline[*column].is_null()) {
-            let kind = self.row.kind(column);
-            if !is_eligible(kind) || matches!(self.row.location(column), AttributeLocation::Key(_)) {
+            if !self.is_movable(column) {
                 continue;
             }
             let encoded = match borrow_encoded(datum) {
                 Some(bytes) => Cow::Borrowed(bytes),
                 None => {
                     memory::check_copy(datum.heap_size())?;
-                    Cow::Owned(encode_datum(datum, kind)?)
+                    Cow::Owned(encode_datum(datum, self.row.kind(column))?)
                 }
             };
             inline_bytes += encoded.len();
@@ -79,8 +102,8 @@ impl TableLayout {
         candidates.sort_by_key(|(_, encoded)| std::cmp::Reverse(encoded.len()));
         let mut values = Vec::new();
         for (column, encoded) in candidates {
-            if encoded.len() <= MAX_INLINE_VALUE_BYTES && inline_bytes <= MAX_INLINE_TOTAL_BYTES {
-                break;
+            if encoded.len() <= self.inline_limit(column) && inline_bytes <= MAX_INLINE_TOTAL_BYTES {
+                continue;
             }
             inline_bytes -= encoded.len();
             inline[column] = Datum::Null;
@@ -114,8 +137,9 @@ impl<'a> LargeValue<'a> {
     pub fn chunk(&self, number: usize) -> Bytes {
         let bytes = self.encoded.chunks(CHUNK_BYTES).nth(number).expect("each key has a chunk");
         let compressed = lz4_flex::block::compress(bytes);
-        let (tag, bytes) =
-            if compressed.len() < bytes.len() { (LZ4, &compressed[..]) } else { (UNCOMPRESSED, bytes) };
+        // A small saving is not worth decompressing on every read.
+        let pays_off = compressed.len() < bytes.len() - bytes.len() / 8;
+        let (tag, bytes) = if pays_off { (LZ4, &compressed[..]) } else { (UNCOMPRESSED, bytes) };
         [&[tag][..], bytes].concat().into()
     }
 }

@@ -18,7 +18,8 @@ use crate::scan::filter::ScanFilter;
 /// A row that waits for [`BatchBuilder::load`].
 pub(super) struct DeferredRow {
     key: Vec<u8>,
-    inline: Vec<u8>,
+    /// The stored row, with its references.
+    value: Vec<u8>,
     /// The values to load, each with its output column, in the order of the decoder's columns.
     needed: Vec<(usize, Reference)>,
 }
@@ -55,7 +56,8 @@ impl BatchBuilder<'_> {
         for row in std::mem::take(&mut self.deferred) {
             if !row.needed.is_empty() {
                 let mut single = self.decoder.start(1);
-                single.add(&row.key, &row.inline)?;
+                single.add_key(&row.key, &row.value)?;
+                single.add_values(StoredRow::new(&row.value)?.inline)?;
                 let is_unknown = |column: &usize| row.needed.iter().any(|(output, _)| output == column);
                 if filter.rejects(eval, single.into_batch()?, is_unknown)? {
                     continue;
@@ -87,8 +89,8 @@ impl BatchBuilder<'_> {
             start = end;
         }
         for row in &rows {
-            self.add_key(&row.key, &row.inline)?;
-            let reader = RowReader::new(self.decoder.layout(), &row.inline)?;
+            self.add_key(&row.key, &row.value)?;
+            let reader = RowReader::new(self.decoder.layout(), StoredRow::new(&row.value)?.inline)?;
             for stored in &self.decoder.value_columns {
                 let column = &mut self.columns[stored.output];
                 match row.needed.iter().any(|(output, _)| *output == stored.output) {
@@ -112,10 +114,10 @@ impl BatchBuilder<'_> {
         }
         let bytes = value.len() + needed.iter().map(|(_, reference)| reference.bytes()).sum::<usize>();
         if needed.is_empty() && !self.needs_load() {
-            self.add_key(key, row.inline)?;
+            self.add_key(key, value)?;
             self.add_values(row.inline)?;
         } else {
-            self.deferred.push(DeferredRow { key: key.to_vec(), inline: row.inline.to_vec(), needed });
+            self.deferred.push(DeferredRow { key: key.to_vec(), value: value.to_vec(), needed });
         }
         Ok(bytes)
     }

@@ -36,7 +36,7 @@ fn push_word_trigrams(word: &[char], pad_start: bool, pad_end: bool, out: &mut V
 }
 
 /// Returns the trigrams of a text in order, including duplicates.
-fn trigram_sequence(text: &str) -> Vec<Trigram> {
+pub fn trigram_sequence(text: &str) -> Vec<Trigram> {
     let mut out = Vec::new();
     words(text).for_each(|word| push_word_trigrams(&word, true, true, &mut out));
     out

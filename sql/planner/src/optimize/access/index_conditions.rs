@@ -4,13 +4,13 @@
 //! also stays in the scan's filter.
 
 use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermKind};
-use cairn_sql_catalog::{IndexDesc, JSONB_PATH_OPS, RowExpression};
+use cairn_sql_catalog::{IndexDesc, JSONB_PATH_OPS, RowExpression, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::{CastMethod, Comparison, KEY_TO_TID, TID_TO_KEY, TIDS_TO_KEYS, cast, tid_to_key};
 use cairn_sql_types::{Datum, Repr, TextContext, Type, TypeKind};
 
 use super::TableColumns;
-use crate::plan::physical::{KeyCondition, Pattern};
+use crate::plan::physical::{AccessPath, KeyCondition, Pattern};
 
 /// Limit on the number of keys that combined conditions may generate. IN lists on several columns
 /// multiply.
@@ -189,8 +189,8 @@ impl<'a> IndexQualMatcher<'a> {
         }
     }
 
-    /// Converts a predicate into a condition on an inverted index, if possible. The condition is
-    /// always lossy.
+    /// Converts a predicate into a condition on an inverted index, if possible. Whether it is lossy
+    /// depends on the value, so the predicate stays in the filter ([`filter_without_recheck`]).
     pub fn find_terms(&self, predicate: &Scalar) -> Option<KeyCondition> {
         let is_text = |kind| matches!(kind, TypeKind::Text | TypeKind::Varchar);
         let are_same = |own, other| own == other || is_text(own) && is_text(other);
@@ -286,6 +286,36 @@ impl<'a> IndexQualMatcher<'a> {
         let position = self.plain_column(scalar).or_else(|| self.plain_column(comparison_column(scalar)?))?;
         Some((position, self.kind(position)))
     }
+}
+
+/// Returns the conditions of an inverted index scan's filter that remain if its terms decide the
+/// operator of its search strategy. Returns `None` for other scans, and if the filter does not
+/// contain that operator. `columns` has the table position of each column of the scan.
+pub fn filter_without_recheck(
+    (table, columns): (&TableDesc, &[usize]),
+    access: &AccessPath,
+    filter: &Scalar,
+) -> Option<Vec<Scalar>> {
+    let [KeyCondition::Terms { column, value, search }] = access.conditions.as_slice() else { return None };
+    let (row, text) = (TableColumns { table, columns, offset: 0 }, TextContext::default());
+    let is_searched_value = |operand: &Scalar| operand.is_same(value);
+    let matcher = IndexQualMatcher::new(&row, &table.indexes[access.index], &is_searched_value, &text);
+    let is_recheck = |predicate: &Scalar| {
+        // Equal arrays are found by containment, which says nothing about their other elements.
+        let is_equality = matches!(predicate, Scalar::Call { function, .. } if function.symbol == "=");
+        !(is_equality && *search == SearchStrategy::Contains)
+            && matches!(
+                matcher.find_terms(predicate),
+                Some(KeyCondition::Terms { column: own, search: strategy, .. })
+                    if own == *column && strategy == *search
+            )
+    };
+    let mut predicates = match filter {
+        Scalar::And(items) => items.clone(),
+        one => vec![one.clone()],
+    };
+    predicates.remove(predicates.iter().position(is_recheck)?);
+    Some(predicates)
 }
 
 /// Returns the column reference in a comparison operand that is a column or an order-preserving

@@ -394,7 +394,8 @@ pub fn best_scan(
             cost += BUCKET_SEARCH_COST;
         }
         if !covering {
-            cost += visited * (ROW_FETCH_COST + cache_miss_cost(rows));
+            // Rows are fetched in full batches, whose waits for memory overlap.
+            cost += visited * (ROW_FETCH_COST + cache_miss_cost(rows) / 2.0);
         }
         let penalty = if is_keyed { !settings.enable_indexscan } else { !settings.enable_seqscan };
         if penalty {

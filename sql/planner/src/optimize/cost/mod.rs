@@ -15,7 +15,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use cairn_sql_catalog::rowenc::bucket::IndexStorage;
-use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, searches_all_rows};
+use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermSearch};
 use cairn_sql_catalog::statistics::{ColumnStats, StatsValues};
 use cairn_sql_catalog::system::CatalogSource;
 use cairn_sql_catalog::{IndexDesc, TableDesc, TableStats};
@@ -270,9 +270,14 @@ impl<'a> Estimator<'a> {
     ) -> f64 {
         let column = self.column_estimator(operand);
         let nulls = column.as_ref().map_or(0.0, ColumnEstimator::null_fraction);
+        let has_unknown_end = lower.iter().chain(&upper).any(|bound| bound.value.is_none());
         let sampled = match [&lower, &upper].map(|bound| bound.as_ref().map(|bound| bound.fraction)) {
             [Some(lower), Some(upper)] if lower == DEFAULT_INEQ_SEL && upper == DEFAULT_INEQ_SEL => {
                 DEFAULT_RANGE_INEQ_SEL
+            }
+            // The default for one end says nothing about its distance from the other.
+            [Some(lower), Some(upper)] if has_unknown_end => {
+                lower.min(upper).clamp(1e-6, DEFAULT_RANGE_INEQ_SEL)
             }
             [Some(lower), Some(upper)] => (lower + upper + nulls - 1.0).max(1e-6),
             [Some(one), None] | [None, Some(one)] => one,
@@ -441,7 +446,9 @@ impl<'a> Estimator<'a> {
             && let Some(search @ (SearchStrategy::PathExists | SearchStrategy::PathMatches)) =
                 SearchStrategy::for_operator(function.symbol, document.ty().kind)
         {
-            return searches_all_rows(&self.value(path)?, path.ty().kind, search).then_some(1.0);
+            return TermSearch::new(&self.value(path)?, path.ty().kind, search)
+                .visits_all_rows()
+                .then_some(1.0);
         }
         let ("~~" | "~" | "^@", [column, pattern]) = (function.symbol, args.as_slice()) else { return None };
         Some(self.prefix_selectivity(column, function.symbol, pattern))
