@@ -312,7 +312,7 @@ fn replace_measures(scalar: &mut Scalar, length_of: &mut dyn FnMut(usize) -> Opt
     *scalar = if matches!(scalar, Scalar::IsNull(_)) { Scalar::IsNull(Box::new(length)) } else { length };
 }
 
-/// If `scalar` is one of the columns in `converted`, gives it the type of a length and returns true.
+/// If `scalar` is a column in `converted`, gives it the type of a length and returns true.
 fn pass_length(scalar: &mut Scalar, converted: &Columns) -> bool {
     match scalar {
         Scalar::Column { index, ty } if converted.contains(index) => {

@@ -532,9 +532,9 @@ impl Drop for IndexBuildGuard {
     }
 }
 
-/// Updates `catalog`, which includes all commits up to `loaded_at`, from storage. Returns the row id
-/// floor and the read timestamp. With `stamps_changes`, changed objects get that timestamp as the
-/// time of their change.
+/// Updates `catalog`, which includes all commits up to `loaded_at`, from storage. Returns the row
+/// id floor and the read timestamp. With `stamps_changes`, changed objects get that timestamp as
+/// the time of their change.
 #[boxed]
 async fn read_catalog(
     db: &Arc<Db>,

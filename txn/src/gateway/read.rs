@@ -47,7 +47,7 @@ impl Txn {
         row: &mut (dyn FnMut(usize, Option<&[u8]>) -> bool + Send),
     ) -> Result<usize, TxnError> {
         let (mut position, mut batch, mut batch_keys) = (0, PointBatch::default(), FIRST_BATCH_KEYS);
-        // Keys that a batch cannot read tend to come in runs, so the next attempt waits for this one.
+        // Keys that a batch cannot read come in runs, so no batch starts before this position.
         let mut next_batch = 0;
         while let Some(key) = keys.get(position) {
             self.check_running()?;

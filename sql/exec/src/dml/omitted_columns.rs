@@ -383,7 +383,7 @@ fn selects(value: &Scalar, column: usize) -> Option<Scalar> {
             otherwise.as_ref().map_or(Some(constant(false)), |result| selects(result, column))?
         }
         Scalar::Coalesce { args, .. } => {
-            // An omitted value looks like NULL, so the assignment evaluates the later arguments too.
+            // An omitted value looks like NULL, so the assignment also evaluates later arguments.
             let mut later = args.iter().skip_while(|arg| !reads(arg, column)).skip(1);
             later.all(is_safe_to_speculate).then_some(())?;
             for arg in args {
