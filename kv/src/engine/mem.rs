@@ -71,6 +71,7 @@ struct MemSst {
 pub struct MemEngine {
     state: RwLock<State>,
     thresholds: SharedThresholds,
+    iterators_opened: AtomicU64,
     /// See [`MemEngine::value_bytes_read`].
     value_bytes_read: Arc<AtomicU64>,
 }
@@ -97,6 +98,7 @@ impl MemEngine {
                 staged: Arc::default(),
             }),
             thresholds: SharedThresholds::default(),
+            iterators_opened: AtomicU64::new(0),
             value_bytes_read: Arc::default(),
         }
     }
@@ -125,6 +127,11 @@ impl MemEngine {
     /// Returns the total size of the values that iterators have returned, counting every call.
     pub fn value_bytes_read(&self) -> u64 {
         self.value_bytes_read.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of calls of [`Engine::iter`].
+    pub fn iterators_opened(&self) -> u64 {
+        self.iterators_opened.load(Ordering::Relaxed)
     }
 
     /// Simulates a process crash by discarding unflushed writes. `random` decides whether a flush
@@ -191,6 +198,7 @@ impl Engine for MemEngine {
     }
 
     fn iter<'a>(&'a self, cf: Cf, lower: &[u8], upper: &[u8]) -> Result<Box<dyn EngineIter + Send + 'a>> {
+        self.iterators_opened.fetch_add(1, Ordering::Relaxed);
         let map = Arc::clone(self.state.read().current.get(cf));
         let (lower, upper) = (Bytes::copy_from_slice(lower), Bytes::copy_from_slice(upper));
         Ok(Box::new(MemIter {

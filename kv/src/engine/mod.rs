@@ -12,6 +12,7 @@ use crate::Result;
 use crate::thresholds::{FilterThresholds, Thresholds};
 
 mod ascending;
+mod cache_budget;
 pub mod mem;
 pub mod overlay;
 pub mod rocks;
@@ -21,6 +22,7 @@ mod rocks_public_iter;
 mod row_cache;
 
 pub use ascending::AscendingReader;
+pub use cache_budget::{CacheBudget, CacheCharge};
 pub use mem::MemEngine;
 pub use overlay::OverlayEngine;
 pub use rocks::{IteratorKind, RocksEngine, RocksOptions};
@@ -311,6 +313,11 @@ pub trait Engine: Send + Sync {
     /// compact. Each span is returned only once.
     fn take_fragmented_span(&self) -> Option<(Cf, Vec<u8>, Vec<u8>)> {
         None
+    }
+    /// Returns the cache memory that higher layers may use. The engine shrinks its own caches by
+    /// what is charged to it. An engine without caches returns a new budget of 64 MiB.
+    fn cache_budget(&self) -> CacheBudget {
+        CacheBudget::new(64 << 20)
     }
     /// Deletes a staged SST file.
     fn discard_sst(&self, name: &str) -> Result<()>;

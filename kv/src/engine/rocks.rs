@@ -26,8 +26,8 @@ use rocksdb::{
 use super::rocks_iter::BatchedIter;
 use super::rocks_public_iter::PublicIter;
 use super::{
-    BEYOND_ALL_KEYS, Cf, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, RowCache, SstWriter,
-    ValueSink, WriteBatch, WriteOp,
+    BEYOND_ALL_KEYS, CacheBudget, Cf, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, RowCache,
+    SstWriter, ValueSink, WriteBatch, WriteOp,
 };
 use crate::damage::DamageFlag;
 use crate::thresholds::{self, FilterThresholds, SharedThresholds, Thresholds};
@@ -123,8 +123,10 @@ pub struct RocksEngine {
     rows: RowCache,
     /// See [`RocksOptions::cache_bytes`].
     cache_bytes: usize,
-    /// The part of `cache_bytes` that the block cache leaves to `rows`.
-    row_cache_share: AtomicUsize,
+    /// See [`Engine::cache_budget`].
+    budget: CacheBudget,
+    /// The part of `cache_bytes` that the block cache leaves to `rows` and `budget`.
+    lent_bytes: AtomicUsize,
     thresholds: Arc<SharedThresholds>,
     read: ReadOptions,
     read_flushed: ReadOptions,
@@ -315,7 +317,8 @@ impl RocksEngine {
             cache,
             rows: RowCache::new(options.cache_bytes / 4),
             cache_bytes: options.cache_bytes,
-            row_cache_share: AtomicUsize::new(0),
+            budget: CacheBudget::new(options.cache_bytes / 4),
+            lent_bytes: AtomicUsize::new(0),
             thresholds,
             read,
             read_flushed,
@@ -574,16 +577,21 @@ impl RocksEngine {
         self.cache.get_usage()
     }
 
+    /// Returns the current limit of the block cache in bytes.
+    pub fn block_cache_capacity(&self) -> usize {
+        self.cache_bytes - self.lent_bytes.load(Ordering::Relaxed)
+    }
+
     /// Returns the size of the row cache's contents in bytes.
     pub fn row_cache_usage(&self) -> usize {
         self.rows.bytes()
     }
 
-    /// Resizes the block cache to what the row cache leaves, in steps of 1/64 of their capacity.
+    /// Resizes the block cache to what the other caches leave, in steps of 1/64 of their capacity.
     fn share_cache(&self) {
-        let used = self.rows.bytes().min(self.cache_bytes);
-        if used.abs_diff(self.row_cache_share.load(Ordering::Relaxed)) > self.cache_bytes / 64 {
-            self.row_cache_share.store(used, Ordering::Relaxed);
+        let used = (self.rows.bytes() + self.budget.used()).min(self.cache_bytes);
+        if used.abs_diff(self.lent_bytes.load(Ordering::Relaxed)) > self.cache_bytes / 64 {
+            self.lent_bytes.store(used, Ordering::Relaxed);
             self.cache.clone().set_capacity(self.cache_bytes - used);
         }
     }
@@ -840,6 +848,10 @@ impl Engine for RocksEngine {
         let (low, mut high) = loaded.remove(&cf)?.bounds?;
         high.push(0);
         Some((cf, low, high))
+    }
+
+    fn cache_budget(&self) -> CacheBudget {
+        self.budget.clone()
     }
 
     fn discard_sst(&self, name: &str) -> Result<()> {
