@@ -31,9 +31,8 @@ setup: ## install missing build and test dependencies
 tools:
 	@.ci/setup build
 
-postgresql: ## install the pinned PostgreSQL releases from conda-forge; needs micromamba
-	@.ci/postgresql install 15 > /dev/null
-	@.ci/postgresql install 18 > /dev/null
+postgresql: ## install the pinned PostgreSQL release from conda-forge; needs micromamba
+	@.ci/postgresql install > /dev/null
 
 # The library builds first because it does not link RocksDB, so both can compile in parallel. The
 # binary is copied because the test suite replaces it with one that contains the injected bugs.
@@ -83,12 +82,10 @@ doc: setup ## build the API documentation, and fail on broken links
 
 test: suite ## run the test suite; `make check` adds the long simulations and smoke tests
 
-# The pinned psql, pg_dump and pgbench take precedence over those of the distribution.
 suite: setup
-	pinned=$$(.ci/postgresql 15 2> /dev/null) && PATH=$$pinned:$$PATH; \
-		.ci/cargo nextest run --workspace --no-fail-fast
+	.ci/cargo nextest run --workspace --no-fail-fast
 	.ci/cargo test --doc --workspace
-	@{ .ci/postgresql 15 && .ci/postgresql 18; } > /dev/null || \
+	@.ci/postgresql > /dev/null || \
 		echo "Cairn was compared with the recordings. Tests that need that server were skipped."
 
 # Uses the test suite's binaries, because a release build takes longer than it would save.
@@ -155,7 +152,7 @@ cliffs: setup postgresql $(if $(CAIRN),,release) ## find queries that are far sl
 
 .PHONY: scaling
 scaling: setup postgresql $(if $(CAIRN),,release) ## measure the capacity of 1, 3 and 9 nodes; writes docs/benchmarks; CAIRN is a binary to use; for SCALING options see server/bench/scaling.py --help
-	PATH=$$(.ci/postgresql 18):$$PATH $$(.ci/clients suite)/py/bin/python server/bench/scaling.py \
+	PATH=$$(.ci/postgresql):$$PATH $$(.ci/clients suite)/py/bin/python server/bench/scaling.py \
 		$(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) --clusters 3 1 3:declared 9:declared \
 		--load 0.3 --runs 3 --json docs/benchmarks/scaling.json $(SCALING)
 	python3 server/bench/scaling_chart.py

@@ -105,6 +105,7 @@ fn main() {
                     value: Some(payload.clone()),
                     fresh,
                     supersedes: None,
+                    log_entry: None,
                 })
                 .collect(),
             ..Effects::default()

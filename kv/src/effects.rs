@@ -176,6 +176,7 @@ struct CommittedIntent {
     key: Bytes,
     seq: SeqNum,
     value: Option<Bytes>,
+    log_entry: Option<Bytes>,
     fresh: bool,
 }
 
@@ -257,6 +258,10 @@ impl<'a> Applier<'a> {
         self.earlier_ops = self.batch.ops.len();
         self.batch.ops.reserve(2 * effects.writes.len() + effects.locks.len() + effects.local.len() + 1);
         for write in &effects.writes {
+            if let Some(entry) = &write.log_entry {
+                self.put_log_entry(&write.key, Timestamp(write.ts), entry);
+                continue;
+            }
             let newest = match &write.supersedes {
                 _ if write.fresh => VersionLookup::Absent,
                 Some(supplied) => VersionLookup::Supplied(supplied),
@@ -268,11 +273,13 @@ impl<'a> Applier<'a> {
             self.batch.put(Cf::Data, write.key.clone(), version::encode(ts, write.value.as_deref()));
         }
         if let Some(buffer) = self.change_buffer {
-            buffer.record(effects.writes.iter().map(|write| Change {
+            let versions = effects.writes.iter().filter(|write| write.log_entry.is_none());
+            let changes = versions.map(|write| Change {
                 key: &write.key,
                 ts: Timestamp(write.ts),
                 value: write.value.as_deref(),
-            }));
+            });
+            buffer.record(changes, false);
         }
         for write in &effects.locks {
             match &write.value {
@@ -306,6 +313,15 @@ impl<'a> Applier<'a> {
             })?;
         }
         Ok(())
+    }
+
+    /// Stores an entry of a change log as a version that is superseded as soon as it is committed.
+    fn put_log_entry(&mut self, key: &[u8], ts: Timestamp, entry: &[u8]) {
+        self.changes.add_version(key, None);
+        self.batch.put(Cf::History, version::history_key(key, ts), version::encode(ts, Some(entry)));
+        if let Some(buffer) = self.change_buffer {
+            buffer.record(std::iter::once(Change { key, ts, value: Some(entry) }), true);
+        }
     }
 
     /// Adds the batch operations of earlier effects to the lookup structures.
@@ -465,17 +481,23 @@ impl<'a> Applier<'a> {
         commit_ts: Timestamp,
         ignored: &[[u32; 2]],
     ) -> Result<()> {
-        let intents = committed_intents(locks, commit_ts, ignored)?;
+        let mut intents = committed_intents(locks, commit_ts, ignored)?;
+        intents.retain(|intent| {
+            let Some(entry) = &intent.log_entry else { return true };
+            self.put_log_entry(&intent.key, commit_ts, entry);
+            false
+        });
         let (Some(first), Some(last)) = (intents.first(), intents.last()) else { return Ok(()) };
         for intent in &intents {
             self.changes.add_version(&intent.key, intent.value.as_deref());
         }
         if let Some(buffer) = self.change_buffer {
-            buffer.record(intents.iter().map(|intent| Change {
+            let changes = intents.iter().map(|intent| Change {
                 key: &intent.key,
                 ts: commit_ts,
                 value: intent.value.as_deref(),
-            }));
+            });
+            buffer.record(changes, false);
         }
         if self.ingest_intents(&intents, commit_ts)? {
             return Ok(());
@@ -740,14 +762,20 @@ fn committed_intents(
             }
             for row in block.rows() {
                 let (key, value) = row?;
-                intents.push(CommittedIntent { key, seq: block.seq, value, fresh });
+                intents.push(CommittedIntent { key, seq: block.seq, value, log_entry: None, fresh });
             }
             continue;
         }
         let seen = intent.values.into_iter().filter(|value| !is_ignored(value.seq));
         let Some(last) = seen.max_by_key(|value| value.seq) else { continue };
         let key = lock.raw_key.slice(..key.len());
-        intents.push(CommittedIntent { key, seq: last.seq, value: last.value, fresh });
+        intents.push(CommittedIntent {
+            key,
+            seq: last.seq,
+            value: last.value,
+            log_entry: last.log_entry,
+            fresh,
+        });
     }
     // A key in an intent block may also have a separate intent. Keep the later write.
     if !intents.is_sorted_by(|a, b| a.key < b.key) {

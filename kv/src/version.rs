@@ -15,6 +15,10 @@
 //! ([`crate::encoding::prefix_end`]). Entries in `lock` and `history` sort after their user key's
 //! successor. Readers of these column families must therefore iterate up to [`physical_end`] and
 //! compare the user key, not the stored key, with the span bounds.
+//!
+//! An entry of a transaction's change log is stored in `history` as a version that was superseded
+//! at its own timestamp. No read sees it, and it is collected like any old version. Its key is the
+//! only exception to prefix-freedom; see [`LOG_KEY_MARKER`].
 
 use bytes::Bytes;
 
@@ -30,6 +34,10 @@ const EXPIRES: u8 = 0b0010;
 pub const HEADER_LEN: usize = 9;
 /// Length of the timestamp suffix of a `history` key.
 pub const SUFFIX_LEN: usize = 8;
+
+/// The key of a change log entry starts with another user key and these bytes. They sort after every
+/// suffix in `history` and `lock`, so both families stay ordered by user key.
+pub const LOG_KEY_MARKER: [u8; SUFFIX_LEN + 1] = [0xff; SUFFIX_LEN + 1];
 
 /// The header of a stored version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use cairn_kv::env::Clock;
 use cairn_kv::hlc::Hlc;
 use cairn_kv::sim::SimRng;
 use cairn_kv::thresholds::Thresholds;
-use cairn_kv::version::in_span;
+use cairn_kv::version::{LOG_KEY_MARKER, in_span};
 
 struct StoppedClock;
 
@@ -31,6 +31,8 @@ struct Store {
     buffer: ChangeBuffer,
     hlc: Hlc,
     model: BTreeMap<(Bytes, Reverse<Timestamp>), Option<Bytes>>,
+    /// The entries of change logs.
+    logs: BTreeMap<(Bytes, Reverse<Timestamp>), Option<Bytes>>,
 }
 
 fn key(index: u64, row: u64) -> Bytes {
@@ -40,7 +42,8 @@ fn key(index: u64, row: u64) -> Bytes {
 impl Store {
     fn new() -> Store {
         let hlc = Hlc::new(std::sync::Arc::new(StoppedClock), Timestamp(1));
-        Store { engine: MemEngine::new(), buffer: ChangeBuffer::default(), hlc, model: BTreeMap::new() }
+        let (model, logs) = Default::default();
+        Store { engine: MemEngine::new(), buffer: ChangeBuffer::default(), hlc, model, logs }
     }
 
     fn commit(&mut self, writes: impl IntoIterator<Item = (Bytes, Option<Bytes>)>) {
@@ -51,8 +54,21 @@ impl Store {
             self.model.insert((key.clone(), Reverse(ts)), value.clone());
             effects.writes.push(VersionWrite { key, ts: ts.0, value, ..VersionWrite::default() });
         }
+        self.apply(&effects);
+    }
+
+    fn commit_log_entry(&mut self, anchor: &[u8], entry: Bytes) {
+        let ts = self.hlc.last().next();
+        self.hlc.observe(ts);
+        let key = Bytes::from([anchor, &LOG_KEY_MARKER, &ts.0.to_be_bytes()].concat());
+        self.logs.insert((key.clone(), Reverse(ts)), Some(entry.clone()));
+        let writes = vec![VersionWrite { key, ts: ts.0, log_entry: Some(entry), ..VersionWrite::default() }];
+        self.apply(&Effects { format: EFFECTS_FORMAT, writes, ..Effects::default() });
+    }
+
+    fn apply(&self, effects: &Effects) {
         let mut applier = Applier::new(&self.engine).recording_to(&self.buffer);
-        applier.apply(&effects).unwrap();
+        applier.apply(effects).unwrap();
         self.engine.write(&applier.into_batch()).unwrap();
     }
 
@@ -64,12 +80,9 @@ impl Store {
     /// Checks the result of a query, and returns the number of its pages that needed a scan.
     fn check(&self, mut query: ChangeQuery) -> u64 {
         let mut expected = BTreeMap::new();
-        for ((key, Reverse(ts)), value) in &self.model {
+        for ((key, Reverse(ts)), value) in if query.selects_logs { &self.logs } else { &self.model } {
             if in_span(key, &query.start, &query.end) && query.after < *ts && *ts <= query.upto {
                 expected.insert((&key[..], Reverse(*ts)), value.clone());
-                if query.with_old_values {
-                    expected.insert((&key[..], Reverse(query.after)), self.value_at(key, query.after));
-                }
             }
         }
         let scans = self.buffer.catch_up_pages();
@@ -117,16 +130,13 @@ fn random_queries_match_the_writes() {
                 batch.delete(Cf::Data, key);
                 store.engine.write(&batch).unwrap();
             }
+            if rng.one_in(2) {
+                store.commit_log_entry(&random_key(), vec![step; value_bytes].into());
+            }
             let (start, after) = (random_key(), rng.between(1, store.hlc.last().0));
             let end = Some(random_key()).filter(|end| *end > start).unwrap_or_default();
             let upto = Timestamp(rng.between(after, store.hlc.last().0));
-            store.check(ChangeQuery {
-                start,
-                end,
-                upto,
-                with_old_values: rng.one_in(2),
-                ..store.since(after)
-            });
+            store.check(ChangeQuery { start, end, upto, selects_logs: rng.one_in(2), ..store.since(after) });
         }
     }
 }

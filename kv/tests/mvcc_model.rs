@@ -206,6 +206,7 @@ impl Harness<'_> {
                             value: value.clone().map(Bytes::from),
                             fresh: !self.model.keys.contains_key(&key),
                             supersedes: self.model.superseded(&key),
+                            log_entry: None,
                         });
                         self.model.write(&key, value);
                     }
@@ -229,6 +230,7 @@ impl Harness<'_> {
                         .map(|(seq, value)| ProvisionalValue {
                             seq: *seq,
                             value: value.clone().map(Bytes::from),
+                            log_entry: None,
                         })
                         .collect(),
                     fresh: !self.model.keys.contains_key(&key),

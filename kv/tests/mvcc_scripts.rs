@@ -87,6 +87,7 @@ impl Runner for Script {
                         value: Some(bytes(value)),
                         fresh: false,
                         supersedes: None,
+                        log_entry: None,
                     });
                 }
                 out = self.apply(Effects { writes, ..Effects::default() })?;
@@ -102,6 +103,7 @@ impl Runner for Script {
                         value: None,
                         fresh: false,
                         supersedes: None,
+                        log_entry: None,
                     });
                 }
                 out = self.apply(Effects { writes, ..Effects::default() })?;
@@ -113,7 +115,7 @@ impl Runner for Script {
                 let mut values = Vec::new();
                 while let Some(value) = args.next_pos() {
                     let value = (value != "deleted").then(|| bytes(value));
-                    values.push(ProvisionalValue { seq: values.len() as u32 + 1, value });
+                    values.push(ProvisionalValue { seq: values.len() as u32 + 1, value, log_entry: None });
                 }
                 let value = LockValue { format: LOCK_FORMAT, write_ts, values, ..LockValue::default() };
                 let key = mvcc::lock_key(key.as_bytes(), Strength::Intent, &TXN);

@@ -182,7 +182,7 @@ impl Model {
             write_ts: self.now,
             values: values
                 .iter()
-                .map(|(seq, value)| ProvisionalValue { seq: *seq, value: value.clone() })
+                .map(|(seq, value)| ProvisionalValue { seq: *seq, value: value.clone(), log_entry: None })
                 .collect(),
             fresh: *strength == Strength::Intent && self.is_fresh(key),
             ..LockValue::default()
@@ -260,6 +260,7 @@ impl Model {
                         value: value(written),
                         fresh: self.is_fresh(&key),
                         supersedes: self.superseded(&key),
+                        log_entry: None,
                     });
                     self.write(&key, value(written));
                 }
@@ -436,7 +437,8 @@ fn large_intents_are_removed_one_by_one_and_small_ones_as_a_span() {
     for (len, removed) in [(100, 0), (8 << 10, 100)] {
         let (engine, mut batch) = (MemEngine::new(), WriteBatch::default());
         for n in 0..100 {
-            let values = vec![ProvisionalValue { seq: 1, value: Some(vec![b'v'; len].into()) }];
+            let values =
+                vec![ProvisionalValue { seq: 1, value: Some(vec![b'v'; len].into()), log_entry: None }];
             let intent = LockValue { format: LOCK_FORMAT, values, ..LockValue::default() };
             batch.put(
                 Cf::Lock,

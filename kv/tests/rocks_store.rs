@@ -295,3 +295,19 @@ fn only_compactions_that_fit_run_while_space_is_short() {
     engine.compact(Cf::Data, b"a", b"c").unwrap();
     assert!(engine.stats().table_bytes < 64 << 10);
 }
+
+#[test]
+fn block_cache_shrinks_by_what_higher_layers_charge() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = RocksOptions { cache_bytes: 64 << 20, ..RocksOptions::default() };
+    let engine = RocksEngine::open(dir.path(), &options).unwrap();
+    let capacity = || {
+        engine.get(Cf::Data, b"absent", &mut Vec::new()).unwrap();
+        engine.block_cache_capacity()
+    };
+    let charge = engine.cache_budget().try_charge(16 << 20).expect("a quarter fits");
+    assert!(engine.cache_budget().try_charge(1).is_none());
+    assert!(capacity() <= 48 << 20);
+    drop(charge);
+    assert!(capacity() > 60 << 20);
+}

@@ -205,6 +205,7 @@ fn command(client: u64, i: u64, ts: u64) -> Effects {
         value: Some(Bytes::from(vec![7; 90])),
         fresh: table == 3,
         supersedes: None,
+        log_entry: None,
     };
     let client_key = |key: u64| client << 32 | key;
     let writes = vec![

@@ -558,7 +558,7 @@ fn small_commands_with_large_effects_trigger_a_flush() {
         let txn_id = [7; 16];
         let value = Bytes::from("x".repeat(1 << 20));
         for i in 0..6 {
-            let values = vec![ProvisionalValue { seq: 1, value: Some(value.clone()) }];
+            let values = vec![ProvisionalValue { seq: 1, value: Some(value.clone()), log_entry: None }];
             let intent = LockValue { format: LOCK_FORMAT, write_ts: 5, values, ..LockValue::default() };
             let key = mvcc::lock_key(format!("k{i}").as_bytes(), Strength::Intent, &txn_id);
             let locks = vec![RawWrite { key, value: Some(intent.encode_to_vec().into()) }];

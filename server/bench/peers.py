@@ -20,7 +20,7 @@ os.environ["PGSSLMODE"] = "disable"
 
 # The programs of the peer: the pinned release, unless PG_BIN names another. Its psql and pgbench
 # drive both databases.
-INSTALL = [pathlib.Path(__file__).resolve().parents[2] / ".ci" / "postgresql", "install", "18"]
+INSTALL = [pathlib.Path(__file__).resolve().parents[2] / ".ci" / "postgresql", "install"]
 PG_BIN = pathlib.Path(os.environ.get("PG_BIN") or subprocess.check_output(INSTALL, text=True).strip())
 PG_VERSION = subprocess.check_output([PG_BIN / "postgres", "--version"], text=True).split()[2]
 os.environ["PATH"] = f"{PG_BIN}{os.pathsep}{os.environ['PATH']}"

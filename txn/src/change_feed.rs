@@ -108,7 +108,7 @@ impl ChangeReader {
             after: query.after.0,
             upto: query.upto.0,
             resume_ts: query.resume_ts.0,
-            with_old_values: query.with_old_values,
+            selects_logs: query.selects_logs,
         };
         let response = match self.db.shard(shard_id).target() {
             Target::Local(leaseholder) => leaseholder.read_changes(request).await?,

@@ -49,6 +49,7 @@ pub use gateway::commit::post_commit::PostCommit;
 pub use gateway::contention_queue::WritePredictor;
 pub use gateway::db::{BroadcastHandler, Db};
 pub use gateway::fragment::FragmentCall;
+pub use gateway::lock_holders::LockHolders;
 pub use gateway::partial_changes::GuardedKeys;
 pub use gateway::span_reader::SpanReader;
 pub use leaseholder::catalog_version::CatalogVersion;

@@ -6,7 +6,8 @@
 //! a replica, so splits, merges and lease changes do not affect it.
 //!
 //! Each index has its own queue, and the largest is evicted first. A large transaction therefore
-//! forces a catch-up scan only of the keys around its own.
+//! forces a catch-up scan only of the keys around its own. Entries of change logs have separate
+//! queues.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -56,12 +57,15 @@ struct Recording {
     bytes: usize,
     /// A commit above this timestamp ends the recording.
     until: Timestamp,
+    /// The highest timestamp of a recorded change.
+    newest: Timestamp,
     /// The upper bound of the gap that covers all keys.
     floor: Timestamp,
     /// Oldest first.
     gaps: VecDeque<Gap>,
-    /// The chunks by key prefix, in the order of apply. No queue is empty.
-    indexes: BTreeMap<u64, VecDeque<Arc<Chunk>>>,
+    /// The chunks in the order of apply, by whether they hold log entries and by key prefix. No
+    /// queue is empty.
+    indexes: BTreeMap<(bool, u64), VecDeque<Arc<Chunk>>>,
 }
 
 /// The buffer may lack versions in `[start, end)` at or below `upto`.
@@ -105,13 +109,18 @@ impl ChangeBuffer {
         }
     }
 
+    /// Returns the highest timestamp of a recorded change, or zero.
+    pub fn newest(&self) -> Timestamp {
+        self.recording.lock().as_ref().map_or(Timestamp::ZERO, |recording| recording.newest)
+    }
+
     /// Returns the number of pages that have needed a catch-up scan.
     pub fn catch_up_pages(&self) -> u64 {
         self.catch_up_pages.load(Ordering::Relaxed)
     }
 
     #[inline]
-    pub(crate) fn record<'a>(&self, changes: impl Iterator<Item = Change<'a>>) {
+    pub(crate) fn record<'a>(&self, changes: impl Iterator<Item = Change<'a>>, is_log: bool) {
         if !self.is_recording.load(Ordering::SeqCst) {
             return;
         }
@@ -121,7 +130,7 @@ impl ChangeBuffer {
                 *guard = None;
                 return self.is_recording.store(false, Ordering::SeqCst);
             };
-            recording.push(change);
+            recording.push(change, is_log);
         }
     }
 
@@ -138,8 +147,8 @@ impl ChangeBuffer {
 }
 
 impl Recording {
-    fn push(&mut self, change: Change<'_>) {
-        let chunks = self.indexes.entry(index_of(change.key)).or_default();
+    fn push(&mut self, change: Change<'_>, is_log: bool) {
+        let chunks = self.indexes.entry((is_log, index_of(change.key))).or_default();
         let len = Change::HEADER_LEN + change.key.len() + change.value.map_or(0, <[u8]>::len);
         if chunks.back().is_none_or(|last| last.changes.len() + len > self.max_bytes / CHUNKS) {
             chunks.push_back(Arc::default());
@@ -147,6 +156,7 @@ impl Recording {
         }
         Arc::make_mut(chunks.back_mut().expect("the index has a chunk")).push(change);
         self.bytes += len;
+        self.newest = self.newest.max(change.ts);
         if self.bytes > self.max_bytes {
             self.evict(change.ts.sub_micros(STALE_MICROS));
         }
@@ -211,7 +221,8 @@ impl Recording {
                 && chunk.highest() >= &query.start[..]
                 && in_span(chunk.lowest(), &[], end)
         };
-        let indexes = self.indexes.range(index_of(&query.start)..);
+        let indexes =
+            self.indexes.range((query.selects_logs, index_of(&query.start))..=(query.selects_logs, u64::MAX));
         let chunks = indexes.map(|(_, chunks)| chunks.iter().filter(is_needed).cloned().collect());
         (end.clone(), Some(BufferedChanges(chunks.collect())))
     }
@@ -245,7 +256,7 @@ impl Chunk {
 
 impl BufferedChanges {
     /// Adds the changes that `query` selects to `page`, until it is full.
-    pub(super) fn read(&self, query: &ChangeQuery, page: &mut PageWriter<'_>) -> Result<()> {
+    pub(super) fn read(&self, query: &ChangeQuery, page: &mut PageWriter) -> Result<()> {
         let order = |a: &Change<'_>, b: &Change<'_>| a.key.cmp(b.key).then(b.ts.cmp(&a.ts));
         for chunks in &self.0 {
             let mut selected = Vec::new();
@@ -264,7 +275,7 @@ impl BufferedChanges {
             selected.sort_unstable_by(order);
             for (position, change) in selected.into_iter().enumerate() {
                 page.is_full |= position == MAX_SORTED;
-                if !page.push(change)? {
+                if !page.push(change) {
                     return Ok(());
                 }
             }

@@ -16,11 +16,10 @@ const MAX_SCANNED_KEYS: usize = 100_000;
 
 /// Adds changes to `page` until it is full. Returns the next key if it has stopped for another
 /// reason before the end of the span.
-pub(super) fn scan(
-    engine: &dyn Engine,
-    query: &ChangeQuery,
-    page: &mut PageWriter<'_>,
-) -> Result<Option<Bytes>> {
+pub(super) fn scan(engine: &dyn Engine, query: &ChangeQuery, page: &mut PageWriter) -> Result<Option<Bytes>> {
+    if query.selects_logs {
+        return scan_logs(engine, query, page);
+    }
     // Open `data` first, because versions move from `data` to `history` (invariant `gc-threshold`).
     let mut data = engine.iter(Cf::Data, &query.start, &query.end)?;
     let mut history = engine.iter(Cf::History, &query.start, &physical_end(&query.end))?;
@@ -41,12 +40,12 @@ pub(super) fn scan(
 
         let mut emit = |ts: Timestamp, value: Option<&[u8]>| {
             let change = Change { key: &key, ts, value };
-            if query.selects(&change) { page.push(change) } else { Ok(true) }
+            !query.selects(&change) || page.push(change)
         };
         let mut successor = Timestamp::MAX;
         if let Some((_, stored)) = data.entry().filter(|(newest, _)| **newest == key[..]) {
             let header = version::header(&key, stored)?;
-            if !emit(header.ts, (!header.tombstone).then_some(&stored[HEADER_LEN..]))? {
+            if !emit(header.ts, (!header.tombstone).then_some(&stored[HEADER_LEN..])) {
                 return Ok(None);
             }
             successor = header.ts;
@@ -57,7 +56,11 @@ pub(super) fn scan(
         while let Some(ts) = version_of(&*history, &key)? {
             let superseded_at = version::header(&key, history.value())?.ts;
             let is_deleted = superseded_at != successor;
-            if is_deleted && !emit(superseded_at, None)? || !emit(ts, Some(&history.value()[HEADER_LEN..]))? {
+            let is_log_entry = superseded_at == ts;
+            if !is_log_entry
+                && (is_deleted && !emit(superseded_at, None)
+                    || !emit(ts, Some(&history.value()[HEADER_LEN..])))
+            {
                 return Ok(None);
             }
             successor = ts;
@@ -67,6 +70,31 @@ pub(super) fn scan(
             }
         }
     }
+}
+
+/// Like [`scan`], for the entries of change logs. They are only in `history`.
+fn scan_logs(engine: &dyn Engine, query: &ChangeQuery, page: &mut PageWriter) -> Result<Option<Bytes>> {
+    let mut history = engine.iter(Cf::History, &query.start, &physical_end(&query.end))?;
+    history.seek_to_first();
+    let mut scanned = 0;
+    while let Some((stored, value)) = history.entry() {
+        let (key, ts) = parse_history_key(stored)?;
+        if !in_span(key, &[], &query.end) {
+            break;
+        }
+        // The next page must start at a higher key, however many versions this one has.
+        if scanned >= MAX_SCANNED_KEYS && key > &query.start[..] {
+            return Ok(Some(Bytes::copy_from_slice(key)));
+        }
+        let is_log_entry = version::header(key, value)?.ts == ts;
+        let change = Change { key, ts, value: Some(&value[HEADER_LEN..]) };
+        if is_log_entry && query.selects(&change) && !page.push(change) {
+            break;
+        }
+        scanned += 1;
+        history.next();
+    }
+    history.status().map(|()| None)
 }
 
 /// Returns the timestamp of the iterator's entry if that is a version of `key`.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::engine::Engine;
 use crate::version::in_span;
-use crate::{Error, Result, Timestamp, mvcc};
+use crate::{Error, Result, Timestamp};
 
 pub use buffer::ChangeBuffer;
 
@@ -47,9 +47,8 @@ pub struct ChangeQuery {
     pub upto: Timestamp,
     /// Unless zero, an earlier page had the changes of the key `start` above this timestamp.
     pub resume_ts: Timestamp,
-    /// Ends the changes of each key with its value at `after`, as a [`Change`] with that timestamp.
-    /// Every real change is then followed by the value that it replaced.
-    pub with_old_values: bool,
+    /// Selects the entries of change logs ([`crate::version`]) instead of versions.
+    pub selects_logs: bool,
 }
 
 /// The first part of the result of a [`ChangeQuery`].
@@ -66,15 +65,14 @@ pub struct ChangePage {
 /// The caller must ensure beforehand that all commits up to `query.upto` are applied, and check
 /// afterwards that the GC threshold has not passed `query.after`.
 pub fn read_page(engine: &dyn Engine, buffer: &ChangeBuffer, query: &ChangeQuery) -> Result<ChangePage> {
-    let open_key = (query.with_old_values && !query.resume_ts.is_zero()).then(|| query.start.clone());
-    let mut writer = PageWriter { engine, query, page: ChangePage::default(), open_key, is_full: false };
+    let mut writer = PageWriter::default();
     let (end, buffered) = buffer.first_part(query);
     let part = ChangeQuery { end, ..query.clone() };
     let stopped_at = match buffered {
         Some(buffered) => buffered.read(&part, &mut writer).map(|()| None)?,
         None => catch_up::scan(engine, &part, &mut writer)?,
     };
-    if writer.page.resume.is_none() && writer.finish_key()? {
+    if writer.page.resume.is_none() {
         let next = stopped_at.or(Some(part.end).filter(|end| *end != query.end));
         writer.page.resume = next.map(|key| (key, Timestamp::ZERO));
     }
@@ -128,36 +126,16 @@ impl ChangeQuery {
     }
 }
 
-/// Collects ordered changes until the page is full, and adds the old values.
-struct PageWriter<'a> {
-    engine: &'a dyn Engine,
-    query: &'a ChangeQuery,
+/// Collects ordered changes until the page is full.
+#[derive(Default)]
+struct PageWriter {
     page: ChangePage,
-    /// The key whose old value is still to be added.
-    open_key: Option<Bytes>,
     is_full: bool,
 }
 
-impl PageWriter<'_> {
+impl PageWriter {
     /// Adds a change. Returns false if it belongs to the next page.
-    fn push(&mut self, change: Change<'_>) -> Result<bool> {
-        if self.query.with_old_values && self.open_key.as_deref() != Some(change.key) {
-            if !self.finish_key()? {
-                return Ok(false);
-            }
-            self.open_key = Some(Bytes::copy_from_slice(change.key));
-        }
-        Ok(self.append(change))
-    }
-
-    fn finish_key(&mut self) -> Result<bool> {
-        let Some(key) = self.open_key.take() else { return Ok(true) };
-        let (ts, mut value) = (self.query.after, Vec::new());
-        let exists = mvcc::get(self.engine, &key, ts, &mut value)?.exists;
-        Ok(self.append(Change { key: &key, ts, value: exists.then_some(&value[..]) }))
-    }
-
-    fn append(&mut self, change: Change<'_>) -> bool {
+    fn push(&mut self, change: Change<'_>) -> bool {
         if self.is_full {
             self.page.resume = Some((Bytes::copy_from_slice(change.key), change.ts));
             return false;

@@ -305,8 +305,9 @@ pub fn for_each_locked(
 /// Expands a lock into its provisional values by key, for debugging tools.
 pub fn values(key: &[u8], lock: LockValue) -> Result<Vec<(Bytes, Vec<ProvisionalValue>)>> {
     let Some(block) = lock.block else { return Ok(vec![(Bytes::copy_from_slice(key), lock.values)]) };
-    let value =
-        |row: Result<Row>| row.map(|(key, value)| (key, vec![ProvisionalValue { seq: block.seq, value }]));
+    let value = |row: Result<Row>| {
+        row.map(|(key, value)| (key, vec![ProvisionalValue { seq: block.seq, value, log_entry: None }]))
+    };
     block.rows().map(value).collect()
 }
 

@@ -359,9 +359,10 @@ fn open_history<'a>(
     Ok(iter)
 }
 
-/// Returns whether a version was created or superseded in `(after, upto]`.
+/// Returns whether a version was created or superseded in `(after, upto]`. An entry of a change log
+/// is not a version.
 fn changes_within(ts: Timestamp, superseded_at: Timestamp, after: Timestamp, upto: Timestamp) -> bool {
-    (ts > after && ts <= upto) || (superseded_at > after && superseded_at <= upto)
+    ts != superseded_at && ((ts > after && ts <= upto) || (superseded_at > after && superseded_at <= upto))
 }
 
 /// Returns whether a `history` version of `key` was created or superseded in `(after, upto]`.

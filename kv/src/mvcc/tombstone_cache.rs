@@ -356,6 +356,7 @@ mod tests {
             value: value.map(Into::into),
             fresh: false,
             supersedes: None,
+            log_entry: None,
         });
         let effects = Effects { format: EFFECTS_FORMAT, writes: writes.collect(), ..Effects::default() };
         let mut batch = WriteBatch::default();

@@ -65,8 +65,11 @@ pub fn versions(
                 break;
             }
             let superseded_at = Some(version::header(user_key, value)?.ts);
-            let value = Some(Bytes::copy_from_slice(&value[HEADER_LEN..]));
-            proceed = visit(Version { key: key.clone(), ts, superseded_at, value });
+            // An entry of a change log is not a version.
+            if superseded_at != Some(ts) {
+                let value = Some(Bytes::copy_from_slice(&value[HEADER_LEN..]));
+                proceed = visit(Version { key: key.clone(), ts, superseded_at, value });
+            }
             history.next();
         }
         if !proceed {

@@ -294,7 +294,7 @@ mod tests {
 
     fn effects(ts: u64) -> Effects {
         let (key, value) = (Bytes::from_static(b"k"), Some(Bytes::from(ts.to_string())));
-        let writes = vec![VersionWrite { key, ts, value, fresh: false, supersedes: None }];
+        let writes = vec![VersionWrite { key, ts, value, fresh: false, supersedes: None, log_entry: None }];
         Effects { format: EFFECTS_FORMAT, writes, ..Effects::default() }
     }
 

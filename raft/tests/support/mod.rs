@@ -53,6 +53,7 @@ pub fn write(key: &str, ts: Timestamp, value: &str) -> Effects {
             value: Some(Bytes::copy_from_slice(value.as_bytes())),
             fresh: false,
             supersedes: None,
+            log_entry: None,
         }],
         ..Effects::default()
     }

@@ -63,8 +63,7 @@ pub fn startup(role: &str) -> Vec<u8> {
 }
 
 /// Errors in user input that PostgreSQL, and therefore Cairn, reports with SQLSTATE XX000.
-const POSTGRESQL_XX000: [&str; 4] =
-    ["Syntax error near", "Unexpected end of string", "unrecognized weight", "cannot have explicit members"];
+const POSTGRESQL_XX000: [&str; 2] = ["no possible grantors", "is not marked NOT NULL"];
 
 /// Sends complete messages in a new session, inside a transaction that is left uncommitted.
 /// Panics if the node reports an internal error or corruption (SQLSTATE class XX).

@@ -231,8 +231,8 @@ struct StartArgs {
     )]
     insecure: Option<bool>,
 
-    /// Size of the block and row caches together, such as 512MiB or 4GiB [default: a quarter of the
-    /// available memory]
+    /// Size of the block, row and catalog caches together, such as 512MiB or 4GiB [default: a
+    /// quarter of the available memory]
     #[arg(long, value_name = "SIZE", env = "CAIRN_CACHE_SIZE", hide_env_values = true, value_parser = parse_bytes)]
     cache_size: Option<usize>,
 

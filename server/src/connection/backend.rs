@@ -11,6 +11,7 @@ use cairn_sql::session::{
     ClientInfo, Credentials, NoticeObserver, Outcome, ResultSink, Session, TransactionStatus,
 };
 use cairn_sql::{Result, SqlError};
+use cairn_sql_catalog::settings::TcpOptions;
 use cairn_sql_exec::copy::Format;
 use cairn_txn::CancelToken;
 
@@ -30,6 +31,9 @@ pub trait Backend: Send + 'static {
     fn reported_settings(&self) -> Vec<(String, String)>;
     fn notice(&self) -> Option<SqlError> {
         None
+    }
+    fn tcp_options(&self) -> TcpOptions {
+        TcpOptions::DEFAULT
     }
     fn cancel_token(&self) -> CancelToken;
     fn on_terminate(&self, _terminate: Arc<dyn Fn() + Send + Sync>) {}
@@ -51,6 +55,9 @@ pub trait Backend: Send + 'static {
     fn status(&self) -> TransactionStatus;
     fn idle_timeout(&self) -> Option<Duration>;
     fn statement_timeout(&self) -> Option<Duration>;
+    fn has_transaction_timed_out(&self) -> bool {
+        false
+    }
     fn simple_query(
         &mut self,
         sql: &str,
@@ -110,6 +117,10 @@ impl Backend for Session {
         Session::startup_notice(self)
     }
 
+    fn tcp_options(&self) -> TcpOptions {
+        Session::tcp_options(self)
+    }
+
     fn cancel_token(&self) -> CancelToken {
         Session::cancel_token(self)
     }
@@ -164,6 +175,10 @@ impl Backend for Session {
 
     fn statement_timeout(&self) -> Option<Duration> {
         Session::statement_timeout(self)
+    }
+
+    fn has_transaction_timed_out(&self) -> bool {
+        Session::has_transaction_timed_out(self)
     }
 
     async fn simple_query(&mut self, sql: &str, sink: &mut dyn ResultSink) -> Result<Outcome> {

@@ -80,11 +80,11 @@ impl Handshake {
         };
         match admitted {
             Ok(admitted) => {
-                let (mut startup_params, registration) = admitted?;
+                let (mut startup_params, registration, system_user) = admitted?;
                 startup_params.client.connection = server.ok().map(|server| {
                     let (client, server, encryption) =
                         (to_inet_and_port(peer), to_inet_and_port(server), stream.encryption().cloned());
-                    Arc::new(ConnectionInfo { client, server, encryption })
+                    Arc::new(ConnectionInfo { client, server, encryption, system_user })
                 });
                 Some((stream, startup_params, registration))
             }
@@ -95,8 +95,8 @@ impl Handshake {
         }
     }
 
-    /// Authenticates the client and takes a session slot. Returns `None` if the client
-    /// disconnected.
+    /// Authenticates the client and takes a session slot. Also returns the value of SYSTEM_USER.
+    /// Returns `None` if the client disconnected.
     async fn admit<C: SessionFactory>(
         &self,
         stream: &mut Stream,
@@ -105,7 +105,7 @@ impl Handshake {
         certificates: Option<&Certificates>,
         sql: &C,
         registry: &Arc<SessionRegistry>,
-    ) -> Result<Option<(StartupParams, Registration)>> {
+    ) -> Result<Option<(StartupParams, Registration, Option<String>)>> {
         let is_trusted = self.trusts(peer);
         if !self.allows_plaintext(peer) && stream.encryption().is_none() {
             let message = format!("a connection from {} must be encrypted", peer.ip());
@@ -123,10 +123,14 @@ impl Handshake {
         let user = &startup_params.client.user;
         let credentials = sql.credentials(user).await?;
         let is_superuser = credentials.is_superuser;
+        let system_user = match security.needs_password(user, &credentials) {
+            true => Some(format!("scram-sha-256:{user}")),
+            false => (security.certificate_role.as_ref() == Some(user)).then(|| format!("cert:CN={user}")),
+        };
         if !authenticate(stream, user, &security, credentials, registry.rng()).await? {
             return Ok(None);
         }
-        Ok(Some((startup_params, registry.register(is_superuser)?)))
+        Ok(Some((startup_params, registry.register(is_superuser)?, system_user)))
     }
 }
 

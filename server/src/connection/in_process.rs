@@ -47,7 +47,8 @@ impl InProcessConnector {
                 Ok(session) => {
                     let (read, write) = tokio::io::split(stream);
                     // The budget is only for messages over 1 MiB, which these clients do not send.
-                    serve(session, params, Reader::new(read, MessageBudget::new(0)), write, handle).await;
+                    serve(session, params, Reader::new(read, MessageBudget::new(0)), write, None, handle)
+                        .await;
                 }
                 Err(error) => drop(stream.write_all(&encode_fatal(&error)).await),
             }

@@ -2,14 +2,15 @@
 //! and drains the sessions on shutdown.
 
 use std::future::Future;
-use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_sql::session::ClientInfo;
+use cairn_sql::session::{ClientInfo, ResultSink};
 use cairn_sql::{SqlError, SqlState};
+use cairn_sql_catalog::settings::TcpOptions;
 use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -24,6 +25,7 @@ use super::output::Output;
 use super::reader::{MessageBudget, Reader};
 use super::registry::{ConnectionHandle, Registration, SessionRegistry, ShutdownPhase};
 use super::startup::{self, StartupParams};
+use super::tcp::{self, ClientSocket};
 use super::thread::ConnectionThreads;
 use super::unauthenticated::{SocketPool, SocketSlot};
 use super::{CloseReason, Connection};
@@ -37,9 +39,6 @@ pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for sessions to exit after they were killed at shutdown.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// TCP keepalive idle time and probe interval. The connection is dropped after 3 failed probes.
-const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Accepts and serves SQL clients.
 pub struct Listener<C> {
@@ -102,9 +101,10 @@ impl<C: SessionFactory + Clone> Listener<C> {
     /// Authenticates a client, then serves its session on a new thread. Until it has a session, a
     /// client costs one file descriptor and can be evicted.
     async fn handle_connection(self: Arc<Self>, stream: TcpStream, peer: SocketAddr, slot: SocketSlot) {
-        if let Err(error) = set_socket_options(&stream) {
-            tracing::debug!(%error, "cannot set socket options");
+        if let Err(error) = stream.set_nodelay(true) {
+            tracing::debug!(%error, "cannot disable Nagle's algorithm");
         }
+        tcp::set_options(&stream, TcpOptions::DEFAULT);
         let login = Box::pin(self.handshake.accept(stream, peer, &self.sql, &self.registry));
         let (stream, startup_params, registration) = match slot.run(timeout(STARTUP_TIMEOUT, login)).await {
             Some(Ok(Some(admitted))) => admitted,
@@ -129,6 +129,7 @@ impl<C: SessionFactory + Clone> Listener<C> {
     ) -> impl Future<Output = ()> + Send + use<C> {
         let (sql, budget) = (self.sql.clone(), Arc::clone(&self.budget));
         async move {
+            let descriptor = stream.as_raw_fd();
             let stream = match stream.attach() {
                 Ok(stream) => stream,
                 Err(error) => return tracing::warn!(%error, "cannot move a socket to its session thread"),
@@ -141,7 +142,9 @@ impl<C: SessionFactory + Clone> Listener<C> {
             // One stream type for TLS and plaintext, so that the message loop is instantiated only
             // once.
             let (read, write) = tokio::io::split(stream);
-            serve(session, startup_params, Reader::new(read, budget), write, handle).await;
+            // SAFETY: `serve` uses it only through the `Output` that owns `write`.
+            let socket = Some(unsafe { ClientSocket::new(descriptor) });
+            serve(session, startup_params, Reader::new(read, budget), write, socket, handle).await;
         }
     }
 }
@@ -152,6 +155,7 @@ pub(super) async fn serve<B, R, W>(
     startup_params: StartupParams,
     reader: Reader<R>,
     write: W,
+    socket: Option<ClientSocket>,
     handle: &Arc<ConnectionHandle>,
 ) where
     B: Backend,
@@ -162,6 +166,8 @@ pub(super) async fn serve<B, R, W>(
     session.observe_notices(relay.clone());
     let relay_task = tokio::spawn(Arc::clone(&relay).run());
     let mut output = Output::new(relay, Arc::clone(handle));
+    output.socket = socket;
+    output.set_tcp_options(session.tcp_options());
     startup::write_response(&mut output, &startup_params, handle, &session);
     let mut connection = Connection::new(session, reader, output, Arc::clone(handle));
     // A panic in one session must not affect the others.
@@ -195,16 +201,4 @@ pub(super) async fn serve<B, R, W>(
 
 async fn join_connections(connections: &mut JoinSet<()>) {
     while connections.join_next().await.is_some() {}
-}
-
-/// Disables Nagle's algorithm, and enables TCP keepalive to detect peers that vanish without
-/// closing.
-fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
-    use rustix::net::sockopt;
-    stream.set_nodelay(true)?;
-    sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, KEEPALIVE)?;
-    sockopt::set_tcp_keepintvl(stream, KEEPALIVE)?;
-    sockopt::set_tcp_keepcnt(stream, 3)?;
-    Ok(())
 }

@@ -29,6 +29,7 @@ mod reader;
 pub mod readiness;
 pub mod registry;
 mod startup;
+mod tcp;
 pub mod thread;
 mod thread_memory;
 pub(crate) mod unauthenticated;
@@ -336,9 +337,8 @@ where
                     Some(deadline) => match timeout_at(deadline, self.next_message(WaitState::Copy)).await {
                         Ok(incoming) if Instant::now() < deadline => incoming,
                         _ => {
-                            let error = SqlError::statement_timeout();
-                            self.session.copy_fail(error.message()).await;
-                            return Err(StatementFailure::Error(error));
+                            self.session.copy_fail(SqlError::statement_timeout().message()).await;
+                            return Err(self.timeout_failure());
                         }
                     },
                 };
@@ -527,7 +527,13 @@ where
             Some(InterruptCause::ClientGone) => StatementFailure::Close(CloseReason::ClientGone),
             Some(InterruptCause::Shutdown) => StatementFailure::Close(CloseReason::Fatal(admin_shutdown())),
             Some(InterruptCause::Timeout) if error.state() == SqlState::QUERY_CANCELED => {
-                StatementFailure::Error(SqlError::statement_timeout())
+                self.timeout_failure()
+            }
+            // A statement that computes without waiting notices the timeout itself.
+            _ if error.message() == SqlError::statement_timeout().message()
+                && self.session.has_transaction_timed_out() =>
+            {
+                self.timeout_failure()
             }
             // The session was terminated, so close the connection.
             _ if error.state() == SqlState::ADMIN_SHUTDOWN => {
@@ -535,6 +541,14 @@ where
             }
             _ => StatementFailure::Error(error),
         })
+    }
+
+    /// Returns the consequence of an expired statement or transaction timeout.
+    fn timeout_failure(&self) -> StatementFailure {
+        match self.session.has_transaction_timed_out() {
+            true => StatementFailure::Close(CloseReason::Fatal(transaction_timeout())),
+            false => StatementFailure::Error(SqlError::statement_timeout()),
+        }
     }
 
     /// Waits for the next message. Returns `None` if the client is idle and notifications must be
@@ -609,6 +623,12 @@ where
         loop {
             match poll_fn(|cx| poll(cx, idle_detector)).await {
                 Ok(None) if reports_idle => {}
+                // The idle timeout is the shorter of two.
+                Err(CloseReason::Fatal(error))
+                    if error.state() == idle_timeout(true).state() && session.has_transaction_timed_out() =>
+                {
+                    return Err(CloseReason::Fatal(transaction_timeout()));
+                }
                 next => return next,
             }
             if !Box::pin(session.on_idle_in_transaction()).await {
@@ -636,6 +656,10 @@ fn statement_text(frame: &Frame, text: &str) -> Bytes {
 
 fn admin_shutdown() -> SqlError {
     SqlError::new(SqlState::ADMIN_SHUTDOWN, "terminating connection due to administrator command")
+}
+
+fn transaction_timeout() -> SqlError {
+    SqlError::new(SqlState::TRANSACTION_TIMEOUT, "terminating connection due to transaction timeout")
 }
 
 fn idle_timeout(in_transaction: bool) -> SqlError {

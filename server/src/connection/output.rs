@@ -15,6 +15,7 @@ use bytes::{BufMut, BytesMut};
 use cairn_kv::env::BoxFuture;
 use cairn_sql::session::{ResultSink, Severity, TransactionStatus};
 use cairn_sql::{Result, SqlError, SqlState};
+use cairn_sql_catalog::settings::TcpOptions;
 use cairn_sql_exec::copy::Format;
 use cairn_sql_planner::plan::OutputColumn;
 use cairn_sql_types::encoding::{ConversionDirection, Encoding};
@@ -28,6 +29,7 @@ use tokio::io::AsyncWrite;
 
 use super::notice_relay::NoticeRelay;
 use super::registry::ConnectionHandle;
+use super::tcp::ClientSocket;
 use super::watch::StatementTimer;
 
 /// Buffer size at which the output should be flushed before more is produced.
@@ -61,6 +63,8 @@ pub struct Output<W> {
     context: Arc<TextContext>,
     /// The client encoding.
     encoding: Encoding,
+    /// `None` if the client is not connected through TCP.
+    pub(super) socket: Option<ClientSocket>,
 }
 
 impl<W: AsyncWrite + Unpin + Send> Output<W> {
@@ -77,6 +81,7 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
             handle,
             context: Arc::default(),
             encoding: Encoding::default(),
+            socket: None,
         }
     }
 
@@ -356,6 +361,12 @@ fn connection_failure(error: &io::Error) -> SqlError {
 impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
     fn set_text_context(&mut self, context: &Arc<TextContext>) {
         self.context = Arc::clone(context);
+    }
+
+    fn set_tcp_options(&mut self, options: TcpOptions) {
+        if let Some(socket) = &mut self.socket {
+            socket.update(options);
+        }
     }
 
     fn row_description(&mut self, columns: &[OutputColumn], formats: &[Format]) {

@@ -18,7 +18,7 @@ const TABLE_PROBLEMS: [(&str, &str); 5] = [
     ),
     (
         "EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '' AND NOT attisdropped
-         AND (relreplident = 'f' AND current_setting('server_version_num')::int >= 180000
+         AND (relreplident = 'f' AND current_setting('server_version_num')::int >= 180000 AND version() !~ 'Cairn'
               OR EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND attnum = ANY (indkey)
                          AND (relreplident = 'd' AND indisprimary OR relreplident = 'i' AND indisreplident))))",
         "has a generated column in its replica identity. Use a key of ordinary columns",

@@ -94,14 +94,15 @@ impl Migration<'_> {
             }
         }
         // PostgreSQL 16 added two options. A target without them must reject the statement, because
-        // it would otherwise grant more than the source does.
+        // it would otherwise grant more than the source does. The grants of several grantors are
+        // merged.
         let memberships = "SELECT format('MEMBERSHIP %s IN %s', u.rolname, g.rolname),
                 format('GRANT %I TO %I', g.rolname, u.rolname) || coalesce(' WITH ' || nullif(concat_ws(', ',
-                    CASE WHEN admin_option THEN 'ADMIN OPTION' END,
-                    'INHERIT ' || nullif(to_jsonb(m) ->> 'inherit_option', u.rolinherit::text),
-                    'SET ' || nullif(to_jsonb(m) ->> 'set_option', 'true')), ''), '')
+                    CASE WHEN bool_or(admin_option) THEN 'ADMIN OPTION' END,
+                    'INHERIT ' || nullif(max(to_jsonb(m) ->> 'inherit_option'), u.rolinherit::text),
+                    'SET ' || nullif(max(to_jsonb(m) ->> 'set_option'), 'true')), ''), '')
             FROM pg_auth_members m JOIN pg_roles u ON u.oid = member JOIN pg_roles g ON g.oid = roleid
-            WHERE u.rolname !~ '^pg_' ORDER BY 1";
+            WHERE u.rolname !~ '^pg_' GROUP BY u.rolname, u.rolinherit, g.rolname ORDER BY 1";
         all.extend(
             self.source.rows(memberships).await?.into_iter().map(|[label, sql]| Definition::new(label, sql)),
         );

@@ -74,7 +74,7 @@ pub struct NodeConfig {
     pub insecure: bool,
     /// Names and values of the cluster settings of a new cluster. An existing cluster ignores them.
     pub bootstrap_settings: Vec<(String, String)>,
-    /// Combined size of the block cache and the row cache.
+    /// Combined size of the block, row and catalog caches.
     pub cache_bytes: usize,
     /// Maximum number of concurrent sessions.
     pub max_connections: usize,
@@ -573,6 +573,8 @@ impl http::StatusProvider for HttpStatus {
             metrics.gauge("table_bytes", "Bytes of live SST files", engine.table_bytes);
             metrics.gauge("block_cache_bytes", "Bytes in the block cache", cache.cache_usage() as u64);
             metrics.gauge("row_cache_bytes", "Bytes in the row cache", cache.row_cache_usage() as u64);
+            let catalog_bytes = cache.cache_budget().used() as u64;
+            metrics.gauge("catalog_cache_bytes", "Bytes in the caches of catalog data", catalog_bytes);
             opened.store.metrics().register(metrics.registry());
             if let Some(sql) = self.state.sql_metrics.get() {
                 sql.register(metrics.registry());

@@ -48,7 +48,7 @@ impl<'a> DiscardedChanges<'a> {
             let (key, value) = row.map_err(failure)?;
             self.add(&key, None, value.as_deref())?;
         }
-        let Some(last) = lock.values.last() else { return Ok(()) };
+        let Some(last) = lock.values.last().filter(|last| last.log_entry.is_none()) else { return Ok(()) };
         self.add(mvcc::parse_lock_key(stored).map_err(failure)?.0, None, last.value.as_deref())
     }
 

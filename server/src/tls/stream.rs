@@ -1,6 +1,7 @@
 //! A TCP connection, plain or encrypted by `tokio-rustls`, that can move between runtimes.
 
 use std::io::{self, IoSlice};
+use std::os::fd::{AsRawFd, RawFd};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -116,6 +117,12 @@ impl DetachedStream {
     pub fn attach(mut self) -> io::Result<Stream> {
         *self.io.socket() = Socket(Some(TcpStream::from_std(self.socket)?));
         Ok(Stream(self.io))
+    }
+}
+
+impl AsRawFd for DetachedStream {
+    fn as_raw_fd(&self) -> RawFd {
+        self.socket.as_raw_fd()
     }
 }
 

@@ -41,6 +41,7 @@ pub fn write(path: &Path, keys: &[&str], clean: bool) {
                     value,
                     fresh: round == 0,
                     supersedes: None,
+                    log_entry: None,
                 };
                 let effects = Effects { format: EFFECTS_FORMAT, writes: vec![write], ..Effects::default() };
                 store.propose(FIRST_SHARD, lease, effects).await.unwrap();

@@ -27,6 +27,9 @@ fn dump(node: &Node, database: &str) -> String {
 
 #[test]
 fn dump_and_restore_preserves_the_database() {
+    if !crate::process::has_current_clients() {
+        return;
+    }
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(&root.path().join("store"), &[]);
     let file = |name: &str| root.path().join(name).to_str().unwrap().to_owned();

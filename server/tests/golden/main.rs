@@ -1,11 +1,9 @@
-//! Golden tests that run SQL scripts against a whole node, with PostgreSQL 15 as the reference.
+//! Golden tests that run SQL scripts against a whole node, with PostgreSQL 18 as the reference.
 //!
 //! `scripts/sql/NAME.sql` holds the statements and `NAME.out` PostgreSQL's responses: columns with
 //! their types, rows, command tags, errors with SQLSTATE, details and position, and the transaction
 //! status. A node must respond identically in both the simple and the extended protocol. If
-//! PostgreSQL 15 is installed, it is also checked against the recorded responses.
-//!
-//! The scripts in `scripts/sql18` cover later features, and are recorded from PostgreSQL 18.
+//! PostgreSQL is installed, it is also checked against the recorded responses.
 //!
 //! An intended difference needs a directive with a reason before its statement (see [`script`]).
 //! Both responses are then recorded, and it is an error if they no longer differ.
@@ -15,6 +13,7 @@
 //! code.
 
 mod catalogs;
+mod change_stream;
 #[path = "../wire/fields.rs"]
 mod fields;
 mod fixture;
@@ -48,18 +47,9 @@ fn cairn() -> &'static str {
     env!("CARGO_BIN_EXE_cairn")
 }
 
-/// Returns the scripts that are recorded from PostgreSQL 15.
+/// Returns the paths of the scripts to run.
 fn scripts() -> Vec<PathBuf> {
-    scripts_in("tests/scripts/sql")
-}
-
-/// Returns the scripts that are recorded from PostgreSQL 18.
-fn scripts_18() -> Vec<PathBuf> {
-    scripts_in("tests/scripts/sql18")
-}
-
-fn scripts_in(directory: &str) -> Vec<PathBuf> {
-    let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    let files = fs::read_dir("tests/scripts/sql").unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> =
         files.filter(|path| path.extension().is_some_and(|extension| extension == "sql")).collect();
     // `CAIRN_SCRIPT=name` runs a single script.
@@ -175,7 +165,7 @@ fn check_node(protocol: Protocol, label: &str) {
     let node = Node::start(root.path(), &[]);
     let address: SocketAddr = ([127, 0, 0, 1], node.port).into();
     let mut report = String::new();
-    let paths = [scripts(), scripts_18()].concat();
+    let paths = scripts();
     assert!(!paths.is_empty(), "no scripts found");
     for path in paths {
         let script = Script::parse(&fs::read_to_string(&path).unwrap());
@@ -212,39 +202,21 @@ fn node_matches_recording_in_extended_protocol() {
 fn postgresql_matches_recording() {
     let record = env::var_os("CAIRN_RECORD").is_some();
     let Some(server) = PostgreSql::start() else {
-        assert!(!record, "recording needs PostgreSQL 15");
+        assert!(!record, "recording needs PostgreSQL");
         return;
     };
-    let mut paths = scripts();
-    // conda-forge builds this release without ICU. Cairn is still compared with these recordings.
-    if Session::connect(server.address(), "postgres")
-        .query("SELECT '' COLLATE \"und-x-icu\"")
-        .contains("ERROR")
-    {
-        for path in paths.extract_if(.., |path| path.to_string_lossy().contains("/collation")) {
-            eprintln!("SKIPPED: {} needs a server with ICU", path.display());
-        }
-    }
-    let mut report = check_or_record(&server, paths, record);
+    let mut report = check_or_record(&server, record);
     reset_database(server.address());
     fixture::check_postgresql(server.address(), record, &mut report);
     assert!(report.is_empty(), "{report}");
 }
 
-/// Does the same for PostgreSQL 18, if it is installed.
-#[test]
-fn postgresql_18_matches_recording() {
-    let Some(server) = PostgreSql::start_version(18) else { return };
-    let report = check_or_record(&server, scripts_18(), env::var_os("CAIRN_RECORD").is_some());
-    assert!(report.is_empty(), "{report}");
-}
-
-/// Runs scripts on PostgreSQL. Returns the differences from their recordings, or records them.
-fn check_or_record(server: &PostgreSql, paths: Vec<PathBuf>, record: bool) -> String {
+/// Runs the scripts on PostgreSQL. Returns the differences from their recordings, or records them.
+fn check_or_record(server: &PostgreSql, record: bool) -> String {
     let root = tempfile::tempdir().unwrap();
     let node = record.then(|| Node::start(root.path(), &[]));
     let mut report = String::new();
-    for path in paths {
+    for path in scripts() {
         let script = Script::parse(&fs::read_to_string(&path).unwrap());
         reset_database(server.address());
         let found = run_script(&script, server.address(), Protocol::Simple, false);

@@ -127,7 +127,7 @@ struct Answer {
 
 #[test]
 fn every_operand_matches_postgresql_in_every_position() {
-    let Some(server) = PostgreSql::start_version(18) else { return };
+    let Some(server) = PostgreSql::start() else { return };
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let address: SocketAddr = ([127, 0, 0, 1], node.port).into();

@@ -1,5 +1,5 @@
-//! Starts a temporary PostgreSQL server as the reference for golden tests. Only the releases that
-//! `.ci/postgresql` pins are used, because minor releases differ in their responses.
+//! Starts a temporary PostgreSQL server as the reference for golden tests. Only the release that
+//! `.ci/postgresql` pins is used, because minor releases differ in their responses.
 
 use std::io::{Read, Seek};
 use std::net::SocketAddr;
@@ -8,9 +8,6 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::process::free_port;
-
-/// The major version that Cairn follows.
-const REFERENCE_VERSION: u32 = 15;
 
 /// A server in a temporary directory. It is stopped and removed on drop.
 pub struct PostgreSql {
@@ -25,12 +22,7 @@ impl PostgreSql {
     /// `CAIRN_POSTGRESQL=required`, which `make check` sets so that no test is skipped, a missing
     /// installation panics.
     pub fn start() -> Option<PostgreSql> {
-        PostgreSql::start_version(REFERENCE_VERSION)
-    }
-
-    /// Like [`PostgreSql::start`], for the major version 15 or 18.
-    pub fn start_version(version: u32) -> Option<PostgreSql> {
-        let found = Command::new("../.ci/postgresql").arg(version.to_string()).output().unwrap();
+        let found = Command::new("../.ci/postgresql").output().unwrap();
         if !found.status.success() {
             let reason = String::from_utf8_lossy(&found.stderr);
             assert!(std::env::var("CAIRN_POSTGRESQL").as_deref() != Ok("required"), "{reason}");

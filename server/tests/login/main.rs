@@ -67,6 +67,10 @@ async fn a_role_logs_in_with_its_password() {
     let ann = log_in(node.port, "ann", Some("\u{2168}")).await.unwrap();
     let row = ann.query_one("SELECT current_user::text, session_user::text", &[]).await.unwrap();
     assert_eq!((row.get::<_, &str>(0), row.get::<_, &str>(1)), ("ann", "ann"));
+    for (client, expected) in [(&ann, Some("scram-sha-256:ann")), (&admin, None)] {
+        let row = client.query_one("SELECT SYSTEM_USER", &[]).await.unwrap();
+        assert_eq!(row.get::<_, Option<&str>>(0), expected);
+    }
     assert!(log_in(node.port, "open", None).await.is_ok());
     admin.batch_execute("REVOKE CONNECT ON DATABASE postgres FROM PUBLIC").await.unwrap();
     assert_eq!(error_state(log_in(node.port, "open", None).await), "42501");

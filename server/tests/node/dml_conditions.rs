@@ -5,9 +5,11 @@ use crate::process::Node;
 use crate::{connect, execute, response};
 
 /// Definitions of a table `t`.
-const TABLES: [&str; 7] = [
+const TABLES: [&str; 9] = [
     "(id int PRIMARY KEY, k int, v int)",
     "(id int8, k int, v int)",
+    "(id numeric PRIMARY KEY, k int, v int)",
+    "(id int, k int, v int, PRIMARY KEY (k, id)); CREATE INDEX ON t (id)",
     "(id int2 PRIMARY KEY, k int, v int); CREATE INDEX ON t (k); CREATE UNIQUE INDEX ON t (k, id)",
     "(id int PRIMARY KEY, k int, v int); CREATE TABLE r (id int REFERENCES t ON DELETE CASCADE)",
     "(id int PRIMARY KEY, k int, v int); CREATE TRIGGER g AFTER UPDATE OR DELETE ON t FOR EACH ROW EXECUTE FUNCTION g()",
@@ -20,7 +22,7 @@ const TABLES: [&str; 7] = [
 const CONDITIONS: [&str; 14] = [
     "ctid = $1",
     "$1 = ctid AND k = 1",
-    "ctid IN ($1, '(0,1)')",
+    "ctid IN ($1, '(0,0)')",
     "ctid = ANY (ARRAY[$1])",
     "ctid >= $1 AND ctid <= $1",
     "ctid = $1 OR id = 2",

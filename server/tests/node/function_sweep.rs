@@ -29,7 +29,7 @@ async fn no_builtin_function_panics_aborts_or_hangs() {
     let admin = connect(&node).await;
     admin.batch_execute("CREATE ROLE sweeper; CREATE TYPE sweep_enum AS ENUM ('a')").await.unwrap();
     for extension in admin.query("SELECT name FROM pg_available_extensions", &[]).await.unwrap() {
-        let create = format!("CREATE EXTENSION IF NOT EXISTS \"{}\"", extension.get::<_, &str>(0));
+        let create = format!("CREATE EXTENSION IF NOT EXISTS \"{}\" CASCADE", extension.get::<_, &str>(0));
         admin.batch_execute(&create).await.unwrap();
     }
     let values = values_by_type();

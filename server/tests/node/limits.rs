@@ -74,6 +74,30 @@ async fn sessions_share_the_memory_budget() {
 }
 
 #[tokio::test]
+async fn transaction_timeout_ends_the_session() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), &[]);
+    let set = "SET transaction_timeout = '1s'";
+    for sql in ["SELECT pg_sleep(60)", "DO 'BEGIN LOOP END LOOP; END'"] {
+        let client = connect(&node).await;
+        client.batch_execute(set).await.unwrap();
+        assert_eq!(state_of(&client, sql).await, "25P04", "{sql}");
+    }
+
+    // Each transaction has its own limit, which includes the time between statements.
+    let (client, other) = (connect(&node).await, connect(&node).await);
+    client.batch_execute("CREATE TABLE t ()").await.unwrap();
+    client.batch_execute(set).await.unwrap();
+    for _ in 0..6 {
+        assert_eq!(state_of(&client, "SELECT pg_sleep(0.2)").await, SUCCESS);
+    }
+    assert_eq!(state_of(&client, "BEGIN; LOCK t").await, SUCCESS);
+    assert_eq!(state_of(&other, "BEGIN; LOCK t").await, SUCCESS);
+    assert!(client.batch_execute("COMMIT").await.is_err());
+    node.stop();
+}
+
+#[tokio::test]
 async fn timeout_cancel_and_terminate_interrupt_functions() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);

@@ -4,6 +4,7 @@
 mod background;
 mod definitions;
 mod dml_conditions;
+mod extensions;
 mod function_sweep;
 mod fuzz_targets;
 mod limits;
@@ -455,6 +456,38 @@ async fn acknowledged_rows_survive_kill_9() {
     }
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn keepalive_settings_apply_to_the_socket() {
+    let store = tempfile::tempdir().unwrap();
+    let node = Node::start(store.path(), &[]);
+    // Returns the minutes until the kernel probes the server's end of a connection.
+    let minutes_until_probe = async |client: &Client| {
+        let peer: u16 = response(client, "SELECT inet_client_port()").await.parse().unwrap();
+        let ends = format!(":{:04X} 0100007F:{peer:04X} ", node.port);
+        for _ in 0..500 {
+            let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
+            let timer = sockets
+                .lines()
+                .find(|line| line.contains(&ends))
+                .and_then(|line| line.split_whitespace().nth(5));
+            // The retransmission timer is shown instead until the response is acknowledged.
+            if let Some(centiseconds) = timer.and_then(|timer| timer.strip_prefix("02:")) {
+                return u64::from_str_radix(centiseconds, 16).unwrap().div_ceil(6000);
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        panic!("the socket has no keepalive timer");
+    };
+    let client = connect(&node).await;
+    assert_eq!(minutes_until_probe(&client).await, 1);
+    execute(&client, "BEGIN; SET tcp_keepalives_idle = '10min'").await;
+    assert_eq!(minutes_until_probe(&client).await, 10);
+    execute(&client, "ROLLBACK; ALTER ROLE postgres SET tcp_keepalives_idle = 300").await;
+    assert_eq!(minutes_until_probe(&client).await, 1);
+    assert_eq!(minutes_until_probe(&connect(&node).await).await, 5);
+}
+
 #[test]
 fn show_max_connections_reflects_the_flag() {
     let root = tempfile::tempdir().unwrap();
@@ -484,11 +517,16 @@ fn psql_describe_commands_work() {
         assert!(table.contains(part), "{part} is missing:\n{table}");
     }
     assert!(psql(&node, &["\\dt"]).contains("| t "));
-    assert!(psql(&node, &["\\l"]).contains("postgres"));
+    // An older psql reads a column of `pg_database` that PostgreSQL 17 renamed.
+    if process::has_current_clients() {
+        for command in ["\\l", "\\l+", "\\l postgres", "\\l+ postgres"] {
+            assert!(psql(&node, &[command]).contains("postgres"));
+        }
+    }
     assert!(psql(&node, &["\\dn"]).contains("public"));
     // The catalog queries of all these psql commands must succeed.
     let commands = "d d+ da dA db dC dconfig dD ddp dE des det dew df dg di di+ dl dm dn dn+ do dp dP dRp dRs ds dt+ dT dT+ \
-                 du dv dx dy l l+ z";
+                 du dv dx dy z";
     for command in commands.split_whitespace() {
         psql(&node, &[&format!("\\{command}")]);
         psql(&node, &[&format!("\\{command} t")]);

@@ -189,7 +189,7 @@ impl MockSession {
 
 impl Backend for MockSession {
     fn reported_settings(&self) -> Vec<(String, String)> {
-        vec![("server_version".into(), "15.0".into())]
+        vec![("server_version".into(), "18.0".into())]
     }
 
     fn cancel_token(&self) -> CancelToken {

@@ -85,7 +85,7 @@ impl Activity {
             "last_autoanalyze" => time(self.last_autoanalyze),
             "last_vacuum" => time(self.last_vacuum),
             // There is no heap: compaction removes old versions, and no row waits for a vacuum.
-            "n_tup_hot_upd" | "n_dead_tup" | "autovacuum_count" => Datum::Int8(0),
+            "n_tup_hot_upd" | "n_tup_newpage_upd" | "n_dead_tup" | "autovacuum_count" => Datum::Int8(0),
             _ => Datum::Null,
         }
     }

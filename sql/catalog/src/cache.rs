@@ -33,6 +33,11 @@ use crate::{
     TypeDesc, oids,
 };
 
+/// The heap size of a decoded descriptor with its map entries is about this much, plus a multiple
+/// of its stored size.
+const BYTES_PER_OBJECT: usize = 1536;
+const BYTES_PER_STORED_BYTE: usize = 8;
+
 /// A schema OID and an object name.
 type QualifiedName = (Oid, Arc<str>);
 
@@ -256,8 +261,13 @@ impl Catalog {
 
     /// Returns the publications of the current database in OID order.
     pub fn publications(&self) -> impl Iterator<Item = &Arc<PublicationDesc>> {
+        self.publications_of(self.database)
+    }
+
+    /// Returns the publications of a database. A read set covers only those of the current one.
+    pub(crate) fn publications_of(&self, database: Oid) -> impl Iterator<Item = &Arc<PublicationDesc>> {
         record(|| Lookup::Publications);
-        let ids = self.publications.get(&self.database).into_iter().flatten();
+        let ids = self.publications.get(&database).into_iter().flatten();
         ids.filter_map(|id| self.objects.get(id)?.as_publication())
     }
 
@@ -380,6 +390,12 @@ impl Catalog {
     /// Counts the objects. The result must not affect a plan, because it is not recorded.
     pub fn object_count(&self) -> usize {
         self.objects.len()
+    }
+
+    /// Estimates the heap size in bytes of a catalog that was read from storage, as if it shared
+    /// nothing with other versions.
+    pub fn estimated_bytes(&self) -> usize {
+        self.rows.values().map(|row| BYTES_PER_OBJECT + BYTES_PER_STORED_BYTE * row.len()).sum()
     }
 
     /// Returns the OIDs of the objects that may differ from those in the earlier version `before`.
@@ -672,6 +688,10 @@ impl CatalogView {
 impl CatalogReader for CatalogView {
     fn full_catalog(&self) -> Option<&Catalog> {
         Some(&self.catalog)
+    }
+
+    fn is_in_path(&self, schema: Oid) -> bool {
+        self.path().any(|own| own == schema)
     }
 
     fn table(&self, schema: Option<&str>, name: &str) -> Option<Arc<TableDesc>> {

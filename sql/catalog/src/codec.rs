@@ -30,6 +30,7 @@ use cairn_sql_types::{Datum, EnumLabel, EnumLabels, Field, Result, SqlError, Sql
 use prost::Message;
 
 use self::partition::{decode_key, encode_bound, encode_key};
+use crate::change_log::LogLevel;
 use crate::dependency::Part;
 use crate::descriptor::role_settings::RoleSettingsDesc;
 use crate::descriptor::text_search::TextSearchDesc;
@@ -46,9 +47,9 @@ use crate::rowenc::value;
 use crate::{
     CastDesc, CheckDesc, ColumnDesc, ColumnStats, ColumnStorage, DatabaseDesc, DeferredKey, Descriptor,
     DescriptorKind, DroppedColumn, ExtensionDesc, FIRST_USER_OID, ForeignKeyDesc, Identity, IndexColumn,
-    IndexDesc, IndexKey, IndexMethod, Inherited, ObjectHeader, OnCommit, OperatorDesc, PartitionBound,
-    ReferentialAction, ReplicaIdentity, RoutineDesc, RowExpression, SchemaDesc, SequenceDesc, TableDesc,
-    TableStats, TypeDesc, TypeForm, ViewColumn, ViewDesc, ViewRelation, oids,
+    IndexDesc, IndexKey, IndexMethod, Inherited, NotNullDesc, ObjectHeader, OnCommit, OperatorDesc,
+    PartitionBound, ReferentialAction, ReplicaIdentity, RoutineDesc, RowExpression, SchemaDesc, SequenceDesc,
+    TableDesc, TableStats, TypeDesc, TypeForm, ViewColumn, ViewDesc, ViewRelation, choose_name, oids,
 };
 
 /// The newest descriptor format that this binary reads. Each descriptor is written in the oldest
@@ -65,7 +66,8 @@ use crate::{
 /// - 9: statistics objects
 /// - 10: collations that use ICU
 /// - 11: publications and role settings in rows of their own
-/// - 12: domains in operators, casts and the states of aggregates
+/// - 12: domains in operators, casts and the states of aggregates; NOT NULL constraints that are
+///   NOT VALID or NO INHERIT
 pub const FORMAT: u32 = 12;
 
 /// Set for a deferrable unique constraint or an exclusion constraint.
@@ -252,7 +254,6 @@ fn encode_relation(table: &TableDesc, common: StoredTable) -> Result<StoredTable
         foreign_keys: table.foreign_keys.iter().map(StoredForeignKey::from).collect(),
         referenced_by: table.referenced_by.clone(),
         options: table.options.clone(),
-        truncations: table.truncations,
         replica_identity: match table.replica_identity {
             ReplicaIdentity::Default => 0,
             ReplicaIdentity::Full => 1,
@@ -367,6 +368,7 @@ impl From<&DatabaseDesc> for StoredDatabase {
             refuses_connections: !database.allows_connections,
             connection_limit: (database.connection_limit >= 0).then_some(database.connection_limit),
             plpgsql_comment: database.plpgsql_comment.clone(),
+            log_level: database.log_level as u32,
             settings: encode_settings(&database.settings),
         }
     }
@@ -484,6 +486,11 @@ fn decode_inherited(stored: u32) -> Inherited {
 fn required_format(object: &Descriptor) -> u32 {
     match object {
         _ if define::has_domains(object) => 12,
+        Descriptor::Relation(table)
+            if table.not_null_constraints().any(|(column, own)| own.no_inherit || !column.not_null) =>
+        {
+            12
+        }
         Descriptor::Publication(_) | Descriptor::RoleSettings(_) => 11,
         Descriptor::Collation(_) => 10,
         Descriptor::Database(database) if database.locale.collator != Default::default() => 10,
@@ -540,6 +547,7 @@ fn encode_index_column(column: &IndexColumn, table: &TableDesc) -> StoredIndexCo
         collation_oid,
         collator: column.collator.to_stored(),
         class: column.opclass.clone(),
+        class_options: column.class_options.clone(),
         overlaps: column.exclusion_op == ExclusionOp::Overlapping,
         operator: has_operator(column).then(|| column.exclusion_op.symbol().to_owned()),
         ..StoredIndexColumn::default()
@@ -572,8 +580,17 @@ fn decode_index_column(
     };
     let collation = collation::decode_reference(column.collation.as_deref(), column.collation_oid);
     let collator = collation::decode_collator(column.collator)?;
-    let StoredIndexColumn { descending, nulls_first, class: opclass, .. } = column;
-    Ok(IndexColumn { key, descending, nulls_first, collation, collator, opclass, exclusion_op })
+    let StoredIndexColumn { descending, nulls_first, class: opclass, class_options, .. } = column;
+    Ok(IndexColumn {
+        key,
+        descending,
+        nulls_first,
+        collation,
+        collator,
+        opclass,
+        class_options,
+        exclusion_op,
+    })
 }
 
 fn encode_index(index: &IndexDesc, table: &TableDesc) -> StoredIndex {
@@ -654,6 +671,7 @@ impl From<&RowExpression> for StoredExpression {
             array_or_element,
             collation_oid,
             body_objects: expression.body_objects.to_vec(),
+            is_virtual: expression.is_virtual,
         }
     }
 }
@@ -671,6 +689,7 @@ impl TryFrom<StoredExpression> for RowExpression {
             array_or_element,
             collation_oid,
             body_objects,
+            is_virtual,
         } = stored;
         let ty = StoredColumn {
             type_oid,
@@ -681,7 +700,7 @@ impl TryFrom<StoredExpression> for RowExpression {
             ..StoredColumn::default()
         };
         let mut expression = RowExpression::new(text, decode_type(&ty)?, narrow_attnums(columns));
-        expression.body_objects = body_objects.into();
+        (expression.body_objects, expression.is_virtual) = (body_objects.into(), is_virtual);
         Ok(expression)
     }
 }
@@ -746,10 +765,14 @@ fn encode_column(column: &ColumnDesc) -> Result<StoredColumn> {
         None | Some(Datum::Null) => None,
         Some(datum) => Some(value::encode_datum(datum, column.ty.kind)?),
     };
+    let not_null = column.not_null_constraint.as_ref();
     Ok(StoredColumn {
         name: column.name.clone(),
         not_null: column.not_null,
-        not_null_name: column.not_null_name.clone(),
+        not_null_name: not_null.map(|constraint| constraint.name.clone()),
+        not_null_id: not_null.map_or(0, |constraint| constraint.id),
+        not_null_no_inherit: not_null.is_some_and(|constraint| constraint.no_inherit),
+        not_null_inherited_only: not_null.is_some_and(|constraint| constraint.inherited_only),
         default_text: column.default.clone(),
         attnum: column.attnum as i32,
         hidden: column.hidden,
@@ -806,7 +829,8 @@ fn encode_definition(definition: &TypeDesc) -> StoredType {
         }
         TypeForm::Domain(domain) => {
             let value = StoredColumn {
-                not_null: domain.not_null,
+                not_null: domain.not_null.is_some(),
+                not_null_name: domain.not_null.clone(),
                 default_text: domain.default.clone(),
                 ..encode_type(domain.base)
             };
@@ -846,9 +870,10 @@ fn decode_definition(header: ObjectHeader, stored: StoredType) -> Result<TypeDes
                 condition: check.condition,
                 validated: !check.not_valid,
             };
+            let derived_name = || choose_name(&header.name, &[], "not_null", |_| false);
             TypeForm::Domain(Domain {
                 base: decode_type(&value)?,
-                not_null: value.not_null,
+                not_null: value.not_null.then(|| value.not_null_name.unwrap_or_else(derived_name)),
                 default: value.default_text,
                 checks: stored.checks.into_iter().map(check).collect(),
             })
@@ -981,6 +1006,11 @@ fn decode_database(mut header: ObjectHeader, mut stored: StoredTable) -> Result<
         subscriptions: stored.subscriptions,
         settings: decode_settings(options.settings),
         plpgsql_comment: options.plpgsql_comment,
+        log_level: match options.log_level {
+            0 => LogLevel::None,
+            1 => LogLevel::Published,
+            _ => LogLevel::All,
+        },
         event_triggers: stored.event_triggers.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
         default_privileges: decode_default_privileges(stored.default_privileges)?,
     })
@@ -1006,7 +1036,7 @@ fn decode_relation(header: ObjectHeader, stored: StoredTable) -> Result<TableDes
     if numbers.into_iter().any(|n| n < 1 || n as i32 >= stored.next_attnum) {
         return Err(corrupt("a column number is out of range"));
     }
-    Ok(TableDesc {
+    let mut table = TableDesc {
         header,
         columns,
         indexes,
@@ -1030,7 +1060,6 @@ fn decode_relation(header: ObjectHeader, stored: StoredTable) -> Result<TableDes
         foreign_keys: stored.foreign_keys.into_iter().map(ForeignKeyDesc::try_from).collect::<Result<_>>()?,
         referenced_by: stored.referenced_by,
         options: stored.options,
-        truncations: stored.truncations,
         replica_identity: match stored.replica_identity {
             0 => ReplicaIdentity::Default,
             1 => ReplicaIdentity::Full,
@@ -1071,7 +1100,9 @@ fn decode_relation(header: ObjectHeader, stored: StoredTable) -> Result<TableDes
         row_fields: Default::default(),
         layout_changed_at: cairn_kv::Timestamp::ZERO,
         indexes_after_snapshot: Vec::new(),
-    })
+    };
+    table.derive_not_null_constraints();
+    Ok(table)
 }
 
 fn decode_column(column: StoredColumn) -> Result<ColumnDesc> {
@@ -1081,7 +1112,12 @@ fn decode_column(column: StoredColumn) -> Result<ColumnDesc> {
         name: column.name,
         ty,
         not_null: column.not_null,
-        not_null_name: column.not_null_name,
+        not_null_constraint: (column.not_null_id != 0).then(|| NotNullDesc {
+            id: column.not_null_id,
+            name: column.not_null_name.unwrap_or_default(),
+            no_inherit: column.not_null_no_inherit,
+            inherited_only: column.not_null_inherited_only,
+        }),
         default: column.default_text,
         attnum: column.attnum as i16,
         hidden: column.hidden,

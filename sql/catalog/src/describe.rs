@@ -26,8 +26,8 @@ impl CatalogView {
                 format!("column {} of composite type {name}", field.map_or("", |field| &field.name))
             }
             (Descriptor::Type(ty), Part::Constraint(position)) => {
-                let check = ty.domain().and_then(|domain| domain.checks.get(position as usize - 1));
-                format!("constraint {}", check.map_or("", |check| &check.name))
+                let found = ty.domain().and_then(|domain| domain.constraints().find(|own| own.0 == position));
+                format!("constraint {}", found.map_or("", |(_, name)| name))
             }
             // PostgreSQL also describes procedures and aggregates as functions here.
             (Descriptor::Routine(routine), _) => {
@@ -103,9 +103,5 @@ impl CatalogView {
 }
 
 fn constraint_name(table: &TableDesc, id: Oid) -> &str {
-    let keys = table.indexes.iter().map(|index| (index.id, &index.name));
-    let checks = table.checks.iter().map(|check| (check.id, &check.name));
-    let foreign_keys = table.foreign_keys.iter().map(|key| (key.id, &key.name));
-    let mut all = keys.chain(checks).chain(foreign_keys);
-    all.find(|(other, _)| *other == id).map_or("", |(_, name)| name)
+    table.constraints().find(|(other, _)| *other == id).map_or("", |(_, name)| name)
 }

@@ -14,10 +14,12 @@
 pub mod activity;
 mod bindings;
 pub mod cache;
+pub mod change_log;
 mod citus;
 pub mod codec;
 pub mod conversion;
 pub mod counter;
+pub mod ctid;
 pub mod dependency;
 pub mod describe;
 pub mod descriptor;
@@ -58,7 +60,7 @@ pub use cairn_sql_parser::ast::{OnCommit, ReferentialAction};
 pub use descriptor::aggregate::AggregateDesc;
 pub use descriptor::cast::{CastDefinition, CastDesc};
 pub use descriptor::collation::CollationDesc;
-pub use descriptor::constraint::{CheckDesc, ForeignKeyDesc};
+pub use descriptor::constraint::{CheckDesc, ForeignKeyDesc, NotNullDesc, choose_name};
 pub use descriptor::event_trigger::EventTriggerDesc;
 pub use descriptor::extension::ExtensionDesc;
 pub use descriptor::function_ref::FunctionRef;
@@ -109,6 +111,8 @@ pub mod oids {
     pub const READ_ALL_STATS: u32 = 3375;
     /// Role `pg_stat_scan_tables`.
     pub const SCAN_TABLES: u32 = 3377;
+    /// Role `pg_maintain`.
+    pub const MAINTAIN: u32 = 6337;
     /// Role `pg_checkpoint`.
     pub const CHECKPOINT: u32 = 4544;
     /// Role `pg_read_history`. Cairn's own; PostgreSQL releases leave 8000 to 9999 unassigned.
@@ -135,10 +139,10 @@ pub mod oids {
 pub struct ColumnDesc {
     pub name: String,
     pub ty: Type,
-    /// NOT NULL. Also set for primary key columns.
+    /// True if no row has NULL here: the column has a valid NOT NULL constraint or is hidden.
     pub not_null: bool,
-    /// The name of the NOT NULL constraint, if one was given.
-    pub not_null_name: Option<String>,
+    /// The NOT NULL constraint. Without `not_null` it is NOT VALID, and applies to new rows only.
+    pub not_null_constraint: Option<NotNullDesc>,
     /// The DEFAULT expression as SQL text. It is bound again whenever a statement is planned.
     pub default: Option<String>,
     /// Attribute number, from 1; never reused. It identifies the column in stored rows.
@@ -149,7 +153,7 @@ pub struct ColumnDesc {
     /// The value of this column in rows written before it was added (`attmissingval`). `None` means
     /// NULL.
     pub missing: Option<Datum>,
-    /// GENERATED ALWAYS AS (…). The value is stored even if the column was declared VIRTUAL.
+    /// GENERATED ALWAYS AS (…).
     pub generated: Option<RowExpression>,
     /// GENERATED … AS IDENTITY. `default` then calls a sequence that the column owns.
     pub identity: Option<Identity>,
@@ -160,6 +164,11 @@ pub struct ColumnDesc {
 }
 
 impl ColumnDesc {
+    /// Returns true for a virtual generated column, whose stored value is always NULL.
+    pub fn is_virtual(&self) -> bool {
+        self.generated.as_ref().is_some_and(|expression| expression.is_virtual)
+    }
+
     /// Returns the stored text of the default that clients see. This is the generation expression
     /// for a generated column, and `None` for an identity column.
     pub fn visible_default(&self) -> Option<&str> {
@@ -205,7 +214,7 @@ impl Default for ColumnDesc {
             name: String::new(),
             ty: Type::new(TypeKind::Int4),
             not_null: false,
-            not_null_name: None,
+            not_null_constraint: None,
             default: None,
             attnum: 0,
             hidden: false,
@@ -300,8 +309,6 @@ pub struct TableDesc {
     pub unlogged: bool,
     /// REPLICA IDENTITY.
     pub replica_identity: ReplicaIdentity,
-    /// Lets logical replication distinguish TRUNCATE from a rewrite: both replace the indexes.
-    pub truncations: Option<descriptor::publication::Truncations>,
     /// Dropped columns. Stored rows still contain their values, so the decoder needs their types.
     pub dropped: Vec<DroppedColumn>,
     pub checks: Vec<CheckDesc>,
@@ -447,11 +454,7 @@ impl TableDesc {
 
     /// Returns the id by which [`Part::Constraint`] refers to the constraint with this name.
     pub fn find_constraint(&self, name: &str) -> Option<Oid> {
-        let keys = self.indexes.iter().filter(|index| index.constraint).map(|index| (index.id, &index.name));
-        let checks = self.checks.iter().map(|check| (check.id, &check.name));
-        let foreign_keys = self.foreign_keys.iter().map(|key| (key.id, &key.name));
-        let mut all = keys.chain(checks).chain(foreign_keys);
-        all.find(|(_, other)| *other == name).map(|(id, _)| id)
+        self.constraints().find(|(_, other)| *other == name).map(|(id, _)| id)
     }
 
     /// Assigns a new OID to an index, and with it a new key prefix. Comments and the replica
@@ -501,6 +504,11 @@ pub trait CatalogReader: Send + Sync {
     /// Returns the underlying catalog, including its roles, if there is one.
     fn full_catalog(&self) -> Option<&Catalog> {
         None
+    }
+    /// Returns whether unqualified names are looked up in a schema.
+    fn is_in_path(&self, schema: Oid) -> bool {
+        let _ = schema;
+        true
     }
     /// Finds a relation by name: in `schema`, or along the search path.
     fn table(&self, schema: Option<&str>, name: &str) -> Option<std::sync::Arc<TableDesc>>;

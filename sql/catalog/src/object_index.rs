@@ -9,7 +9,11 @@ use std::sync::Arc;
 use cairn_sql_types::Oid;
 
 use crate::read_set::{Lookup, record};
+use crate::tree::objects_in;
 use crate::{Catalog, Descriptor, TableDesc};
+
+/// The number of different [`ObjectKey::DefaultGroup`] keys.
+pub const DEFAULT_GROUPS: Oid = 1 << 14;
 
 /// A property by which objects can be found. Several objects can have the same key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,10 +22,18 @@ pub enum ObjectKey {
     Container(Oid),
     /// The relations and types with this name in this schema, and the tables of such indexes.
     Name(Arc<str>, Oid),
+    /// The tables in this schema that have a constraint with this name.
+    Constraint(Arc<str>, Oid),
     /// The table with the index, constraint, trigger, rule, policy or statistics of this OID.
     Part(Oid),
     /// The sequences that columns of this table own.
     OwnedBy(Oid),
+    /// The relations that have column defaults, and whose OID modulo [`DEFAULT_GROUPS`] is this.
+    /// `pg_attrdef` numbers the defaults within each such group.
+    DefaultGroup(Oid),
+    /// The relations that name this object but may be missing from its possible dependents: views
+    /// that use it in a column's type or default, and partitions that inherit a foreign key to it.
+    IndirectUser(Oid),
     /// The tables with an index, partition key or generated column whose functions use objects.
     CallsFunctions,
     /// Extensions, collations and text search objects, of which a catalog has few.
@@ -39,14 +51,27 @@ impl Descriptor {
                 let indexes = table.indexes.iter().filter(|index| !index.name.is_empty());
                 keys.extend(indexes.map(|index| named(&index.name)));
                 keys.extend(table.indexes.iter().map(|index| ObjectKey::Part(index.id)));
-                keys.extend(table.checks.iter().map(|check| ObjectKey::Part(check.id)));
-                keys.extend(table.foreign_keys.iter().map(|key| ObjectKey::Part(key.id)));
+                for (id, name) in table.constraints() {
+                    keys.extend([ObjectKey::Part(id), ObjectKey::Constraint(name.into(), self.schema)]);
+                }
                 keys.extend(table.triggers.iter().map(|trigger| ObjectKey::Part(trigger.id)));
                 keys.extend(table.rules.iter().map(|rule| ObjectKey::Part(rule.id)));
                 keys.extend(table.policies.iter().map(|policy| ObjectKey::Part(policy.id)));
                 keys.extend(table.statistics_objects.iter().map(|object| ObjectKey::Part(object.id)));
                 let owner = table.sequence.as_ref().and_then(|sequence| sequence.owned_by);
                 keys.extend(owner.map(|(owner, _)| ObjectKey::OwnedBy(owner)));
+                if table.columns.iter().any(|column| column.visible_default().is_some()) {
+                    keys.push(ObjectKey::DefaultGroup(table.id % DEFAULT_GROUPS));
+                }
+                let inherited = table.foreign_keys.iter().filter(|key| key.parent.is_some());
+                keys.extend(inherited.map(|key| ObjectKey::IndirectUser(key.table)));
+                if table.is_view() {
+                    keys.extend(self.declared_types().into_iter().map(|(_, ty)| ObjectKey::IndirectUser(ty)));
+                    let defaults = table.columns.iter().filter_map(|column| column.default.as_deref());
+                    keys.extend(
+                        defaults.flat_map(objects_in).map(|used| ObjectKey::IndirectUser(used.object)),
+                    );
+                }
                 if table.row_expressions().any(|expression| !expression.body_objects.is_empty()) {
                     keys.push(ObjectKey::CallsFunctions);
                 }
@@ -78,6 +103,11 @@ impl Catalog {
         self.objects_between(ObjectKey::Name(name.clone(), 0), ObjectKey::Name(name, Oid::MAX))
     }
 
+    /// Returns whether a table in `schema` has a constraint with this name.
+    pub fn has_constraint(&self, schema: Oid, name: &str) -> bool {
+        self.objects_with(ObjectKey::Constraint(name.into(), schema)).next().is_some()
+    }
+
     /// Finds an index by OID. Returns its table and its position in that table.
     pub fn index_by_id(&self, id: Oid) -> Option<(&Arc<TableDesc>, usize)> {
         self.tables_with(ObjectKey::Part(id))
@@ -93,6 +123,15 @@ impl Catalog {
 
     fn objects_between(&self, first: ObjectKey, last: ObjectKey) -> impl Iterator<Item = &Descriptor> {
         record(|| Lookup::Everything);
+        self.unrecorded_between(first, last)
+    }
+
+    /// Returns the objects in a range of keys. The caller must record the lookup.
+    pub(crate) fn unrecorded_between(
+        &self,
+        first: ObjectKey,
+        last: ObjectKey,
+    ) -> impl Iterator<Item = &Descriptor> {
         let entries = self.object_index.iter_from(&(first, 0));
         entries.take_while(move |((key, _), _)| *key <= last).filter_map(|((_, id), _)| self.objects.get(id))
     }

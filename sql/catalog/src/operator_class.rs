@@ -56,6 +56,8 @@ static BTREE_CLASSES: &[OpClass] = &[
     OpClass(10088, "jsonb_ops", 4033, "jsonb_ops", 3802, true, 0),
     OpClass(13806, "citext_ops", 13807, "citext_ops", 16100, true, 0),
     OpClass(13808, "btree_hstore_ops", 13809, "btree_hstore_ops", 16102, true, 0),
+    OpClass(13820, "ltree_ops", 13821, "ltree_ops", 16104, true, 0),
+    OpClass(13822, "cube_ops", 13823, "cube_ops", 16112, true, 0),
     OpClass(13840, "vector_ops", 13841, "vector_ops", 16160, true, 0),
     OpClass(13842, "halfvec_ops", 13843, "halfvec_ops", 16162, true, 0),
     OpClass(13844, "sparsevec_ops", 13845, "sparsevec_ops", 16164, true, 0),
@@ -105,6 +107,7 @@ static HASH_CLASSES: &[OpClass] = &[
     OpClass(10089, "jsonb_ops", 4034, "jsonb_ops", 3802, true, 0),
     OpClass(13810, "citext_ops", 13811, "citext_ops", 16100, true, 0),
     OpClass(13812, "hash_hstore_ops", 13813, "hash_hstore_ops", 16102, true, 0),
+    OpClass(13824, "hash_ltree_ops", 13825, "hash_ltree_ops", 16104, true, 0),
 ];
 
 static GIN_CLASSES: &[OpClass] = &[
@@ -114,6 +117,7 @@ static GIN_CLASSES: &[OpClass] = &[
     OpClass(10091, "jsonb_path_ops", 4037, "jsonb_path_ops", 3802, false, 23),
     OpClass(13804, "gin_trgm_ops", 13805, "gin_trgm_ops", 25, false, 23),
     OpClass(13814, "gin_hstore_ops", 13815, "gin_hstore_ops", 16102, true, 25),
+    OpClass(13826, "gin__int_ops", 13827, "gin__int_ops", 1007, false, 23),
 ];
 
 static GIST_CLASSES: &[OpClass] = &[
@@ -124,6 +128,11 @@ static GIST_CLASSES: &[OpClass] = &[
     OpClass(10082, "multirange_ops", 6158, "multirange_ops", 4537, true, 3831),
     OpClass(13816, "gist_trgm_ops", 13817, "gist_trgm_ops", 25, false, 0),
     OpClass(13818, "gist_hstore_ops", 13819, "gist_hstore_ops", 16102, true, 0),
+    OpClass(13828, "gist_ltree_ops", 13829, "gist_ltree_ops", 16104, true, 0),
+    OpClass(13830, "gist__ltree_ops", 13831, "gist__ltree_ops", 16105, true, 0),
+    OpClass(13832, "gist__int_ops", 13833, "gist__int_ops", 1007, true, 0),
+    OpClass(13834, "gist__intbig_ops", 13835, "gist__intbig_ops", 1007, false, 0),
+    OpClass(13836, "gist_cube_ops", 13837, "gist_cube_ops", 16112, true, 0),
 ];
 
 static SPGIST_CLASSES: &[OpClass] = &[
@@ -207,7 +216,11 @@ pub fn extension_of_class(name: &str) -> Option<&'static str> {
     if name.ends_with("_trgm_ops") {
         return Some("pg_trgm");
     }
-    HNSW_CLASSES.iter().any(|class| class.1 == name).then_some("vector")
+    if name.contains("__int") {
+        return Some("intarray");
+    }
+    let by_type = || TypeKind::from_oid(GIST_CLASSES.iter().find(|class| class.1 == name)?.4)?.extension();
+    HNSW_CLASSES.iter().any(|class| class.1 == name).then_some("vector").or_else(by_type)
 }
 
 /// Returns the input types whose operator classes apply to `ty`: the type itself, and a polymorphic
@@ -243,6 +256,12 @@ pub fn opclass_of_column(method: IndexMethod, part: &IndexColumn, table: &TableD
         return class.0;
     }
     default_opclass(method, part.ty(table))
+}
+
+/// Returns the name of a type's default operator class.
+pub fn default_opclass_name(method: IndexMethod, ty: Type) -> Option<&'static str> {
+    let oid = default_opclass(method, ty);
+    classes(method).iter().find(|class| class.0 == oid).map(|class| class.1)
 }
 
 /// Returns the OID of a type's default operator class, or 0 if there is none.

@@ -6,11 +6,11 @@
 
 use std::fmt::Write as _;
 
-use cairn_sql_types::Oid;
 use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::{Oid, Result};
 
 use crate::dependency::Part;
-use crate::role::Roles;
+use crate::role::{Roles, permission_denied};
 use crate::{Catalog, Descriptor, DescriptorKind, ObjectHeader, oids};
 
 /// A set of privileges, as a bit mask.
@@ -94,19 +94,13 @@ impl Privileges {
             .map(|(.., privilege)| *privilege)
     }
 
-    /// Returns the privileges that can be granted on objects of this kind.
-    pub fn valid_for(kind: DescriptorKind) -> Privileges {
-        let is_table = kind.is_relation() && kind != DescriptorKind::Sequence;
-        Privileges::all_for(kind).union(if is_table { Privileges::MAINTAIN } else { Privileges::NONE })
-    }
-
-    /// Returns the privileges of GRANT ALL and of a new object's owner. They exclude MAINTAIN, so
-    /// that ACLs are those of PostgreSQL 15 unless it is granted by name.
+    /// Returns the privileges that exist for objects of this kind, which a new object's owner has.
     pub fn all_for(kind: DescriptorKind) -> Privileges {
         let table_privileges = Privileges::ALL_ON_COLUMN
             .union(Privileges::DELETE)
             .union(Privileges::TRUNCATE)
-            .union(Privileges::TRIGGER);
+            .union(Privileges::TRIGGER)
+            .union(Privileges::MAINTAIN);
         match kind {
             DescriptorKind::Table | DescriptorKind::View | DescriptorKind::MaterializedView => {
                 table_privileges
@@ -380,6 +374,18 @@ impl Catalog {
         self.roles.get(role).is_some_and(|role| role.is_superuser) || self.roles.inherits(role, other)
     }
 
+    /// Fails with 42501 unless `role` may SET ROLE to `other`, which it needs to make `other` an
+    /// owner.
+    pub fn check_can_set_role(&self, role: Oid, other: Oid) -> Result<()> {
+        let owner = || self.get(self.database).map_or(0, |database| database.owner);
+        let through = if other == oids::DATABASE_OWNER { owner() } else { other };
+        if self.roles.get(role).is_some_and(|role| role.is_superuser) || self.roles.can_set(role, through) {
+            return Ok(());
+        }
+        let name = self.roles.get(other).map_or("", |other| &other.name);
+        Err(permission_denied(format!("must be able to SET ROLE \"{name}\"")))
+    }
+
     /// Returns whether a role owns a relation or has the MAINTAIN privilege on it.
     pub fn can_maintain(&self, role: Oid, object: &ObjectHeader) -> bool {
         self.has_privs_of_role(role, object.owner)
@@ -407,8 +413,8 @@ impl Catalog {
         matching.fold(predefined, |all, granted| all.union(granted.privileges))
     }
 
-    /// Returns the privileges that a role has on all objects of a kind through `pg_read_all_data`
-    /// and `pg_write_all_data`.
+    /// Returns the privileges that a role has on all objects of a kind through `pg_read_all_data`,
+    /// `pg_write_all_data` and `pg_maintain`.
     fn predefined_role_privileges(&self, role: Oid, kind: DescriptorKind) -> Privileges {
         let (reading, writing) = match kind {
             DescriptorKind::Schema => (Privileges::USAGE, Privileges::USAGE),
@@ -417,7 +423,9 @@ impl Catalog {
             }
             _ => return Privileges::NONE,
         };
-        let all = [(oids::READ_ALL_DATA, reading), (oids::WRITE_ALL_DATA, writing)];
+        let maintaining = Privileges::all_for(kind).intersection(Privileges::MAINTAIN);
+        let all =
+            [(oids::READ_ALL_DATA, reading), (oids::WRITE_ALL_DATA, writing), (oids::MAINTAIN, maintaining)];
         let matching = all.into_iter().filter(|(by, _)| self.roles.inherits(role, *by));
         matching.fold(Privileges::NONE, |all, (_, privileges)| all.union(privileges))
     }

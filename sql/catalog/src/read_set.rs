@@ -34,6 +34,7 @@ pub(crate) enum Lookup {
     /// The direct and indirect children of a table.
     Descendants(Oid),
     Casts,
+    Extensions,
     Operators,
     Publications,
     /// The settings in this database of this role.
@@ -121,6 +122,7 @@ impl Lookup {
                 }
             }
             Lookup::Casts => found.extend(catalog.casts().map(Descriptor::from)),
+            Lookup::Extensions => found.extend(catalog.extensions().map(Descriptor::from)),
             Lookup::Operators => found.extend(catalog.operators().map(Descriptor::from)),
             Lookup::Publications => found.extend(catalog.publications().map(Descriptor::from)),
             Lookup::RoleSettings(database, role) => {

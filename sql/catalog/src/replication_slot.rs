@@ -15,6 +15,8 @@
 //! unused values protect consumers that acknowledge a position plus 1.
 
 use cairn_kv::Timestamp;
+use cairn_sql_types::{Result, SqlError, SqlState};
+use cairn_txn::Txn;
 
 pub use crate::proto::{ReplicationSlot, SenderProgress, SlotOwner};
 
@@ -57,7 +59,38 @@ pub fn timestamp_before(lsn: u64) -> Timestamp {
     Timestamp(lsn.saturating_sub(COMMIT_OFFSET + 1) | (LSNS_PER_MICROSECOND - 1))
 }
 
+/// How far a slot is behind.
+#[derive(Clone, Copy, Debug)]
+pub struct SlotLag {
+    /// The age of the slot's [start](ReplicationSlot::start_lsn).
+    pub micros: u64,
+    /// An estimate of the history on this node that is newer than the start.
+    pub retained_bytes: u64,
+}
+
+/// Fails with 25001 if `txn`, which is about to create a slot, has written. The slot could not wait
+/// for it.
+pub fn check_no_writes(txn: &Txn) -> Result<()> {
+    if txn.has_writes() { Err(own_writes_error()) } else { Ok(()) }
+}
+
+/// Returns the error of [`check_no_writes`].
+pub fn own_writes_error() -> SqlError {
+    let message = "cannot create logical replication slot in transaction that has performed writes";
+    SqlError::new(SqlState::ACTIVE_TRANSACTION, message)
+}
+
 impl ReplicationSlot {
+    /// Returns the name of the output plugin.
+    pub fn plugin_name(&self) -> &str {
+        if self.plugin.is_empty() { "pgoutput" } else { &self.plugin }
+    }
+
+    /// Returns the position at which decoding starts, and at which the history pin is.
+    pub fn start_lsn(&self) -> u64 {
+        self.confirmed_lsn.max(self.idle_lsn)
+    }
+
     /// Returns the value of `pg_replication_slots.restart_lsn`, or 0 for NULL. Debezium refuses to
     /// resume unless it is strictly below the last confirmed commit.
     pub fn restart_lsn(&self) -> u64 {

@@ -168,15 +168,19 @@ pub(crate) fn database_locale(options: &LocaleOptions, template: &Locale) -> Res
     let collate = options.lc_collate.as_ref().or(options.locale.as_ref()).unwrap_or(&template.collate);
     let ctype = options.lc_ctype.as_ref().or(options.locale.as_ref()).unwrap_or(&template.ctype);
     let own = options.provider_locale.as_ref().or(options.locale.as_ref());
-    let missing =
-        |what| SqlError::new(SqlState::INVALID_PARAMETER_VALUE, format!("{what} locale must be specified"));
+    let missing = |what| {
+        SqlError::new(SqlState::INVALID_PARAMETER_VALUE, format!("LOCALE or {what}_LOCALE must be specified"))
+    };
     match options.provider.as_deref().unwrap_or(if template.icu.is_some() { "icu" } else { "libc" }) {
         "libc" if options.provider_locale.is_some() => {
             Err(invalid("ICU locale cannot be specified unless locale provider is ICU"))
         }
-        "libc" => Locale::libc(collate, ctype)
-            .map_err(|error| SqlError::new(SqlState::WRONG_OBJECT_TYPE, error.message().to_owned())),
-        "builtin" => builtin_locale(own.ok_or_else(|| missing("builtin"))?),
+        "libc" => Locale::libc(collate, ctype).map_err(|_| {
+            let is_collate = Locale::libc(collate, "C").is_err();
+            let (category, name) = if is_collate { ("LC_COLLATE", collate) } else { ("LC_CTYPE", ctype) };
+            SqlError::new(SqlState::WRONG_OBJECT_TYPE, format!("invalid {category} locale name: \"{name}\""))
+        }),
+        "builtin" => builtin_locale(own.ok_or_else(|| missing("BUILTIN"))?),
         "icu" => {
             let locale = Locale::icu(own.or(template.icu.as_ref()).ok_or_else(|| missing("ICU"))?, true)?;
             Ok(Locale { collate: collate.clone(), ctype: ctype.clone(), ..locale })
@@ -231,8 +235,7 @@ fn collation_locale(options: &LocaleOptions) -> Result<Locale> {
     locale
 }
 
-/// The catalogs are those of PostgreSQL 15, which lacks the provider `builtin`, so its locales
-/// appear as those of `libc`.
+/// Resolves a locale of the provider `builtin`. It is stored like one of `libc`.
 fn builtin_locale(name: &str) -> Result<Locale> {
     Locale::libc(name, name).ok().filter(|locale| locale.collator.is_bytewise()).ok_or_else(|| {
         SqlError::new(

@@ -121,10 +121,8 @@ fn table_is_well_formed(_: &Catalog, object: &Descriptor) -> Verdict {
             "column \"{name}\" reuses number {attnum}"
         );
     }
-    let keys = table.indexes.iter().filter(|index| index.constraint).map(|index| &index.name);
-    let checks = table.checks.iter().map(|check| &check.name);
     let mut names = BTreeSet::new();
-    for name in keys.chain(checks).chain(table.foreign_keys.iter().map(|key| &key.name)) {
+    for (_, name) in table.constraints() {
         require!(names.insert(name), "two constraints are named \"{name}\"");
     }
     require!(table.indexes.first().is_some_and(|index| index.unique), "the primary index is missing");
@@ -177,7 +175,7 @@ fn child_matches_parents(catalog: &Catalog, object: &Descriptor) -> Verdict {
             };
             let same_type = own.ty == expected.ty && own.ty.collation_oid() == expected.ty.collation_oid();
             require!(same_type, "column \"{name}\" has another type in \"{of}\"");
-            // An inheritance child may drop NOT NULL.
+            // An inheritance child in an old store may lack the constraint.
             let is_nullable = is_partition && expected.not_null && !own.not_null;
             require!(!is_nullable, "column \"{name}\" is NOT NULL only in \"{of}\"");
         }
@@ -267,9 +265,8 @@ pub(crate) fn has_part(object: &Descriptor, part: Part) -> bool {
         Part::Constraint(id) => {
             let domain = object.as_type().and_then(|ty| ty.domain());
             has_index(id)
-                || in_table(&|table| table.checks.iter().any(|check| check.id == id))
-                || in_table(&|table| table.foreign_keys.iter().any(|key| key.id == id))
-                || domain.is_some_and(|domain| id as usize <= domain.checks.len())
+                || in_table(&|table| table.constraints().any(|(own, _)| own == id))
+                || domain.is_some_and(|domain| domain.constraints().any(|(own, _)| own == id))
         }
         Part::Index(id) => has_index(id),
         Part::Trigger(id) => {

@@ -47,9 +47,7 @@ impl Ddl<'_> {
             Some(owner) => self.resolve_role(owner)?,
             None => current.clone(),
         };
-        if !self.catalog().has_privs_of_role(current.id, owner.id) {
-            return Err(permission_denied(format!("must be member of role \"{}\"", owner.name)));
-        }
+        self.catalog().check_can_set_role(current.id, owner.id)?;
         let template = new.template.as_deref().unwrap_or("template1");
         let catalog = self.cluster_catalog();
         let Some(source) = catalog.database_named(template) else {
@@ -123,13 +121,8 @@ impl Ddl<'_> {
         setting: &SettingDefault,
     ) -> Result<()> {
         let role = role.map(|role| self.resolve_alterable_role(role)).transpose()?;
-        if role.as_ref().is_some_and(|role| role.is_superuser) {
-            self.acting.require_superuser("must be superuser to alter superusers")?;
-        } else if role.as_ref().is_some_and(|role| role.id != self.acting.current.id)
-            && !self.acting.current.is_superuser
-            && !self.acting.current.creates_roles
-        {
-            return Err(permission_denied("permission denied"));
+        if let Some(role) = role.as_ref().filter(|role| role.id != self.acting.current.id) {
+            self.check_administers(role, "alter")?;
         }
         match (role, database) {
             (Some(role), Some(database)) => {
@@ -151,7 +144,10 @@ impl Ddl<'_> {
                 .await
             }
             (None, None) => {
-                self.acting.require_superuser("must be superuser to alter settings globally")?;
+                if !self.acting.current.is_superuser {
+                    return Err(permission_denied("permission denied to alter setting")
+                        .detail("Only roles with the SUPERUSER attribute may alter settings globally."));
+                }
                 Err(SqlError::unsupported("setting a parameter for all roles in all databases")
                     .hint("Use ALTER SYSTEM."))
             }

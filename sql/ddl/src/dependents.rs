@@ -76,6 +76,8 @@ fn find_drop_targets(catalog: &Catalog, roots: &[ObjectRef]) -> Vec<DropTarget> 
                     .into_iter()
                     .map(|dependent| (dependent, DependencyType::Normal)),
             );
+            let domain = catalog.extension_domain(&extension.name);
+            found.extend(domain.map(|domain| (ObjectRef::whole(domain.id), DependencyType::Auto)));
         }
         // A column can depend on a column or a routine only through its generation expression.
         let is_used_in_expression = matches!(object.part, Part::Column(_))
@@ -474,7 +476,7 @@ fn without_parts(old: &Descriptor, parts: &[Part]) -> Descriptor {
     let mut new = old.clone();
     remove_comments_and_acls(new.header_mut(), parts);
     match &mut new {
-        Descriptor::Type(ty) => remove_domain_checks(Arc::make_mut(ty), parts),
+        Descriptor::Type(ty) => remove_domain_constraints(Arc::make_mut(ty), parts),
         Descriptor::Publication(publication) => {
             let members = &mut Arc::make_mut(publication).members;
             members.retain(|member| !parts.contains(&Part::Publication(member.id)));
@@ -493,8 +495,9 @@ fn remove_comments_and_acls(header: &mut ObjectHeader, parts: &[Part]) {
     header.grants.retain(|part, _| !parts.contains(part));
 }
 
-fn remove_domain_checks(ty: &mut TypeDesc, parts: &[Part]) {
+fn remove_domain_constraints(ty: &mut TypeDesc, parts: &[Part]) {
     let TypeForm::Domain(domain) = &mut ty.form else { return };
+    domain.not_null.take_if(|_| parts.contains(&Part::Constraint(cairn_sql_types::domain::NOT_NULL_NUMBER)));
     let positions = (1..).zip(&domain.checks).map(|(place, _)| place);
     let retained: Vec<Oid> = positions.filter(|place| !parts.contains(&Part::Constraint(*place))).collect();
     domain.checks = retained.iter().map(|place| domain.checks[*place as usize - 1].clone()).collect();
@@ -526,6 +529,9 @@ fn relation_without_parts(old: &TableDesc, parts: &[Part]) -> (TableDesc, Vec<In
     for part in parts {
         let Part::Column(attnum) = *part else { continue };
         let position = new.position_of(attnum).expect("the column was found in this descriptor");
+        if let Some(constraint) = new.columns[position].not_null_constraint.take() {
+            new.comments.remove(&Part::Constraint(constraint.id));
+        }
         new.dropped.push(DroppedColumn { attnum, ty: new.columns[position].ty });
         remove_column(&mut new, position);
     }

@@ -1,17 +1,21 @@
-//! CREATE, ALTER and DROP EXTENSION. All extensions are built in, so these commands only maintain a
-//! descriptor (see `sql/catalog/src/descriptor/extension.rs`).
+//! CREATE, ALTER and DROP EXTENSION. All extensions are built in, so these commands only maintain
+//! descriptors (see `sql/catalog/src/descriptor/extension.rs`).
 
 use std::sync::Arc;
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
-use cairn_sql_catalog::descriptor::extension::{BUILT_IN, Extension};
+use cairn_sql_catalog::descriptor::extension::{BUILT_IN, Extension, ExtensionDomain};
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::{Descriptor, DescriptorKind, ExtensionDesc, ObjectHeader};
-use cairn_sql_parser::ast::{AlterExtension, CreateExtension, DropExtension, ExtensionChange, ObjectName};
-use cairn_sql_types::{Result, SqlError, SqlState};
+use cairn_sql_catalog::{Descriptor, DescriptorKind, ExtensionDesc, ObjectHeader, TypeDesc};
+use cairn_sql_parser::ast::{
+    AlterExtension, CreateExtension, DropExtension, ExtensionChange, Ident, ObjectName,
+};
+use cairn_sql_parser::parse::parse_expression;
+use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::{Domain, Oid, Result, SqlError, SqlState};
 
 use crate::Ddl;
 
@@ -55,10 +59,62 @@ impl Ddl<'_> {
             let name = self.catalog().schema_name(schema).to_owned();
             return Err(SqlError::unsupported(format!("an extension in schema {name}")));
         }
+        if let Some(required) = available.requires() {
+            // The lock keeps a concurrent transaction from dropping it.
+            let is_installed = match self.find_extension(required) {
+                Some(found) => self.lock_object(found.id).await?.is_some(),
+                None => false,
+            };
+            if !is_installed {
+                self.create_required_extension(required, create).await?;
+            }
+        }
         let (id, owner) = (self.node.new_oid().await?, self.acting.current.id);
         let mut header = ObjectHeader::new(DescriptorKind::Extension, id, schema, name).owned_by(owner);
         header.comments.insert(Part::Whole, available.comment.to_owned());
-        self.put_object(ExtensionDesc { header }).await
+        self.put_object(ExtensionDesc { header }).await?;
+        match available.domain() {
+            Some(domain) => self.create_extension_domain(domain, schema).await,
+            None => Ok(()),
+        }
+    }
+
+    #[boxed]
+    async fn create_required_extension(&mut self, required: &str, dependent: &CreateExtension) -> Result<()> {
+        if !dependent.cascade {
+            let message = format!("required extension \"{required}\" is not installed");
+            return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message)
+                .hint("Use CREATE EXTENSION ... CASCADE to install required extensions too."));
+        }
+        self.notice(SqlState::SUCCESS, format!("installing required extension \"{required}\""));
+        let name = Ident { name: required.to_owned(), position: dependent.name.position };
+        let create = CreateExtension { name, version: None, if_not_exists: true, ..dependent.clone() };
+        self.create_extension(&create).await
+    }
+
+    #[boxed]
+    async fn create_extension_domain(&mut self, new: &ExtensionDomain, schema: Oid) -> Result<()> {
+        let schema = self.catalog().schema_name(schema).to_owned();
+        let mut domain = Domain { base: new.base.into(), not_null: None, default: None, checks: Vec::new() };
+        for (name, condition) in new.checks {
+            let name = Ident { name: (*name).to_owned(), position: 0 };
+            let condition = parse_expression(&condition.replace("@extschema@", &quote_identifier(&schema)))?;
+            let check =
+                self.bind(|binder| binder.bind_domain_check(new.name, &domain, Some(&name), &condition))?;
+            domain.checks.push(check);
+        }
+        let name = ObjectName { schema: Some(schema), name: new.name.to_owned(), ..ObjectName::default() };
+        self.create_domain(&name, &domain).await
+    }
+
+    /// Fails if a type is the domain of an extension. `verb` names the refused action.
+    pub(crate) fn check_not_in_extension(&self, ty: &TypeDesc, verb: &str) -> Result<()> {
+        let catalog = self.catalog();
+        let Some(extension) = catalog.extension_of_domain(ty) else { return Ok(()) };
+        let name = self.catalog_view().describe(&ObjectRef::whole(ty.id));
+        let message = format!("cannot {verb} {name} because extension {} requires it", extension.name);
+        Err(SqlError::new(SqlState::DEPENDENT_OBJECTS, message)
+            .hint(format!("You can drop extension {} instead.", extension.name)))
     }
 
     /// Executes ALTER EXTENSION.
@@ -83,6 +139,12 @@ impl Ddl<'_> {
                 let schema = self.resolve_target_schema(&to.name)?;
                 self.check_privilege(schema, Privileges::CREATE)?;
                 let mut found = self.lock_object(found.id).await?.ok_or_else(|| undefined_extension(name))?;
+                let domain = self.catalog().extension_domain(name).map(|domain| domain.id);
+                if let Some(id) = domain
+                    && let Some(domain) = self.lock_object(id).await?
+                {
+                    self.set_schema(domain, to).await?;
+                }
                 found.header_mut().schema = schema;
                 self.put_object(found).await?;
             }

@@ -36,10 +36,7 @@ impl Ddl<'_> {
         if !current.is_superuser && !catalog.has_privs_of_role(current.id, old_owner) {
             return Err(permission_denied(format!("must be owner of large object {object}")));
         }
-        if !current.is_superuser && !catalog.has_privs_of_role(current.id, owner) {
-            let role = catalog.roles.get(owner).map_or(String::new(), |role| role.name.clone());
-            return Err(permission_denied(format!("must be member of role \"{role}\"")));
-        }
+        catalog.check_can_set_role(current.id, owner)?;
         self.lock_referenced_roles(&[owner]).await?;
         LargeObjects { txn: &mut *self.txn, database: self.database }.set_owner(object, owner).await
     }

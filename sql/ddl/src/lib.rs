@@ -53,6 +53,7 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::encoding::{self, Direction};
 use cairn_sql_catalog::cache::CatalogView;
+use cairn_sql_catalog::change_log::{LogLevel, LogTopic};
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::descriptor::sequence::SuspensionGuard;
@@ -326,6 +327,7 @@ impl Ddl<'_> {
         let catalog = self.catalog();
         let mut ancestors = catalog.ancestors(&table);
         table::temporary::check_temp_inheritance(&catalog, &table, &ancestors)?;
+        table::generated::check_virtual_columns(&table)?;
         ancestors.extend(catalog.table(table.id).into_iter().flat_map(|old| catalog.ancestors(old)));
         ancestors.sort_unstable();
         ancestors.dedup();
@@ -383,7 +385,10 @@ impl Ddl<'_> {
         object.header_mut().version = object.version.max(last) + 1;
         match object.is_temporary() {
             true => self.list_temporary(&object).await?,
-            false => store::write(self.txn, &object).await?,
+            false => {
+                store::write(self.txn, &object).await?;
+                self.log_descriptor(object.id, Some(&object))?;
+            }
         }
         if let Some(table) = object.as_table_mut() {
             table.indexes_after_snapshot.clone_from(&self.changes.indexes_after_snapshot);
@@ -400,6 +405,7 @@ impl Ddl<'_> {
         self.changes.count += 1;
         if !object.is_temporary() {
             store::remove(self.txn, object).await?;
+            self.log_descriptor(object.id, None)?;
         } else if !self.changes.temporary.relations.contains_key(&object.id) {
             // The object was created in this transaction.
             self.changes.descriptors.remove(&object.id);
@@ -407,6 +413,15 @@ impl Ddl<'_> {
         }
         self.changes.descriptors.insert(object.id, None);
         Ok(())
+    }
+
+    /// Logs a schema change if the database has a replication slot. The decoder needs it for the
+    /// rows that the transaction writes afterwards.
+    fn log_descriptor(&mut self, id: Oid, object: Option<&Descriptor>) -> Result<()> {
+        if self.node.catalog().log_level(self.database) == LogLevel::None {
+            return Ok(());
+        }
+        LogTopic { database: self.database, is_transactional: true }.append_descriptor(self.txn, id, object)
     }
 
     async fn drop_index_data(&mut self, index: IndexStorage) -> Result<()> {

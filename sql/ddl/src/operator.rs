@@ -45,7 +45,7 @@ impl Ddl<'_> {
         if let Some(name) = &new.negator {
             let other = (self.linked_operator_schema(name, &operands, schema)?, name.symbol.clone());
             if other == (schema, symbol.clone()) {
-                let message = "operator cannot be its own negator or sort operator";
+                let message = "operator cannot be its own negator";
                 return Err(SqlError::new(INVALID_DEFINITION, message));
             }
             operator.negator = Some(other);
@@ -86,7 +86,10 @@ impl Ddl<'_> {
 
     fn find_operator(&self, name: &OperatorName, operands: &[Type]) -> Option<OperatorLookup> {
         let is_builtin = name.schema.as_deref().is_none_or(|schema| schema == "pg_catalog");
-        let mut builtins = lookup_operator(&name.symbol).iter().map(|operator| operator.args.iter());
+        let mut builtins = lookup_operator(&name.symbol)
+            .iter()
+            .filter(|operator| operator.extension.is_none())
+            .map(|operator| operator.args.iter());
         if is_builtin && builtins.any(|args| args.map(|kind| Type::new(*kind)).eq(operands.iter().copied())) {
             return Some(OperatorLookup::BuiltIn);
         }

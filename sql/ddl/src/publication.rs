@@ -148,9 +148,7 @@ impl Ddl<'_> {
         if self.acting.current.is_superuser || role.id == publication.owner {
             return Ok(role.id);
         }
-        if !catalog.has_privs_of_role(self.acting.current.id, role.id) {
-            return Err(permission_denied(format!("must be member of role \"{}\"", role.name)));
-        }
+        catalog.check_can_set_role(self.acting.current.id, role.id)?;
         let mut required = RequiredPrivileges::default();
         required.add(0, self.database, Privileges::CREATE);
         required.check(&catalog, role.id)?;
@@ -316,9 +314,13 @@ fn resolve_column_list(table: &TableDesc, names: &[Ident]) -> Result<Vec<i16>> {
             let message = format!("column \"{name}\" of relation \"{}\" does not exist", table.name);
             return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message));
         };
-        if column.generated.is_some() {
-            let message = format!("cannot use generated column \"{name}\" in publication column list");
+        if column.is_virtual() {
+            let message =
+                format!("cannot use virtual generated column \"{name}\" in publication column list");
             return Err(SqlError::new(SqlState::INVALID_COLUMN_REFERENCE, message));
+        }
+        if column.generated.is_some() {
+            return Err(SqlError::unsupported("publishing generated columns"));
         }
         if attnums.contains(&column.attnum) {
             return Err(duplicate(format!("duplicate column \"{name}\" in publication column list")));

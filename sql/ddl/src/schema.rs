@@ -5,7 +5,6 @@ use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::privilege::{AclItem, Privileges, grant};
-use cairn_sql_catalog::role::permission_denied;
 use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, SchemaDesc};
 use cairn_sql_parser::ast::{AlterSchema, CreateSchema, Drop, Ident, NamespaceChange, ObjectName, RoleName};
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
@@ -25,11 +24,7 @@ impl Ddl<'_> {
         check_schema_name(&name)?;
         let database = self.catalog().database;
         self.check_privilege(database, Privileges::CREATE)?;
-        if owner.id != self.acting.current.id
-            && !self.catalog().has_privs_of_role(self.acting.current.id, owner.id)
-        {
-            return Err(permission_denied(format!("must be member of role \"{}\"", owner.name)));
-        }
+        self.catalog().check_can_set_role(self.acting.current.id, owner.id)?;
         if !self.lock_name(database, &name).await? || self.catalog().schema_named(&name).is_some() {
             let message = format!("schema \"{name}\" already exists");
             if new.if_not_exists {
@@ -191,9 +186,7 @@ impl Ddl<'_> {
     pub(crate) fn with_new_owner(&self, object: &Descriptor, to: &RoleName) -> Result<Descriptor> {
         let (owner, current) = (self.resolve_role(to)?, &self.acting.current);
         if !current.is_superuser {
-            if !self.catalog().has_privs_of_role(current.id, owner.id) {
-                return Err(permission_denied(format!("must be member of role \"{}\"", owner.name)));
-            }
+            self.catalog().check_can_set_role(current.id, owner.id)?;
             if let Some(schema) =
                 self.catalog().get(object.schema).filter(|s| s.kind == DescriptorKind::Schema)
             {

@@ -14,7 +14,7 @@ use cairn_sql_types::{Oid, Result, SqlError, SqlState, Type, TypeKind};
 
 use crate::table::column::column_position;
 use crate::table::identity::linked_sequence_error;
-use crate::{Ddl, duplicate_relation, wrong_object_type};
+use crate::{Ddl, duplicate_relation};
 
 impl Ddl<'_> {
     /// Executes CREATE SEQUENCE.
@@ -102,7 +102,7 @@ impl Ddl<'_> {
         let Some(table) = self.lock_owned(found.id).await? else {
             return Err(self.undefined_relation(&alter.name));
         };
-        let Some(sequence) = &table.sequence else { return Err(wrong_object_type("sequence", &table.name)) };
+        let Some(sequence) = &table.sequence else { return Err(table.not_a_sequence()) };
         let options = match &alter.change {
             SequenceChange::Options(options) => &**options,
             SequenceChange::SetUnlogged(unlogged) => return self.set_unlogged(&table, *unlogged).await,

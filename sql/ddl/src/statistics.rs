@@ -9,7 +9,6 @@ use cairn_sql_catalog::{StatisticsDesc, TableDesc, oids};
 use cairn_sql_parser::ast::{CreateStatistics, Ident, ObjectName, StatisticsChange, StatisticsStatement};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
-use crate::table::choose_name;
 use crate::{Ddl, column_position};
 
 const MAX_TARGET: u32 = 10_000;
@@ -71,7 +70,7 @@ impl Ddl<'_> {
                 .map(|c| c.attnum)
                 .collect();
             let name = loop {
-                let name = choose_name(table, &names, "stat", |name| {
+                let name = cairn_sql_catalog::choose_name(&table.name, &names, "stat", |name| {
                     table.statistics_objects.iter().any(|other| other.name == name)
                         || self.catalog().find_statistics(table.schema, name).is_some()
                 });

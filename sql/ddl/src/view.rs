@@ -111,7 +111,7 @@ impl Ddl<'_> {
                 "Create a unique index with no WHERE clause on one or more columns of the materialized view.";
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(hint));
         }
-        self.empty_tables(vec![view.id], None).await?;
+        self.empty_tables(vec![view.id], false).await?;
         let mut view = (**self.catalog().table(view.id).expect("a locked object exists")).clone();
         view.view.as_mut().expect("the descriptor is a materialized view").is_unpopulated = refresh.no_data;
         let view = self.put(view).await?;
@@ -182,6 +182,7 @@ fn invalid_view_action(action: &AlterAction, view: &TableDesc) -> SqlError {
         AlterAction::ValidateConstraint(_) => "VALIDATE CONSTRAINT",
         AlterAction::AlterConstraint { .. } => "ALTER CONSTRAINT",
         AlterAction::SetDefault { .. } => "ALTER COLUMN ... SET DEFAULT",
+        AlterAction::SetExpression { .. } => "ALTER COLUMN ... SET EXPRESSION",
         AlterAction::SetType { .. } => "ALTER COLUMN ... SET DATA TYPE",
         AlterAction::ReplicaIdentity(_) => "REPLICA IDENTITY",
         AlterAction::SetNotNull { not_null: true, .. } => "ALTER COLUMN ... SET NOT NULL",

@@ -8,7 +8,7 @@ use crate::pushdown::fragment::ScanRole;
 use std::sync::Arc;
 
 use cairn_sql_catalog::TableDesc;
-use cairn_sql_expr::func::Body;
+use cairn_sql_expr::func::{Body, commit_timestamp_key};
 use cairn_sql_expr::{Program, Scalar, SequenceRef, collect_sequences};
 use cairn_sql_parser::ast::{LockWait, RowLock};
 use cairn_sql_planner::optimize::{filter_without_recheck, filters_build_side};
@@ -36,6 +36,7 @@ use crate::join::nested_loop::{LateralJoinPlan, NestedLoopPlan};
 use crate::length_columns::with_length_columns;
 use crate::operator::append::AppendPlan;
 use crate::operator::apply::{ApplyPlan, SubplanKind, Subquery};
+use crate::operator::commit_timestamp::CommitTimestampPlan;
 use crate::operator::conditional::ConditionalPlan;
 use crate::operator::cte::{CteScanPlan, WithPlan};
 use crate::operator::distinct::DistinctPlan;
@@ -146,7 +147,7 @@ fn merge_operation(clauses: &[MergeClause], checks: &std::ops::Range<usize>) -> 
 
 fn compile_merge_clause(clause: &MergeClause) -> Result<MergeWhenPlan> {
     Ok(MergeWhenPlan {
-        matched: clause.matched,
+        has_target: clause.has_target,
         condition: compile_optional(&clause.condition)?,
         action: match &clause.action {
             MergeAction::Nothing => modify::MergeActionPlan::Nothing,
@@ -524,16 +525,22 @@ impl Compiler<'_> {
                     ty,
                 }))
             }
-            Op::Conditional { input, subqueries, value } => Arc::new(Arc::new(ConditionalPlan {
-                row_at_a_time: value.is_volatile() && value.calls_routines()
-                    || Effects::of([value]).conflicts_with(&self.ancestor_effects),
-                input: self.compile_input(input, Effects::of([value]))?,
-                subqueries: subqueries
-                    .iter()
-                    .map(|b| self.compile_subplan(&b.subplan, &b.slots, &b.kind))
-                    .collect::<Result<_>>()?,
-                value: Program::compile(value)?,
-            })),
+            Op::Conditional { input, subqueries, value } => match commit_timestamp_key(value) {
+                Some(key) => Arc::new(CommitTimestampPlan {
+                    input: self.compile_node(input)?,
+                    key: Arc::new(Program::compile(key)?),
+                }),
+                None => Arc::new(Arc::new(ConditionalPlan {
+                    row_at_a_time: value.is_volatile() && value.calls_routines()
+                        || Effects::of([value]).conflicts_with(&self.ancestor_effects),
+                    input: self.compile_input(input, Effects::of([value]))?,
+                    subqueries: subqueries
+                        .iter()
+                        .map(|b| self.compile_subplan(&b.subplan, &b.slots, &b.kind))
+                        .collect::<Result<_>>()?,
+                    value: Program::compile(value)?,
+                })),
+            },
             Op::LateralJoin { kind, left, right, slots: s, on } => Arc::new(Arc::new(LateralJoinPlan {
                 kind: *kind,
                 left: self.compile_node(left)?,
@@ -700,11 +707,13 @@ impl Compiler<'_> {
                 input: self.compile_write_input(input, Effects::default(), returning)?,
                 returning: returning.as_ref().map(Program::compile_all).transpose()?,
             })),
-            Op::Merge { table, input, clauses, checks } => Arc::new(Arc::new(MergePlan {
+            Op::Merge { table, input, clauses, returning, checks } => Arc::new(Arc::new(MergePlan {
                 writer: self.compile_writer(node, table, merge_operation(clauses, checks))?,
                 events: merge_events(clauses),
                 foreign_keys: self.foreign_keys.clone(),
                 input: self.compile_node(input)?,
+                returning: returning.as_ref().map(Program::compile_all).transpose()?,
+                kinds: node.schema.iter().map(|column| column.ty.kind).collect(),
                 clauses: clauses.iter().map(compile_merge_clause).collect::<Result<_>>()?,
                 sequences: sequences_used(clauses.iter().flat_map(|clause| clause.scalars())),
             })),

@@ -18,6 +18,7 @@ pub mod dml;
 mod join;
 pub mod large_object;
 mod length_columns;
+pub mod logical_message;
 pub mod node;
 mod operator;
 pub mod parallel;

@@ -22,11 +22,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::engine::CacheCharge;
 use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::counter::{self, Counter, counters, format_key, update_key};
 use cairn_sql_catalog::descriptor::sequence::{Sequences, SuspensionGuard};
 use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::store::{self, system_key};
+use cairn_sql_catalog::system::CatalogCacheBudget;
 use cairn_sql_catalog::system::inspect::InspectedStore;
 use cairn_sql_catalog::{Catalog, Descriptor, FIRST_USER_OID, settings};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
@@ -92,6 +94,15 @@ impl DatabaseCatalogs {
     }
 }
 
+/// The catalog of the last historical read, from which the next one is derived.
+struct HistoricalCatalog {
+    ts: Timestamp,
+    catalog: Arc<Catalog>,
+    /// Its restrictions share its descriptors, so the charge covers them too.
+    databases: Arc<DatabaseCatalogs>,
+    charge: CacheCharge,
+}
+
 /// The part of a node's SQL state that the executor and schema changes use.
 pub struct ExecEnv {
     db: Arc<Db>,
@@ -101,9 +112,10 @@ pub struct ExecEnv {
     database_catalogs: DatabaseCatalogs,
     /// `catalog` includes all commits up to this timestamp.
     loaded_at: Mutex<Timestamp>,
-    /// The catalog of the last historical read, from which the next one is derived.
-    historical: Mutex<Option<(Timestamp, Arc<Catalog>)>>,
-    historical_databases: DatabaseCatalogs,
+    /// `None` if the budget has no room for it.
+    historical: Mutex<Option<HistoricalCatalog>>,
+    /// Limits `historical` and the cached rows of system views.
+    pub catalog_cache_budget: CatalogCacheBudget,
     /// The version of `catalog`, readable without the lock.
     version: AtomicU64,
     /// `catalog` includes all changes by other nodes as long as the leaseholder's watch equals this
@@ -182,7 +194,7 @@ impl ExecEnv {
             database_catalogs: DatabaseCatalogs::default(),
             loaded_at: Mutex::new(loaded_at),
             historical: Mutex::default(),
-            historical_databases: DatabaseCatalogs::default(),
+            catalog_cache_budget: CatalogCacheBudget::new(db.store().engine().cache_budget()),
             version: AtomicU64::new(1),
             watch: Mutex::new(watch),
             refresh_lock: tokio::sync::Mutex::new(()),
@@ -431,12 +443,13 @@ impl ExecEnv {
     /// Loads one database's view of the catalog as of `ts`.
     pub async fn database_catalog_at(&self, ts: Timestamp, database: Oid) -> Result<Catalog> {
         let whole = self.historical_catalog(ts).await?;
-        Ok(Arc::unwrap_or_clone(self.historical_databases.restrict(whole, database)))
+        let databases = self.historical.lock().as_ref().map(|cached| cached.databases.clone());
+        Ok(Arc::unwrap_or_clone(databases.unwrap_or_default().restrict(whole, database)))
     }
 
     #[boxed]
     async fn historical_catalog(&self, ts: Timestamp) -> Result<Arc<Catalog>> {
-        let last = self.historical.lock().clone();
+        let last = self.historical.lock().as_ref().map(|cached| (cached.ts, cached.catalog.clone()));
         let mut catalog = last.as_ref().map_or_else(Catalog::default, |(_, last)| (**last).clone());
         let options = TxnOptions { as_of: Some(ts), read_only: true, ..TxnOptions::default() };
         let mut txn = self.db.begin(options);
@@ -448,14 +461,25 @@ impl ExecEnv {
                 Some((last, _)) => self.db.catalog_changes(last.min(ts), last.max(ts)).await?,
                 None => None,
             };
-            store::refresh(&mut txn, &mut catalog, changed.as_deref(), &|_, _| {}).await
+            let refreshed = store::refresh(&mut txn, &mut catalog, changed.as_deref(), &|_, _| {}).await;
+            refreshed.map(|()| changed.is_some_and(|changed| changed.is_empty()))
         };
         let loaded = loaded.await;
         txn.rollback().await;
-        loaded?;
+        let is_unchanged = loaded?;
         let catalog = Arc::new(catalog);
-        *self.historical.lock() = Some((ts, catalog.clone()));
+        self.cache_historical(ts, catalog.clone(), is_unchanged);
         Ok(catalog)
+    }
+
+    /// Replaces the cached historical catalog, or discards it if the new one exceeds the budget.
+    fn cache_historical(&self, ts: Timestamp, catalog: Arc<Catalog>, is_unchanged: bool) {
+        let mut slot = self.historical.lock();
+        // Dropping the old charge makes room for the new one.
+        let (databases, old_bytes) = slot.take().map(|old| (old.databases, old.charge.bytes())).unzip();
+        let bytes = old_bytes.filter(|_| is_unchanged).unwrap_or_else(|| catalog.estimated_bytes());
+        let (databases, charge) = (databases.unwrap_or_default(), self.catalog_cache_budget.charge(bytes));
+        *slot = charge.map(|charge| HistoricalCatalog { ts, catalog, databases, charge });
     }
 
     /// Allocates an OID.

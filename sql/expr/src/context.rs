@@ -13,6 +13,7 @@ use cairn_sql_types::network::Inet;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, TextContext, interrupt};
 use cairn_txn_types::TxnError;
 
+use crate::func::table::RowSink;
 use crate::func::{AsyncOp, EventTriggerData};
 use crate::memo::EvalMemo;
 
@@ -156,6 +157,16 @@ pub trait SessionView: Send + Sync {
     /// Performs the operation of an asynchronous builtin.
     fn wait<'a>(&'a self, wait: AsyncOp, args: &'a [Datum]) -> BoxFuture<'a, Result<Datum>> {
         let _ = (wait, args);
+        Box::pin(async { Err(SqlError::unsupported("calling a blocking function in this context")) })
+    }
+    /// Performs the operation of an asynchronous set-returning function.
+    fn produce_rows<'a>(
+        &'a self,
+        op: AsyncOp,
+        args: &'a [Datum],
+        sink: &'a mut RowSink<'a>,
+    ) -> BoxFuture<'a, Result<()>> {
+        let _ = (op, args, sink);
         Box::pin(async { Err(SqlError::unsupported("calling a blocking function in this context")) })
     }
     /// Returns whether a `FLAG_DEFERRABLE` constraint is currently deferred. `initially` is its
@@ -361,6 +372,9 @@ pub struct ConnectionInfo {
     pub server: (Inet, u16),
     /// `None` if the connection does not use TLS.
     pub encryption: Option<TlsInfo>,
+    /// The authentication method and the identity that it proved, as `method:identity`. `None` if
+    /// the client was trusted.
+    pub system_user: Option<String>,
 }
 
 /// TLS details of a connection.

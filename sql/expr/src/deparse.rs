@@ -9,8 +9,8 @@ use cairn_sql_types::{Category, Datum, TextContext, Type, TypeKind, text_of};
 use crate::Scalar;
 use crate::func::collation::{COLLATE, COLLATE_FIELDS};
 use crate::func::{
-    Builtin, CastMethod, DOMAIN_CHECK, FIELD_SELECT, KEY_TO_TID, NAMED_ROW, ROW, ROW_IS_NOT_NULL,
-    ROW_IS_NULL, cast, length_coercion,
+    Builtin, CastMethod, DOMAIN_CHECK, FIELD_SELECT, NAMED_ROW, ROW, ROW_IS_NOT_NULL, ROW_IS_NULL, cast,
+    length_coercion,
 };
 
 /// Formats an expression. `column` returns the name of a column by position.
@@ -207,7 +207,10 @@ impl ScalarPrinter<'_> {
             {
                 return format!("{}::{}", parenthesized(value, self.text(value)), type_by_oid(*domain));
             }
-            _ if std::ptr::eq(function, &KEY_TO_TID) => return KEY_TO_TID.name.to_owned(),
+            // These system columns are computed from the row.
+            _ if matches!(function.name, "ctid" | "xmin" | "cairn_commit_timestamp") => {
+                return function.name.to_owned();
+            }
             [value] if std::ptr::eq(function, &ROW_IS_NULL) => {
                 return format!("({} IS NULL)", self.text(value));
             }
@@ -254,6 +257,7 @@ pub const SQL_VALUE_FUNCTIONS: &[&str] = &[
     "localtime",
     "localtimestamp",
     "session_user",
+    "system_user",
     "user",
 ];
 

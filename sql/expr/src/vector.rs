@@ -543,6 +543,7 @@ pub(crate) fn check_value(value: &Datum) -> Result<()> {
         Datum::Text(text) => text.len(),
         Datum::Bytea(bytes) => bytes.len(),
         Datum::Jsonb(document) => document.as_bytes().len(),
+        Datum::TsVector(document) => document.as_bytes().len(),
         Datum::Bits(bits) => bits.bytes.len(),
         // The elements' own allocations may be shared, so they are not counted.
         Datum::Array(list) => list.items.len() * size_of::<Datum>(),

@@ -10,6 +10,7 @@ use std::time::Duration;
 use cairn_kv::engine::Cf;
 use cairn_kv::env::Runtime;
 use cairn_kv::{boxed, version};
+use cairn_sql_catalog::change_log::LogLevel;
 use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
 use cairn_sql_exec::background::catch_panic;
@@ -89,8 +90,15 @@ async fn run_round(node: &Arc<SqlNode>, row_ttl: &mut RowTtlScheduler, ticks: u6
     if ticks.is_multiple_of(PIN_CHECK_TICKS) && jobs.iter().any(|job| job.spec.pins_history) {
         pin_limits::enforce(node).await?;
     }
-    let has_slots = || has_local_rows(node, ids::REPLICATION_SLOTS, ids::REPLICATION_SLOTS);
-    if reads_when_idle || ticks.is_multiple_of(PIN_CHECK_TICKS) && has_slots().map_err(TxnError::Storage)? {
+    // A restored database can ask for a change log without having a slot.
+    let has_slots = || match node.catalog().databases().any(|database| database.log_level != LogLevel::None) {
+        true => Ok(true),
+        false => has_local_rows(node, ids::REPLICATION_SLOTS, ids::REPLICATION_SLOTS),
+    };
+    if reads_when_idle
+        || ticks.is_multiple_of(PIN_CHECK_TICKS)
+            && (node.metrics().slots.has_slots() || has_slots().map_err(TxnError::Storage)?)
+    {
         slot::enforce_limits(node).await?;
     }
     if !is_scheduling {

@@ -128,8 +128,11 @@ impl AdvisoryLocks {
             AsyncOp::Sleep
             | AsyncOp::Rebalance
             | AsyncOp::ExportSnapshot
+            | AsyncOp::EmitMessage
             | AsyncOp::BlockingPids
             | AsyncOp::IsBlocked
+            | AsyncOp::SequenceLastValue
+            | AsyncOp::SequenceData
             | AsyncOp::Signal { .. }
             | AsyncOp::Replication(_)
             | AsyncOp::LargeObject(_) => {

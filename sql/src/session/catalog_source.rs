@@ -17,7 +17,7 @@ use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::descriptor::policy::RlsStatus;
 use cairn_sql_catalog::descriptor::subscription::SubscriptionEntry;
 use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::replication_slot::ReplicationSlot;
+use cairn_sql_catalog::replication_slot::{ReplicationSlot, SlotLag};
 use cairn_sql_catalog::role::{Roles, SessionRoles};
 use cairn_sql_catalog::rowenc::bucket::IndexStorage;
 use cairn_sql_catalog::rowenc::size;
@@ -170,6 +170,10 @@ impl CatalogSource for SessionCatalogSource {
         self.depend_on(DependencyLevel::Volatile).slots.get().map_or(&[], Vec::as_slice)
     }
 
+    fn slot_lags(&self) -> Vec<Option<SlotLag>> {
+        crate::replication::publisher::slot::lags(&self.0.node, self.replication_slots())
+    }
+
     fn cached_view(&self, view: Oid) -> Option<Arc<CachedView>> {
         self.0.catalog.views.advance(self.0.statistics_generation);
         self.0.catalog.views.get(view, &self.0.environment)
@@ -184,7 +188,8 @@ impl CatalogSource for SessionCatalogSource {
             return;
         }
         let is_for_all = self.0.dependency.load(Ordering::Relaxed) == DependencyLevel::Catalog as u8;
-        self.0.catalog.views.put(view, (!is_for_all).then(|| self.0.environment.clone()), rows);
+        let environment = (!is_for_all).then(|| self.0.environment.clone());
+        self.0.catalog.views.put(view, environment, rows, &self.0.node.catalog_cache_budget);
     }
 
     fn offer_filters(&self, filters: ColumnFilters) {
@@ -347,7 +352,7 @@ impl CatalogSource for SessionCatalogSource {
         let roles = &self.privileges_catalog().roles;
         let current = self.0.acting.as_of(roles).current;
         let sees_all = current.is_superuser || roles.inherits(current.id, oids::READ_ALL_STATS);
-        let is_own = |user: &str| roles.find(user).is_some_and(|role| roles.is_member(current.id, role.id));
+        let is_own = |user: &str| roles.find(user).is_some_and(|role| roles.inherits(current.id, role.id));
         let time = |micros: u64| (micros > 0).then(|| micros as i64 - EPOCH_UNIX_MICROS);
         let remote = self.0.node.cached_remote_sessions();
         let remote = remote.iter().map(|(pid, session)| (*pid, session.clone()));

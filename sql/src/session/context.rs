@@ -13,6 +13,7 @@ use std::time::Duration;
 use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::activity::ActivityDeltas;
+use cairn_sql_catalog::ctid::{CtidTable, SharedCtidTable};
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::sequence::{SequenceState, exhausted, read_positions};
 use cairn_sql_catalog::notify::NotifyMessage;
@@ -23,6 +24,9 @@ use cairn_sql_catalog::system::statement_stats::StatementKey;
 use cairn_sql_catalog::system::{CatalogSource, CursorEntry};
 use cairn_sql_catalog::{Catalog, SequenceDesc, TableDesc};
 use cairn_sql_exec::large_object::LargeObjectFds;
+use cairn_sql_exec::logical_message::commit_message;
+use cairn_sql_exec::spill::TempSpace;
+use cairn_sql_expr::func::table::RowSink;
 use cairn_sql_expr::func::{AsyncOp, EventTriggerData};
 use cairn_sql_expr::{ConnectionInfo, ServiceRequest, SessionView};
 use cairn_sql_planner::plan::privileges::missing_privilege;
@@ -47,6 +51,7 @@ use super::run::read_only_error;
 use super::seeded_rng::SeededRng;
 use super::sequences::{SessionSequences, release};
 use super::wait_for_lockers::AwaitedTxns;
+use crate::replication::publisher::slot::SlotMoves;
 use crate::{Result, SqlError, SqlState};
 
 /// The session state that functions modify while a statement runs.
@@ -73,6 +78,8 @@ pub struct SessionEffects {
     pub uses_advisory: bool,
     /// Whether the session may own temporary replication slots.
     pub has_temporary_slots: bool,
+    /// The replication slots that the outermost statement has moved.
+    pub(super) slot_moves: SlotMoves,
     /// Notices to send after the statement.
     pub notices: Vec<(Severity, SqlError)>,
     /// Activity counters of the session's temporary tables.
@@ -87,6 +94,8 @@ pub struct SessionEffects {
     last_clock_nanos: u64,
     /// The large objects that the transaction has opened.
     pub objects: Arc<Mutex<LargeObjectFds>>,
+    /// The keys that `ctid`s stand for. `None` until the session needs one.
+    pub ctids: Option<SharedCtidTable>,
     /// The data for the running event trigger.
     pub event_data: Option<Arc<EventTriggerData>>,
     /// Set while the query of a materialized view runs. The query may belong to another role, so it
@@ -151,6 +160,7 @@ impl SessionEffects {
     pub fn begin_statement(&mut self) {
         self.before_statement = None;
         self.volatile_log.mark();
+        self.slot_moves.clear();
     }
 
     /// Discards the statement's side effects, for a retry.
@@ -163,6 +173,7 @@ impl SessionEffects {
         self.notices.clear();
         self.notifications.clear();
         self.volatile_log.restart();
+        self.slot_moves.rewind(&SlotMoves::default());
         self.objects.lock().rollback_statement();
     }
 }
@@ -201,20 +212,26 @@ pub struct SessionContext {
     /// Everything that plans depend on other than the catalog; see `PlanKey`.
     pub(super) environment: Arc<str>,
     pub(super) listener: Arc<Listener>,
+    pub(super) temp_space: Arc<TempSpace>,
 }
 
 impl SessionContext {
     fn sequence(&self, id: Oid) -> Result<(&Arc<TableDesc>, &SequenceDesc)> {
-        let object = self.catalog.get(id).ok_or_else(|| {
+        let table = self.catalog.table(id).ok_or_else(|| {
             SqlError::new(SqlState::UNDEFINED_TABLE, format!("could not open relation with OID {id}"))
         })?;
-        match object.as_table().and_then(|table| Some((table, table.sequence.as_ref()?))) {
-            Some(found) => Ok(found),
-            None => Err(SqlError::new(
-                SqlState::WRONG_OBJECT_TYPE,
-                format!("\"{}\" is not a sequence", object.name),
-            )),
+        Ok((table, table.sequence.as_ref().ok_or_else(|| table.not_a_sequence())?))
+    }
+
+    /// Reads the position of a sequence. Returns `None` if the role has none of the `privileges`.
+    async fn read_sequence(&self, id: Oid, privileges: Privileges) -> Result<Option<SequenceState>> {
+        let (table, desc) = self.sequence(id)?;
+        if self.check_sequence_privilege(table, privileges).is_err() {
+            return Ok(None);
         }
+        self.release_sequences().await;
+        let positions = read_positions(self.node.db(), &self.aux_txn_options(), &[desc.counter()]).await?;
+        Ok(positions.get(&desc.state_id).copied())
     }
 
     /// Returns a sequence if the transaction may write. Checks no privileges.
@@ -302,6 +319,16 @@ impl SessionContext {
         if let AsyncOp::Replication(op) = wait {
             return self.call_replication_function(op, args).await;
         }
+        if let (AsyncOp::SequenceLastValue, [Datum::Oid(id)]) = (wait, args) {
+            let position = self.read_sequence(*id, Privileges::SELECT.union(Privileges::USAGE)).await?;
+            return Ok(position.filter(|at| at.called).map_or(Datum::Null, |at| Datum::Int8(at.value)));
+        }
+        if wait == AsyncOp::EmitMessage {
+            // A rollback does not undo a non-transactional message.
+            self.effects.lock().volatile_log.mark_unrepeatable();
+            let commit = || commit_message(self.node.db(), self.catalog.database, args, &self.cancel);
+            return crate::jobs::store::retry_conflicts(&self.node, commit).await;
+        }
         if wait == AsyncOp::Rebalance {
             return self.wait_for_balance().await.map(|()| Datum::text(""));
         }
@@ -387,6 +414,10 @@ impl SessionView for SessionContext {
     fn provide(&self, request: &mut ServiceRequest<'_>) {
         request.provide_with::<Arc<dyn CatalogSource>>(|| Arc::new(SessionCatalogSource::new(self)));
         request.provide_with::<TxnOptions>(|| self.aux_txn_options());
+        request.provide_with::<SharedCtidTable>(|| {
+            let create = || Arc::new(Mutex::new(CtidTable::new(self.node.db().store().env().rng.next_u64())));
+            self.effects.lock().ctids.get_or_insert_with(create).clone()
+        });
         request.provide_with::<Arc<Mutex<LargeObjectFds>>>(|| self.effects.lock().objects.clone());
     }
 
@@ -547,6 +578,31 @@ impl SessionView for SessionContext {
 
     fn wait<'a>(&'a self, wait: AsyncOp, args: &'a [Datum]) -> BoxFuture<'a, Result<Datum>> {
         self.call_async_function(wait, args)
+    }
+
+    fn produce_rows<'a>(
+        &'a self,
+        op: AsyncOp,
+        args: &'a [Datum],
+        sink: &'a mut RowSink<'a>,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            match op {
+                _ if self.is_isolated => Err(super::isolated::not_allowed("waiting")),
+                AsyncOp::Replication(op) => self.produce_replication_rows(op, args, sink).await,
+                AsyncOp::SequenceData => {
+                    let position = match args[0] {
+                        Datum::Oid(id) if self.sequence(id).is_ok() => {
+                            self.read_sequence(id, Privileges::SELECT).await?
+                        }
+                        _ => None,
+                    };
+                    let row = position.map(|at| vec![Datum::Int8(at.value), Datum::Bool(at.called)]);
+                    sink(row.unwrap_or_else(|| vec![Datum::Null; 2]))
+                }
+                _ => unreachable!("the operation returns one value"),
+            }
+        })
     }
 
     fn notify(&self, channel: &str, payload: &str) -> Result<()> {

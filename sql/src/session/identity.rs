@@ -110,8 +110,6 @@ pub(crate) fn apply_default_settings(
     database: &DatabaseDesc,
     catalog: &Catalog,
 ) {
-    settings.set_internal("lc_collate", &database.locale.collate);
-    settings.set_internal("lc_ctype", &database.locale.ctype);
     for (name, value, source) in catalog.session_defaults(database.id, login) {
         // A newer version may reject a value that an older one stored; that must not block the
         // login. A role also must not use its defaults to assume another identity.
@@ -157,7 +155,7 @@ fn can_set_session_user(login: &Role, role: Oid, roles: &Roles) -> bool {
 
 /// Returns whether the session user `session` may SET ROLE to `role`.
 fn can_set_role(session: &Role, role: Oid, roles: &Roles) -> bool {
-    session.is_superuser || roles.is_member(session.id, role)
+    session.is_superuser || roles.can_set(session.id, role)
 }
 
 /// Fails if the setting is `role` or `session_authorization` and the session may not set it to
@@ -232,7 +230,7 @@ mod tests {
     fn reused_role_name_grants_nothing() {
         let mut roles = Roles::default();
         let mut mallory = Role::new(100, "mallory");
-        mallory.member_of.insert(101, Membership { grantor: 100, is_admin: true });
+        mallory.member_of.push(Membership::new(101));
         roles.put(Arc::new(mallory.clone()));
         roles.put(Arc::new(Role { creates_roles: true, ..Role::new(101, "dba") }));
         let mut settings = Settings::new("mallory");

@@ -47,7 +47,7 @@ use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::role::Role;
-use cairn_sql_catalog::settings::Settings;
+use cairn_sql_catalog::settings::{Settings, TcpOptions};
 use cairn_sql_catalog::{DatabaseDesc, oids};
 use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_exec::copy::{CopyIn, Format};
@@ -122,6 +122,8 @@ pub trait ResultSink: Send {
     /// Sets the `statement_timeout` for the next statement of a multi-statement query string. An
     /// earlier statement in the string may have changed it.
     fn set_statement_timeout(&mut self, _timeout: Option<Duration>) {}
+    /// Sets the options of the client's socket. They may be the same as before.
+    fn set_tcp_options(&mut self, _options: TcpOptions) {}
     /// Sends CommandComplete with a tag such as `INSERT 0 1` or `SELECT 5`.
     fn complete(&mut self, tag: &str);
     /// Sends EmptyQueryResponse.
@@ -304,7 +306,7 @@ impl Session {
     pub fn new(node: &Arc<SqlNode>, id: u32, client: ClientInfo) -> Result<Session> {
         let login = node.check_login(&client.user)?;
         if client.is_replication {
-            walsender::check_privilege(&login, "start walsender")?;
+            walsender::check_privilege(&login, "start WAL sender")?;
         }
         let database = if client.database.is_empty() { &client.user } else { &client.database };
         let database = node.check_connect(database, &login)?;
@@ -439,6 +441,11 @@ impl Session {
         self.settings.reported().map(|(n, v)| (n.to_owned(), v.to_owned())).collect()
     }
 
+    /// Returns the options for the client's socket. [`ResultSink::set_tcp_options`] reports changes.
+    pub fn tcp_options(&self) -> TcpOptions {
+        self.settings.tcp_options()
+    }
+
     /// Returns the notice to send at startup, if any. Only a node that serves a stopped store has
     /// one.
     pub fn startup_notice(&self) -> Option<SqlError> {
@@ -498,8 +505,30 @@ impl Session {
     pub fn idle_timeout(&self) -> Option<Duration> {
         match self.status() {
             TransactionStatus::Idle => self.settings.timeout("idle_session_timeout"),
-            _ => self.settings.timeout("idle_in_transaction_session_timeout"),
+            _ => self.within_transaction_timeout("idle_in_transaction_session_timeout"),
         }
+    }
+
+    /// Returns the timeout `setting`, or the rest of `transaction_timeout` if that is shorter.
+    fn within_transaction_timeout(&self, setting: &'static str) -> Option<Duration> {
+        self.settings.timeout(setting).into_iter().chain(self.transaction_time_left()).min()
+    }
+
+    /// Returns the rest of `transaction_timeout` for the open transaction, or all of it if none is.
+    fn transaction_time_left(&self) -> Option<Duration> {
+        let timeout = self.settings.timeout("transaction_timeout")?;
+        let elapsed = self.txn.as_ref().map_or(0, |txn| (self.now() - txn.start).max(0));
+        Some(timeout.saturating_sub(Duration::from_micros(elapsed.unsigned_abs())))
+    }
+
+    /// Returns true if the timeout that has just expired is `transaction_timeout`. An implicit
+    /// transaction has ended by then, and its statement had the shorter of the two limits.
+    pub fn has_transaction_timed_out(&self) -> bool {
+        self.transaction_time_left().is_some_and(|left| match self.txn {
+            // The timer and the wall clock may differ slightly.
+            Some(_) => left < Duration::from_millis(1),
+            None => self.settings.timeout("statement_timeout").is_none_or(|limit| left <= limit),
+        })
     }
 
     /// Returns whether a lease change could abort the open transaction, so that
@@ -517,8 +546,9 @@ impl Session {
         (!self.has_advisory || self.advisory.lock().await.make_resumable().await) && is_done
     }
 
+    /// Returns the time that the next statement may take.
     pub fn statement_timeout(&self) -> Option<Duration> {
-        self.settings.timeout("statement_timeout")
+        self.within_transaction_timeout("statement_timeout")
     }
 
     #[boxed]

@@ -27,13 +27,14 @@ impl ReportedSettings {
         }
     }
 
-    /// Sends ParameterStatus for the reported settings that changed, and updates the application
-    /// name of `session` in `pg_stat_activity`.
+    /// Sends ParameterStatus for the reported settings that changed, and updates the socket's
+    /// options and the application name of `session` in `pg_stat_activity`.
     pub fn report(&mut self, settings: &Settings, node: &SqlNode, session: u32, sink: &mut dyn ResultSink) {
         if self.generation == settings.generation() {
             return;
         }
         self.sync_client_encoding(settings, sink);
+        sink.set_tcp_options(settings.tcp_options());
         self.generation = settings.generation();
         for ((name, value), last_sent) in settings.reported().zip(&mut self.values) {
             if last_sent != value {

@@ -10,7 +10,9 @@ use std::time::Duration;
 use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::sequence::set_position;
 use cairn_sql_catalog::notify::NotifyMessage;
+use cairn_sql_catalog::settings::Settings;
 use cairn_sql_exec::copy::Format;
+use cairn_sql_exec::spill::TempSpace;
 use cairn_sql_exec::{Context, MemoryAccount, Operator};
 use cairn_sql_expr::{EvalContext, SessionView};
 use cairn_sql_parser::parse;
@@ -128,14 +130,7 @@ impl Session {
 
     /// Returns the memory and temporary file limits for a statement.
     pub(super) fn memory(&self) -> MemoryAccount {
-        self.memory_limited_by("work_mem")
-    }
-
-    /// Like [`Session::memory`], with the limit in another setting.
-    pub(super) fn memory_limited_by(&self, setting: &'static str) -> MemoryAccount {
-        let limit = u64::try_from(self.settings.number("temp_file_limit")).map_or(u64::MAX, |kb| kb * 1024);
-        MemoryAccount::new((self.settings.number(setting) as usize).saturating_mul(1024))
-            .with_temp_files(self.temp_space.clone(), limit)
+        memory_account(&self.settings, "work_mem", &self.temp_space)
     }
 
     /// Returns whether a statement is top-level and not a historical read. A historical read does
@@ -883,14 +878,26 @@ impl Session {
     }
 
     /// Applies the side effects that functions queued during the statement.
-    #[boxed]
     pub(super) async fn apply_effects(&mut self) -> Result<()> {
-        self.finish_advisory().await;
-        let (settings, notifications) = {
-            let mut effects = self.effects.lock();
+        let has_any = {
+            let effects = self.effects.lock();
             if !self.routines.is_nested() {
                 effects.objects.lock().commit_statement();
             }
+            effects.uses_advisory
+                || !effects.notices.is_empty()
+                || !effects.settings.is_empty()
+                || !effects.notifications.is_empty()
+                || !effects.setvals.is_empty()
+        };
+        if has_any { self.apply_queued_effects().await } else { Ok(()) }
+    }
+
+    #[boxed]
+    async fn apply_queued_effects(&mut self) -> Result<()> {
+        self.finish_advisory().await;
+        let (settings, notifications) = {
+            let mut effects = self.effects.lock();
             for (severity, notice) in std::mem::take(&mut effects.notices) {
                 if self.wants_notice(severity) {
                     self.routines.notices.push(severity, notice);
@@ -947,4 +954,15 @@ impl Session {
             tracing::warn!(session = self.id, %error, "could not apply setval of a failed statement");
         }
     }
+}
+
+/// Returns an account with the memory limit of the setting `name`, and with `temp_file_limit`.
+pub(super) fn memory_account(
+    settings: &Settings,
+    name: &'static str,
+    space: &Arc<TempSpace>,
+) -> MemoryAccount {
+    let limit = u64::try_from(settings.number("temp_file_limit")).map_or(u64::MAX, |kb| kb * 1024);
+    MemoryAccount::new((settings.number(name) as usize).saturating_mul(1024))
+        .with_temp_files(space.clone(), limit)
 }

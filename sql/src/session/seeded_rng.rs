@@ -1,4 +1,4 @@
-//! The generator behind `random()` after `setseed`. It produces the same numbers as PostgreSQL 15:
+//! The generator behind `random()` after `setseed`. It produces the same numbers as PostgreSQL:
 //! `xoroshiro128**` (Blackman and Vigna), seeded with SplitMix64. Its output is predictable, so
 //! nothing else uses it.
 

@@ -559,6 +559,12 @@ impl Session {
     fn finish_changes(&mut self, txn: &Transaction) {
         self.routines.clear_statement_start();
         self.notifications.end_transaction();
+        // A procedure may use the `ctid`s that it read before a COMMIT.
+        if !self.routines.is_nested()
+            && let Some(ctids) = &self.effects.lock().ctids
+        {
+            ctids.lock().end_transaction();
+        }
         if txn.changes.count != self.session_changes.count {
             // Ensure that no later catalog of this session reuses a version number of this
             // transaction.
@@ -642,10 +648,16 @@ impl Session {
 
     /// Rolls back to the savepoint at `position`, which remains defined.
     pub(super) async fn rollback_to_position(&mut self, position: usize) -> Result<()> {
+        self.undo_to_position(position, false).await
+    }
+
+    /// Like [`Session::rollback_to_position`]. With `keeps_locks`, no row lock is released.
+    pub(super) async fn undo_to_position(&mut self, position: usize, keeps_locks: bool) -> Result<()> {
         let txn = self.txn.as_deref_mut().expect("savepoints require a transaction");
         let last_portal = txn.savepoints[position].last_portal;
         // Keep the locks if a surviving portal has locked rows that it has not returned yet.
-        let keeps_locks = self.portals.values().any(|p| p.number <= last_portal && p.is_locking_rows())
+        let keeps_locks = keeps_locks
+            || self.portals.values().any(|p| p.number <= last_portal && p.is_locking_rows())
             || self.cursors.has_row_locker(last_portal);
         let txn = self.txn.as_deref_mut().expect("savepoints require a transaction");
         txn.savepoints.truncate(position + 1);
@@ -949,11 +961,6 @@ impl Transaction {
 
     /// Returns whether the transaction holds a lock on `relation` that covers `strength`.
     fn has_locked(&self, relation: Oid, strength: LockStrength) -> bool {
-        // This lock is recorded even under a stronger one, because it marks the written tables for
-        // `check_writes_stay_published`.
-        if strength == LockStrength::RowExclusive {
-            return self.locked.contains(&(relation, strength));
-        }
         self.locked.iter().any(|(id, held)| *id == relation && StrengthSet::of(*held).covers(strength))
     }
 

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
-use cairn_sql_catalog::replication_slot::{SlotOwner, timestamp_before};
+use cairn_sql_catalog::replication_slot::{SlotOwner, check_no_writes, timestamp_before};
 use cairn_sql_catalog::role::{Role, permission_denied};
 use cairn_sql_exec::snapshot::{format_snapshot_name, snapshot_lock};
 use cairn_sql_expr::func::ReplicationOp;
+use cairn_sql_expr::func::table::RowSink;
 use cairn_sql_planner::plan::OutputColumn;
 use cairn_sql_types::packed64::{from_unsigned, to_unsigned};
 use cairn_sql_types::{Datum, TextContext, TypeKind};
@@ -16,11 +17,14 @@ use cairn_txn::{CancelToken, Isolation, LockStrength, Txn, TxnError, TxnOptions,
 use ring::hmac;
 
 use super::context::SessionContext;
-use super::{Outcome, ResultSink, Session, SqlNode};
+use super::run::memory_account;
+use super::{Outcome, ResultSink, Session, Severity, SqlNode};
 use crate::replication::pgoutput::Lsn;
-use crate::replication::publisher::command::{self, Command, OutputOptions, SnapshotAction};
-use crate::replication::publisher::slot::{self, SlotUser};
-use crate::replication::publisher::stream::{Stream, StreamContext};
+use crate::replication::publisher::changes::{self, ChangeRequest};
+use crate::replication::publisher::command::{self, Command, SnapshotAction};
+use crate::replication::publisher::plugin::Output;
+use crate::replication::publisher::slot::{self, NewSlot, SlotUser};
+use crate::replication::publisher::stream::{DecodingContext, Stream};
 use crate::{Result, SqlError, SqlState};
 
 /// The additional state of a replication connection.
@@ -35,7 +39,8 @@ pub(super) struct WalSender {
 pub(super) fn check_privilege(role: &Role, action: &str) -> Result<()> {
     match role.is_superuser || role.replicates {
         true => Ok(()),
-        false => Err(permission_denied(format!("must be superuser or replication role to {action}"))),
+        false => Err(permission_denied(format!("permission denied to {action}"))
+            .detail(format!("Only roles with the REPLICATION attribute may {action}."))),
     }
 }
 
@@ -105,15 +110,16 @@ impl Session {
                 ];
                 send_row(row, "IDENTIFY_SYSTEM", sink);
             }
-            Command::CreateSlot { name, plugin, is_temporary, snapshot } => {
+            Command::CreateSlot { slot: new, snapshot } => {
                 self.check_snapshot_action(snapshot)?;
-                self.effects.lock().has_temporary_slots |= is_temporary;
-                let lsn = slot::create(&self.node, user, &name, &plugin, is_temporary).await?;
+                self.txn.iter().try_for_each(|txn| check_no_writes(&txn.txn))?;
+                self.effects.lock().has_temporary_slots |= new.is_temporary;
+                let lsn = slot::create(&self.node, user, &new, &self.cancel).await?;
                 let row = [
-                    ("slot_name", Datum::text(name)),
+                    ("slot_name", Datum::text(new.name)),
                     ("consistent_point", Datum::text(Lsn(lsn).to_string())),
                     ("snapshot_name", self.apply_snapshot_action(snapshot, lsn).await?),
-                    ("output_plugin", Datum::text(plugin)),
+                    ("output_plugin", Datum::text(new.plugin)),
                 ];
                 send_row(row, "CREATE_REPLICATION_SLOT", sink);
             }
@@ -126,7 +132,9 @@ impl Session {
                     let message = "START_REPLICATION cannot run inside a transaction block";
                     return Err(SqlError::new(SqlState::ACTIVE_TRANSACTION, message));
                 }
-                let stream = Stream::start(self.stream_context(user, options), &slot, lsn).await?;
+                let cx = view.decoding_context(user, CancelToken::default());
+                let timeout = self.settings.timeout("wal_sender_timeout");
+                let stream = Stream::start(cx, &slot, lsn, &options, timeout).await?;
                 self.walsender.get_or_insert_default().stream = Some(stream);
                 return Ok(Some(Outcome::CopyBoth));
             }
@@ -168,24 +176,6 @@ impl Session {
             }
         }
     }
-
-    fn stream_context(&mut self, user: SlotUser, options: OutputOptions) -> StreamContext {
-        let view = self.derived().view.clone();
-        let text_context = move |catalog| {
-            let names = SessionContext { catalog, ..SessionContext::clone(&view) }.names();
-            TextContext { names: Some(names), ..view.settings.text_context() }
-        };
-        StreamContext {
-            node: self.node.clone(),
-            user,
-            options,
-            encoding: self.settings.encoding(),
-            text_context: Box::new(text_context),
-            memory: self.memory_limited_by("logical_decoding_work_mem"),
-            timeout: self.settings.timeout("wal_sender_timeout"),
-            stop: CancelToken::default(),
-        }
-    }
 }
 
 impl SessionContext {
@@ -196,7 +186,7 @@ impl SessionContext {
         let flag = |position: usize| args.get(position).and_then(Datum::as_bool) == Some(true);
         let user = async {
             let user = self.slot_user(&self.acting.current).await?;
-            // A rollback does not undo the change, so the statement must not be retried.
+            // A rollback does not undo the change, so the transaction must not be retried.
             self.effects.lock().volatile_log.mark_unrepeatable();
             Ok::<_, SqlError>(user)
         };
@@ -205,21 +195,90 @@ impl SessionContext {
                 check_online(&self.node)?;
                 unless_canceled(&self.cancel, slot::current_lsn(&self.node)).await??
             }
+            ReplicationOp::ReadChanges { .. } => unreachable!("the function returns rows"),
             ReplicationOp::CreateSlot if flag(3) => return Err(command::two_phase_unsupported()),
             ReplicationOp::CreateSlot => {
                 let user = user.await?;
                 self.effects.lock().has_temporary_slots |= flag(2);
-                slot::create(&self.node, user, text(0), text(1), flag(2)).await?
+                let (name, plugin) = (text(0).to_owned(), text(1).to_owned());
+                let new = NewSlot { name, plugin, is_temporary: flag(2), failover: flag(4) };
+                slot::create(&self.node, user, &new, &self.cancel).await?
             }
             ReplicationOp::AdvanceSlot => {
-                slot::advance(&self.node, user.await?, text(0), args[1].as_i64().map_or(0, to_unsigned))
-                    .await?
+                let (user, lsn) = (user.await?, args[1].as_i64().map_or(0, to_unsigned));
+                let mut moves = self.effects.lock().slot_moves.clone();
+                let lsn = slot::advance(&self.node, user, text(0), lsn, &mut moves).await?;
+                self.effects.lock().slot_moves = moves;
+                lsn
             }
             ReplicationOp::DropSlot => {
                 return slot::remove(&self.node, user.await?, text(0), None).await.map(|()| Datum::text(""));
             }
         };
         Ok(Datum::Int8(from_unsigned(lsn)))
+    }
+
+    /// Executes a function of logical replication that returns rows.
+    pub(super) async fn produce_replication_rows(
+        &self,
+        op: ReplicationOp,
+        args: &[Datum],
+        sink: &mut RowSink<'_>,
+    ) -> Result<()> {
+        let ReplicationOp::ReadChanges { consumes, is_binary } = op else {
+            if args.iter().any(Datum::is_null) {
+                return Ok(());
+            }
+            let lsn = self.call_replication_function(op, args).await?;
+            return sink(vec![args[0].clone(), lsn]);
+        };
+        let cx = self.decoding_context(self.slot_user(&self.acting.current).await?, self.cancel.clone());
+        let request = ChangeRequest {
+            slot: args[0].as_str().ok_or_else(|| null_argument("slot name"))?,
+            // As in PostgreSQL, 0 means no limit.
+            upto_lsn: args[1].as_i64().map(to_unsigned).filter(|lsn| *lsn != 0),
+            upto_rows: args[2].as_i64().filter(|count| *count != 0).map(|count| count.max(0) as u64),
+            options: plugin_options(&args[3])?,
+            consumes,
+            is_binary,
+        };
+        if consumes {
+            self.effects.lock().volatile_log.mark_unrepeatable();
+        }
+        let mut add_output = |lsn: u64, xid: u32, output: Output| -> Result<()> {
+            let data = match output {
+                Output::Data(data) | Output::Description(data) if is_binary => Datum::Bytea(data.into()),
+                // A logical message can have any bytes.
+                Output::Data(data) | Output::Description(data) => {
+                    Datum::text(String::from_utf8_lossy(&data).replace('\0', "\u{FFFD}"))
+                }
+                Output::Warning(warning) => {
+                    self.effects.lock().notices.push((Severity::Warning, warning));
+                    return Ok(());
+                }
+            };
+            sink(vec![Datum::Int8(from_unsigned(lsn)), Datum::Oid(xid), data])
+        };
+        let mut moves = self.effects.lock().slot_moves.clone();
+        changes::read(&cx, request, &mut moves, &mut add_output).await?;
+        self.effects.lock().slot_moves = moves;
+        Ok(())
+    }
+
+    fn decoding_context(&self, user: SlotUser, stop: CancelToken) -> DecodingContext {
+        let (view, settings, temp_space) = (self.clone(), self.settings.clone(), self.temp_space.clone());
+        let text_context = move |catalog| {
+            let names = SessionContext { catalog, ..view.clone() }.names();
+            TextContext { names: Some(names), ..view.settings.text_context() }
+        };
+        DecodingContext {
+            node: self.node.clone(),
+            user,
+            encoding: self.settings.encoding(),
+            text_context: Arc::new(text_context),
+            memory: Box::new(move || memory_account(&settings, "logical_decoding_work_mem", &temp_space)),
+            stop,
+        }
     }
 
     /// Checks the current attributes of `role`, which another node may have changed.
@@ -234,6 +293,25 @@ impl SessionContext {
         let started = self.node.session(self.id).map_or(0, |entry| entry.started);
         Ok(SlotUser { session: SlotOwner { pid: self.id, started }, database: self.catalog.database })
     }
+}
+
+/// Converts an array of alternating names and values.
+fn plugin_options(options: &Datum) -> Result<Vec<(String, String)>> {
+    let Datum::Array(array) = options else { return Err(null_argument("options array")) };
+    let texts: Option<Vec<&str>> = array.items.iter().map(Datum::as_str).collect();
+    let problem = match texts {
+        _ if array.dimensions().len() > 1 => "be one-dimensional",
+        None => "not contain nulls",
+        Some(texts) if !texts.len().is_multiple_of(2) => "have even number of elements",
+        Some(texts) => {
+            return Ok(texts.chunks(2).map(|pair| (pair[0].to_owned(), pair[1].to_owned())).collect());
+        }
+    };
+    Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, format!("array must {problem}")))
+}
+
+fn null_argument(name: &str) -> SqlError {
+    SqlError::new(SqlState::NULL_NOT_ALLOWED, format!("{name} must not be null"))
 }
 
 fn check_online(node: &SqlNode) -> Result<()> {

@@ -41,8 +41,12 @@ const UNLISTED: [&str; 18] = [
 ];
 
 /// Types that have no values in Cairn, but that the signatures of listed functions name:
-/// `pg_ddl_command`, `table_am_handler`, `index_am_handler`, `cstring[]` and `internal`.
-pub const SIGNATURE_TYPES: [Oid; 5] = [32, 269, 325, CSTRING_ARRAY, 2281];
+/// `pg_ddl_command`, `table_am_handler`, `index_am_handler`, `cstring[]`, `language_handler` and
+/// `internal`.
+pub const SIGNATURE_TYPES: [Oid; 6] = [32, 269, 325, CSTRING_ARRAY, LANGUAGE_HANDLER, 2281];
+
+/// OID of the type `language_handler`.
+pub const LANGUAGE_HANDLER: Oid = 2280;
 
 /// OID of the type `cstring[]`.
 pub const CSTRING_ARRAY: Oid = 1263;

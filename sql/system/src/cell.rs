@@ -37,15 +37,16 @@ pub const DEFAULT_OIDS: u32 = 0xa000_0000;
 pub const CAST_OIDS: u32 = 14_000;
 /// Added to a view's OID to form the OID of its `_RETURN` rule.
 pub const RULE_OIDS: u32 = 0xc000_0000;
-/// Added to an index's OID to form the OID of its constraint.
-const CONSTRAINT_OIDS: u32 = 0x8000_0000;
+/// Added to an index's OID to form the OID of its constraint. The sum is below 2^31, because
+/// tools such as pgcopydb treat it as a signed number.
+const CONSTRAINT_OIDS: u32 = 0x4000_0000;
 
 /// Start of the synthetic OIDs for domain constraints.
 const DOMAIN_CONSTRAINT_OIDS: u32 = 0xe000_0000;
 
-/// Returns the OID of a domain's constraint, given its 0-based position.
-pub fn domain_constraint_oid(domain: u32, position: usize) -> u32 {
-    DOMAIN_CONSTRAINT_OIDS | ((domain << 4).wrapping_add(position as u32) & !DOMAIN_CONSTRAINT_OIDS)
+/// Returns the OID of a domain's constraint, given its number.
+pub fn domain_constraint_oid(domain: u32, number: u32) -> u32 {
+    DOMAIN_CONSTRAINT_OIDS | ((domain << 4).wrapping_add(number) & !DOMAIN_CONSTRAINT_OIDS)
 }
 
 /// Returns whether an OID is in the range of [`domain_constraint_oid`].
@@ -58,9 +59,9 @@ pub fn constraint_oid(index: u32) -> u32 {
     index | CONSTRAINT_OIDS
 }
 
-/// Inverse of [`constraint_oid`].
+/// Inverse of [`constraint_oid`]. Returns any other OID unchanged.
 pub fn index_of_constraint(oid: u32) -> u32 {
-    oid & !CONSTRAINT_OIDS
+    if oid >> 29 == CONSTRAINT_OIDS >> 29 { oid & !CONSTRAINT_OIDS } else { oid }
 }
 
 /// Returns whether an index appears in the system catalogs. Only the primary index of a table
@@ -171,7 +172,7 @@ pub(crate) fn collation_of(ty: Type) -> u32 {
 pub(crate) fn collation(kind: TypeKind) -> u32 {
     match kind.element().unwrap_or(kind) {
         TypeKind::Text | TypeKind::Varchar | TypeKind::Bpchar | TypeKind::PgNodeTree => DEFAULT_COLLATION,
-        kind if kind.repr() == Repr::FoldedText => DEFAULT_COLLATION,
+        kind if kind.repr() == Repr::FoldedText && kind.is_collatable() => DEFAULT_COLLATION,
         TypeKind::Name => C_COLLATION,
         _ => 0,
     }

@@ -2,7 +2,7 @@
 //!
 //! The rows of `pg_catalog` and `information_schema` are computed from the descriptors on demand.
 //!
-//! Each file declares one view or a few related ones: the columns, which match PostgreSQL 15's in
+//! Each file declares one view or a few related ones: the columns, which match PostgreSQL 18's in
 //! name and order, and a function that builds the rows from a [`CatalogSource`]. PostgreSQL's
 //! system tables are implemented as such views too. `empty` declares the views for features that
 //! Cairn lacks.
@@ -147,6 +147,7 @@ static VIEWS: &[&SystemView] = &[
     &pg_catalog::pg_prepared_statements::VIEW,
     &pg_catalog::pg_stat_archiver::VIEW,
     &pg_catalog::pg_stat_bgwriter::VIEW,
+    &pg_catalog::pg_stat_bgwriter::CHECKPOINTER,
     &pg_catalog::pg_stat_database::VIEW,
     &pg_catalog::pg_stat_database::CONFLICTS,
     &pg_catalog::pg_stat_ssl::VIEW,
@@ -292,7 +293,8 @@ fn has_table_or_column_privilege(
             privileges.intersection(Privileges::ALL_ON_COLUMN),
         )
     };
-    source.has_any_privilege(table, Part::Whole, privileges)
+    // The SQL standard lacks MAINTAIN.
+    source.has_any_privilege(table, Part::Whole, privileges.without(Privileges::MAINTAIN))
         || table.columns.iter().any(|column| on_column(column.attnum))
 }
 

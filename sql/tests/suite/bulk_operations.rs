@@ -474,6 +474,37 @@ fn copy_that_reads_rows_waits_for_a_change_of_one_of_its_keys() {
     );
 }
 
+/// The trigger's statement runs again on its own, and the effects of its first attempt are undone.
+#[test]
+fn copy_waits_for_a_change_of_a_row_that_its_trigger_updates() {
+    with_nodes(1, |_, [local, remote]| async move {
+        let mut other = Client::new(&local, 1);
+        let schema = "CREATE TABLE t (k int PRIMARY KEY, n int);
+            CREATE TABLE totals (k int PRIMARY KEY, n int); INSERT INTO totals VALUES (1, 0), (2, 0);
+            CREATE FUNCTION add() RETURNS trigger LANGUAGE plpgsql AS
+            'BEGIN UPDATE totals SET n = n + 1 WHERE k <= NEW.n; RETURN NEW; END'";
+        other.sql(schema).await;
+        for node in [&local, &remote] {
+            let mut client = Client::new(node, 2);
+            client.sql("SET default_transaction_isolation = 'read committed'").await;
+            for timing in ["BEFORE", "AFTER"] {
+                let reset = format!(
+                    "TRUNCATE t; UPDATE totals SET n = 0;
+                    CREATE OR REPLACE TRIGGER add {timing} INSERT ON t FOR EACH ROW EXECUTE FUNCTION add()"
+                );
+                other.sql(&reset).await;
+                other.sql("BEGIN; UPDATE totals SET n = 100 WHERE k = 2").await;
+                let copy = client.copy("t", [(1, 1), (2, 2), (3, 2)].into_iter());
+                let (copied, _) = join(copy, other.sql("SELECT pg_sleep(1); COMMIT")).await;
+                copied.expect("COPY succeeds");
+                assert_eq!(other.sql("SELECT n FROM totals ORDER BY k").await, ["3", "102"]);
+                assert_eq!(other.sql("SELECT count(*) FROM t").await, ["3"]);
+            }
+            client.0.close().await;
+        }
+    });
+}
+
 fn copy_during_changes(schema: &'static str) {
     let config = DbConfig { locks_per_intent: DbConfig::default().locks_per_intent, ..config() };
     with_configured_nodes(1, config, move |_, [local, remote]| async move {

@@ -31,23 +31,40 @@ async fn create_tenants(client: &mut Client) {
         COMMENT ON FUNCTION f IS 'f'; COMMENT ON SCHEMA t3 IS 's'; COMMENT ON INDEX notes_pkey IS 'i';
         COMMENT ON CONSTRAINT notes_pkey ON notes IS 'c'; COMMENT ON TRIGGER g ON notes IS 'g';
         COMMENT ON CONSTRAINT age_check ON DOMAIN age IS 'd'; COMMENT ON POLICY own ON notes IS 'p';
+        CREATE TABLE q (k int REFERENCES users, moods mood[], n age DEFAULT 2) PARTITION BY LIST (k);
+        CREATE TABLE q1 PARTITION OF q DEFAULT; CREATE VIEW w AS SELECT moods, n FROM q;
+        CREATE TRIGGER h AFTER INSERT ON q FOR EACH ROW EXECUTE FUNCTION f();
+        CREATE COLLATION c FROM \"C\"; CREATE TABLE r (a text COLLATE c UNIQUE, b users, c users[]);
+        CREATE VIEW grouped AS SELECT mail FROM users GROUP BY id;
+        CREATE FUNCTION plus(age, age) RETURNS age RETURN $1 + $2 + (SELECT count(id) FROM notes);
+        CREATE OPERATOR ### (leftarg = age, rightarg = age, function = plus);
+        CREATE AGGREGATE total(age) (sfunc = plus, stype = age); CREATE TYPE ages AS RANGE (subtype = int);
+        CREATE RULE copied AS ON INSERT TO r DO INSERT INTO notes VALUES (1);
+        CREATE TEXT SEARCH CONFIGURATION words (COPY = english); CREATE EXTENSION hstore;
+        CREATE STATISTICS t2.elsewhere ON k, n FROM p;
         CREATE TEMP TABLE users (id serial PRIMARY KEY); INSERT INTO t3.users (mail) VALUES ('a');
         ANALYZE t3.users";
     client.sql(rest).await;
 }
 
+/// Empties the view caches of all catalog versions, including those of sessions.
+fn evict_views(node: &SqlNode) {
+    let budget = &node.catalog_cache_budget;
+    drop(budget.charge(budget.bytes.capacity()).expect("only views are cached"));
+}
+
 /// Compares the rows of each key in a scan of the whole view with those of a lookup, both in
-/// the cached view and after a schema change has emptied the cache.
+/// the cached view and with an empty cache.
 #[test]
 fn lookups_find_the_rows_of_a_full_scan() {
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);
         create_tenants(&mut client).await;
+        client.sql("CREATE ROLE bystander").await;
+        let mut connection_limit = 0;
         for view in all_views() {
             let (name, keys) = (format!("{}.{}", view.schema, view.name), view.lookup_columns());
-            let columns = view.columns.iter().map(|(column, _)| *column);
-            let columns: Vec<_> =
-                columns.filter(|column| view.name != "pg_attrdef" || *column != "oid").collect();
+            let columns: Vec<_> = view.columns.iter().map(|(column, _)| *column).collect();
             let row = format!("ROW({})::text", columns.join(", "));
             let mut conditions: Vec<Vec<&str>> = keys.iter().map(|(column, _)| vec![*column]).collect();
             conditions.extend(keys.windows(2).map(|pair| vec![pair[0].0, pair[1].0]));
@@ -71,11 +88,15 @@ fn lookups_find_the_rows_of_a_full_scan() {
                 let filter = terms.collect::<Vec<_>>().join(" || ' AND ' || ");
                 let keys = client.sql(&format!("SELECT {filter}, {digest} FROM {name} GROUP BY {key}")).await;
                 for keys in keys.chunks(MAX_PARTIAL_BUILDS) {
-                    client.sql("ALTER ROLE postgres CONNECTION LIMIT -1").await;
+                    // A new catalog version allows partial builds again.
+                    connection_limit += 1;
+                    client.sql(&format!("ALTER ROLE bystander CONNECTION LIMIT {connection_limit}")).await;
+                    evict_views(&node);
                     for (filter, expected) in keys.iter().filter_map(|key| key.split_once('|')) {
                         let found = client.sql(&format!("SELECT {digest} FROM {name} WHERE {filter}")).await;
                         assert_eq!(found, [expected], "{name} WHERE {filter}");
                     }
+                    assert_eq!(node.catalog_cache_budget.bytes.used(), 0, "{name} was built whole");
                 }
             }
         }
@@ -99,8 +120,42 @@ fn query_about_one_table_builds_no_whole_view() {
             node.catalog().views.get(view.oid, &"".into()).is_some()
         };
         assert!(!["pg_class", "pg_index", "pg_namespace", "pg_attribute"].into_iter().any(is_cached));
+        evict_views(&node);
+        let query = "SELECT s.relname, pg_get_expr(adbin, adrelid) FROM pg_depend owned
+            JOIN pg_class s ON s.oid = owned.objid JOIN pg_depend used ON used.refobjid = s.oid
+            JOIN pg_attrdef d ON d.oid = used.objid
+            WHERE owned.refobjid = 't2.users'::regclass AND owned.classid = 'pg_class'::regclass";
+        assert_eq!(client.sql(query).await, ["users_id_seq|nextval('t2.users_id_seq'::regclass)"]);
+        assert_eq!(node.catalog_cache_budget.bytes.used(), 0, "a whole view was built");
         client.sql("SELECT count(*) FROM pg_index").await;
         assert!(is_cached("pg_index"));
+    });
+}
+
+#[test]
+fn catalog_caches_count_against_the_budget() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        create_tenants(&mut client).await;
+        let budget = &node.catalog_cache_budget;
+        let rows: usize = client.sql("SELECT count(*) FROM pg_depend").await[0].parse().expect("a count");
+        // Each row has 6 numbers, and an index entry for each of its 4 OIDs.
+        let view_bytes = budget.bytes.used();
+        assert!(view_bytes >= rows * (6 + 4) * 4, "{view_bytes}");
+
+        let now = node.db().now().await.expect("reads the clock");
+        let historical_bytes = node.catalog_at(now).await.expect("reads").estimated_bytes();
+        assert!(historical_bytes > 0);
+        assert_eq!(budget.bytes.used(), view_bytes + historical_bytes);
+
+        // Views make room, even those of a catalog version that is still in use.
+        let rest = budget.charge(budget.bytes.capacity() - historical_bytes).expect("views are evicted");
+        assert_eq!(client.sql("SELECT count(*) FROM pg_depend").await, [rows.to_string()]);
+        // A historical catalog that has outgrown the budget is not kept.
+        client.sql("CREATE TABLE more (a int)").await;
+        let now = node.db().now().await.expect("reads the clock");
+        assert!(node.catalog_at(now).await.expect("reads").namesakes("more").next().is_some());
+        assert_eq!(budget.bytes.used(), rest.bytes());
     });
 }
 

@@ -1,4 +1,4 @@
-//! Compares type input and output, functions, operators and casts with PostgreSQL 15. The expected
+//! Compares type input and output, functions, operators and casts with PostgreSQL 18. The expected
 //! results are in `scripts/expressions/*.slt`, which `regenerate.py` in that directory produces.
 //!
 //! The expressions use a restricted syntax, so that a small parser can resolve them without the
@@ -211,7 +211,7 @@ fn resolve(candidates: &[&'static Builtin], args: Vec<Scalar>, name: &str) -> Sc
     };
     let cost = |b: &&'static Builtin| -> Option<u32> {
         let fits = b.args.len() == kinds.len() || (b.variadic && kinds.len() >= b.args.len());
-        if !fits {
+        if !fits || b.extension.is_some() {
             return None;
         }
         kinds.iter().enumerate().map(|(i, k)| accepts(b.args[i.min(b.args.len() - 1)], *k)).sum()

@@ -6,6 +6,11 @@
 //!
 //! Set `CAIRN_SEEDS=500` to run more seeds, and `CAIRN_FIRST_SEED` to start at another seed.
 
+use std::sync::Arc;
+
+use cairn_kv::engine::MemEngine;
+use cairn_sql::session::SqlNode;
+
 use crate::nodes::{Client, with_node};
 use crate::sink::TextSink;
 use crate::world::SeededRng;
@@ -523,5 +528,38 @@ fn a_second_equality_on_a_key_avoids_reading_its_entries() {
         // The division fails if the scan reads a row with key 0.
         let query = "SELECT (SELECT count(*) FROM t WHERE 9 / v > 0 AND k = g AND k IN (1, 3)) FROM generate_series(0, 3) g";
         assert_eq!(client.sql(query).await, ["0", "20", "0", "20"]);
+    });
+}
+
+#[test]
+fn correlated_index_scans_share_iterators() {
+    let (mut world, engine) = (crate::world::World::new(1), Arc::new(MemEngine::new()));
+    world.engine = engine.clone();
+    let db = world.open(crate::nodes::config());
+    world.executor.run(async move {
+        let node = SqlNode::open(db).await.expect("opens");
+        let mut client = Client::new(&node, 1);
+        // Parent 7 has more children than one batch reads.
+        let setup = "CREATE TABLE child (id int PRIMARY KEY, parent int, n int); CREATE INDEX ON child (parent);
+            INSERT INTO child SELECT g, CASE WHEN g > 3000 THEN 7 ELSE g * 37 % 1000 END, g % 5
+            FROM generate_series(1, 3200) g; ANALYZE child; SET enable_seqscan = off";
+        client.sql(setup).await;
+        // A batch leaves out spans with unresolved intents.
+        client.sql("SELECT pg_sleep(5)").await;
+        let parents = "(SELECT g * 7 % 1100 AS id FROM generate_series(1, 600) g) p";
+        for query in [
+            "SELECT ARRAY(SELECT n FROM child WHERE parent = p.id ORDER BY id) FROM PARENTS",
+            "SELECT (SELECT id FROM child WHERE parent = p.id ORDER BY id LIMIT 1) FROM PARENTS",
+            "SELECT c.id FROM PARENTS, LATERAL (SELECT id FROM child WHERE parent = p.id ORDER BY id LIMIT 2) c",
+        ] {
+            let query = query.replace("PARENTS", parents);
+            // A volatile function keeps the key from being computed ahead.
+            let single = query.replace("= p.id", "= (SELECT p.id WHERE random() < 2)");
+            let before = engine.iterators_opened();
+            let rows = client.sql(&query).await;
+            let opened = engine.iterators_opened() - before;
+            assert!(opened < 30, "{query} opened {opened} iterators");
+            assert_eq!(rows, client.sql(&single).await, "{query}");
+        }
     });
 }

@@ -48,6 +48,7 @@ mod spill;
 mod storage;
 mod stored_expressions;
 mod support;
+mod system_columns;
 mod system_views;
 mod text_search;
 mod unbound_bodies;

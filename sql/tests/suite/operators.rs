@@ -1,4 +1,4 @@
-//! Compares every binary operator, for every pair of operand types, with PostgreSQL 15: operator
+//! Compares every binary operator, for every pair of operand types, with PostgreSQL 18: operator
 //! resolution, result type and value. The expected results are in `scripts/operators`, which
 //! `regenerate.py` in that directory produces.
 

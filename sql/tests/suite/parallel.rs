@@ -50,3 +50,35 @@ fn parallel_results_equal_serial_results() {
         assert_eq!(parallel.sql(spills).await, ["35001|52000|1352026000|35001"]);
     });
 }
+
+/// The probe side is small, so all tasks belong to the build.
+#[test]
+fn parallel_hash_builds_equal_serial_builds() {
+    with_node(1, |_, node| async move {
+        let (mut parallel, mut serial) = (Client::new(&node, 1), Client::new(&node, 2));
+        serial.sql("SET max_parallel_workers_per_gather = 0").await;
+        // The planner expects 1,000 rows from a function whose argument it does not know.
+        let join = |key: &str, rows: usize| {
+            let side =
+                |rows| format!("(SELECT g, {key} AS k FROM generate_series(1, (SELECT {rows})) g OFFSET 0)");
+            format!("SELECT a.g, b.g FROM {} a FULL JOIN {} b USING (k)", side(9), side(rows))
+        };
+        let tasks = || node.env().workers.submitted_tasks();
+        for key in ["g", "nullif(g % 5000, 3)", "(g % 40000)::text", "g / 9", "ROW(g % 9000, 1.0 * (g % 2))"]
+        {
+            let (query, before) = (join(key, 66_000), tasks());
+            let expected = serial.sql(&query).await;
+            assert_eq!(tasks(), before, "{query} used workers");
+            assert!(parallel.sql(&query).await == expected, "{query} differs");
+            // 5 runs of rows, and 4 partitions.
+            assert_eq!(tasks() - before, 9, "{query}");
+        }
+
+        // All rows of a spilled partition have one key, and each pass builds a table.
+        let skewed = format!("SELECT count(*), sum(b) FROM ({}) j (a, b)", join("least(g, 9)", 140_000));
+        parallel.sql("SET work_mem = '2MB'").await;
+        let before = tasks();
+        assert_eq!(parallel.sql(&skewed).await, ["140000|9800070000"]);
+        assert!(tasks() > before);
+    });
+}

@@ -152,7 +152,8 @@ fn every_function_call_round_trips() {
     cairn_sql_system::install();
     let mut mismatches = Vec::new();
     let mut count = 0;
-    for function in func::all_functions().map(|(_, function)| function) {
+    // The catalog of these tests has no extensions.
+    for (_, function) in func::all_functions().filter(|(_, function)| function.extension.is_none()) {
         // Users cannot call internal functions, so no stored expression contains one.
         let Some(scalar) = call(function).filter(|_| !function.is_internal()) else { continue };
         count += 1;

@@ -48,7 +48,7 @@ impl TestCatalog {
                     .map(|(i, c)| ColumnDesc {
                         name: c.name.clone(),
                         ty: c.ty,
-                        not_null: c.not_null,
+                        not_null: c.not_null.is_some(),
                         default: if c.sequence.is_some() { Some("1".into()) } else { c.default.clone() },
                         attnum: i as i16 + 1,
                         ..ColumnDesc::default()

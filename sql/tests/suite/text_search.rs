@@ -1,6 +1,11 @@
 //! Text search: matching, inverted index scans, and changes of configurations that indexes use.
 
-use cairn_sql_types::text_search::{Lexeme, LexemePosition, TsQueryExpr, TsVectorData};
+use cairn_kv::encoding::Direction;
+use cairn_sql_catalog::rowenc::value::{decode_datum, encode_datum};
+use cairn_sql_types::key::{put_key, take_key};
+use cairn_sql_types::text_search::{Lexeme, LexemePosition, TsVectorData};
+use cairn_sql_types::tsvector::BinaryTsVector;
+use cairn_sql_types::{Datum, TypeKind, compare, hash};
 use cairn_txn::CancelToken;
 use proptest::prelude::*;
 
@@ -88,25 +93,60 @@ fn intersections_of_common_and_rare_terms_agree_with_a_sequential_scan() {
     });
 }
 
+fn document() -> impl Strategy<Value = TsVectorData> {
+    let lexeme = |(word, count): (String, u16)| {
+        let position = |number: u16| LexemePosition { position: number * 4000, weight: number as u8 - 1 };
+        Lexeme { word, positions: (1..=count).map(position).collect() }
+    };
+    prop::collection::vec(("[ab' \\\\:é]{1,3}", 0..5_u16).prop_map(lexeme), 0..120)
+        .prop_map(TsVectorData::new)
+}
+
+/// Rows of older stores hold a `tsvector` as text, and their keys and hashes are those of the text.
+#[test]
+fn tsvector_stored_as_text_equals_the_binary_form() {
+    let long = format!("'{}'", "x".repeat(70_000));
+    for text in ["", "'a'", r"' ':3 'a''b':1A,16383C 'b\\c' 'é':2B,7", long.as_str()] {
+        let old = decode_datum(text.as_bytes(), TypeKind::TsVector).unwrap();
+        let stored = encode_datum(&old, TypeKind::TsVector).unwrap();
+        assert_ne!(stored, text.as_bytes());
+        let new = decode_datum(&stored, TypeKind::TsVector).unwrap();
+        assert!(compare(&old, &new, TypeKind::TsVector).is_eq());
+        assert_eq!(hash(&new, TypeKind::TsVector), hash(&Datum::text(text), TypeKind::Text));
+        let (mut key, mut old_key) = (Vec::new(), Vec::new());
+        put_key(&mut key, &new, TypeKind::TsVector, Direction::Asc, false);
+        put_key(&mut old_key, &Datum::text(text), TypeKind::Text, Direction::Asc, false);
+        assert_eq!(key, old_key);
+        let from_key = take_key(&mut &old_key[..], TypeKind::TsVector).unwrap();
+        assert!(compare(&from_key, &new, TypeKind::TsVector).is_eq());
+    }
+}
+
 proptest! {
     #[test]
-    fn parsing_for_a_query_keeps_the_lexemes_that_it_mentions(
-        lexemes in prop::collection::vec(("[ab' \\\\:é]{1,3}", 0..3_u16), 0..120),
+    fn binary_tsvector_has_the_lexemes_that_it_was_built_from(
+        document in document(),
         (word, is_prefix) in ("[ab' \\\\:é]{1,2}", any::<bool>()),
     ) {
-        let lexeme = |(word, count): (String, u16)| Lexeme {
-            word,
-            positions: (1..=count).map(|position| LexemePosition { position: position * 99, weight: position as u8 - 1 }).collect(),
-        };
-        let document = TsVectorData::new(lexemes.into_iter().map(lexeme).collect());
-        let query = TsQueryExpr::Word { word: word.clone(), weights: 0, is_prefix };
-        let part = TsVectorData::parse_for(&document.to_string(), &query);
-        prop_assert_eq!(&TsVectorData::from_canonical(&document.to_string()), &document);
-        prop_assert_eq!(&TsVectorData::parse(&document.to_string()).unwrap(), &document);
-        let mentioned = |lexemes: Vec<Lexeme>| -> Vec<Lexeme> {
-            lexemes.into_iter().filter(|own| own.word == word || is_prefix && own.word.starts_with(&word)).collect()
-        };
-        prop_assert!(part.0.iter().all(|lexeme| document.0.contains(lexeme)));
-        prop_assert_eq!(mentioned(part.0), mentioned(document.0));
+        let binary = BinaryTsVector::new(&document);
+        prop_assert_eq!(&binary.to_data(), &document);
+        prop_assert_eq!(&TsVectorData::parse(&binary.to_text()).unwrap(), &document);
+        prop_assert_eq!(&BinaryTsVector::from_stored(binary.as_bytes()).unwrap(), &binary);
+        let found: Vec<Lexeme> = binary.find(&word, is_prefix).map(|lexeme| lexeme.to_lexeme()).collect();
+        let mut expected = document.0;
+        expected.retain(|own| own.word == word || is_prefix && own.word.starts_with(&word));
+        prop_assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn damaged_tsvector_is_rejected_or_readable(document in document(), at in any::<usize>(), byte in any::<u8>()) {
+        let mut bytes = BinaryTsVector::new(&document).as_bytes().to_vec();
+        let at = at % bytes.len();
+        prop_assert!(at == 0 || BinaryTsVector::from_stored(&bytes[..at]).is_none());
+        bytes[at] = byte;
+        if let Some(damaged) = BinaryTsVector::from_stored(&bytes) {
+            prop_assert_eq!(damaged.to_data().0.len(), damaged.len());
+            prop_assert!(damaged.find("a", true).count() <= damaged.len());
+        }
     }
 }

@@ -259,6 +259,7 @@ proptest! {
                     TypeKind::Oid => Datum::Oid((v + 100) as u32),
                     TypeKind::Inet => parse_value(&format!("10.0.0.{}", v + 100), kind),
                     TypeKind::AnyArray => Datum::array(TypeKind::Int4, vec![Datum::Int4(v as i32)]),
+                    TypeKind::Record => Datum::record(vec![(TypeKind::Int8, Datum::Int8(v))]),
                     other => panic!("no argument of {other:?}"),
                 }
             };
@@ -343,4 +344,20 @@ fn stored_numerics_have_a_short_and_a_long_form() {
         assert_eq!((&bytes[..], &decode(stored)[..]), (stored, text));
     }
     assert_eq!(decode(&[3, 2, 0, 0, 0, 0x7f, 0xff]), "-1.29", "older stores use the long form");
+}
+
+proptest! {
+    /// Containment compares canonical text, in which keys and values can look like its syntax.
+    #[test]
+    fn hstore_contains_exactly_its_subsets(
+        pairs in prop::collection::vec(("[a\"\\\\, ]{0,2}", prop::option::of("NULL|\"=>|, |\\\\|")), 0..12),
+        kept in any::<u16>(),
+    ) {
+        use cairn_sql_types::hstore::Hstore;
+        let whole = Hstore::new(pairs.clone());
+        let part = pairs.into_iter().enumerate().filter(|(n, _)| (kept >> n) & 1 == 1);
+        let part = Hstore::new(part.map(|(_, pair)| pair).collect());
+        let expected = part.pairs.iter().all(|pair| whole.pairs.contains(pair));
+        prop_assert_eq!(Hstore::contains_canonical(&whole.to_string(), &part.to_string()), expected);
+    }
 }

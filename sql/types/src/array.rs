@@ -225,6 +225,13 @@ fn quote_if_needed(start: usize, separator: u8, out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
+fn check_input_dimensions(count: usize) -> Result<()> {
+    check_dimensions(count).map_err(|error| {
+        let message = format!("number of array dimensions exceeds the maximum allowed ({MAX_DIMENSIONS})");
+        SqlError::new(error.state(), message)
+    })
+}
+
 fn malformed(input: &str, detail: &str) -> SqlError {
     SqlError::new(SqlState::INVALID_TEXT, format!("malformed array literal: \"{input}\"")).detail(detail)
 }
@@ -297,7 +304,7 @@ fn take_dimensions(input: &str) -> Result<(Vec<Dimension>, &str)> {
             return Err(SqlError::new(SqlState::ARRAY_SUBSCRIPT, message));
         }
         explicit_dims.push(Dimension { length, lower });
-        check_dimensions(explicit_dims.len())?;
+        check_input_dimensions(explicit_dims.len())?;
         rest = after.trim_start_matches(BLANKS);
     }
     if explicit_dims.is_empty() {
@@ -307,6 +314,8 @@ fn take_dimensions(input: &str) -> Result<(Vec<Dimension>, &str)> {
     let contents = contents.ok_or_else(|| malformed(input, "Missing \"=\" after array dimensions."))?;
     Ok((explicit_dims, contents.trim_start_matches(BLANKS)))
 }
+
+const RAGGED: &str = "Multidimensional arrays must have sub-arrays with matching dimensions.";
 
 /// Parser for the brace-enclosed part of an array literal.
 struct ArrayParser<'a> {
@@ -329,7 +338,7 @@ impl ArrayParser<'_> {
 
     /// Parses one level through its closing brace. The caller has consumed the opening brace.
     fn parse_level(&mut self, depth: usize) -> Result<()> {
-        check_dimensions(depth + 1)?;
+        check_input_dimensions(depth + 1)?;
         if self.lengths.len() == depth {
             self.lengths.push(None);
         }
@@ -337,23 +346,20 @@ impl ArrayParser<'_> {
         self.rest = self.rest.trim_start_matches(BLANKS);
         if let Some(after) = self.rest.strip_prefix('}') {
             self.rest = after;
-            return match depth {
-                0 => self.finish_level(depth, count),
-                _ => self.malformed("Unexpected \"}\" character."),
-            };
+            return self.finish_level(depth, count);
         }
         loop {
             interrupt::checkpoint();
             self.rest = self.rest.trim_start_matches(BLANKS);
             if let Some(after) = self.rest.strip_prefix('{') {
                 if self.element_depth.is_some_and(|leaves| leaves <= depth) {
-                    return self.malformed("Unexpected \"{\" character.");
+                    return self.malformed(RAGGED);
                 }
                 self.rest = after;
                 self.parse_level(depth + 1)?;
             } else {
                 if *self.element_depth.get_or_insert(depth) != depth || self.lengths.len() > depth + 1 {
-                    return self.malformed("Unexpected array element.");
+                    return self.malformed(RAGGED);
                 }
                 let (item, quoted, after) = take_item(self.input, self.rest, self.delimiter)?;
                 self.items.push(if !quoted && item.eq_ignore_ascii_case("null") {
@@ -381,7 +387,7 @@ impl ArrayParser<'_> {
     /// Records the length of a completed level, or checks it against earlier levels at that depth.
     fn finish_level(&mut self, depth: usize, count: usize) -> Result<()> {
         if *self.lengths[depth].get_or_insert(count) != count {
-            return self.malformed("Multidimensional arrays must have sub-arrays with matching dimensions.");
+            return self.malformed(RAGGED);
         }
         Ok(())
     }

@@ -62,6 +62,7 @@ pub fn write_binary(value: &Datum, ty: Type, context: &TextContext, out: &mut Ve
         Datum::MacAddr(v) => out.extend_from_slice(v),
         Datum::Bits(v) => v.write_binary(out),
         Datum::Vector(v) => v.write_binary(out),
+        Datum::TsVector(v) => v.write_binary(out),
         Datum::Range(v) => {
             let Ok(()) = range::encode(v, out, |value, kind, out| write_bound(value, kind, context, out));
         }
@@ -172,6 +173,7 @@ pub fn read_binary(input: &[u8], ty: Type, context: &TextContext) -> Result<Datu
         Repr::Inet => Datum::Inet(Inet::read_binary(input, ty.kind == TypeKind::Cidr)?),
         Repr::MacAddr => Datum::MacAddr(fixed_bytes(input)?),
         Repr::Bits => Datum::Bits(Arc::new(Bits::read_binary(input)?)),
+        Repr::TsVector => crate::text_search::TsVectorData::read_binary(input)?.into(),
         Repr::Vector => crate::vector::Vector::read_binary(input, ty.kind)?.into(),
         Repr::Range => {
             let take = |bytes: &[u8], kind| read_binary(bytes, Type::new(kind), context);

@@ -2,7 +2,7 @@
 //! [`TypeKind`] constant and a [`TypeInfo`] for each type and its array type.
 
 use crate::text_type::TextType;
-use crate::{Repr, TypeKind, citext, hstore, snapshot, text_search};
+use crate::{Repr, TypeKind, citext, cube, hstore, ltree, query_int, snapshot, text_search};
 
 /// PostgreSQL's type categories (`pg_type.typcategory`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,6 +146,11 @@ types! {
     Varchar 1043 "varchar" "character varying" -1 String false Text, VarcharArray 1015;
     Citext 16100 "citext" "citext" -1 String false FoldedText, CitextArray 16101 => citext::FUNCTIONS;
     Hstore 16102 "hstore" "hstore" -1 User false CanonicalText, HstoreArray 16103 => hstore::FUNCTIONS;
+    Ltree 16104 "ltree" "ltree" -1 User false FoldedText, LtreeArray 16105 => ltree::FUNCTIONS;
+    Lquery 16106 "lquery" "lquery" -1 User false CanonicalText, LqueryArray 16107 => ltree::LQUERY_FUNCTIONS;
+    Ltxtquery 16108 "ltxtquery" "ltxtquery" -1 User false CanonicalText, LtxtqueryArray 16109 => ltree::LTXTQUERY_FUNCTIONS;
+    QueryInt 16110 "query_int" "query_int" -1 User false CanonicalText, QueryIntArray 16111 => query_int::FUNCTIONS;
+    Cube 16112 "cube" "cube" -1 User false FoldedText, CubeArray 16113 => cube::FUNCTIONS;
     Vector 16160 "vector" "vector" -1 User false Vector, VectorArray 16161;
     HalfVec 16162 "halfvec" "halfvec" -1 User false Vector, HalfVecArray 16163;
     SparseVec 16164 "sparsevec" "sparsevec" -1 User false Vector, SparseVecArray 16165;
@@ -162,7 +167,7 @@ types! {
     Regoperator 2204 "regoperator" "regoperator" 4 Numeric false Oid, RegoperatorArray 2209;
     Regclass 2205 "regclass" "regclass" 4 Numeric false Oid, RegclassArray 2210;
     Regtype 2206 "regtype" "regtype" 4 Numeric false Oid, RegtypeArray 2211;
-    TsVector 3614 "tsvector" "tsvector" -1 User false CanonicalText, TsVectorArray 3643 => text_search::FUNCTIONS;
+    TsVector 3614 "tsvector" "tsvector" -1 User false TsVector, TsVectorArray 3643;
     TsQuery 3615 "tsquery" "tsquery" -1 User false CanonicalText, TsQueryArray 3645 => text_search::FUNCTIONS;
     Regconfig 3734 "regconfig" "regconfig" 4 Numeric false Oid, RegconfigArray 3735;
     Regdictionary 3769 "regdictionary" "regdictionary" 4 Numeric false Oid, RegdictionaryArray 3770;
@@ -301,7 +306,12 @@ impl TypeKind {
     /// Returns the name of the extension that provides this type or its element type.
     pub fn extension(self) -> Option<&'static str> {
         let base = self.element().unwrap_or(self);
-        self.is_extension().then(|| if base.repr() == Repr::Vector { "vector" } else { base.name() })
+        self.is_extension().then(|| match base {
+            TypeKind::HalfVec | TypeKind::SparseVec => "vector",
+            TypeKind::Lquery | TypeKind::Ltxtquery => "ltree",
+            TypeKind::QueryInt => "intarray",
+            _ => base.name(),
+        })
     }
 
     /// Whether values can be sorted and hashed by [`crate::compare`] and [`crate::hash`].
@@ -312,6 +322,9 @@ impl TypeKind {
                 TypeKind::Json
                     | TypeKind::Xml
                     | TypeKind::JsonPath
+                    | TypeKind::Lquery
+                    | TypeKind::Ltxtquery
+                    | TypeKind::QueryInt
                     | TypeKind::Aclitem
                     | TypeKind::Xid
                     | TypeKind::Cid

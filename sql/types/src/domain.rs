@@ -15,12 +15,27 @@ use crate::{Oid, Type, TypeKind};
 pub struct Domain {
     /// The underlying type, which may be another domain. It has the domain's collation.
     pub base: Type,
-    /// NOT NULL.
-    pub not_null: bool,
+    /// The name of the NOT NULL constraint, if there is one.
+    pub not_null: Option<String>,
     /// DEFAULT, as SQL text.
     pub default: Option<String>,
     /// CHECK constraints.
     pub checks: Vec<DomainCheck>,
+}
+
+/// The number of a domain's NOT NULL constraint. Its CHECK constraints are numbered from 1.
+pub const NOT_NULL_NUMBER: u32 = 0;
+
+impl Domain {
+    /// Returns the number and the name of each constraint.
+    pub fn constraints(&self) -> impl Iterator<Item = (u32, &str)> {
+        let checks = (1..).zip(self.checks.iter().map(|check| check.name.as_str()));
+        self.not_null.as_deref().map(|name| (NOT_NULL_NUMBER, name)).into_iter().chain(checks)
+    }
+
+    pub fn has_constraint(&self, name: &str) -> bool {
+        self.constraints().any(|(_, other)| other == name)
+    }
 }
 
 /// A CHECK constraint of a domain.

@@ -196,14 +196,22 @@ fn is_text(kind: TypeKind) -> bool {
 }
 
 fn binary_strings(kind: TypeKind) -> Option<BinaryStrings> {
-    kind.info().text_type.map(|functions| functions.binary_strings)
+    match kind.repr() {
+        Repr::TsVector => Some(BinaryStrings::Unsupported),
+        _ => kind.info().text_type.map(|functions| functions.binary_strings),
+    }
 }
 
 fn may_have_text(kind: TypeKind) -> bool {
     is_text(kind)
         || matches!(
             kind.repr(),
-            Repr::Array | Repr::Record | Repr::CanonicalText | Repr::Range | Repr::Multirange
+            Repr::Array
+                | Repr::Record
+                | Repr::CanonicalText
+                | Repr::TsVector
+                | Repr::Range
+                | Repr::Multirange
         )
 }
 

@@ -89,6 +89,7 @@ states! {
     /// exclusion_violation
     EXCLUSION_VIOLATION = b"23P01";
     /// foreign_key_violation
+    RESTRICT_VIOLATION = b"23001";
     FOREIGN_KEY_VIOLATION = b"23503";
     /// active_sql_transaction
     ACTIVE_TRANSACTION = b"25001";
@@ -204,6 +205,8 @@ states! {
     CANNOT_CONNECT_NOW = b"57P03";
     /// idle_session_timeout
     IDLE_SESSION_TIMEOUT = b"57P05";
+    /// transaction_timeout
+    TRANSACTION_TIMEOUT = b"25P04";
     /// idle_in_transaction_session_timeout
     IDLE_IN_TRANSACTION_TIMEOUT = b"25P03";
     /// io_error
@@ -261,8 +264,6 @@ pub struct ErrorFields {
     /// The error is a conflict that PostgreSQL would not report. It is retried if possible, even if
     /// the client has asked to see conflicts.
     pub is_spurious: bool,
-    /// An input function rejected malformed text. Set only if the SQLSTATE does not show that.
-    pub is_invalid_input: bool,
     /// The conflicting key and session. Set only for `TxnError::Retry`.
     pub conflict: Option<Conflict>,
     /// The deadlock cycle. Set only for `TxnError::Deadlock`.
@@ -301,7 +302,6 @@ impl SqlError {
             retryable: false,
             stale: false,
             is_spurious: false,
-            is_invalid_input: false,
             conflict: None,
             cycle: None,
         }))
@@ -310,6 +310,14 @@ impl SqlError {
     /// Returns the error for a statement that has exceeded `statement_timeout`.
     pub fn statement_timeout() -> SqlError {
         SqlError::new(SqlState::QUERY_CANCELED, "canceling statement due to statement timeout")
+    }
+
+    /// Returns true if a conversion that failed with this error has rejected its input, which
+    /// PostgreSQL calls a soft error: a data exception, a constraint violation, or one of the errors
+    /// that the input functions of `tsquery`, `regclass` and `hstore` use instead.
+    pub fn is_input_error(&self) -> bool {
+        matches!(self.state().0, [b'2', b'2' | b'3', ..])
+            || [SqlState::SYNTAX_ERROR, SqlState::UNDEFINED_TABLE].contains(&self.state())
     }
 
     /// Returns the error "`feature` is not supported" (SQLSTATE 0A000).

@@ -65,6 +65,13 @@ impl Hstore {
         }
     }
 
+    /// Returns whether `whole` has all pairs of `part`. Both are in the canonical form, which lists
+    /// pairs in one order and spelling, so they are compared without parsing.
+    pub fn contains_canonical(whole: &str, part: &str) -> bool {
+        let mut own = canonical_pairs(whole);
+        canonical_pairs(part).all(|pair| own.any(|candidate| candidate == pair))
+    }
+
     /// Parses the text form.
     pub fn parse(input: &str) -> Result<Hstore> {
         let mut reader = HstoreParser { text: input, pos: 0 };
@@ -115,6 +122,23 @@ impl Hstore {
         }
         input.is_empty().then(|| Hstore::new(pairs))
     }
+}
+
+/// Returns the text of each pair of a value in its canonical form.
+fn canonical_pairs(canonical: &str) -> impl Iterator<Item = &str> {
+    let mut reader = HstoreParser { text: canonical, pos: 0 };
+    std::iter::from_fn(move || {
+        interrupt::checkpoint();
+        let start = reader.pos;
+        reader.skip_quoted()?;
+        reader.pos += "=>".len();
+        if reader.skip_quoted().is_none() {
+            reader.pos += "NULL".len();
+        }
+        let pair = canonical.get(start..reader.pos);
+        reader.pos += ", ".len();
+        pair
+    })
 }
 
 fn take_number(input: &mut &[u8]) -> Option<i32> {
@@ -184,13 +208,10 @@ impl<'a> HstoreParser<'a> {
 
     fn unexpected(&self) -> SqlError {
         let message = match self.peek() {
-            Some(next) => format!("Syntax error near \"{next}\" at position {}", self.pos),
-            None => "Unexpected end of string".to_owned(),
+            Some(next) => format!("syntax error in hstore, near \"{next}\" at position {}", self.pos),
+            None => "syntax error in hstore: unexpected end of string".to_owned(),
         };
-        // PostgreSQL 15 reports these as internal errors, too.
-        let mut error = SqlError::new(SqlState::INTERNAL, message);
-        error.fields_mut().is_invalid_input = true;
-        error
+        SqlError::new(SqlState::SYNTAX_ERROR, message)
     }
 
     fn expect(&mut self, expected: char) -> Result<()> {
@@ -274,12 +295,12 @@ mod tests {
             assert_eq!(Hstore::read_binary(&binary), Some(read));
         }
         for (input, message) in [
-            ("a", "Unexpected end of string"),
-            ("a=>", "Unexpected end of string"),
-            ("a=>\"b", "Unexpected end of string"),
-            ("a=1", "Syntax error near \"1\" at position 2"),
-            ("=>1", "Syntax error near \"=\" at position 0"),
-            ("a=>1 b", "Syntax error near \"b\" at position 5"),
+            ("a", "syntax error in hstore: unexpected end of string"),
+            ("a=>", "syntax error in hstore: unexpected end of string"),
+            ("a=>\"b", "syntax error in hstore: unexpected end of string"),
+            ("a=1", "syntax error in hstore, near \"1\" at position 2"),
+            ("=>1", "syntax error in hstore, near \"=\" at position 0"),
+            ("a=>1 b", "syntax error in hstore, near \"b\" at position 5"),
         ] {
             assert_eq!(Hstore::parse(input).unwrap_err().message(), message);
         }

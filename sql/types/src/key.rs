@@ -15,6 +15,7 @@ use crate::collation::{Collator, text_of_key};
 use crate::network::Inet;
 use crate::numeric::{self, Numeric};
 use crate::order::{comparison_text, timetz_sort_key};
+use crate::tsvector::BinaryTsVector;
 use crate::{Array, Datum, Repr, Result, SqlError, SqlState, TypeKind, interrupt, jsonb};
 
 /// Marks the start of an array's dimensions. No encoded element starts with this byte.
@@ -39,6 +40,7 @@ pub fn put_key(out: &mut Vec<u8>, value: &Datum, kind: TypeKind, direction: Dire
             Some(collator) => encoding::put_bytes(out, &collator.key(v.as_bytes()), direction),
             None => encoding::put_bytes(out, comparison_text(v, kind).as_bytes(), direction),
         },
+        Datum::TsVector(v) => encoding::put_bytes(out, v.to_text().as_bytes(), direction),
         Datum::Bytea(v) => encoding::put_bytes(out, v, direction),
         Datum::Uuid(v) => encoding::put_bytes(out, v, direction),
         Datum::Inet(v) => encoding::put_bytes(out, &v.key(), direction),
@@ -118,7 +120,7 @@ pub fn put_key(out: &mut Vec<u8>, value: &Datum, kind: TypeKind, direction: Dire
 pub fn key_is_exact(kind: TypeKind) -> bool {
     match kind.repr() {
         Repr::Float4 | Repr::Float8 | Repr::Numeric | Repr::Bpchar => false,
-        Repr::FoldedText => kind.collator().is_some_and(Collator::has_exact_keys),
+        Repr::FoldedText => kind == TypeKind::Ltree || kind.collator().is_some_and(Collator::has_exact_keys),
         // A decoded array would keep the collated type of its elements.
         Repr::Array if kind.is_collated() => false,
         Repr::Interval | Repr::Record | Repr::Jsonb | Repr::Range | Repr::Multirange | Repr::Geometry => {
@@ -130,8 +132,9 @@ pub fn key_is_exact(kind: TypeKind) -> bool {
 }
 
 /// Decodes the key element at the front of `input`. If the type's keys are not exact, the result
-/// only compares equal to the original. Composite, range, geometric and vector values, and strings
-/// under a nondeterministic collation, cannot be decoded and must be read from the row's value.
+/// only compares equal to the original. Composite, range, geometric, cube and vector values, and
+/// strings under a nondeterministic collation, cannot be decoded and must be read from the row's
+/// value.
 pub fn take_key(input: &mut &[u8], kind: TypeKind) -> Result<Datum> {
     let corrupt =
         || SqlError::new(SqlState::DATA_CORRUPTED, format!("key element does not decode as {}", kind.name()));
@@ -178,11 +181,21 @@ fn take_non_integer_key(input: &mut &[u8], kind: TypeKind, corrupt: &dyn Fn() ->
         (Element::Bytes(b), Repr::FoldedText) if kind.is_collated() => {
             Datum::text(text_of_key(&b).ok_or_else(corrupt)?)
         }
+        (Element::Bytes(b), Repr::TsVector) => {
+            Datum::TsVector(BinaryTsVector::from_stored(&b).ok_or_else(corrupt)?)
+        }
+        (Element::Bytes(b), Repr::FoldedText) if kind == TypeKind::Ltree => {
+            Datum::text(crate::ltree::from_key(std::str::from_utf8(&b).map_err(|_| corrupt())?))
+        }
+        (_, Repr::FoldedText) if kind == TypeKind::Cube => return Err(corrupt()),
         (Element::Bytes(b), Repr::Bytea) => Datum::Bytea(b.into()),
         (Element::Bytes(b), Repr::Uuid) => Datum::Uuid(b.try_into().map_err(|_| corrupt())?),
         (Element::Bytes(b), Repr::Interval) => {
             let bytes: [u8; 16] = b.try_into().map_err(|_| corrupt())?;
             let span = (u128::from_be_bytes(bytes) ^ (1 << 127)) as i128;
+            if span == crate::Interval::infinite(span > 0).span() {
+                return Ok(Datum::Interval(crate::Interval::infinite(span > 0)));
+            }
             let day = i128::from(crate::datetime::MICROS_PER_DAY);
             let (days, micros) = (span / day, span % day);
             Datum::Interval(crate::Interval {

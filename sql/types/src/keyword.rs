@@ -1,4 +1,4 @@
-//! SQL keywords and their categories, as in PostgreSQL 15's `kwlist.h`.
+//! SQL keywords and their categories, as in PostgreSQL 18's `kwlist.h`.
 
 /// Reserved keywords, which must be quoted to be used as names.
 const RESERVED: &[&str] = &[
@@ -65,6 +65,7 @@ const RESERVED: &[&str] = &[
     "session_user",
     "some",
     "symmetric",
+    "system_user",
     "table",
     "then",
     "to",
@@ -163,32 +164,50 @@ const COLUMN_ONLY: &[&str] = &[
     "xmltable",
 ];
 
+/// Keywords of the same category as [`COLUMN_ONLY`], which the parser also accepts as the names of
+/// functions and types.
+const CALL_SYNTAX: &[&str] = &[
+    "json",
+    "json_array",
+    "json_arrayagg",
+    "json_exists",
+    "json_object",
+    "json_objectagg",
+    "json_query",
+    "json_scalar",
+    "json_serialize",
+    "json_table",
+    "json_value",
+    "merge_action",
+];
+
 /// Unreserved keywords, which can name anything.
 const UNRESERVED: &str = "
-    abort absolute access action add admin after aggregate also alter always asensitive assertion
+    abort absent absolute access action add admin after aggregate also alter always asensitive assertion
     assignment at atomic attach attribute backward before begin breadth by cache call called cascade
     cascaded catalog chain characteristics checkpoint class close cluster columns comment comments commit
-    committed compression configuration conflict connection constraints content continue conversion copy
-    cost csv cube current cursor cycle data database day deallocate declare defaults deferred definer
-    delete delimiter delimiters depends depth detach dictionary disable discard document domain double drop
-    each enable encoding encrypted enum escape event exclude excluding exclusive execute explain expression
-    extension external family filter finalize first following force forward function functions generated
-    global granted groups handler header hold hour identity if immediate immutable implicit import include
-    including increment index indexes inherit inherits inline input insensitive insert instead invoker
-    isolation key label language large last leakproof level listen load local location lock locked logged
-    mapping match matched materialized maxvalue merge method minute minvalue mode month move name names new
-    next nfc nfd nfkc nfkd no normalized nothing notify nowait nulls object of off oids old operator option
-    options ordinality others over overriding owned owner parallel parameter parser partial partition
-    passing password plans policy preceding prepare prepared preserve prior privileges procedural procedure
-    procedures program publication quote range read reassign recheck recursive ref referencing refresh
-    reindex relative release rename repeatable replace replica reset restart restrict return returns revoke
-    role rollback rollup routine routines rows rule savepoint schema schemas scroll search second security
-    sequence sequences serializable server session set sets share show simple skip snapshot sql stable
-    standalone start statement statistics stdin stdout storage stored strict strip subscription support
-    sysid system tables tablespace temp template temporary text ties transaction transform trigger truncate
-    trusted type types uescape unbounded uncommitted unencrypted unknown unlisten unlogged until update
-    vacuum valid validate validator value varying version view views volatile whitespace within without
-    work wrapper write xml year yes zone
+    committed compression conditional configuration conflict connection constraints content continue
+    conversion copy cost csv cube current cursor cycle data database day deallocate declare defaults
+    deferred definer delete delimiter delimiters depends depth detach dictionary disable discard document
+    domain double drop each empty enable encoding encrypted enforced enum error escape event exclude
+    excluding exclusive execute explain expression extension external family filter finalize first following
+    force format forward function functions generated global granted groups handler header hold hour
+    identity if immediate immutable implicit import include including increment indent index indexes inherit
+    inherits inline input insensitive insert instead invoker isolation keep key keys label language large
+    last leakproof level listen load local location lock locked logged mapping match matched materialized
+    maxvalue merge method minute minvalue mode month move name names nested new next nfc nfd nfkc nfkd no
+    normalized nothing notify nowait nulls object objects of off oids old omit operator option options
+    ordinality others over overriding owned owner parallel parameter parser partial partition passing
+    password path period plan plans policy preceding prepare prepared preserve prior privileges procedural
+    procedure procedures program publication quote quotes range read reassign recursive ref referencing
+    refresh reindex relative release rename repeatable replace replica reset restart restrict return returns
+    revoke role rollback rollup routine routines rows rule savepoint scalar schema schemas scroll search
+    second security sequence sequences serializable server session set sets share show simple skip snapshot
+    source sql stable standalone start statement statistics stdin stdout storage stored strict string strip
+    subscription support sysid system tables tablespace target temp template temporary text ties transaction
+    transform trigger truncate trusted type types uescape unbounded uncommitted unconditional unencrypted
+    unknown unlisten unlogged until update vacuum valid validate validator value varying version view views
+    virtual volatile whitespace within without work wrapper write xml year yes zone
 ";
 
 /// Keywords that require AS when used as a column alias.
@@ -248,6 +267,7 @@ pub fn all() -> Vec<(&'static str, u8)> {
     let unreserved = UNRESERVED.split_whitespace().map(|word| (word, b'U'));
     let mut all: Vec<_> = unreserved
         .chain(with(COLUMN_ONLY, b'C'))
+        .chain(with(CALL_SYNTAX, b'C'))
         .chain(with(TYPE_OR_FUNCTION, b'T'))
         .chain(with(RESERVED, b'R'))
         .collect();
@@ -274,7 +294,7 @@ pub fn is_bare_label(word: &str) -> bool {
 fn needs_quotes(name: &str) -> bool {
     let plain = name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
         && !name.as_bytes().first().is_none_or(u8::is_ascii_digit);
-    !plain || contains(RESERVED, name) || contains(TYPE_OR_FUNCTION, name) || contains(COLUMN_ONLY, name)
+    !plain || [RESERVED, TYPE_OR_FUNCTION, COLUMN_ONLY, CALL_SYNTAX].iter().any(|list| contains(list, name))
 }
 
 /// Quotes an identifier if necessary.
@@ -286,7 +306,13 @@ pub fn quote_identifier(name: &str) -> String {
 mod tests {
     #[test]
     fn lists_are_sorted_for_binary_search() {
-        for list in [super::RESERVED, super::TYPE_OR_FUNCTION, super::COLUMN_ONLY, super::NOT_BARE] {
+        for list in [
+            super::RESERVED,
+            super::TYPE_OR_FUNCTION,
+            super::COLUMN_ONLY,
+            super::CALL_SYNTAX,
+            super::NOT_BARE,
+        ] {
             assert!(list.is_sorted(), "{list:?}");
         }
     }

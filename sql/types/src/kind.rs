@@ -71,6 +71,8 @@ pub enum Repr {
     Bits = 28,
     /// A dense or sparse vector of floats.
     Vector = 160,
+    /// Lexemes and their positions. See [`crate::tsvector`].
+    TsVector = 161,
     /// A range over a subtype.
     Range = 29,
     /// An ordered list of ranges.
@@ -104,7 +106,7 @@ macro_rules! text_repr {
 }
 
 impl Repr {
-    const ALL: [Repr; 37] = [
+    const ALL: [Repr; 38] = [
         Repr::Pseudo,
         Repr::Bool,
         Repr::Int2,
@@ -135,6 +137,7 @@ impl Repr {
         Repr::MacAddr,
         Repr::Bits,
         Repr::Vector,
+        Repr::TsVector,
         Repr::Range,
         Repr::Multirange,
         Repr::CanonicalText,

@@ -13,12 +13,14 @@ pub use error::{Result, SqlError, SqlState};
 pub mod array;
 pub mod binary;
 pub mod bits;
+pub mod boolean_query;
 pub mod bootstrap;
 pub mod builtin;
 pub mod case_mapping;
 mod citext;
 pub mod collation;
 pub mod context;
+pub mod cube;
 pub mod datetime;
 pub mod domain;
 pub mod encoding;
@@ -34,6 +36,7 @@ pub mod key;
 pub mod keyword;
 pub mod kind;
 pub mod lookup3;
+pub mod ltree;
 pub mod modifier;
 pub mod name;
 pub mod neighbors;
@@ -42,6 +45,7 @@ pub mod numeric;
 pub mod order;
 pub mod packed64;
 pub mod partition_hash;
+pub mod query_int;
 pub mod range;
 pub mod record;
 pub mod regconfig;
@@ -53,6 +57,7 @@ pub mod text;
 pub mod text_search;
 pub mod text_type;
 pub mod timezone;
+pub mod tsvector;
 pub mod vector;
 pub mod xml;
 
@@ -193,6 +198,8 @@ pub enum Datum {
     Record(Arc<Record>),
     /// jsonb
     Jsonb(jsonb::Jsonb),
+    /// tsvector
+    TsVector(tsvector::BinaryTsVector),
     /// inet and cidr
     Inet(network::Inet),
     /// macaddr
@@ -293,6 +300,7 @@ impl Datum {
             Datum::Text(v) => v.len() + 16,
             Datum::Bytea(v) => v.len() + 16,
             Datum::Jsonb(v) => v.as_bytes().len() + 16,
+            Datum::TsVector(v) => v.as_bytes().len() + 16,
             Datum::Bits(v) => v.bytes.len() + 48,
             Datum::Vector(v) => v.heap_size(),
             Datum::Geometry(v) => v.len() * 8 + 16,

@@ -227,7 +227,9 @@ pub fn coerce(value: Datum, ty: Type, explicit: bool) -> Result<Datum> {
             Datum::Timestamp(round_micros(t, ty.modifier))
         }
         (TypeKind::TimeTz, Datum::TimeTz(t, west)) => Datum::TimeTz(round_micros(t, ty.modifier), west),
-        (TypeKind::Interval, Datum::Interval(i)) => Datum::Interval(adjust_interval(i, ty.modifier)),
+        (TypeKind::Interval, Datum::Interval(i)) if i.is_finite() => {
+            Datum::Interval(adjust_interval(i, ty.modifier))
+        }
         (kind, Datum::Array(a)) if kind.element().is_some() => {
             let element = Type { kind: kind.element().expect("checked by the match guard"), ..ty };
             let items =

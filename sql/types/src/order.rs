@@ -74,6 +74,7 @@ pub fn compare(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
         (Oid(x), Oid(y)) => x.cmp(y),
         (Enum(x), Enum(y)) => x.cmp(y),
         (Jsonb(x), Jsonb(y)) => jsonb::compare(x.root(), y.root()),
+        (TsVector(x), TsVector(y)) => crate::search_order::compare_vectors(x, y),
         (Inet(x), Inet(y)) => x.compare(*y),
         (MacAddr(x), MacAddr(y)) => x.cmp(y),
         (Bits(x), Bits(y)) => x.compare(y),
@@ -137,6 +138,10 @@ pub fn hash_into<H: Hasher>(value: &Datum, kind: TypeKind, state: &mut H) {
                 Some(collator) => state.write(&collator.key(v.as_bytes())),
                 None => state.write(comparison_text(v, kind).as_bytes()),
             }
+            state.write_u8(0);
+        }
+        Datum::TsVector(v) => {
+            state.write(v.to_text().as_bytes());
             state.write_u8(0);
         }
         Datum::Bytea(v) => {

@@ -52,6 +52,7 @@ fn hash_value(value: &Datum, kind: TypeKind, seed: u64) -> Option<u64> {
         Datum::Float4(v) => hash_float((*v).into(), seed),
         Datum::Float8(v) => hash_float(*v, seed),
         Datum::Numeric(v) => hash_numeric(v, seed),
+        Datum::Text(v) if kind == TypeKind::Ltree => crate::ltree::hash(v, Some(seed)),
         Datum::Text(v) => hash_bytes(comparison_text(v, kind).as_bytes(), Some(seed)),
         Datum::Bytea(v) => hash_bytes(v, Some(seed)),
         Datum::Uuid(v) => hash_bytes(v, Some(seed)),
@@ -93,7 +94,7 @@ pub fn has_hash(kind: TypeKind) -> bool {
             | Timestamp
             | TimestampTz
             | Uuid
-    )
+    ) && kind != TypeKind::Cube
 }
 
 /// Hashes a row's partition key. NULL columns are skipped.

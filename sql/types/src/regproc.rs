@@ -26,6 +26,14 @@ pub fn format(oid: u32, kind: TypeKind, context: &TextContext) -> Option<String>
     let all = if is_function { builtins().functions } else { builtins().operators };
     let (name, args) = all.get(oid)?;
     let display_name = if is_function { quote_identifier(name) } else { name.to_owned() };
+    // A dump names the support functions of an aggregate or operator in this way.
+    if kind == TypeKind::Regproc
+        && oid >= FIRST_CAIRN_OID
+        && let Some(shown) = context.names.as_ref().and_then(|names| names.extension_function(name))
+        && shown != display_name
+    {
+        return Some(shown);
+    }
     if matches!(kind, TypeKind::Regproc | TypeKind::Regoper) {
         return Some(if all.is_ambiguous(name) {
             format!("pg_catalog.{display_name}")

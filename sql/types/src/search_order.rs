@@ -2,25 +2,34 @@
 
 use std::cmp::Ordering;
 
-use crate::builtin::TsVector;
-use crate::text_search::{TsQueryExpr, TsVectorData};
-use crate::{Result, TypeKind, interrupt};
+use crate::text_search::TsQueryExpr;
+use crate::tsvector::BinaryTsVector;
+use crate::{Datum, Result};
 
-/// Compares two `tsvector` or two `tsquery` values. Only identical texts are equal.
-pub fn compare_search(a: &str, b: &str, kind: TypeKind) -> Ordering {
+/// Compares two `tsvector` values. Only identical ones are equal.
+pub(crate) fn compare_vectors(a: &BinaryTsVector, b: &BinaryTsVector) -> Ordering {
+    if a == b { Ordering::Equal } else { tsvector_key(a).cmp(&tsvector_key(b)) }
+}
+
+/// Compares two `tsquery` values. Only identical texts are equal.
+pub(crate) fn compare_queries(a: &str, b: &str) -> Ordering {
     if a == b {
         return Ordering::Equal;
     }
     // Values were validated on input. Comparing the texts keeps the order total even if one fails
     // to parse.
-    (sort_key(a, kind).ok(), a).cmp(&(sort_key(b, kind).ok(), b))
+    (query_text_key(a).ok(), a).cmp(&(query_text_key(b).ok(), b))
 }
 
-/// Returns bytes that sort like the `tsvector` or `tsquery` with the text `source`.
-pub fn sort_key(source: &str, kind: TypeKind) -> Result<Vec<u8>> {
-    if kind == TsVector {
-        return Ok(tsvector_key(&TsVectorData::from_canonical(source)));
+/// Returns bytes that sort like `value`, which must be a `tsvector` or a `tsquery`.
+pub fn sort_key(value: &Datum) -> Result<Vec<u8>> {
+    match value {
+        Datum::TsVector(document) => Ok(tsvector_key(document)),
+        query => query_text_key(query.as_str().expect("a tsquery is held as text")),
     }
+}
+
+fn query_text_key(source: &str) -> Result<Vec<u8>> {
     let mut key = TsQueryExpr::parse(source)?.as_ref().map_or_else(Vec::new, tsquery_key);
     // Append the text, so that queries that differ only in weights are not equal.
     key.extend(source.bytes());
@@ -28,23 +37,22 @@ pub fn sort_key(source: &str, kind: TypeKind) -> Result<Vec<u8>> {
 }
 
 /// Builds the sort key of a `tsvector`. Fields that sort in descending order are bitwise inverted.
-fn tsvector_key(document: &TsVectorData) -> Vec<u8> {
+fn tsvector_key(document: &BinaryTsVector) -> Vec<u8> {
     let (mut size, mut words) = (0_usize, Vec::new());
-    for lexeme in &document.0 {
-        interrupt::checkpoint();
-        let position_count = lexeme.positions.len();
-        size += lexeme.word.len();
+    for lexeme in document.lexemes() {
+        let (word, position_count) = (lexeme.word(), lexeme.positions().len());
+        size += word.len();
         if position_count > 0 {
             size = size.next_multiple_of(2) + 2 * (position_count + 1);
         }
         words.push(u8::from(position_count == 0));
-        words.extend(lexeme.word.bytes().chain([0]));
+        words.extend(word.bytes().chain([0]));
         words.extend((!position_count).to_be_bytes());
-        for position in &lexeme.positions {
+        for position in lexeme.positions() {
             words.extend((!position.position).to_be_bytes().into_iter().chain([!position.weight]));
         }
     }
-    let count = document.0.len();
+    let count = document.len();
     [&(size + 4 * count).to_be_bytes()[..], &count.to_be_bytes()[..], &words[..]].concat()
 }
 

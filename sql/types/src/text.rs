@@ -1,6 +1,7 @@
 //! Text input and output of all types: the equivalent of PostgreSQL's `typinput` and `typoutput`
 //! functions. Simple types are handled here, and the others are dispatched to their modules.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::context::TextContext;
@@ -46,6 +47,7 @@ pub fn write_text(value: &Datum, ty: Type, context: &TextContext, out: &mut Vec<
         Datum::Enum(v) => write_label(*v, ty.kind, context, out),
         Datum::Record(v) => record::write(v, context, out),
         Datum::Jsonb(v) => v.root().write(out),
+        Datum::TsVector(v) => out.extend_from_slice(v.to_text().as_bytes()),
         Datum::Inet(v) => out.extend_from_slice(v.to_text(ty.kind == TypeKind::Cidr).as_bytes()),
         Datum::MacAddr(v) => out.extend_from_slice(network::MacAddr(v).to_string().as_bytes()),
         Datum::Bits(v) => out.extend_from_slice(v.to_string().as_bytes()),
@@ -197,10 +199,14 @@ pub fn invalid_syntax(type_name: &str, input: &str) -> SqlError {
 }
 
 fn parse_int<T: TryFrom<i64>>(input: &str, type_name: &str) -> Result<T> {
-    let text = input.trim_matches(BLANKS);
-    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
-    if unsigned.is_empty() || !unsigned.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(invalid_syntax(type_name, input));
+    let is_plain = |text: &str| {
+        let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+        !unsigned.is_empty() && unsigned.bytes().all(|b| b.is_ascii_digit())
+    };
+    let mut text = Cow::Borrowed(input.trim_matches(BLANKS));
+    if !is_plain(&text) {
+        let plain = numeric::literal::to_plain_decimal(&text)?.filter(|plain| is_plain(plain));
+        text = plain.ok_or_else(|| invalid_syntax(type_name, input))?.into();
     }
     text.parse::<i64>().ok().and_then(|v| T::try_from(v).ok()).ok_or_else(|| {
         SqlError::new(
@@ -235,6 +241,7 @@ pub fn parse_text(input: &str, ty: Type, context: &TextContext) -> Result<Datum>
         Repr::Inet => Datum::Inet(network::parse_inet(input, ty.kind == TypeKind::Cidr)?),
         Repr::MacAddr => Datum::MacAddr(network::parse_macaddr(input)?),
         Repr::Bits => Datum::Bits(Arc::new(bits::parse(input)?)),
+        Repr::TsVector => crate::text_search::TsVectorData::parse(input)?.into(),
         Repr::Vector => crate::vector::Vector::parse(input, ty.kind)?.into(),
         Repr::Range => Datum::Range(Arc::new(range::parse(input, range::subtype_of(ty.kind), context)?)),
         Repr::Multirange => {

@@ -2,34 +2,27 @@
 //! `tsquery`, a search expression. Covers parsing, output and matching (PostgreSQL manual, "Text
 //! Search Types").
 //!
-//! Values of both types are held in their canonical text form, so rows and keys store them as text.
-//! Their SQL sort order differs from the text order and is implemented with the text search
-//! functions.
-//!
-//! The lexemes of a canonical `tsvector` are sorted and quoted, so matching and ranking find those
-//! of the query by binary search in the text, and parse no others.
+//! A `tsvector` is held in a [binary form](crate::tsvector). A `tsquery` is held in its canonical
+//! text form, and each thread caches the queries that it has parsed. The SQL sort order of both
+//! types differs from the order of their index keys; see [`crate::search_order`].
 
-use std::borrow::Cow;
 use std::cell::RefCell;
 use std::fmt;
 use std::rc::Rc;
 
 use crate::json::too_deep;
-use crate::search_order::compare_search;
+use crate::search_order::compare_queries;
 use crate::text_type::{BinaryStrings, TextType, unfolded};
-use crate::{Datum, Result, SqlError, SqlState, TypeKind, interrupt};
+use crate::tsvector::BinaryTsVector;
+use crate::{Datum, Result, SqlError, SqlState, interrupt};
 
+/// The functions of `tsquery`.
 pub(crate) const FUNCTIONS: TextType = TextType {
-    input: |text, kind| {
-        Ok(Datum::text(match kind {
-            TypeKind::TsVector => TsVectorData::parse(text)?.to_string(),
-            _ => TsQueryExpr::parse(text)?.map_or(String::new(), |query| query.to_string()),
-        }))
-    },
-    receive: |input, kind| Ok(Datum::text(read_binary(input, kind)?)),
-    send: write_binary,
+    input: |text, _| Ok(query_datum(TsQueryExpr::parse(text)?)),
+    receive: |input, _| read_whole(input, read_query).map(query_datum),
+    send: |text, _, out| write_query(text, out),
     binary_strings: BinaryStrings::Unsupported,
-    compare: compare_search,
+    compare: |a, b, _| compare_queries(a, b),
     fold: unfolded,
 };
 
@@ -39,8 +32,6 @@ pub const MAX_LEXEME_BYTES: usize = 2046;
 pub const MAX_POSITION: u16 = 16383;
 /// Maximum number of positions kept per lexeme.
 const MAX_POSITIONS_PER_LEXEME: usize = 255;
-/// A binary search in a `tsvector` turns sequential within this many bytes of its goal.
-const SEQUENTIAL_SEARCH_BYTES: usize = 32;
 /// Total bytes of query text beyond which a thread's cache is emptied.
 const MAX_CACHED_BYTES: usize = 2048;
 /// Maximum height of a query tree. All operations on a query recurse.
@@ -65,9 +56,20 @@ pub struct Lexeme {
     pub positions: Vec<LexemePosition>,
 }
 
-/// A `tsvector`: sorted, distinct lexemes.
+/// A `tsvector` that is being built or changed: sorted, distinct lexemes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TsVectorData(pub Vec<Lexeme>);
+
+/// A set of lexemes against which a query can be matched.
+pub trait Document {
+    /// Returns the positions of each lexeme that equals `word`, or that starts with it if
+    /// `is_prefix` is set.
+    fn occurrences(
+        &self,
+        word: &str,
+        is_prefix: bool,
+    ) -> impl Iterator<Item = impl ExactSizeIterator<Item = LexemePosition>>;
+}
 
 /// A `tsquery` expression tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,12 +109,13 @@ pub fn weight_letter(weight: u8) -> char {
 
 /// Parses a weight letter from A to D.
 pub fn weight(letter: u8) -> Result<u8> {
-    parse_weight_char(letter.into())
-        .filter(|_| letter != b'*')
-        .ok_or_else(|| SqlError::new(SqlState::INTERNAL, format!("unrecognized weight: {letter}")))
+    parse_weight_char(letter.into()).filter(|_| letter != b'*').ok_or_else(|| {
+        let message = format!("unrecognized weight: \"{}\"", char::from(letter));
+        SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message)
+    })
 }
 
-fn push_word(out: &mut String, word: &str) {
+pub(crate) fn push_word(out: &mut String, word: &str) {
     interrupt::checkpoint();
     out.push('\'');
     for c in word.chars() {
@@ -124,75 +127,8 @@ fn push_word(out: &mut String, word: &str) {
     out.push('\'');
 }
 
-fn push_position(out: &mut String, position: u16) {
-    if position >= 10 {
-        push_position(out, position / 10);
-    }
-    out.push(char::from(b'0' + (position % 10) as u8));
-}
-
-/// A lexeme within the canonical text of a `tsvector`.
-pub struct StoredLexeme<'a> {
-    pub word: Cow<'a, str>,
-    /// The positions as in `1,5A`, or empty.
-    positions: &'a str,
-}
-
-impl StoredLexeme<'_> {
-    fn parse(self) -> Lexeme {
-        let position = |text: &str| {
-            let mut found = LexemePosition { position: 0, weight: 0 };
-            for byte in text.bytes() {
-                match parse_weight_char(byte.into()) {
-                    Some(weight) => found.weight = weight,
-                    None => found.position = found.position.wrapping_mul(10).wrapping_add((byte & 15).into()),
-                }
-            }
-            found
-        };
-        let positions = self.positions.split_terminator(',').map(position).collect();
-        Lexeme { word: self.word.into_owned(), positions }
-    }
-}
-
-/// Returns the lexemes of a `tsvector` in its canonical form, in ascending order.
-pub fn stored_lexemes(mut canonical: &str) -> impl Iterator<Item = StoredLexeme<'_>> {
-    std::iter::from_fn(move || {
-        interrupt::checkpoint();
-        // The word is quoted, and its quotes and backslashes are doubled.
-        let quoted = canonical.strip_prefix('\'')?;
-        let end = quoted.bytes().position(|byte| matches!(byte, b'\'' | b'\\'))?;
-        let (word, rest) = match quoted.as_bytes()[end..] {
-            [b'\\', ..] | [b'\'', b'\'', ..] => {
-                take_word(canonical, |_| false).map(|(word, rest)| (Cow::Owned(word), rest))?
-            }
-            _ => (Cow::Borrowed(&quoted[..end]), &quoted[end + 1..]),
-        };
-        let end = rest.bytes().position(|byte| byte == b' ').unwrap_or(rest.len());
-        canonical = rest.get(end + 1..).unwrap_or_default();
-        Some(StoredLexeme { word, positions: rest[..end].strip_prefix(':').unwrap_or_default() })
-    })
-}
-
-/// Returns the lexemes of a canonical `tsvector` that are not less than `word`.
-fn stored_lexemes_from<'a>(canonical: &'a str, word: &str) -> impl Iterator<Item = StoredLexeme<'a>> {
-    // A space and a quote can also occur within a word or at its end. The next character is then a
-    // second quote, a space or a colon. Words that start with one of those are never probed.
-    let is_boundary =
-        |bytes: &[u8]| matches!(bytes, [b' ', b'\'', next] if !matches!(next, b'\'' | b' ' | b':'));
-    // A lexeme starts at `low`, and all before it are less than `word`.
-    let (mut low, mut high) = (0, canonical.len());
-    while high - low > SEQUENTIAL_SEARCH_BYTES {
-        let middle = low.midpoint(high);
-        let start = canonical.as_bytes()[middle..high].windows(3).position(is_boundary);
-        let is_less =
-            |start: &usize| stored_lexemes(&canonical[*start..]).next().is_some_and(|own| *own.word < *word);
-        match start.map(|offset| middle + offset + 1).filter(is_less) {
-            Some(start) => low = start,
-            None => high = middle,
-        }
-    }
-    stored_lexemes(&canonical[low..]).skip_while(move |own| *own.word < *word)
+fn query_datum(query: Option<TsQueryExpr>) -> Datum {
+    Datum::text(query.map_or(String::new(), |query| query.to_string()))
 }
 
 thread_local! {
@@ -280,12 +216,16 @@ impl TsVectorData {
 
     /// Parses a tsvector literal.
     pub fn parse(input: &str) -> Result<TsVectorData> {
+        TsVectorData::parse_with_limit(input, MAX_LEXEME_BYTES)
+    }
+
+    pub(crate) fn parse_with_limit(input: &str, max_word_bytes: usize) -> Result<TsVectorData> {
         let malformed = |what: &str| SqlError::new(SqlState::SYNTAX_ERROR, format!("{what}: \"{input}\""));
         let syntax = || malformed("syntax error in tsvector");
         let (mut lexemes, mut rest) = (Vec::new(), input.trim_start());
         while !rest.is_empty() {
             let (word, after) = take_word(rest, |c| c == ':' || c.is_whitespace()).ok_or_else(syntax)?;
-            if word.len() > MAX_LEXEME_BYTES {
+            if word.len() > max_word_bytes {
                 return Err(too_long(&word));
             }
             rest = after;
@@ -330,73 +270,37 @@ impl TsVectorData {
         Ok(TsVectorData::new(lexemes))
     }
 
-    /// Parses a value in its canonical form. Faster than [`TsVectorData::parse`].
-    pub fn from_canonical(canonical: &str) -> TsVectorData {
-        TsVectorData(stored_lexemes(canonical).map(StoredLexeme::parse).collect())
+    /// Parses the binary form of the wire protocol.
+    pub fn read_binary(input: &[u8]) -> Result<TsVectorData> {
+        read_whole(input, read_vector)
     }
+}
 
-    /// Like [`TsVectorData::from_canonical`], but may leave out the lexemes that `query` does not
-    /// mention. The time for each word of the query is logarithmic in the size of the value.
-    pub fn parse_for(canonical: &str, query: &TsQueryExpr) -> TsVectorData {
-        // Many words or overlapping prefixes could cost more than parsing everything once.
-        let (mut lexemes, mut steps_left) = (Vec::new(), 16 + canonical.len() / 16);
-        query.visit(&mut |part| {
-            if let TsQueryExpr::Word { word, is_prefix, .. } = part
-                && steps_left > 0
-            {
-                let fits = |own: &StoredLexeme<'_>| {
-                    if *is_prefix { own.word.starts_with(word.as_str()) } else { *own.word == **word }
-                };
-                let before = lexemes.len();
-                lexemes
-                    .extend(stored_lexemes_from(canonical, word).take_while(fits).map(StoredLexeme::parse));
-                steps_left = steps_left.saturating_sub(1 + lexemes.len() - before);
-            }
-        });
-        if steps_left == 0 {
-            return TsVectorData::from_canonical(canonical);
-        }
-        lexemes.sort_unstable_by(|a, b| a.word.cmp(&b.word));
-        lexemes.dedup_by(|a, b| a.word == b.word);
-        TsVectorData(lexemes)
+impl From<TsVectorData> for Datum {
+    fn from(document: TsVectorData) -> Datum {
+        Datum::TsVector(BinaryTsVector::new(&document))
     }
+}
 
-    /// Returns the lexemes that equal `word`, or that start with it if `is_prefix` is set.
-    fn find_lexemes(&self, word: &str, is_prefix: bool) -> &[Lexeme] {
+impl Document for TsVectorData {
+    fn occurrences(
+        &self,
+        word: &str,
+        is_prefix: bool,
+    ) -> impl Iterator<Item = impl ExactSizeIterator<Item = LexemePosition>> {
         interrupt::checkpoint();
         let start = self.0.partition_point(|lexeme| lexeme.word.as_str() < word);
         let fits =
             |lexeme: &&Lexeme| if is_prefix { lexeme.word.starts_with(word) } else { lexeme.word == word };
-        let count =
-            self.0[start..].iter().take_while(fits).take(if is_prefix { usize::MAX } else { 1 }).count();
-        &self.0[start..start + count]
-    }
-
-    /// Returns the sorted positions of the matching lexemes, filtered by the weight mask.
-    pub fn positions(&self, word: &str, weights: u8, is_prefix: bool) -> Vec<LexemePosition> {
-        let found = self.find_lexemes(word, is_prefix).iter().flat_map(|lexeme| &lexeme.positions);
-        let mut positions: Vec<LexemePosition> =
-            found.filter(|pos| weights == 0 || weights >> pos.weight & 1 == 1).copied().collect();
-        positions.sort_unstable();
-        positions.dedup_by_key(|pos| pos.position);
-        positions
+        let count = self.0[start..].iter().take_while(fits).count();
+        self.0[start..start + count].iter().map(|lexeme| lexeme.positions.iter().copied())
     }
 }
 
-impl fmt::Display for TsVectorData {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A call of the formatter for each piece would take most of the time.
-        let mut text = String::with_capacity(16 * self.0.len());
-        for (n, lexeme) in self.0.iter().enumerate() {
-            text.extend((n > 0).then_some(' '));
-            push_word(&mut text, &lexeme.word);
-            for (n, pos) in lexeme.positions.iter().enumerate() {
-                text.push(if n > 0 { ',' } else { ':' });
-                push_position(&mut text, pos.position);
-                text.extend((pos.weight > 0).then(|| weight_letter(pos.weight)));
-            }
-        }
-        f.write_str(&text)
+impl LexemePosition {
+    /// Returns whether a query's mask of weights accepts this position.
+    fn has_weight_in(self, weights: u8) -> bool {
+        weights == 0 || weights >> self.weight & 1 == 1
     }
 }
 
@@ -443,14 +347,13 @@ impl TsQueryExpr {
     }
 
     /// Returns true if the document matches the query (`@@`).
-    pub fn matches(&self, document: &TsVectorData) -> bool {
+    pub fn matches(&self, document: &impl Document) -> bool {
         match self {
             TsQueryExpr::Word { word, weights, is_prefix } => {
                 // Weights are ignored for lexemes without positions.
-                let is_match = |lexeme: &Lexeme| {
-                    *weights == 0 || lexeme.positions.is_empty() || lexeme.has_weight(*weights)
-                };
-                document.find_lexemes(word, *is_prefix).iter().any(is_match)
+                document.occurrences(word, *is_prefix).any(|mut positions| {
+                    positions.len() == 0 || positions.any(|found| found.has_weight_in(*weights))
+                })
             }
             TsQueryExpr::Not(inner) => !inner.matches(document),
             TsQueryExpr::And(left, right) => left.matches(document) && right.matches(document),
@@ -463,13 +366,17 @@ impl TsQueryExpr {
     }
 
     /// Matches the query as part of a phrase, where positions matter.
-    fn match_phrase(&self, document: &TsVectorData) -> PhraseMatch {
+    fn match_phrase(&self, document: &impl Document) -> PhraseMatch {
         let (left, right, distance) = match self {
             TsQueryExpr::Word { word, weights, is_prefix } => {
-                let lacks_positions =
-                    document.find_lexemes(word, *is_prefix).iter().any(|lexeme| lexeme.positions.is_empty());
-                let positions = document.positions(word, *weights, *is_prefix);
-                let end_positions = positions.iter().map(|pos| pos.position.into()).collect();
+                let (mut end_positions, mut lacks_positions) = (Vec::new(), false);
+                for positions in document.occurrences(word, *is_prefix) {
+                    lacks_positions |= positions.len() == 0;
+                    let accepted = positions.filter(|found| found.has_weight_in(*weights));
+                    end_positions.extend(accepted.map(|found| i32::from(found.position)));
+                }
+                end_positions.sort_unstable();
+                end_positions.dedup();
                 return PhraseMatch { end_positions, negated: false, width: 0, lacks_positions };
             }
             TsQueryExpr::Not(inner) => {
@@ -592,12 +499,6 @@ fn union(mut a: Vec<i32>, b: Vec<i32>) -> Vec<i32> {
     a.sort_unstable();
     a.dedup();
     a
-}
-
-impl Lexeme {
-    fn has_weight(&self, weights: u8) -> bool {
-        self.positions.iter().any(|pos| weights >> pos.weight & 1 == 1)
-    }
 }
 
 impl fmt::Display for TsQueryExpr {
@@ -889,24 +790,8 @@ impl<'a> TsQueryParser<'a> {
     }
 }
 
-/// Appends the binary form of a tsvector or tsquery.
-pub fn write_binary(text: &str, kind: TypeKind, out: &mut Vec<u8>) {
-    let put_word = |word: &str, out: &mut Vec<u8>| {
-        out.extend_from_slice(word.as_bytes());
-        out.push(0);
-    };
-    if kind == TypeKind::TsVector {
-        let document = TsVectorData::from_canonical(text);
-        out.extend_from_slice(&(document.0.len() as i32).to_be_bytes());
-        for lexeme in &document.0 {
-            put_word(&lexeme.word, out);
-            out.extend_from_slice(&(lexeme.positions.len() as u16).to_be_bytes());
-            for pos in &lexeme.positions {
-                out.extend_from_slice(&(u16::from(pos.weight) << 14 | pos.position).to_be_bytes());
-            }
-        }
-        return;
-    }
+/// Appends the binary form of a tsquery.
+fn write_query(text: &str, out: &mut Vec<u8>) {
     let query = TsQueryExpr::parse(text).unwrap_or_default();
     let mut count = 0i32;
     if let Some(query) = &query {
@@ -919,7 +804,7 @@ pub fn write_binary(text: &str, kind: TypeKind, out: &mut Vec<u8>) {
         match part {
             TsQueryExpr::Word { word, weights, is_prefix } => {
                 out.extend([1, *weights, u8::from(*is_prefix)]);
-                put_word(word, out);
+                out.extend(word.bytes().chain([0]));
             }
             TsQueryExpr::Not(inner) => {
                 out.extend([2, 1]);
@@ -942,16 +827,10 @@ pub fn write_binary(text: &str, kind: TypeKind, out: &mut Vec<u8>) {
     }
 }
 
-/// Parses the output of [`write_binary`] and returns the canonical text.
-pub fn read_binary(input: &[u8], kind: TypeKind) -> Result<String> {
-    let bad_format = || SqlError::new(SqlState::INVALID_BINARY, "incorrect binary data format");
-    let mut rest = input;
-    let read = if kind == TypeKind::TsVector {
-        read_vector(&mut rest).map(|document| document.to_string())
-    } else {
-        read_query(&mut rest).map(|query| query.map_or(String::new(), |query| query.to_string()))
-    };
-    read.filter(|_| rest.is_empty()).ok_or_else(bad_format)
+/// Parses a binary form with `read`, which must consume all of it. Fails with 22P03 otherwise.
+fn read_whole<T>(mut input: &[u8], read: fn(&mut &[u8]) -> Option<T>) -> Result<T> {
+    let value = read(&mut input).filter(|_| input.is_empty());
+    value.ok_or_else(|| SqlError::new(SqlState::INVALID_BINARY, "incorrect binary data format"))
 }
 
 fn take<const N: usize>(input: &mut &[u8]) -> Option<[u8; N]> {

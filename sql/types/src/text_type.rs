@@ -10,7 +10,8 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use crate::{Datum, Result, TypeKind};
+use crate::binary::{insufficient_data, validate_utf8};
+use crate::{Datum, Result, SqlError, SqlState, TypeKind};
 
 /// The functions of a type whose values are `Datum::Text`. The held text is also the output form.
 /// Functions that take a [`TypeKind`] may serve several types.
@@ -51,6 +52,24 @@ pub(crate) fn compare_bytes(a: &str, b: &str, _: TypeKind) -> Ordering {
 /// A [`TextType::fold`] function for types whose equal values have identical text.
 pub(crate) fn unfolded(text: &str) -> Cow<'_, str> {
     text.into()
+}
+
+/// A [`TextType::send`] function for a binary form that is the version number 1 and the text.
+pub(crate) fn send_versioned(text: &str, _: TypeKind, out: &mut Vec<u8>) {
+    out.push(1);
+    out.extend_from_slice(text.as_bytes());
+}
+
+/// The [`TextType::receive`] function that corresponds to [`send_versioned`].
+pub(crate) fn receive_versioned(input: &[u8], kind: TypeKind) -> Result<Datum> {
+    match input {
+        [1, text @ ..] => (kind.text_type().input)(validate_utf8(text)?, kind),
+        [version, ..] => {
+            let message = format!("unsupported {} version number {version}", kind.name());
+            Err(SqlError::new(SqlState::INVALID_BINARY, message))
+        }
+        [] => Err(insufficient_data()),
+    }
 }
 
 #[cfg(test)]

@@ -105,7 +105,7 @@ fn read_points(
         if !has_no_intents(store, key, &next_key(key))? {
             return Ok(None);
         }
-        let exists = mvcc::get(&**store.engine(), key, read_ts, &mut value)?.exists;
+        let mvcc::GetResult { exists, ts, .. } = mvcc::get(&**store.engine(), key, read_ts, &mut value)?;
         bytes += if exists { value.len() } else { 0 } + ROW_OVERHEAD;
         if bytes > MAX_RESPONSE_BYTES && !found.is_empty() {
             break;
@@ -115,6 +115,7 @@ fn read_points(
             value: exists.then(|| Bytes::copy_from_slice(&value)),
             slot_version: 0,
             is_own: false,
+            commit_ts: if exists { ts.0 } else { 0 },
         });
     }
     Ok(Some(ResponseBody::Get(GetResponse { points: found, read_ts: read_ts.0 })))

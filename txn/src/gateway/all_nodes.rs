@@ -44,6 +44,21 @@ impl Db {
         planned: Option<CatalogVersion>,
         cancel: &CancelToken,
     ) -> Result<(Timestamp, Vec<ShardId>), TxnError> {
+        let responses = self.collect_from_all_nodes(request, planned, cancel).await?;
+        let ts = Timestamp(responses.iter().map(|response| response.ts).fold(0, u64::max));
+        let mut conflicting: Vec<ShardId> =
+            responses.into_iter().flat_map(|response| response.conflicting_shards).collect();
+        conflicting.sort_unstable();
+        Ok((ts, conflicting))
+    }
+
+    /// Like [`Db::ask_all_nodes`], but returns the response of each node.
+    pub(super) async fn collect_from_all_nodes(
+        &self,
+        request: &NodeRequest,
+        planned: Option<CatalogVersion>,
+        cancel: &CancelToken,
+    ) -> Result<Vec<NodeResponse>, TxnError> {
         let env = self.store().env();
         let deadline = env.clock.monotonic_nanos() + RETRY_TIMEOUT.as_nanos() as u64;
         let is_partial = !request.spans.is_empty();
@@ -71,11 +86,7 @@ impl Db {
                     // Fewer requests will do next time.
                     self.shard_per_node.lock().clear();
                 }
-                let ts = Timestamp(by_node.values().map(|response| response.ts).fold(0, u64::max));
-                let mut conflicting: Vec<ShardId> =
-                    by_node.into_values().flat_map(|response| response.conflicting_shards).collect();
-                conflicting.sort_unstable();
-                return Ok((ts, conflicting));
+                return Ok(by_node.into_values().collect());
             }
             if !backoff.is_zero() {
                 unless_canceled(cancel, env.runtime.sleep(backoff)).await?;

@@ -12,6 +12,7 @@ use crate::error::{as_concurrent_update, concurrent_update_by};
 use crate::gateway::moves::following_moves;
 use crate::leaseholder::commands::read::{CHUNK_ROWS, RowCallback};
 use crate::leaseholder::commands::read_batch::PointBatch;
+use crate::rpc::convert::malformed;
 use crate::state::buffer::BufferedValue;
 use crate::state::held_locks::ObservedVersion;
 use crate::state::key_hash::{KeyHash, SlotVersion};
@@ -83,6 +84,43 @@ impl Txn {
             }
         }
         Ok(keys.len())
+    }
+
+    /// Returns the commit timestamp of the value of each of `keys`, or `None` where the statement
+    /// sees no value or one of this transaction. The statement must have read the keys, because
+    /// this records no reads.
+    #[boxed]
+    pub async fn commit_timestamps(&mut self, keys: &[Bytes]) -> Result<Vec<Option<Timestamp>>, TxnError> {
+        let mut found = Vec::with_capacity(keys.len());
+        for (position, key) in keys.iter().enumerate() {
+            self.check_running()?;
+            self.maybe_yield(1).await;
+            found.push(match self.buffered(key).is_some() {
+                true => None,
+                false => following_moves!(self, self.commit_timestamp_once(&keys[position..]).await)?,
+            });
+        }
+        Ok(found)
+    }
+
+    /// Reads the first of `keys`, and fetches the others with it if its leaseholder is remote.
+    async fn commit_timestamp_once(&mut self, keys: &[Bytes]) -> Result<Option<Timestamp>, TxnError> {
+        let key = &keys[0][..];
+        let mut handle = self.route_to_key(key)?;
+        if self.needs_fetch(handle, key, self.current_snapshot()) {
+            handle = Box::pin(self.prefetch_points(keys, None)).await?;
+        }
+        let at = self.read_ts_for(handle, key, None).await?;
+        let TxnParts { participant, ctx, scratch, .. } = self.parts(handle);
+        let found = participant.read(&ctx, (key, KeyHash::of(key)), at, scratch).await?;
+        if at.is_zero() {
+            self.adopt_snapshot(handle, found.read_ts)?;
+        }
+        match found.exists && !found.is_own {
+            // The leaseholder's release is older than this field.
+            true if found.commit_ts.is_zero() => Err(malformed()),
+            is_committed => Ok(is_committed.then_some(found.commit_ts)),
+        }
     }
 
     /// Marks the following point reads and scans as speculative, or ends that. Speculative reads
@@ -355,9 +393,14 @@ impl Txn {
         let (handle, part) = self.route_scan(scan)?;
         let shard_scan = part.as_ref().unwrap_or(scan);
         let at = self.read_ts_for(handle, &shard_scan.start, Some(&shard_scan.end)).await?;
-        let TxnParts { participant, ctx, buffer, .. } = self.parts(handle);
-        let ScanResult { rows, mut resume, read_ts } =
-            participant.scan(&ctx, shard_scan, at, buffer, row).await?;
+        let ScanResult { rows, mut resume, read_ts } = match self.scan_read_ahead(handle, shard_scan, at, row)
+        {
+            Some(result) => result,
+            None => {
+                let TxnParts { participant, ctx, buffer, .. } = self.parts(handle);
+                participant.scan(&ctx, shard_scan, at, buffer, row).await?
+            }
+        };
         if at.is_zero() {
             self.adopt_snapshot(handle, read_ts)?;
         }

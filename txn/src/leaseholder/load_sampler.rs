@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use crate::leaseholder::Leaseholder;
 use crate::rpc::{NodeId, RequestBody};
+use crate::state::buffer::BufferedValue;
 use crate::state::commit::KeyWrite;
 use crate::state::held_locks::HeldLock;
 use crate::state::read_set::ReadSet;
@@ -101,7 +102,11 @@ impl Leaseholder {
         if self.store.is_alone() || !self.load_sampler.count() {
             return;
         }
-        let written = writes.iter().step_by(writes.len() / MAX_SAMPLED_KEYS + 1).map(|write| &write.key[..]);
+        // A split at the key of a log entry would separate it from its anchor.
+        let versions = writes
+            .iter()
+            .filter(|write| !matches!(write.values.last(), Some((_, BufferedValue::LogEntry(_)))));
+        let written = versions.step_by(writes.len() / MAX_SAMPLED_KEYS + 1).map(|write| &write.key[..]);
         let locked = locks.iter().filter(|lock| lock.observed.is_some()).map(|lock| &lock.key[..]);
         let points = (0..reads.point_count()).map(|index| reads.point(index)).chain(reads.referenced());
         let spans = reads.spans().iter().map(|(start, _)| &start[..]);

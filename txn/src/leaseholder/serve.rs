@@ -457,13 +457,18 @@ impl Leaseholder {
             let written = intents.map(|intents| self.visible_intent(intents, key)).transpose()?.flatten();
             let hash = KeyHash::of(key);
             let point = if let Some(written) = written {
-                GetResult { value: written.value().cloned(), slot_version: 0, is_own: true }
+                GetResult { value: written.value().cloned(), is_own: true, ..GetResult::default() }
             } else if points.is_skip_locked_scan && self.is_skipped(key, hash, read_ts) {
                 GetResult::default()
             } else {
                 let read = self.read_point(key, hash, read_ts, own, cancel, &mut value).await?;
                 let value = read.exists.then(|| Bytes::copy_from_slice(&value));
-                GetResult { value, slot_version: read.slot_version.0, is_own: false }
+                GetResult {
+                    value,
+                    slot_version: read.slot_version.0,
+                    is_own: false,
+                    commit_ts: read.commit_ts.0,
+                }
             };
             bytes += point.value.as_ref().map_or(0, Bytes::len) + ROW_OVERHEAD;
             if bytes > MAX_RESPONSE_BYTES && !found.is_empty() {

@@ -87,15 +87,14 @@ impl From<Vec<LockEntry>> for LockList {
             bytes += lock.key.len() + LISTED_OVERHEAD;
             bytes <= MAX_LISTED_BYTES
         });
-        let listed = fitting.map(|LockEntry { key, requester, strength, granted }| ListedLock {
-            key,
-            owner: requester.owner,
-            session: requester.session,
-            node: requester.node,
-            strength: strength.to_wire(),
-            granted,
-        });
-        LockList { locks: listed.collect() }
+        LockList { locks: fitting.map(ListedLock::from).collect() }
+    }
+}
+
+impl From<LockEntry> for ListedLock {
+    fn from(LockEntry { key, requester, strength, granted }: LockEntry) -> ListedLock {
+        let Requester { owner, session, node } = requester;
+        ListedLock { key, owner, session, node, strength: strength.to_wire(), granted }
     }
 }
 
@@ -147,7 +146,7 @@ impl Write {
     pub fn new(key: &Bytes, values: &Values, last_only: bool) -> Write {
         let skipped = if last_only { values.len() - 1 } else { 0 };
         let values = values[skipped..].iter();
-        let values = values.map(|(seq, value)| ProvisionalValue { seq: *seq, value: value.value().cloned() });
+        let values = values.map(|(seq, value)| value.to_provisional(*seq));
         Write { key: key.clone(), values: values.collect(), is_new: false }
     }
 }
@@ -167,8 +166,9 @@ pub fn decode_writes(
         let lock = locks.find(&key, hash);
         let values: Values = values
             .into_iter()
-            .map(|ProvisionalValue { seq, value }| {
-                (seq, value.map_or(BufferedValue::Deleted, BufferedValue::Value))
+            .map(|ProvisionalValue { seq, value, log_entry }| match log_entry {
+                Some(entry) => (seq, BufferedValue::LogEntry(entry)),
+                None => (seq, value.map_or(BufferedValue::Deleted, BufferedValue::Value)),
             })
             .collect();
         if values.is_empty() && !allow_lock_only {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use cairn_kv::mvcc::SeqNum;
+use cairn_kv::mvcc::{ProvisionalValue, SeqNum};
 use smallvec::SmallVec;
 
 use crate::state::key_hash::KeyHash;
@@ -18,6 +18,8 @@ use crate::state::key_hash::KeyHash;
 pub enum BufferedValue {
     Value(Bytes),
     Deleted,
+    /// An entry of the transaction's [change log](crate::Txn::append_log). Reads see a deletion.
+    LogEntry(Bytes),
 }
 
 impl BufferedValue {
@@ -25,8 +27,22 @@ impl BufferedValue {
     pub fn value(&self) -> Option<&Bytes> {
         match self {
             BufferedValue::Value(value) => Some(value),
-            BufferedValue::Deleted => None,
+            BufferedValue::Deleted | BufferedValue::LogEntry(_) => None,
         }
+    }
+
+    /// Returns the size of the value or log entry.
+    pub fn stored_bytes(&self) -> usize {
+        match self {
+            BufferedValue::Value(bytes) | BufferedValue::LogEntry(bytes) => bytes.len(),
+            BufferedValue::Deleted => 0,
+        }
+    }
+
+    /// Returns the form in which requests and intents hold a write with sequence number `seq`.
+    pub fn to_provisional(&self, seq: SeqNum) -> ProvisionalValue {
+        let log_entry = if let BufferedValue::LogEntry(entry) = self { Some(entry.clone()) } else { None };
+        ProvisionalValue { seq, value: self.value().cloned(), log_entry }
     }
 }
 
@@ -99,7 +115,7 @@ impl WriteBuffer {
                 let (last, old) = values.last_mut().expect("an entry has a value");
                 assert!(*last <= seq, "sequence numbers never decrease (write-sequence-numbers)");
                 if *last == seq {
-                    self.bytes -= key_len + old.value().map_or(0, Bytes::len) + ENTRY_OVERHEAD;
+                    self.bytes -= key_len + old.stored_bytes() + ENTRY_OVERHEAD;
                     *old = value;
                 } else {
                     values.push((seq, value));
@@ -109,7 +125,7 @@ impl WriteBuffer {
                             at += 1;
                         } else {
                             let (_, hidden) = values.remove(at);
-                            self.bytes -= key_len + hidden.value().map_or(0, Bytes::len) + ENTRY_OVERHEAD;
+                            self.bytes -= key_len + hidden.stored_bytes() + ENTRY_OVERHEAD;
                         }
                     }
                 }
@@ -185,7 +201,7 @@ impl WriteBuffer {
 }
 
 fn size(key: &Bytes, value: &BufferedValue) -> usize {
-    key.len() + value.value().map_or(0, Bytes::len) + ENTRY_OVERHEAD
+    key.len() + value.stored_bytes() + ENTRY_OVERHEAD
 }
 
 #[cfg(test)]

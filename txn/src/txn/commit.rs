@@ -73,6 +73,8 @@ impl Txn {
 
     async fn attempt_commit(&mut self, may_move: bool) -> Result<Timestamp, TxnError> {
         self.check_running()?;
+        self.buffer_log(true);
+        self.flush_log().await?;
         if self.statement.defers_unique_checks && self.snapshot.read_ts.is_zero() {
             return self.commit_without_snapshot().await;
         }
@@ -303,6 +305,7 @@ impl Txn {
         self.write_candidates.clear();
         self.leased.clear();
         self.buffer.take();
+        self.log = None;
         state.clear_reads();
         state.unpin();
     }

@@ -11,6 +11,7 @@
 //! - `scope`: the shards at which a READ COMMITTED snapshot is valid
 //! - `locks`: object locks and row locks
 //! - `write`: buffered writes
+//! - `log`: the change log
 //! - `savepoint`: savepoints, and deferred work that rolls back with them
 //! - `commit`: commit, restart and rollback
 //!
@@ -19,6 +20,7 @@
 
 mod commit;
 mod locks;
+mod log;
 mod participants;
 mod savepoint;
 mod scope;
@@ -52,6 +54,8 @@ use crate::state::buffer::{ReadPoints, WriteBuffer};
 use crate::{CancelToken, Db, Isolation, LockStrength, TxnError, TxnOptions};
 pub use commit::SerialPosition;
 pub(crate) use commit::new_txn_id;
+use log::ChangeLog;
+pub use log::{LogEntry, take_log_record};
 pub(crate) use participants::{ParticipantHandle, ParticipantState, Participants};
 pub use savepoint::Savepoint;
 use savepoint::{DeferredItem, PRUNE_MARKS_THRESHOLD};
@@ -104,6 +108,8 @@ pub struct Txn {
     /// them changes.
     pub(crate) read_points: ReadPoints,
     pub(crate) buffer: WriteBuffer,
+    /// Set by the first [`Txn::append_log`].
+    log: Option<Box<ChangeLog>>,
     /// Keys referenced by foreign keys that are known to exist.
     pub(crate) verified_keys: VerifiedKeys,
     /// Rows that the client has read and may go on to write ([`crate::gateway::contention_queue`]).
@@ -153,6 +159,7 @@ impl Txn {
             has_undone_writes: false,
             read_points: ReadPoints::default(),
             buffer: WriteBuffer::default(),
+            log: None,
             verified_keys: VerifiedKeys::default(),
             write_candidates: WriteCandidates::default(),
             intents: None,

@@ -129,6 +129,7 @@ impl Txn {
     /// Like [`Txn::rollback_to`], but keeps all locks.
     pub fn undo_writes(&mut self, savepoint: Savepoint) {
         self.buffer.rollback_to(savepoint.0);
+        self.log.iter_mut().for_each(|log| log.rollback_to(savepoint.0));
         self.verified_keys.clear();
         self.has_undone_writes = true;
         if let Some(intents) = &mut self.intents {

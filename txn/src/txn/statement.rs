@@ -12,6 +12,7 @@ use super::{ParticipantState, Savepoint, SnapshotScope, Txn};
 use crate::error::{concurrent_update, leaseholder_changed};
 use crate::gateway::moves::following_moves;
 use crate::gateway::participant::Participant;
+use crate::gateway::read_batch::ReadAhead;
 use crate::{Isolation, TxnError};
 
 /// The read position of a statement that continues after later statements have run, such as a
@@ -74,6 +75,7 @@ pub(crate) struct StatementState {
     pub(super) is_skip_locked_scan: bool,
     /// See [`Txn::set_speculative_reads`].
     pub(crate) reads_speculatively: bool,
+    pub(crate) read_ahead: ReadAhead,
     /// See [`Txn::defer_unique_checks`].
     pub(crate) defers_unique_checks: bool,
     /// See [`Txn::set_unrestartable`].
@@ -113,6 +115,7 @@ impl Txn {
         self.participants.iter_mut().for_each(ParticipantState::end_statement);
         self.participants.remotes_mut().for_each(|remote| remote.discard_batches());
         self.lock_prefetch = None;
+        self.statement.read_ahead = ReadAhead::default();
         (self.statement.reads_speculatively, self.statement.defers_unique_checks) = (false, false);
         self.statement.is_unrestartable = false;
         self.advance_command();

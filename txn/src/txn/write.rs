@@ -65,7 +65,9 @@ impl Txn {
     }
 
     pub fn has_writes(&self) -> bool {
-        !self.buffer.is_empty() || self.intents.is_some()
+        !self.buffer.is_empty()
+            || self.intents.is_some()
+            || self.log.as_ref().is_some_and(|log| !log.is_empty())
     }
 
     /// Keeps the transaction's writes from committing below `ts`, which must not be ahead of this

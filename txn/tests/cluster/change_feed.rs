@@ -36,7 +36,7 @@ fn counter(value: Option<&[u8]>) -> u64 {
     value.map_or(0, |value| u64::from_be_bytes(*value.first_chunk().unwrap()))
 }
 
-/// A consumer that checks that it sees each version once, with the one before it.
+/// A consumer that checks that it sees each version once.
 struct Consumer {
     checkpoint: Timestamp,
     counters: BTreeMap<Vec<u8>, u64>,
@@ -56,8 +56,7 @@ impl Consumer {
         let (db, after) = (cluster.db(node)?, self.checkpoint);
         let read = async move {
             let upto = db.next_resolved_timestamp().await?.max(after);
-            let mut reader =
-                db.read_changes(ChangeQuery { after, upto, with_old_values: true, ..ChangeQuery::default() });
+            let mut reader = db.read_changes(ChangeQuery { after, upto, ..ChangeQuery::default() });
             let mut changes = Vec::new();
             while let Some(page) = reader.next_page(&CancelToken::default()).await? {
                 changes.extend_from_slice(&page);
@@ -69,7 +68,7 @@ impl Consumer {
             let changes: Vec<_> = std::iter::from_fn(|| Change::take(&mut rest).unwrap()).collect();
             for change in changes.iter().rev() {
                 let expected = self.counters.entry(change.key.to_vec()).or_default();
-                *expected += u64::from(change.ts > after);
+                *expected += 1;
                 assert_eq!(
                     counter(change.value),
                     *expected,

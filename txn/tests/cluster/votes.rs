@@ -208,7 +208,7 @@ fn commits_stored_without_prepare_records_are_resolved() {
                 anchor: bytes("m"),
                 start_ts: ts,
                 write_ts: ts,
-                values: vec![ProvisionalValue { seq: 1, value: Some(bytes("old")) }],
+                values: vec![ProvisionalValue { seq: 1, value: Some(bytes("old")), log_entry: None }],
                 ..LockValue::default()
             };
             for (node, key, record) in [(anchor, "m", record), (other, "t", None)] {

@@ -125,3 +125,60 @@ fn batches_record_their_reads_and_no_others() {
         });
     }
 }
+
+#[test]
+fn rows_read_ahead_yield_to_own_writes_and_newer_snapshots() {
+    for config in [DbConfig::default(), small_buffer_config()] {
+        let world = World::new(5);
+        let db = world.open(config);
+        world.executor.run(async move {
+            let mut loader = begin(&db);
+            set_range(&mut loader, 0..200, "old").await;
+            loader.commit().await.expect("commit");
+            let mut reader = db.begin(options(Isolation::ReadCommitted, 1));
+            reader.begin_statement().await.expect("begin");
+            get(&mut reader, "a").await;
+            let spans = [(0, 2), (10, 12), (20, 40), (50, 52), (60, 190)];
+            let bounds = spans.map(|(start, end)| (bytes(&key(start)), bytes(&key(end))));
+            let rows = |range: std::ops::Range<usize>, value: &str| -> String {
+                range.map(|number| format!("{}={value} ", key(number))).collect()
+            };
+            reader.read_ahead(&bounds, 64).await.expect("scan");
+            set_range(&mut reader, 20..40, "own").await;
+            reader.advance_command();
+            assert_eq!(scan(&mut reader, &key(20), &key(40), false, 99).await, rows(20..40, "own"));
+            assert_eq!(scan(&mut reader, &key(0), &key(1), false, 99).await, rows(0..1, "old"));
+            assert_eq!(scan(&mut reader, &key(10), &key(12), false, 1).await, rows(10..12, "old"));
+            assert_eq!(scan(&mut reader, &key(60), &key(190), false, 999).await, rows(60..190, "old"));
+            let mut later = begin(&db);
+            set_range(&mut later, 50..52, "new").await;
+            later.commit().await.expect("commit");
+            reader.begin_substatement();
+            assert_eq!(scan(&mut reader, &key(50), &key(52), false, 99).await, rows(50..52, "new"));
+        });
+    }
+}
+
+#[test]
+fn rows_read_ahead_are_recorded_only_when_they_are_used() {
+    for (written, conflicts) in [(3, true), (21, false)] {
+        let world = World::new(6);
+        let db = world.open(DbConfig::default());
+        world.executor.run(async move {
+            let mut reader = db.begin(options(Isolation::Serializable, 1));
+            get(&mut reader, "a").await;
+            let bounds = [(0, 5), (20, 25)].map(|(start, end)| (bytes(&key(start)), bytes(&key(end))));
+            reader.read_ahead(&bounds, 64).await.expect("scan");
+            scan(&mut reader, &key(0), &key(5), false, 9).await;
+            let mut writer = db.begin(options(Isolation::Serializable, 2));
+            get(&mut writer, "other").await;
+            put(&mut writer, &key(written), "new").await;
+            writer.commit().await.expect("commit");
+            let outcome = async {
+                reader.put(bytes("other"), bytes("new")).await?;
+                reader.commit().await
+            };
+            assert_eq!(outcome.await.is_err(), conflicts, "{written}");
+        });
+    }
+}

@@ -92,6 +92,7 @@ impl Console {
             client: to_inet_and_port(address),
             server: to_inet_and_port(server),
             encryption: stream.encryption().cloned(),
+            system_user: None,
         });
         Ok((stream, Extension(HttpClient { address, connection })))
     }

@@ -89,7 +89,15 @@ fn run_page(path: &Path) -> Result<(), String> {
     let mut page = Page { terminal: Terminal::open(home.path()), ports: BTreeMap::new(), has_server: false };
     let defaults = page.replace_ports(DEFAULT_ADDRESSES);
     page.terminal.run(&defaults)?;
-    for mut block in parse_blocks(&fs::read_to_string(path).unwrap()) {
+    let text = fs::read_to_string(path).unwrap();
+    let runs_pg_dump = ["\npg_dump", "\n$ cairn migrate"].iter().any(|command| text.contains(command));
+    if path == repository_path("README.md") {
+        // Its readers have the distribution's psql, which may be older than the pinned one.
+        page.terminal.run("PATH=${PATH%%:*}:/usr/bin:$PATH")?;
+    } else if runs_pg_dump && !crate::process::has_current_clients() {
+        return Ok(());
+    }
+    for mut block in parse_blocks(&text) {
         if block.has_option("norun") {
             continue;
         }

@@ -63,6 +63,8 @@ async fn postgres_exporter_scrapes_without_error() {
     execute(&node.connect().await, &["CREATE ROLE monitor LOGIN IN ROLE pg_monitor"]).await;
     let mut exporter = Command::new("prometheus-postgres-exporter");
     exporter.arg(format!("--web.listen-address=127.0.0.1:{port}")).stdin(Stdio::null());
+    // Debian's version reads columns of `pg_stat_bgwriter` that PostgreSQL 17 removed.
+    exporter.arg("--no-collector.bgwriter");
     exporter.env(
         "DATA_SOURCE_NAME",
         format!("postgresql://monitor@127.0.0.1:{}/postgres?sslmode=disable", node.sql_port),

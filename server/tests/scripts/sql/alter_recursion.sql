@@ -8,7 +8,7 @@ CREATE VIEW cons AS SELECT relname, conname, contype, coninhcount, conislocal, c
   FROM pg_constraint JOIN pg_class c ON c.oid = conrelid
   WHERE relnamespace = 'public'::regnamespace ORDER BY 1, 2;
 
--- ONLY makes what it drops local in the children, even if they have another parent.
+-- ONLY makes a column that it drops local in the children, even if they have another parent.
 CREATE TABLE p (x int, y int, z int CONSTRAINT k CHECK (z > 0));
 CREATE TABLE q (x int, z int CONSTRAINT k CHECK (z > 0));
 CREATE TABLE c () INHERITS (p, q);

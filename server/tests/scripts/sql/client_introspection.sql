@@ -12,7 +12,6 @@ INSERT INTO numbered VALUES (1, 'a'), (-1, 'b'), (2147483647, 'c');
 SELECT count(DISTINCT ctid) FROM numbered;
 DELETE FROM numbered WHERE ctid IN (SELECT ctid FROM numbered WHERE k = 'b') RETURNING id;
 CREATE TABLE keyed (id text PRIMARY KEY);
---! differs: a text primary key does not fit into a ctid
 SELECT ctid IS NULL FROM keyed;
 SELECT xmin IS NULL FROM keyed;
 SELECT ctid;

@@ -43,9 +43,9 @@ SELECT less_pl(en, 'B'), less_pl(en COLLATE "C", 'B') FROM words WHERE id = 7 GR
 -- Case conversion.
 SELECT upper('straße' COLLATE "de-x-icu"), lower('ΟΔΟΣ' COLLATE "und-x-icu"), initcap('o''neil foo_bar éTÉ-x 1st' COLLATE "en-x-icu"), upper('i' COLLATE "tr-x-icu"), lower('I' COLLATE "tr-x-icu");
 SELECT 'I' ILIKE 'ı' COLLATE "tr-x-icu", 'I' ILIKE 'i' COLLATE "tr-x-icu", 'I' ILIKE 'i' COLLATE "en-x-icu";
---! cairn: PostgreSQL 15 lacks these collations, and libc's depend on the host
+--! cairn: libc's collations depend on the host
 SELECT upper('ß' COLLATE pg_c_utf8), upper('ß' COLLATE pg_unicode_fast), upper('ß' COLLATE "en_US.UTF-8"), lower('ΟΔΟΣ' COLLATE pg_c_utf8), lower('ΟΔΟΣ' COLLATE pg_unicode_fast), initcap('o''neil foo_bar' COLLATE pg_unicode_fast);
---! cairn: PostgreSQL 15 lacks these collations, and libc's depend on the host
+--! cairn: libc's collations depend on the host
 SELECT array_agg(plain ORDER BY plain COLLATE "en_US.UTF-8"), array_agg(plain ORDER BY plain COLLATE unicode), array_agg(plain ORDER BY plain COLLATE pg_c_utf8) FROM words;
 
 -- Indexes answer only the conditions that their collation decides.
@@ -74,6 +74,7 @@ ALTER TABLE parts ATTACH PARTITION other DEFAULT;
 
 -- Definitions.
 CREATE COLLATION numbers (provider = icu, locale = 'en-u-kn');
+--! differs: the locale is stored as it was written
 CREATE COLLATION phonebook (provider = icu, locale = 'de@collation=phonebook');
 CREATE COLLATION upper_first (provider = icu, locale = 'und-u-kf-upper');
 CREATE COLLATION french FROM "fr-CA-x-icu";
@@ -104,7 +105,7 @@ ALTER COLLATION digits SET SCHEMA hidden;
 ALTER COLLATION hidden.digits REFRESH VERSION;
 COMMENT ON COLLATION hidden.digits IS 'natural order';
 SELECT min(a), min(b), min(c), min(c::label), (SELECT min(c) FROM sorted), pg_get_viewdef('sorted'), pg_get_indexdef('labels_c_idx'::regclass) FROM labels;
-SELECT collprovider, collisdeterministic, collencoding, collcollate, colliculocale, pg_collation_is_visible(oid), obj_description(oid, 'pg_collation'), collversion = pg_collation_actual_version(oid) FROM pg_collation WHERE collname = 'digits';
+SELECT collprovider, collisdeterministic, collencoding, collcollate, colllocale, pg_collation_is_visible(oid), obj_description(oid, 'pg_collation'), collversion = pg_collation_actual_version(oid) FROM pg_collation WHERE collname = 'digits';
 CREATE TABLE copied (LIKE labels INCLUDING ALL);
 CREATE TABLE selected AS SELECT b, c COLLATE french FROM labels;
 SELECT table_name, column_name, collation_schema, collation_name FROM information_schema.columns WHERE table_name IN ('copied', 'selected', 'sorted') ORDER BY 1, 2;

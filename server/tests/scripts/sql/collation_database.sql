@@ -2,7 +2,7 @@
 CREATE DATABASE english TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'en-US' LOCALE 'C';
 CREATE DATABASE bad TEMPLATE template0 LOCALE 'nowhere';
 CREATE DATABASE bad TEMPLATE template0 LOCALE_PROVIDER icu;
-SELECT datlocprovider, datcollate, daticulocale, datcollversion = pg_database_collation_actual_version(oid) FROM pg_database WHERE datname = 'english';
+SELECT datlocprovider, datcollate, datlocale, datcollversion = pg_database_collation_actual_version(oid) FROM pg_database WHERE datname = 'english';
 SELECT 'a' < 'B';
 --! session english@english
 SELECT 'a' < 'B';

@@ -1,5 +1,6 @@
 -- Collations under which different strings are equal.
 CREATE COLLATION ci (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+--! differs: the locale is stored as it was written
 CREATE COLLATION base (provider = icu, locale = '@colStrength=primary', deterministic = false);
 SELECT 'a' = 'A' COLLATE ci, 'a' = 'ä' COLLATE ci, 'a' = 'Ä' COLLATE base, 'ß' = 'ss' COLLATE base, 'a' < 'A' COLLATE ci;
 CREATE TABLE t (id int PRIMARY KEY, x text COLLATE ci, y text, tags text[] COLLATE ci);
@@ -14,16 +15,17 @@ SELECT count(DISTINCT x), count(DISTINCT y), count(DISTINCT y COLLATE ci), count
 SELECT DISTINCT x FROM t ORDER BY x;
 SELECT DISTINCT ON (x) id FROM t ORDER BY x, id DESC;
 SELECT id, rank() OVER (ORDER BY x), count(*) OVER (PARTITION BY x) FROM t ORDER BY x, id DESC;
---! differs: PostgreSQL 15 filters before the window function, which changes the count
 SELECT n FROM (SELECT x, count(*) OVER (PARTITION BY x) AS n FROM t) AS s WHERE x = 'abc' COLLATE "C";
 SELECT id FROM t WHERE id IN (SELECT id FROM t ORDER BY x FETCH FIRST 1 ROW WITH TIES) ORDER BY id;
 SELECT cardinality(ARRAY(SELECT x FROM t UNION SELECT 'DEF' UNION SELECT 'ghi')), cardinality(ARRAY(SELECT x FROM t INTERSECT SELECT 'DEF')), ARRAY(SELECT x FROM t EXCEPT SELECT 'aBC' ORDER BY 1);
 SELECT (SELECT count(*) FROM t a JOIN t b USING (x)), (SELECT count(*) FROM t a FULL JOIN t b ON a.x = b.y), (SELECT count(*) FROM t a JOIN t b ON a.x = b.y WHERE b.y = 'abc');
 SELECT x IN (SELECT upper(y) FROM t WHERE id < 4), (x, 1) IN (SELECT upper(y), 1 FROM t WHERE id < 4), x >= ALL (SELECT 'DEF') FROM t ORDER BY id;
 SELECT id FROM t WHERE x IN (SELECT y FROM t WHERE id < 3) AND (x, 1) IN (SELECT upper(y), 1 FROM t) ORDER BY id;
+--! differs: not supported under a nondeterministic collation
 SELECT count(*) FROM t WHERE x LIKE 'a%';
 SELECT count(*) FROM t WHERE x ILIKE 'a%';
 SELECT count(*) FROM t WHERE x SIMILAR TO 'a%';
+--! differs: not supported under a nondeterministic collation
 SELECT count(*) FROM t WHERE strpos(x, 'a') > 0;
 SELECT count(*) FROM t WHERE starts_with(x, 'a');
 SELECT count(*) FROM t WHERE substring(x FROM 'a') IS NULL;
@@ -54,16 +56,12 @@ DELETE FROM users WHERE name = 'ann' COLLATE "C";
 DELETE FROM users WHERE name = 'é';
 SELECT * FROM posts;
 CREATE TABLE notes (author text REFERENCES users);
-INSERT INTO notes VALUES ('ANN');
-DELETE FROM users;
 CREATE TABLE exact (k text PRIMARY KEY);
-CREATE TABLE loose (k text COLLATE ci REFERENCES exact ON DELETE CASCADE);
-INSERT INTO exact VALUES ('a'), ('A');
-INSERT INTO loose VALUES ('a'), ('A');
-SELECT count(*) FROM loose LEFT JOIN exact USING (k);
-DELETE FROM exact WHERE k = 'a';
---! differs: PostgreSQL 15 also deletes the row that references 'A'
-SELECT * FROM loose;
+CREATE TABLE loose (k text COLLATE ci REFERENCES exact);
+CREATE TABLE loose (k text REFERENCES exact);
+ALTER TABLE exact ALTER k TYPE text COLLATE ci;
+DROP TABLE loose;
+INSERT INTO exact VALUES ('A');
 ALTER TABLE exact ALTER k TYPE text COLLATE ci;
 INSERT INTO exact VALUES ('a');
 CREATE TABLE late (k text COLLATE ci UNIQUE DEFERRABLE);

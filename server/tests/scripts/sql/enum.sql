@@ -26,7 +26,7 @@ SELECT * FROM person WHERE m = 'ok'::text;
 SELECT * FROM person WHERE m = 3;
 SELECT m::text, m || '!', length(m::text), upper(m::text) FROM person WHERE name = 'a';
 SELECT concat(m, past), format('%s %L', m, m), coalesce(m, 'sad') FROM person ORDER BY name;
-SELECT min(m), max(m), count(m), count(DISTINCT m), array_agg(m) FROM person WHERE m IS NOT NULL AND name <> 'd';
+SELECT min(m), max(m), count(m), count(DISTINCT m), array_agg(m ORDER BY m DESC) FROM person WHERE m IS NOT NULL AND name <> 'd';
 SELECT m, count(*) FROM person GROUP BY m ORDER BY m;
 SELECT a.name, b.name FROM person a JOIN person b USING (m) ORDER BY 1, 2;
 SELECT CASE WHEN m = 'ok' THEN 'sad' ELSE m END FROM person ORDER BY name;

@@ -53,6 +53,8 @@ CREATE TABLE mine (m mood);
 -- A superuser refreshes a materialized view that the guest owns.
 CREATE TABLE orders (command text);
 CREATE FUNCTION obey(command text) RETURNS text LANGUAGE plpgsql AS $$ BEGIN EXECUTE command; RETURN current_user; END $$;
+-- PostgreSQL names a function in errors as it did in its first call, which in REFRESH is qualified.
+SELECT obey('SELECT 1');
 CREATE MATERIALIZED VIEW obeyed AS SELECT obey(command) FROM orders;
 CREATE TABLE bait (id int);
 CREATE TABLE caught (who text);

@@ -39,6 +39,8 @@ BEGIN
 END $$;
 CREATE TABLE notes (id int PRIMARY KEY, said text, digits int GENERATED ALWAYS AS (digit_sum(said)) STORED);
 INSERT INTO notes VALUES (1, '4711'), (2, 'bank of the west'), (3, 'route 66 stop here');
+-- PostgreSQL names a function in errors as it did in its first call, which in DDL is qualified.
+SELECT number_or_null('1'), initials('a b');
 CREATE UNIQUE INDEX notes_number ON notes (number_or_null(said));
 CREATE INDEX notes_initials ON notes (initials(said)) WHERE digit_sum(said) < 4;
 INSERT INTO notes VALUES (4, '04711');
@@ -64,7 +66,7 @@ EXCEPTION WHEN OTHERS THEN
 END $$;
 CREATE TABLE parts (n int, part text GENERATED ALWAYS AS (checked(n)) STORED);
 INSERT INTO parts VALUES (0), (5) RETURNING *;
-CREATE FUNCTION looked_up(n int) RETURNS bigint IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT count(*) FROM notes); END';
+CREATE FUNCTION looked_up(n int) RETURNS bigint IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT count(*) FROM public.notes); END';
 --! differs: index maintenance cannot read tables
 CREATE INDEX ON parts (looked_up(n));
 CREATE FUNCTION due(n int) RETURNS date IMMUTABLE LANGUAGE sql AS 'SELECT current_date + n';

@@ -1,4 +1,4 @@
--- The whole row of any relation except a join alias is NULL where an outer join found none.
+-- The whole row of any relation is NULL where an outer join found none.
 CREATE TABLE o AS SELECT generate_series(1, 3) AS a;
 CREATE TABLE i AS SELECT generate_series(10, 20, 10) AS b;
 CREATE VIEW v AS SELECT 1 AS x, NULL::int AS y;

@@ -50,7 +50,6 @@ INSERT INTO of_bob VALUES (1), (3);
 RESET ROLE;
 DELETE FROM above WHERE id = 1;
 UPDATE above SET id = 4 WHERE id = 2;
---! differs: AFTER triggers run as the role that queued them, as in PostgreSQL 18
 SELECT * FROM told ORDER BY 1, 2, 3;
 -- The trigger cannot switch to the other role, and the caller's role is unchanged afterwards.
 CREATE OR REPLACE FUNCTION tell() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN SET ROLE postgres; RETURN OLD; END $$;

@@ -19,6 +19,7 @@ SELECT * FROM pg_publication_tables ORDER BY 1, 2, 3;
 SELECT prrelid::regclass::text, pg_get_expr(prqual, prrelid), prattrs FROM pg_publication_rel ORDER BY 1, 2;
 SELECT pnnspid::regnamespace FROM pg_publication_namespace;
 SELECT relid::regclass::text, attrs, pg_get_expr(qual, relid) FROM pg_get_publication_tables('p') ORDER BY 1;
+SELECT pubname, relid::regclass::text, attrs FROM (SELECT (pg_get_publication_tables(VARIADIC array_agg(pubname::text))).* FROM pg_publication WHERE pubname IN ('p', 'q')) t JOIN pg_publication p ON p.oid = pubid ORDER BY 1, 2;
 SELECT pg_get_replica_identity_index('t'), pg_get_replica_identity_index('child'), pg_relation_is_publishable('scratch');
 COMMENT ON PUBLICATION p IS 'orders';
 SELECT obj_description(oid, 'pg_publication') FROM pg_publication WHERE pubname = 'p';
@@ -30,7 +31,10 @@ CREATE PUBLICATION bad FOR TABLE v;
 CREATE PUBLICATION bad FOR TABLE scratch;
 CREATE PUBLICATION bad FOR TABLES IN SCHEMA pg_catalog;
 CREATE PUBLICATION bad FOR TABLE t (id, id);
-CREATE PUBLICATION bad FOR TABLE t (g);
+--! differs: generated columns cannot be published
+CREATE PUBLICATION computed FOR TABLE t (g);
+--! differs: generated columns cannot be published
+DROP PUBLICATION computed;
 CREATE PUBLICATION bad FOR TABLE t (missing);
 CREATE PUBLICATION bad FOR TABLE t, t WHERE (id > 1);
 CREATE PUBLICATION bad FOR TABLE t WHERE (pg_is_in_recovery());

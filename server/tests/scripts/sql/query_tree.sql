@@ -136,4 +136,5 @@ SELECT a FROM wanted w WHERE EXISTS (SELECT FROM offered o WHERE o.a = w.a AND n
 SELECT a FROM wanted w WHERE NOT EXISTS (SELECT FROM offered o WHERE o.a = w.a AND (SELECT noted(o.a)));
 TABLE calls;
 SELECT count(*) FROM offered o WHERE a + 0 = ANY (SELECT o.a FROM wanted WHERE noted(0));
+--! differs: the subquery runs for each outer row, where PostgreSQL turns it into a join
 SELECT count(*) FROM calls WHERE a = 0;

@@ -37,7 +37,7 @@ SELECT has_parameter_privilege('postgres', 'work_mem', 'SET WITH GRANT OPTION'),
 SELECT has_parameter_privilege('work_mem', 'SELECT');
 SELECT has_parameter_privilege('nobody', 'work_mem', 'SET');
 RESET ROLE;
-SELECT name FROM pg_settings WHERE context = 'superuser' AND name NOT LIKE '%.%' AND name <> 'extension_destdir' ORDER BY 1;
+SELECT name FROM pg_settings WHERE context = 'superuser' AND name NOT LIKE '%.%' AND name <> 'output_plugin_libraries' ORDER BY 1;
 SELECT name, context, boot_val FROM pg_settings WHERE name IN ('autovacuum', 'autovacuum_analyze_threshold', 'default_transaction_isolation') ORDER BY 1;
 SET autovacuum = on;
 ALTER ROLE limited SET autovacuum = on;

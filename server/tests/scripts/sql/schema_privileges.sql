@@ -118,7 +118,8 @@ LOCK closed;
 ALTER SEQUENCE counter CACHE 2;
 --! session other
 SET ROLE ann;
-SET lock_timeout = '5s';
+SET lock_timeout = '1s';
+--! differs: PostgreSQL waits for the lock before it checks the grant option
 GRANT SELECT ON closed TO PUBLIC;
 ALTER SEQUENCE counter CACHE 3;
 --! session main

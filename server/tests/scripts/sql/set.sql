@@ -82,7 +82,7 @@ SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL READ UNCOMMITTED, REA
 SHOW transaction_isolation;
 SHOW transaction_read_only;
 SHOW transaction_deferrable;
-SELECT name, setting FROM pg_settings WHERE name LIKE 'transaction%' AND name <> 'transaction_timeout' ORDER BY name;
+SELECT name, setting FROM pg_settings WHERE name LIKE 'transaction%' AND name <> 'transaction_buffers' ORDER BY name;
 BEGIN ISOLATION LEVEL SERIALIZABLE, READ WRITE, NOT DEFERRABLE;
 SELECT current_setting('transaction_isolation'), current_setting('transaction_read_only');
 COMMIT AND CHAIN;

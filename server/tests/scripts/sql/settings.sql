@@ -39,9 +39,7 @@ SET jit = on;
 SET lc_time = 'en_US.UTF-8';
 --! differs: only one value is supported
 SET quote_all_identifiers = on;
---! differs: commits are durable
 SET synchronous_commit = off;
---! differs: commits are durable
 SET synchronous_commit = 0;
 SET synchronous_commit = sometimes;
 SET synchronous_commit = yes;

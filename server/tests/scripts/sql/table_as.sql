@@ -15,6 +15,14 @@ INSERT INTO l2 (a, b, c) VALUES (1, 'q', 0);
 INSERT INTO l2 (a, c) VALUES (1, 1) RETURNING *;
 CREATE TABLE l5 (LIKE nosuch);
 CREATE TABLE l5 (a int, LIKE t);
+-- A copied key is never merged with another one.
+CREATE TABLE twice (a int PRIMARY KEY);
+ALTER TABLE twice ADD UNIQUE (a);
+ALTER TABLE twice ADD UNIQUE (a);
+CREATE TABLE twice_copy (LIKE twice INCLUDING ALL, UNIQUE (a), UNIQUE (a));
+SELECT conname FROM pg_constraint WHERE conrelid = 'twice_copy'::regclass ORDER BY conname;
+DROP TABLE twice, twice_copy;
+
 -- OF.
 CREATE TYPE ct AS (p int, q varchar(5));
 CREATE TABLE o1 OF ct;

@@ -54,7 +54,7 @@ DROP FUNCTION number_of(color);
 -- The catalog.
 SELECT castsource::regtype, casttarget::regtype, castfunc::regprocedure, castcontext, castmethod FROM pg_cast WHERE oid >= 16384 ORDER BY castsource::regtype::text, casttarget::regtype::text;
 COMMENT ON CAST (int AS color) IS 'by number';
-COMMENT ON CAST (int AS bytea) IS 'nothing';
+COMMENT ON CAST (int AS uuid) IS 'nothing';
 SELECT description FROM pg_description WHERE classoid = 'pg_cast'::regclass AND objoid >= 16384;
 CREATE ROLE cast_tester;
 SET ROLE cast_tester;
@@ -64,7 +64,7 @@ DROP ROLE cast_tester;
 -- Dependencies on a cast's function and types.
 DROP FUNCTION color_of(int);
 DROP CAST (int AS int8);
-DROP CAST (int AS bytea);
+DROP CAST (int AS uuid);
 DROP CAST IF EXISTS (text AS money_of);
 DROP CAST IF EXISTS (text AS point);
 DROP FUNCTION color_of(int) CASCADE;

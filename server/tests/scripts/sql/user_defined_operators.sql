@@ -59,6 +59,7 @@ SELECT * FROM v ORDER BY a;
 ALTER OPERATOR s.<~> (int, int) SET (restrict = none, join = none);
 SELECT oprrest, oprjoin FROM pg_operator WHERE oprname = '<~>' AND oprnamespace = 's'::regnamespace;
 ALTER OPERATOR s.<~> (int, int) SET (restrict = contsel);
+--! differs: changing the commutator is not supported
 ALTER OPERATOR s.<~> (int, int) SET (commutator = <~>);
 ALTER OPERATOR s.<~> (int, int) SET (nosuch = x);
 DROP OPERATOR <~> (int, int);

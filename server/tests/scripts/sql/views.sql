@@ -300,3 +300,8 @@ SELECT relname FROM pg_stat_user_tables WHERE relname LIKE 'worded%' ORDER BY 1;
 SELECT relname, indexrelname FROM pg_stat_user_indexes WHERE relname LIKE 'worded%';
 ALTER VIEW worded_kept ALTER COLUMN x TYPE text;
 ALTER TABLE worded_kept ALTER COLUMN x TYPE text;
+-- A view over one relation qualifies only the sort keys that an output column would capture.
+CREATE TABLE pair (a int, b int);
+CREATE VIEW swapped AS SELECT DISTINCT ON (pair.a) a AS b, max(b) AS a FROM pair GROUP BY pair.a ORDER BY pair.a;
+CREATE VIEW enclosed AS (SELECT a, (SELECT b) AS c FROM pair);
+SELECT pg_get_viewdef('swapped'), pg_get_viewdef('enclosed');

@@ -11,6 +11,7 @@ use prost::Message;
 
 use super::{corrupt, decode, decode_part, encode, encode_part};
 use crate::dependency::{self, Part};
+use crate::descriptor::constraint::FIRST_DERIVED_OID;
 use crate::proto::{StoredColumn, StoredExpression, StoredIndexColumn, StoredPart, StoredTable, StoredView};
 use crate::{Descriptor, FIRST_USER_OID};
 
@@ -25,6 +26,8 @@ impl Renumbering {
         if let Some(table) = object.as_table() {
             all.extend(table.indexes.iter().map(|index| index.id));
             all.extend(table.checks.iter().map(|check| check.id));
+            let not_nulls = table.not_null_constraints().map(|(_, constraint)| constraint.id);
+            all.extend(not_nulls.filter(|id| *id < FIRST_DERIVED_OID));
             all.extend(table.foreign_keys.iter().map(|key| key.id));
             all.extend(table.triggers.iter().map(|trigger| trigger.id));
             all.extend(table.policies.iter().map(|policy| policy.id));
@@ -74,6 +77,9 @@ impl Renumbering {
         stored.operator.iter_mut().for_each(|operator| operator.renumber(self));
         stored.cast.iter_mut().for_each(|cast| cast.renumber(self));
         let mut copy = decode(&stored.encode_to_vec())?;
+        if let Some(table) = copy.as_table_mut() {
+            table.renumber_derived_constraints();
+        }
         let columns = copy.as_table_mut().into_iter().flat_map(|table| &mut table.columns);
         for missing in columns.filter_map(|column| column.missing.as_mut()) {
             *missing = self.map_value(missing);
@@ -190,7 +196,7 @@ impl Renumbering {
 
     pub(super) fn map_column(&self, column: &mut StoredColumn) {
         self.map_oids([&mut column.type_oid, &mut column.array_or_element, &mut column.domain]);
-        self.map_oid(&mut column.collation_oid);
+        self.map_oids([&mut column.collation_oid, &mut column.not_null_id]);
         column.default_text.iter_mut().for_each(|text| self.map_text(text));
         column.generated.iter_mut().for_each(|generated| self.map_expression(generated));
     }

@@ -1,20 +1,24 @@
 //! The PostgreSQL extensions that Cairn has built in.
 //!
-//! Their functions are always available, in every database and under every schema name. CREATE
-//! EXTENSION only creates a descriptor that records the extension and its schema, because clients
-//! query `pg_extension` and pg_dump restores from it.
+//! CREATE EXTENSION creates a descriptor that records the extension and its schema, because clients
+//! query `pg_extension` and pg_dump restores from it. Types, and the functions that an
+//! [`Extension`] lists, are always available, in every database and under every schema name. A
+//! function that names its extension itself exists only where that is installed, so it cannot take
+//! over the calls of a core operator or of a user's function elsewhere.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_sql_expr::func::routine_by_oid;
+use cairn_sql_expr::func::{function_by_oid, lookup_function, routine_by_oid};
 use cairn_sql_parser::parse::lex;
 use cairn_sql_types::{Oid, Repr, TypeKind, type_by_name};
 
 use crate::dependency::{ObjectRef, Part};
 use crate::object_index::ObjectKey;
+use crate::operator_class::extension_of_class;
+use crate::read_set::{Lookup, record};
 use crate::tree::{Definition, Expr, Form, Function};
-use crate::{Catalog, Descriptor, IndexColumn, IndexMethod, ObjectHeader, TableDesc};
+use crate::{Catalog, Descriptor, IndexColumn, IndexMethod, ObjectHeader, TableDesc, TypeDesc};
 
 /// The descriptor of an installed extension. Its name identifies the [`Extension`].
 #[derive(Clone, Debug)]
@@ -36,6 +40,30 @@ pub struct Extension {
     views: &'static [&'static str],
 }
 
+/// A domain that CREATE EXTENSION creates. It is an ordinary type in the extension's schema, but
+/// can be moved or dropped only with the extension, so its name identifies it.
+#[derive(Debug)]
+pub struct ExtensionDomain {
+    pub name: &'static str,
+    pub base: TypeKind,
+    /// The name and condition of each CHECK constraint. `@extschema@` stands for the schema.
+    pub checks: &'static [(&'static str, &'static str)],
+}
+
+/// The domain of `earthdistance`: a point on the surface of the Earth.
+static EARTH: ExtensionDomain = ExtensionDomain {
+    name: "earth",
+    base: TypeKind::Cube,
+    checks: &[
+        ("not_point", "cube_is_point(VALUE)"),
+        ("not_3d", "cube_dim(VALUE) <= 3"),
+        (
+            "on_surface",
+            "abs(cube_distance(VALUE, '(0)'::pg_catalog.cube) / @extschema@.earth() - '1'::float8) < '1e-6'::float8",
+        ),
+    ],
+};
+
 /// The extension that is installed in every database from the start.
 pub static BUILT_IN: Extension = Extension {
     name: "plpgsql",
@@ -46,7 +74,7 @@ pub static BUILT_IN: Extension = Extension {
 };
 
 /// The extensions that CREATE EXTENSION accepts.
-pub static AVAILABLE: [Extension; 12] = [
+pub static AVAILABLE: [Extension; 16] = [
     Extension {
         name: "btree_gin",
         version: "1.3",
@@ -56,14 +84,14 @@ pub static AVAILABLE: [Extension; 12] = [
     },
     Extension {
         name: "btree_gist",
-        version: "1.7",
+        version: "1.8",
         comment: "support for indexing common datatypes in GiST",
         functions: &[],
         views: &[],
     },
     Extension {
         name: "citext",
-        version: "1.6",
+        version: "1.8",
         comment: "data type for case-insensitive character strings",
         functions: &["citext_"],
         views: &[],
@@ -83,8 +111,22 @@ pub static AVAILABLE: [Extension; 12] = [
         views: &["citus_shards", "pg_dist_partition"],
     },
     Extension {
+        name: "cube",
+        version: "1.5",
+        comment: "data type for multidimensional cubes",
+        functions: &[],
+        views: &[],
+    },
+    Extension {
+        name: "earthdistance",
+        version: "1.2",
+        comment: "calculate great-circle distances on the surface of the Earth",
+        functions: &[],
+        views: &[],
+    },
+    Extension {
         name: "fuzzystrmatch",
-        version: "1.1",
+        version: "1.2",
         comment: "determine similarities and distance between strings",
         functions: &["soundex", "text_soundex", "difference", "levenshtein", "levenshtein_less_equal"],
         views: &[],
@@ -117,8 +159,22 @@ pub static AVAILABLE: [Extension; 12] = [
         views: &[],
     },
     Extension {
+        name: "intarray",
+        version: "1.5",
+        comment: "functions, operators, and index support for 1-D arrays of integers",
+        functions: &[],
+        views: &[],
+    },
+    Extension {
+        name: "ltree",
+        version: "1.3",
+        comment: "data type for hierarchical tree-like structures",
+        functions: &[],
+        views: &[],
+    },
+    Extension {
         name: "pg_stat_statements",
-        version: "1.10",
+        version: "1.12",
         comment: "track planning and execution statistics of all SQL statements executed",
         functions: &["pg_stat_statements_reset"],
         views: &["pg_stat_statements", "pg_stat_statements_info"],
@@ -132,7 +188,7 @@ pub static AVAILABLE: [Extension; 12] = [
     },
     Extension {
         name: "pgcrypto",
-        version: "1.3",
+        version: "1.4",
         comment: "cryptographic functions",
         functions: &["digest", "hmac", "crypt", "gen_salt", "gen_random_bytes", "gen_random_uuid"],
         views: &[],
@@ -235,8 +291,20 @@ impl Extension {
         AVAILABLE.iter().find(|extension| extension.name == name)
     }
 
+    /// Returns the name of the extension that must be installed before this one.
+    pub fn requires(&self) -> Option<&'static str> {
+        (self.name == "earthdistance").then_some("cube")
+    }
+
+    pub fn domain(&self) -> Option<&'static ExtensionDomain> {
+        (self.name == "earthdistance").then_some(&EARTH)
+    }
+
     /// Finds the extension that provides a function.
     pub fn of_function(name: &str) -> Option<&'static Extension> {
+        if let Some(extension) = lookup_function(name).first().and_then(|function| function.extension) {
+            return Extension::named(extension);
+        }
         // `gen_random_uuid` is also a core function of PostgreSQL.
         AVAILABLE
             .iter()
@@ -252,6 +320,12 @@ impl Extension {
                 let routine = &routine.definition;
                 let types = routine.args.iter().map(|arg| arg.ty.kind).chain([routine.result.ty.kind]);
                 used.extend(types.map(|kind| (Part::Whole, self.has_type(kind))));
+            }
+            Descriptor::Extension(other) => {
+                used.push((
+                    Part::Whole,
+                    Extension::named(&other.name).and_then(Extension::requires) == Some(self.name),
+                ));
             }
             Descriptor::Type(ty) => {
                 used.extend(ty.domain().map(|domain| (Part::Whole, self.has_type(domain.base.kind))));
@@ -318,10 +392,13 @@ impl Extension {
         let kind = key.ty(table).kind;
         let is_scalar = !kind.is_array()
             && !matches!(kind.repr(), Repr::Range | Repr::Multirange)
-            && !matches!(kind, TypeKind::Jsonb | TypeKind::TsVector | TypeKind::Hstore);
+            && !matches!(
+                kind,
+                TypeKind::Jsonb | TypeKind::TsVector | TypeKind::Hstore | TypeKind::Ltree | TypeKind::Cube
+            );
         match (self.name, key.opclass.as_deref()) {
-            ("pg_trgm", Some(class)) => class.ends_with("_trgm_ops"),
             ("vector", _) => method.is_vector(),
+            (_, Some(class)) => extension_of_class(class) == Some(self.name),
             ("btree_gist", None) => method == IndexMethod::Gist && is_scalar,
             ("btree_gin", None) => method == IndexMethod::Gin && is_scalar,
             _ => false,
@@ -335,6 +412,7 @@ impl Extension {
         let mut uses = |expr: &Expr| match expr.form.call().map(|call| call.function) {
             Some(Function::BuiltIn(oid)) => {
                 routine_by_oid(oid).is_some_and(|routine| is_member(routine.name()))
+                    || function_by_oid(oid).is_some_and(|function| function.extension == Some(self.name))
             }
             _ => {
                 matches!(expr.form, Form::Const(_) | Form::Cast(_))
@@ -383,7 +461,20 @@ pub(crate) fn is_unsupported_function(name: &str) -> bool {
 impl Catalog {
     /// Returns the installed extensions in OID order.
     pub fn extensions(&self) -> impl Iterator<Item = &Arc<ExtensionDesc>> {
-        self.objects_with(ObjectKey::Auxiliary).filter_map(Descriptor::as_extension)
+        record(|| Lookup::Extensions);
+        self.unrecorded_between(ObjectKey::Auxiliary, ObjectKey::Auxiliary)
+            .filter_map(Descriptor::as_extension)
+    }
+
+    /// Returns the domain of an installed extension.
+    pub fn extension_domain(&self, name: &str) -> Option<&Arc<TypeDesc>> {
+        let domain = Extension::named(name)?.domain()?;
+        self.find_type(self.extensions().find(|found| found.name == name)?.schema, domain.name)
+    }
+
+    /// Returns the extension whose domain a type is.
+    pub fn extension_of_domain(&self, ty: &TypeDesc) -> Option<&Arc<ExtensionDesc>> {
+        self.extensions().find(|found| self.extension_domain(&found.name).is_some_and(|own| own.id == ty.id))
     }
 
     /// Returns the objects in the current database that use an extension's types, functions or

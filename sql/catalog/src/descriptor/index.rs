@@ -80,6 +80,8 @@ pub struct IndexColumn {
     /// The operator class, if it is not the default. The pattern classes sort bytewise. In an
     /// inverted index, it determines which terms are extracted.
     pub opclass: Option<String>,
+    /// The parameters of the operator class, such as `siglen=32`. They have no effect.
+    pub class_options: Vec<String>,
     /// The WITH operator of an exclusion constraint. `Equal` in all other indexes.
     pub exclusion_op: ExclusionOp,
 }
@@ -89,9 +91,15 @@ pub const JSONB_PATH_OPS: &str = "jsonb_path_ops";
 /// The trigram operator class, for pattern matching on text.
 pub const TRIGRAM_OPS: &str = "gin_trgm_ops";
 /// GiST operator classes that Cairn implements as inverted indexes, like GIN. Such an index always
-/// records its operator class explicitly. The first two are the defaults for their types.
-pub const INVERTED_GIST_OPS: [&str; 5] =
-    ["tsvector_ops", "gist_hstore_ops", "gist_trgm_ops", "gist__int_ops", "gist__intbig_ops"];
+/// records its operator class explicitly. The first four are the defaults for their types.
+pub const INVERTED_GIST_OPS: [&str; 6] = [
+    "tsvector_ops",
+    "gist_hstore_ops",
+    "gist__int_ops",
+    "gist__ltree_ops",
+    "gist_trgm_ops",
+    "gist__intbig_ops",
+];
 
 /// The source of a key column's value.
 #[derive(Clone, Debug, PartialEq)]
@@ -180,6 +188,7 @@ impl IndexColumn {
             collation,
             collator: Collator::default(),
             opclass,
+            class_options: Vec::new(),
             exclusion_op: ExclusionOp::Equal,
         }
     }
@@ -187,7 +196,7 @@ impl IndexColumn {
     /// Returns the operator class to show in an index definition, or `None` if it is the type's
     /// default.
     pub fn explicit_opclass(&self) -> Option<&str> {
-        self.opclass.as_deref().filter(|class| !INVERTED_GIST_OPS[..2].contains(class))
+        self.opclass.as_deref().filter(|class| !INVERTED_GIST_OPS[..4].contains(class))
     }
 
     /// Returns the position of the table column, or `None` for an expression.

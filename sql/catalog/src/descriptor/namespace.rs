@@ -47,6 +47,8 @@ pub struct DatabaseDesc {
     /// The comment on extension `plpgsql`, which has no descriptor. `None` means the default
     /// comment; an empty string means no comment.
     pub plpgsql_comment: Option<String>,
+    /// Maintained by the replication slots.
+    pub log_level: crate::change_log::LogLevel,
     /// Event triggers, sorted by name.
     pub event_triggers: Vec<EventTriggerDesc>,
     /// ALTER DEFAULT PRIVILEGES for objects that will be created in the database.
@@ -74,6 +76,7 @@ impl DatabaseDesc {
             subscriptions: Vec::new(),
             settings: Vec::new(),
             plpgsql_comment: None,
+            log_level: Default::default(),
             event_triggers: Vec::new(),
             default_privileges: Vec::new(),
         }

@@ -10,7 +10,7 @@ use cairn_sql_types::{Oid, SqlError, SqlState};
 use crate::dependency::{Dependency, ObjectRef, Part};
 use crate::{Catalog, DescriptorKind, IndexDesc, ObjectHeader, ReplicaIdentity, RowExpression, TableDesc};
 
-pub use crate::proto::{PublishedActions, Truncations};
+pub use crate::proto::PublishedActions;
 
 /// A row of `pg_publication`, with its members.
 #[derive(Clone, Debug)]

@@ -31,6 +31,9 @@ pub struct RowExpression {
     /// Hashes of what the results of those bodies depended on. Not stored, and cleared when the
     /// table is published: from then on, other sessions see the key and cannot alter its meaning.
     pub body_facts: Arc<[u64]>,
+    /// True for the expression of a virtual generated column. Readers evaluate it, and rows hold
+    /// NULL in that column.
+    pub is_virtual: bool,
     /// The bound expression. It also refers to columns by attribute number.
     bound: Arc<OnceLock<Scalar>>,
 }
@@ -41,7 +44,7 @@ impl PartialEq for RowExpression {
             (Some(bound), Some(other)) => bound.is_same(other),
             _ => Definition::is_same(&self.text, &other.text),
         };
-        is_same && self.ty == other.ty
+        is_same && self.ty == other.ty && self.is_virtual == other.is_virtual
     }
 }
 
@@ -54,6 +57,7 @@ impl RowExpression {
             columns,
             body_objects: Arc::default(),
             body_facts: Arc::default(),
+            is_virtual: false,
             bound: Arc::default(),
         }
     }
@@ -96,6 +100,7 @@ impl RowExpression {
         RowExpression {
             body_objects: self.body_objects.clone(),
             body_facts: self.body_facts.clone(),
+            is_virtual: self.is_virtual,
             ..RowExpression::new(text, self.ty, columns.collect())
         }
     }

@@ -16,11 +16,11 @@ use cairn_txn::sequence::{Block, MOVED, Operation, Sequence, Version};
 use cairn_txn::{Db, Txn, TxnOptions};
 use parking_lot::Mutex;
 
-use crate::SequenceDesc;
 use crate::counter::retry_after;
 use crate::rowenc::ids;
 use crate::store::system_key;
 use crate::tree::{Call, Constant, Definition, Expr, Form, Function};
+use crate::{ObjectHeader, SequenceDesc};
 
 pub use cairn_txn::sequence::SequenceState;
 
@@ -181,6 +181,15 @@ pub fn nextval(sequence: Oid) -> String {
         Call::new(Function::BuiltIn(BuiltinRoutine::Scalar(function.expect("nextval is built in")).oid()));
     let argument = Expr::leaf(Form::Const(Constant::Text(sequence.to_string())), TypeKind::Regclass);
     Definition::of_expr(Expr::new(Form::Call(call), vec![argument], TypeKind::Int8)).encode()
+}
+
+impl ObjectHeader {
+    /// Builds the 42809 error for a relation that is used as a sequence but is none.
+    pub fn not_a_sequence(&self) -> SqlError {
+        let message = format!("cannot open relation \"{}\"", self.name);
+        SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
+            .detail(format!("This operation is not supported for {}s.", self.kind.noun()))
+    }
 }
 
 impl SequenceDesc {

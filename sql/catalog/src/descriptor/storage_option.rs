@@ -10,7 +10,7 @@ use crate::TableDesc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OptionTarget {
     Table,
-    /// An index, with the name of its access method.
+    /// An index or one of its columns, with the name of the access method or operator class.
     Index(&'static str),
     Column,
 }
@@ -26,6 +26,7 @@ enum OptionType {
 }
 
 const INT_MAX: i64 = i32::MAX as i64;
+const SIGNATURE_BYTES: OptionType = OptionType::Integer(1, 2024);
 const FACTOR: OptionType = OptionType::Real(0.0, 100.0);
 /// The type of the `n_distinct` column options.
 const DISTINCT: OptionType = OptionType::Real(-1.0, f64::MAX);
@@ -62,7 +63,7 @@ const TABLE_OPTIONS: &[(&str, OptionType)] = &[
     ("vacuum_truncate", OptionType::Bool),
 ];
 
-/// PostgreSQL's storage parameters for indexes, by access method.
+/// PostgreSQL's storage parameters for indexes, by access method or operator class.
 const INDEX_OPTIONS: &[(&str, &str, OptionType)] = &[
     ("btree", "fillfactor", OptionType::Integer(10, 100)),
     ("btree", "deduplicate_items", OptionType::Bool),
@@ -71,6 +72,13 @@ const INDEX_OPTIONS: &[(&str, &str, OptionType)] = &[
     ("brin", "autosummarize", OptionType::Bool),
     ("gist", "fillfactor", OptionType::Integer(10, 100)),
     ("gist", "buffering", OptionType::Auto),
+    ("gist__int_ops", "numranges", OptionType::Integer(1, 252)),
+    ("gist__intbig_ops", "siglen", SIGNATURE_BYTES),
+    ("gist__ltree_ops", "siglen", SIGNATURE_BYTES),
+    ("gist_hstore_ops", "siglen", SIGNATURE_BYTES),
+    ("gist_ltree_ops", "siglen", OptionType::Integer(4, 2024)),
+    ("gist_trgm_ops", "siglen", SIGNATURE_BYTES),
+    ("tsvector_ops", "siglen", SIGNATURE_BYTES),
     ("spgist", "fillfactor", OptionType::Integer(10, 100)),
     ("gin", "fastupdate", OptionType::Bool),
     ("gin", "gin_pending_list_limit", OptionType::Integer(64, INT_MAX)),

@@ -72,7 +72,7 @@ impl TypeDesc {
 
     /// Returns the id by which `Part::Constraint` refers to the domain constraint with this name.
     pub fn find_constraint(&self, name: &str) -> Option<Oid> {
-        (1..).zip(&self.domain()?.checks).find(|(_, check)| check.name == name).map(|(id, _)| id)
+        self.domain()?.constraints().find(|(_, other)| *other == name).map(|(id, _)| id)
     }
 
     /// Returns the definition if this is a domain.

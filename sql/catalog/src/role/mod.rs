@@ -5,7 +5,7 @@
 
 mod verifier;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use cairn_kv::Timestamp;
@@ -19,8 +19,9 @@ pub use verifier::{InvalidVerifier, SALT_BYTES, Verifier};
 
 use crate::proto::{StoredMembership, StoredRole};
 
-/// Newest format of a stored role that this binary reads.
-const FORMAT: u32 = 1;
+/// Newest format of a stored role that this binary reads. Format 2 is used only for memberships
+/// that format 1 cannot represent.
+const FORMAT: u32 = 2;
 
 /// Id of the row of the role table whose `settings` are the cluster settings (ALTER SYSTEM). It is
 /// not a role. Storing it there gives it the same versioning and propagation as role settings.
@@ -33,9 +34,9 @@ pub struct Role {
     pub name: String,
     /// SUPERUSER.
     pub is_superuser: bool,
-    /// INHERIT: has the privileges of the roles that it is a member of, without SET ROLE.
+    /// INHERIT: the default for [`Membership::inherits`].
     pub inherits: bool,
-    /// CREATEROLE: may create and alter roles that are not superusers.
+    /// CREATEROLE: may create roles, and alter and drop those for which it has the ADMIN option.
     pub creates_roles: bool,
     /// CREATEDB.
     pub creates_databases: bool,
@@ -53,8 +54,8 @@ pub struct Role {
     pub password: Option<Verifier>,
     /// Password expiry in microseconds since 2000-01-01.
     pub valid_until: Option<i64>,
-    /// The roles that it is a member of, by OID.
-    pub member_of: BTreeMap<Oid, Membership>,
+    /// Its memberships in other roles, at most one for each role and grantor.
+    pub member_of: Vec<Membership>,
     /// Default settings of its sessions, as names and values.
     pub settings: Vec<(String, String)>,
     pub comment: Option<String>,
@@ -63,9 +64,22 @@ pub struct Role {
 /// A role's membership in another role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Membership {
+    pub role: Oid,
+    /// The bootstrap superuser, or a role that has the ADMIN option on `role`.
     pub grantor: Oid,
     /// WITH ADMIN OPTION: may grant the membership to others.
     pub is_admin: bool,
+    /// WITH INHERIT TRUE: has the privileges of `role` without SET ROLE.
+    pub inherits: bool,
+    /// WITH SET TRUE: may SET ROLE to `role`.
+    pub can_set: bool,
+}
+
+impl Membership {
+    /// Creates a membership in `role` that the bootstrap superuser grants with INHERIT and SET.
+    pub fn new(role: Oid) -> Membership {
+        Membership { role, grantor: oids::POSTGRES_ROLE, is_admin: false, inherits: true, can_set: true }
+    }
 }
 
 impl Role {
@@ -85,7 +99,7 @@ impl Role {
             connection_limit: -1,
             password: None,
             valid_until: None,
-            member_of: BTreeMap::new(),
+            member_of: Vec::new(),
             settings: Vec::new(),
             comment: None,
         }
@@ -109,15 +123,25 @@ impl Role {
         self.valid_until.is_some_and(|end| end < unix_micros as i64 - EPOCH_UNIX_MICROS)
     }
 
+    /// Returns the oldest format that can represent the role.
+    pub fn required_format(&self) -> u32 {
+        let mut roles = BTreeSet::new();
+        let is_plain =
+            |own: &Membership| own.inherits == self.inherits && own.can_set && roles.insert(own.role);
+        if self.member_of.iter().all(is_plain) { 1 } else { FORMAT }
+    }
+
     /// Encodes the role for storage.
     pub fn encode(&self) -> Vec<u8> {
-        let member_of = self.member_of.iter().map(|(role, membership)| StoredMembership {
-            role: *role,
+        let member_of = self.member_of.iter().map(|membership| StoredMembership {
+            role: membership.role,
             grantor: membership.grantor,
             is_admin: membership.is_admin,
+            inherits: Some(membership.inherits),
+            cannot_set: !membership.can_set,
         });
         let stored = StoredRole {
-            format: FORMAT,
+            format: self.required_format(),
             id: self.id,
             name: self.name.clone(),
             is_superuser: self.is_superuser,
@@ -154,10 +178,13 @@ impl Role {
         // An old row does not say whether the role has lost LOGIN, but a password implies that.
         let is_disabled = stored.is_disabled.unwrap_or(!stored.can_login && stored.password.is_some());
         let password = stored.password.map(|text| text.parse()).transpose();
-        let member_of = stored
-            .member_of
-            .into_iter()
-            .map(|stored| (stored.role, Membership { grantor: stored.grantor, is_admin: stored.is_admin }));
+        let member_of = stored.member_of.iter().map(|own| Membership {
+            role: own.role,
+            grantor: if own.inherits.is_some() { own.grantor } else { oids::POSTGRES_ROLE },
+            is_admin: own.is_admin,
+            inherits: own.inherits.unwrap_or(stored.inherits),
+            can_set: !own.cannot_set,
+        });
         Ok(Role {
             id: stored.id,
             name: stored.name,
@@ -184,8 +211,8 @@ impl Role {
     }
 }
 
-/// PostgreSQL's predefined roles. The three for server files and programs grant nothing in Cairn.
-const PREDEFINED: [(Oid, &str); 14] = [
+/// The predefined roles. `docs/operations/privileges.md` lists those that grant nothing in Cairn.
+const PREDEFINED: [(Oid, &str); 18] = [
     (oids::DATABASE_OWNER, "pg_database_owner"),
     (oids::READ_ALL_DATA, "pg_read_all_data"),
     (oids::WRITE_ALL_DATA, "pg_write_all_data"),
@@ -195,6 +222,10 @@ const PREDEFINED: [(Oid, &str); 14] = [
     (oids::SCAN_TABLES, "pg_stat_scan_tables"),
     (oids::SIGNAL_BACKEND, "pg_signal_backend"),
     (oids::CHECKPOINT, "pg_checkpoint"),
+    (oids::MAINTAIN, "pg_maintain"),
+    (4550, "pg_use_reserved_connections"),
+    (6304, "pg_create_subscription"),
+    (6392, "pg_signal_autovacuum_worker"),
     (4569, "pg_read_server_files"),
     (4570, "pg_write_server_files"),
     (4571, "pg_execute_server_program"),
@@ -217,11 +248,10 @@ pub struct Roles {
 
 impl Default for Roles {
     fn default() -> Roles {
-        let membership = Membership { grantor: oids::POSTGRES_ROLE, is_admin: false };
         let monitors = [oids::READ_ALL_SETTINGS, oids::READ_ALL_STATS, oids::SCAN_TABLES];
         let predefined = PREDEFINED.iter().map(|(id, name)| {
             let of = monitors.iter().filter(|_| *id == oids::MONITOR);
-            Role { member_of: of.map(|of| (*of, membership)).collect(), ..Role::new(*id, name) }
+            Role { member_of: of.copied().map(Membership::new).collect(), ..Role::new(*id, name) }
         });
         let built_in = predefined.chain([Role::postgres()]);
         let by_id = Arc::new(built_in.map(|role| (role.id, Arc::new(role))).collect());
@@ -267,40 +297,63 @@ impl Roles {
         self.by_id == other.by_id && self.cluster == other.cluster
     }
 
-    /// Returns whether `member` is `role`, or a direct or indirect member of it.
+    /// Returns whether `member` is `role`, or a direct or indirect member of it with any options.
     pub fn is_member(&self, member: Oid, role: Oid) -> bool {
-        self.reaches(member, role, |_| true)
+        self.find_reachable(member, |_| true, |id| id == role).is_some()
     }
 
-    /// Returns whether `member` has the privileges of `role`, through a chain of roles with
-    /// INHERIT.
+    /// Returns whether `member` has the privileges of `role`, through memberships with INHERIT.
     pub fn inherits(&self, member: Oid, role: Oid) -> bool {
-        self.reaches(member, role, |through| through.inherits)
+        self.find_reachable(member, |through| through.inherits, |id| id == role).is_some()
+    }
+
+    /// Returns whether `member` may SET ROLE to `role`, through memberships with SET.
+    pub fn can_set(&self, member: Oid, role: Oid) -> bool {
+        self.find_reachable(member, |through| through.can_set, |id| id == role).is_some()
     }
 
     /// Returns whether `member`, or a role that it is a member of, was granted `role` WITH ADMIN
     /// OPTION.
     pub fn is_admin(&self, member: Oid, role: Oid) -> bool {
-        self.iter().any(|holder| {
-            holder.member_of.get(&role).is_some_and(|grant| grant.is_admin)
-                && self.is_member(member, holder.id)
-        })
+        self.find_reachable(member, |_| true, |id| self.holds_admin_option(id, role)).is_some()
     }
 
-    fn reaches(&self, member: Oid, role: Oid, through: impl Fn(&Role) -> bool) -> bool {
-        if member == role {
-            return true;
+    /// Returns the nearest role that has the ADMIN option on `role` and whose privileges `member`
+    /// has. It becomes the grantor of what `member` grants.
+    pub fn best_admin(&self, member: Oid, role: Oid) -> Option<Oid> {
+        self.find_reachable(member, |through| through.inherits, |id| self.holds_admin_option(id, role))
+    }
+
+    /// Returns all memberships, each with its member.
+    pub fn memberships(&self) -> impl Iterator<Item = (Oid, Membership)> {
+        self.iter().flat_map(|member| member.member_of.iter().map(|membership| (member.id, *membership)))
+    }
+
+    fn holds_admin_option(&self, holder: Oid, role: Oid) -> bool {
+        self.get(holder)
+            .is_some_and(|holder| holder.member_of.iter().any(|own| own.role == role && own.is_admin))
+    }
+
+    /// Searches `member` and the roles that it reaches `through` memberships, breadth first.
+    fn find_reachable(
+        &self,
+        member: Oid,
+        through: impl Fn(&Membership) -> bool,
+        is_target: impl Fn(Oid) -> bool,
+    ) -> Option<Oid> {
+        if is_target(member) {
+            return Some(member);
         }
-        let (mut seen, mut next) = (BTreeSet::from([member]), vec![member]);
-        while let Some(id) = next.pop() {
-            if id == role {
-                return true;
+        let (mut seen, mut next) = (BTreeSet::new(), VecDeque::new());
+        let mut id = member;
+        loop {
+            let memberships = self.get(id).into_iter().flat_map(|role| &role.member_of);
+            next.extend(memberships.filter(|own| through(own) && seen.insert(own.role)).map(|own| own.role));
+            id = next.pop_front()?;
+            if is_target(id) {
+                return Some(id);
             }
-            let on = self.get(id).filter(|member| through(member));
-            let of = on.into_iter().flat_map(|member| member.member_of.keys());
-            next.extend(of.filter(|id| seen.insert(**id)));
         }
-        false
     }
 }
 
@@ -340,15 +393,20 @@ pub fn check_signal(roles: &Roles, current: &Role, user: &str, terminates: bool)
         return Ok(());
     }
     let user = roles.find(user);
-    let (doing, done, what) =
-        if terminates { ("terminate", "terminated", "process") } else { ("cancel", "canceled", "query") };
-    if user.is_none_or(|user| user.is_superuser) {
-        return Err(permission_denied(format!("must be a superuser to {doing} superuser {what}")));
-    }
-    let is_member = user.is_some_and(|user| roles.is_member(current.id, user.id));
-    if !is_member && !roles.inherits(current.id, oids::SIGNAL_BACKEND) {
-        return Err(permission_denied(format!(
-            "must be a member of the role whose {what} is being {done} or member of pg_signal_backend"
+    let (verb, done, noun, nouns) = match terminates {
+        true => ("terminate", "terminated", "process", "processes"),
+        false => ("cancel", "canceled", "query", "queries"),
+    };
+    let denied = || permission_denied(format!("permission denied to {verb} {noun}"));
+    let Some(user) = user.filter(|user| !user.is_superuser) else {
+        return Err(denied().detail(format!(
+            "Only roles with the SUPERUSER attribute may {verb} {nouns} of roles with the SUPERUSER attribute."
+        )));
+    };
+    if !roles.inherits(current.id, user.id) && !roles.inherits(current.id, oids::SIGNAL_BACKEND) {
+        return Err(denied().detail(format!(
+            "Only roles with privileges of the role whose {noun} is being {done} or with privileges of the \
+             \"pg_signal_backend\" role may {verb} this {noun}."
         )));
     }
     Ok(())
@@ -366,7 +424,7 @@ mod tests {
         role.connection_limit = 0;
         role.password = Some(Verifier::new("secret", [7; SALT_BYTES]));
         role.valid_until = Some(0);
-        role.member_of.insert(10, Membership { grantor: 10, is_admin: true });
+        role.member_of.push(Membership { is_admin: true, can_set: false, ..Membership::new(10) });
         role.settings.push(("search_path".into(), "app, public".into()));
         assert_eq!(Role::decode(&role.encode()).unwrap(), role);
         assert!(Role::decode(b"\xff").is_err());
@@ -375,13 +433,12 @@ mod tests {
     #[test]
     fn membership_is_transitive() {
         let mut roles = Roles::default();
-        let membership = Membership { grantor: oids::POSTGRES_ROLE, is_admin: false };
         // Each level has 2 roles that are members of both roles of the next level, which gives 2^40
         // paths to the last.
         for id in 100..180 {
             let mut role = Role::new(id, &format!("r{id}"));
             let above = id / 2 * 2 + 2;
-            role.member_of = [above, above + 1].map(|above| (above, membership)).into();
+            role.member_of = [above, above + 1].map(Membership::new).into();
             roles.put(Arc::new(role));
         }
         assert!(roles.is_member(100, 179) && roles.is_member(100, 100));

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use cairn_kv::encoding::{self, Direction};
 use cairn_sql_expr::func::contrib::pg_trgm::{Trigram, like_pattern_trigrams, trigram_sequence};
+use cairn_sql_expr::func::index_support::{Candidates, IndexSupport};
 use cairn_sql_types::hstore::{Hstore, Pair};
 use cairn_sql_types::jsonb::{self, JsonbRef, JsonbValue};
 use cairn_sql_types::key::put_key;
@@ -92,6 +93,8 @@ pub enum SearchStrategy {
     Like,
     /// `~~*` (ILIKE).
     ILike,
+    /// An operator that describes its own search, in arrays with this element type.
+    Supported(&'static IndexSupport, TypeKind),
 }
 
 impl SearchStrategy {
@@ -130,6 +133,7 @@ impl SearchStrategy {
             SearchStrategy::PathExists => "@?",
             SearchStrategy::Like => "~~",
             SearchStrategy::ILike => "~~*",
+            SearchStrategy::Supported(support, _) => support.symbol,
         }
     }
 }
@@ -224,9 +228,7 @@ pub(super) fn for_each_term(value: &Datum, term_kind: TermKind, found: &mut dyn 
                 found(&pair_term(pair));
             }
         }
-        Datum::Text(document) => {
-            text_search::stored_lexemes(document).for_each(|lexeme| found_string(WORD, &lexeme.word));
-        }
+        Datum::TsVector(document) => document.lexemes().for_each(|lexeme| found_string(WORD, lexeme.word())),
         _ => {}
     }
 }
@@ -329,6 +331,15 @@ impl TermSearch {
     pub fn new(value: &Datum, kind: TypeKind, strategy: SearchStrategy) -> TermSearch {
         let mut search = match (strategy, value) {
             (_, Datum::Null) => return TermSearch::default(),
+            (SearchStrategy::Supported(support, element), _) => {
+                let (items, needs_all) = match (support.candidates)(value) {
+                    Candidates::AllElements(items) => (items, true),
+                    Candidates::AnyElement(items) => (items, false),
+                    Candidates::All | Candidates::Keys(_) => (Vec::new(), true),
+                };
+                let terms = items.iter().map(|item| element_term(item, element)).collect();
+                TermSearch { terms, needs_all, is_exact: false }
+            }
             (SearchStrategy::Matches, Datum::Text(query)) => match text_search::parse_query_cached(query) {
                 Ok(Some(query)) => TermSearch::for_text_query(&query),
                 _ => return TermSearch::default(),

@@ -463,6 +463,7 @@ impl IndexLayout {
             |part: &InvertedColumn| match part.column.map(|column| (&old[column], &new[column])) {
                 Some((Datum::Jsonb(old), Datum::Jsonb(new))) => old.as_bytes() == new.as_bytes(),
                 Some((Datum::Text(old), Datum::Text(new))) => old == new,
+                Some((Datum::TsVector(old), Datum::TsVector(new))) => old == new,
                 Some((old, new)) => old.is_null() && new.is_null(),
                 None => false,
             };

@@ -74,6 +74,8 @@ pub mod ids {
     pub const TABLE_STATISTICS: u32 = 9;
     /// Replication slots, by ID. Slots and jobs take their IDs from one counter.
     pub const REPLICATION_SLOTS: u32 = 150;
+    /// Has no rows. Its prefix anchors the [change logs](crate::change_log) that no row does.
+    pub const CHANGE_LOGS: u32 = 151;
     /// The progress of subscriptions, by OID.
     pub const SUBSCRIPTION_STATES: u32 = 130;
     /// The tables of subscriptions. The subscription's OID is the high half of the ID.

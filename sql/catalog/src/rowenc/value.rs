@@ -13,6 +13,7 @@ use cairn_sql_types::bits::Bits;
 use cairn_sql_types::jsonb::Jsonb;
 use cairn_sql_types::network::Inet;
 use cairn_sql_types::numeric::Numeric;
+use cairn_sql_types::tsvector::BinaryTsVector;
 use cairn_sql_types::{
     Array, Datum, Interval, Record, Repr, Result, SqlError, SqlState, TypeKind, range, text_repr,
 };
@@ -79,6 +80,7 @@ pub(super) fn put_variable(datum: &Datum, out: &mut Vec<u8>) -> Result<()> {
         Datum::Text(v) => out.extend_from_slice(v.as_bytes()),
         Datum::Bytea(v) => out.extend_from_slice(v),
         Datum::Jsonb(v) => out.extend_from_slice(v.as_bytes()),
+        Datum::TsVector(v) => out.extend_from_slice(v.as_bytes()),
         Datum::Inet(v) => out.extend_from_slice(&v.to_bytes()),
         Datum::MacAddr(v) => out.extend_from_slice(v),
         Datum::Bits(v) => v.write_binary(out),
@@ -223,6 +225,9 @@ pub fn decode_datum(bytes: &[u8], kind: TypeKind) -> Result<Datum> {
         Repr::Jsonb => {
             Datum::Jsonb(Jsonb::from_stored(bytes).ok_or_else(|| bad_row("a jsonb is malformed"))?)
         }
+        Repr::TsVector => Datum::TsVector(
+            BinaryTsVector::from_stored(bytes).ok_or_else(|| bad_row("a tsvector is malformed"))?,
+        ),
         Repr::Bytea => Datum::Bytea(bytes.into()),
         Repr::Numeric => Datum::Numeric(Arc::new(decode_numeric(bytes)?)),
         Repr::Record => Datum::Record(Arc::new(decode_record(bytes)?)),
@@ -406,6 +411,7 @@ pub(super) fn borrow_encoded(datum: &Datum) -> Option<&[u8]> {
         Datum::Text(text) => Some(text.as_bytes()),
         Datum::Bytea(bytes) => Some(bytes),
         Datum::Jsonb(document) => Some(document.as_bytes()),
+        Datum::TsVector(document) => Some(document.as_bytes()),
         _ => None,
     }
 }

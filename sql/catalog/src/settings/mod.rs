@@ -12,6 +12,7 @@
 mod cluster;
 mod definition;
 mod optimizer_rule;
+mod tcp;
 mod value;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,13 +30,14 @@ use hashbrown::HashMap;
 use crate::role::permission_denied;
 use crate::system::SettingEntry;
 use crate::unsupported;
-use definition::{DEFINITIONS, LEVELS, SettingKind};
+use definition::{AFFECTS_PLANS, DEFINITIONS, LEVELS, SettingKind};
 pub use value::split_names;
 use value::{ParsedSetting, parse, parse_with_previous, time_zone};
 
 pub use cluster::bootstrap;
 pub use definition::SettingContext;
 pub use optimizer_rule::{OptimizerRule, OptimizerRules};
+pub use tcp::TcpOptions;
 pub use value::parse_bool;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -437,6 +439,17 @@ impl Settings {
         })
     }
 
+    /// Returns the settings that affect plans and do not have their built-in default, for
+    /// `EXPLAIN (SETTINGS)`.
+    pub fn modified_for_planning(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        AFFECTS_PLANS.iter().filter_map(|name| {
+            let (definition, value) = (&DEFINITIONS[position(name)], &self.current.builtin[position(name)]);
+            let is_default =
+                parse(definition, definition.default, true).is_ok_and(|default| default == *value);
+            (!is_default).then_some((*name, &*value.text))
+        })
+    }
+
     /// Returns PostgreSQL's name for the origin of the session value at `index`.
     fn source(&self, index: usize) -> &'static str {
         let is_cluster_setting =
@@ -573,11 +586,12 @@ static DEFAULTS: LazyLock<Arc<SettingValues>> = LazyLock::new(|| {
 static POSITIONS: LazyLock<HashMap<&'static str, usize>> =
     LazyLock::new(|| DEFINITIONS.iter().enumerate().map(|(position, d)| (d.name, position)).collect());
 
-/// Settings that are read for every message or transaction.
-const FREQUENT: [&str; 14] = [
+/// Settings that are read for every message, statement or transaction.
+const FREQUENT: [&str; 17] = [
     "plan_cache_mode",
     "cairn.retry_conflicts",
     "statement_timeout",
+    "transaction_timeout",
     "idle_session_timeout",
     "idle_in_transaction_session_timeout",
     "lock_timeout",
@@ -589,6 +603,8 @@ const FREQUENT: [&str; 14] = [
     "log_lock_waits",
     "log_min_duration_statement",
     "log_statement",
+    "work_mem",
+    "temp_file_limit",
 ];
 
 /// Looks up a name in [`POSITIONS`]. For a frequent setting the compiler resolves the comparison,

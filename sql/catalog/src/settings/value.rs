@@ -76,11 +76,15 @@ pub fn parse_with_previous(
                 return Err(SqlError::new(
                     SqlState::INVALID_PARAMETER_VALUE,
                     format!(
-                        "{number}{unit} is outside the valid range for parameter \"{name}\" ({min} .. {max})"
+                        "{number}{unit} is outside the valid range for parameter \"{name}\" ({min}{unit} .. {max}{unit})"
                     ),
                 ));
             }
-            value(&format_number(number, unit), number)
+            match super::tcp::effective_value(name, number) {
+                // PostgreSQL shows these without a unit.
+                Some(number) => value(&number.to_string(), number),
+                None => value(&format_number(number, unit), number),
+            }
         }
         SettingKind::Real(max) => match text.trim().parse::<f64>() {
             Ok(number) if (0.0..=max).contains(&number) => value(&number.to_string(), 0),
@@ -136,8 +140,6 @@ pub fn parse_with_previous(
             let number = |text: &str| text.trim().parse::<f64>().ok();
             let same = text.eq_ignore_ascii_case(only)
                 || parse_bool(text).is_some_and(|v| (if v { "on" } else { "off" }) == only)
-                // Zero selects the default.
-                || name.starts_with("tcp_keepalives_") && text == "0"
                 || number(only).is_some_and(|v| number(text) == Some(v));
             if same {
                 return value(only, 0);

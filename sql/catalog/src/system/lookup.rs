@@ -46,7 +46,8 @@ impl SystemView {
             "pg_class" => &[("oid", Oid), ("relname", Name), ("relnamespace", Schema)],
             "pg_type" => &[("oid", Oid), ("typname", Name), ("typnamespace", Schema)],
             "pg_attribute" => &[("attrelid", Oid)],
-            "pg_attrdef" => &[("adrelid", Oid)],
+            "pg_attrdef" => &[("oid", Oid), ("adrelid", Oid)],
+            "pg_depend" => &[("objid", Oid), ("refobjid", Oid)],
             "pg_index" => &[("indrelid", Oid), ("indexrelid", Oid)],
             "pg_constraint" => &[("conrelid", Oid), ("connamespace", Schema)],
             "pg_trigger" => &[("tgrelid", Oid)],
@@ -69,12 +70,6 @@ impl SystemView {
     pub fn lookup_kind(&self, position: usize) -> Option<LookupKind> {
         let mut columns = self.lookup_columns().iter();
         columns.find(|(name, _)| *name == self.columns[position].0).map(|(_, kind)| *kind)
-    }
-
-    /// Returns whether a scan of the columns at `positions` may omit rows that it does not need.
-    pub fn supports_lookups(&self, positions: &[usize]) -> bool {
-        // Defaults have no stored OIDs, and are numbered through all tables.
-        self.name != "pg_attrdef" || positions.iter().all(|position| self.columns[*position].0 != "oid")
     }
 
     /// Returns the scope of a scan that requires one value in each column at `positions`.

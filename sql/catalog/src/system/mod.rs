@@ -26,7 +26,7 @@ use crate::dependency::Part;
 use crate::descriptor::namespace;
 use crate::descriptor::subscription::SubscriptionEntry;
 use crate::privilege::Privileges;
-use crate::replication_slot::ReplicationSlot;
+use crate::replication_slot::{ReplicationSlot, SlotLag};
 use crate::role::{Roles, permission_denied};
 use crate::rowenc::bucket::IndexStorage;
 use crate::settings::SettingInfo;
@@ -35,7 +35,7 @@ use crate::{
     RoutineDesc, SchemaDesc, SequenceDesc, TableDesc, TableStats, TypeDesc, oids,
 };
 
-pub use view_cache::{CachedView, MAX_PARTIAL_BUILDS, SystemViewCache};
+pub use view_cache::{CachedView, CatalogCacheBudget, MAX_PARTIAL_BUILDS, SystemViewCache};
 
 #[derive(Debug)]
 pub struct SystemView {
@@ -157,6 +157,8 @@ impl SystemView {
     pub fn check_access(&self, source: &dyn CatalogSource) -> Result<()> {
         let kind = match self.name {
             "pg_authid" | "pg_largeobject" => "table",
+            // It shows nothing that `pg_replication_slots` hides.
+            "replication_slots" => return Ok(()),
             _ if self.schema == inspect::SCHEMA => "table",
             "pg_shadow" => "view",
             _ => return Ok(()),
@@ -272,6 +274,8 @@ pub struct PreparedEntry {
     pub prepared: i64,
     /// OIDs of the parameter types.
     pub parameters: Vec<Oid>,
+    /// OIDs of the result column types, if the statement returns rows.
+    pub results: Option<Vec<Oid>>,
     pub from_sql: bool,
     pub generic_plans: i64,
     pub custom_plans: i64,
@@ -444,6 +448,10 @@ pub trait CatalogSource: Send + Sync {
     /// Returns the replication slots. Only those that a live session uses have an owner.
     fn replication_slots(&self) -> &[ReplicationSlot] {
         &[]
+    }
+    /// Returns the lag of each replication slot, or `None` for one that keeps no history.
+    fn slot_lags(&self) -> Vec<Option<SlotLag>> {
+        Vec::new()
     }
     /// Returns the session's cursors.
     fn cursors(&self) -> Vec<CursorEntry> {

@@ -7,16 +7,19 @@
 //!
 //! A view that also depends on the session's *environment* (role, search path and output formats)
 //! is cached per environment. Views whose contents can change without DDL are not cached.
+//!
+//! The views of all catalog versions share one [`CatalogCacheBudget`].
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
+use cairn_kv::engine::{CacheBudget, CacheCharge};
 use cairn_sql_types::batch::{Batch, ColumnValues};
 use cairn_sql_types::{Datum, Oid};
 use parking_lot::Mutex;
 
-/// Size limit of the cache. When it would be exceeded, the whole cache is cleared.
+/// Size limit of one catalog version's cache. When it would be exceeded, that cache is cleared.
 const MAX_BYTES: usize = 32 << 20;
 
 /// Number of lookups in a view after which building and caching all its rows is the cheaper way.
@@ -28,6 +31,41 @@ pub struct CachedView {
     pub rows: Batch,
     /// For each column, the row numbers in the order of its values.
     indexes: Vec<OnceLock<Vec<u32>>>,
+    /// Covers the rows and all indexes, including those that have not been built.
+    _charge: CacheCharge,
+}
+
+/// The memory for a node's caches of catalog data, which is part of the engine's cache memory.
+pub struct CatalogCacheBudget {
+    pub bytes: CacheBudget,
+    /// The caches that may hold views. An idle session can keep an old catalog version alive, and
+    /// must not keep its memory from newer ones.
+    view_caches: Mutex<Vec<Weak<Mutex<ViewCacheState>>>>,
+}
+
+impl CatalogCacheBudget {
+    pub fn new(bytes: CacheBudget) -> CatalogCacheBudget {
+        CatalogCacheBudget { bytes, view_caches: Mutex::default() }
+    }
+
+    /// Charges `bytes`, and first discards all cached views if they do not fit. Returns `None` if
+    /// that does not help.
+    pub fn charge(&self, bytes: usize) -> Option<CacheCharge> {
+        if bytes > self.bytes.capacity() {
+            return None;
+        }
+        self.bytes.try_charge(bytes).or_else(|| {
+            let caches = std::mem::take(&mut *self.view_caches.lock());
+            caches.iter().filter_map(Weak::upgrade).for_each(|cache| cache.lock().clear());
+            self.bytes.try_charge(bytes)
+        })
+    }
+
+    fn register(&self, cache: &Arc<Mutex<ViewCacheState>>) {
+        let (mut caches, cache) = (self.view_caches.lock(), Arc::downgrade(cache));
+        caches.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&cache));
+        caches.push(cache);
+    }
 }
 
 impl CachedView {
@@ -60,7 +98,7 @@ impl CachedView {
 /// same for all sessions. A clone starts empty, because the catalog is cloned only in order to
 /// change it.
 #[derive(Debug, Default)]
-pub struct SystemViewCache(Mutex<ViewCacheState>);
+pub struct SystemViewCache(Arc<Mutex<ViewCacheState>>);
 
 #[derive(Debug, Default)]
 struct ViewCacheState {
@@ -69,6 +107,13 @@ struct ViewCacheState {
     views: BTreeMap<(Oid, Option<Arc<str>>), Arc<CachedView>>,
     /// The number of lookups in each view that missed the cache.
     lookups: BTreeMap<Oid, usize>,
+}
+
+impl ViewCacheState {
+    fn clear(&mut self) {
+        self.views.clear();
+        self.bytes = 0;
+    }
 }
 
 impl Clone for SystemViewCache {
@@ -103,20 +148,30 @@ impl SystemViewCache {
         *lookups > 0
     }
 
-    /// Caches the contents of a view, unless they alone exceed the size limit.
-    pub fn put(&self, view: Oid, environment: Option<Arc<str>>, rows: Batch) {
+    /// Caches the contents of a view, unless they alone exceed the size limit or the budget.
+    pub fn put(&self, view: Oid, environment: Option<Arc<str>>, rows: Batch, budget: &CatalogCacheBudget) {
         // A session can make up any number of environments, of any length.
         let key_bytes = environment.as_ref().map_or(0, |environment| environment.len());
-        let (bytes, mut cache) = (rows.memory() + key_bytes, self.0.lock());
-        if cache.bytes + bytes > MAX_BYTES {
-            cache.views.clear();
-            cache.bytes = 0;
+        let columns = rows.columns.iter().map(|column| column.values());
+        let indexable =
+            columns.filter(|values| matches!(values, ColumnValues::U32(_) | ColumnValues::Text(_)));
+        let bytes = rows.memory() + indexable.count() * rows.rows * size_of::<u32>() + key_bytes;
+        if bytes > MAX_BYTES {
+            return;
         }
+        // Charging may lock this cache.
+        let Some(charge) = budget.charge(bytes) else { return };
         let indexes = rows.columns.iter().map(|_| OnceLock::new()).collect();
-        let rows = Arc::new(CachedView { rows, indexes });
-        if bytes <= MAX_BYTES && cache.views.insert((view, environment), rows).is_none() {
+        let rows = Arc::new(CachedView { rows, indexes, _charge: charge });
+        let mut cache = self.0.lock();
+        if cache.bytes + bytes > MAX_BYTES {
+            cache.clear();
+        }
+        if cache.views.insert((view, environment), rows).is_none() {
             cache.bytes += bytes;
         }
+        drop(cache);
+        budget.register(&self.0);
     }
 }
 
@@ -133,14 +188,15 @@ mod tests {
             Batch::new(vec![Arc::new(column)], count)
         };
         let (cache, [ann, bob]) = (SystemViewCache::default(), ["ann", "bob"].map(Arc::<str>::from));
+        let budget = CatalogCacheBudget::new(CacheBudget::new(usize::MAX));
         let count = |view, environment| cache.get(view, environment).map(|view| view.rows.rows);
-        cache.put(1, None, rows(1));
-        cache.put(2, Some(ann.clone()), rows(2));
+        cache.put(1, None, rows(1), &budget);
+        cache.put(2, Some(ann.clone()), rows(2), &budget);
         assert_eq!([count(1, &ann), count(1, &bob)], [Some(1); 2]);
         assert_eq!([count(2, &ann), count(2, &bob), count(3, &ann)], [Some(2), None, None]);
-        cache.put(3, None, rows(MAX_BYTES / 8));
+        cache.put(3, None, rows(MAX_BYTES / 8), &budget);
         assert_eq!([count(1, &ann), count(3, &ann)], [None, Some(MAX_BYTES / 8)]);
-        cache.put(4, None, rows(MAX_BYTES / 8 + 1));
+        cache.put(4, None, rows(MAX_BYTES / 8 + 1), &budget);
         assert_eq!(count(4, &ann), None);
         assert!(cache.clone().get(3, &ann).is_none());
     }

@@ -66,6 +66,8 @@ pub enum Form {
     },
     /// `GROUPING(...)` of a query.
     Grouping(Id),
+    /// `MERGE_ACTION()`, in the RETURNING list of MERGE.
+    MergeAction,
     /// An argument in named notation, with its place among the written arguments.
     Named(String, usize),
     /// An omitted argument. That of a built-in function has its value as the operand. That of a

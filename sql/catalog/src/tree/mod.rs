@@ -52,6 +52,9 @@ pub const CTID_ATTNUM: i16 = -1;
 pub const XMIN_ATTNUM: i16 = -2;
 pub const XMAX_ATTNUM: i16 = -4;
 
+/// The number of `cairn_commit_timestamp`, a system column that PostgreSQL lacks.
+pub const COMMIT_TIMESTAMP_ATTNUM: i16 = -50;
+
 /// The number of a pseudo-column that is NULL if and only if its row does not exist.
 pub const PRESENT_ATTNUM: i16 = -100;
 

@@ -1,6 +1,6 @@
 //! The statements of the query tree. INSERT, UPDATE, DELETE and MERGE share one form.
 
-use cairn_sql_parser::ast::Overriding;
+use cairn_sql_parser::ast::{MergeMatch, Overriding};
 use cairn_sql_types::Oid;
 use serde::{Deserialize, Serialize};
 
@@ -106,7 +106,7 @@ pub enum ConflictTarget {
 /// A WHEN clause of MERGE.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MergeClause {
-    pub matched: bool,
+    pub rows: MergeMatch,
     pub condition: Option<Expr>,
     pub action: MergeAction,
 }

@@ -1,4 +1,4 @@
-//! Names of the PostgreSQL 15 objects that Cairn does not implement.
+//! Names of the PostgreSQL 18 objects that Cairn does not implement.
 //!
 //! A statement that uses one of them fails with "not supported" instead of "does not exist". The
 //! lists are consulted only after a name lookup has failed. A golden test in `server/tests/golden`
@@ -37,6 +37,12 @@ pub fn is_function(name: &str, args: &[TypeKind]) -> bool {
 
 /// Returns whether PostgreSQL has this operator and Cairn does not.
 pub fn is_operator(symbol: &str, operands: &[TypeKind]) -> bool {
+    // The variants of the operators of `ltree` that use no index.
+    if matches!(symbol, "^@>" | "^<@" | "^~" | "^?" | "^@")
+        && operands.iter().any(|kind| kind.extension() == Some("ltree"))
+    {
+        return true;
+    }
     let type_matches = |(name, kind): (&&str, &TypeKind)| match kind.repr() {
         Repr::Record => *name == "record",
         _ => *kind == TypeKind::Unknown || *name == kind.name(),

@@ -32,10 +32,11 @@ use cairn_sql_exec::ExecEnv;
 use cairn_sql_exec::dml::writer::TableWriter;
 use cairn_sql_exec::node::IndexBuildGuard;
 use cairn_sql_exec::scan::whole_table::FullTableReader;
+use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_parser::ast::{CreateIndex, Drop, ObjectName, Reindex, ReindexTarget};
 use cairn_sql_planner::plan::WriteConstraints;
 use cairn_sql_types::batch::{Batch, Column, ColumnValues};
-use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext};
+use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState};
 use cairn_txn::{Isolation, LockStrength, RetryReason, Txn, TxnError, TxnOptions};
 
 use self::builder::{Destination, IndexBuilder};
@@ -109,6 +110,7 @@ impl Ddl<'_> {
     ) -> Result<()> {
         self.bind(|binder| binder.bind_table_expressions(new))?;
         new.check_distribution()?;
+        crate::table::generated::check_virtual_columns(new)?;
         if new.is_partitioned() {
             return Ok(());
         }
@@ -194,7 +196,7 @@ impl Ddl<'_> {
                 new_batch.columns[at(hidden)] =
                     Arc::new(Column::from_values(new.columns[hidden].ty.kind, ids, None));
             }
-            check_nulls(new, &needed, &new_batch, &self.eval.text)?;
+            check_nulls(new, &needed, &new_batch, self.eval)?;
             builder.add(self.txn, new_batch).await?;
         }
         builder.finish(self.txn).await?;
@@ -445,20 +447,36 @@ fn needed_columns(old: &TableDesc, new: &TableDesc, positions: &[usize]) -> Vec<
 }
 
 /// Fails where a NOT NULL column holds a NULL.
-fn check_nulls(table: &TableDesc, columns: &[usize], rows: &Batch, text: &TextContext) -> Result<()> {
+fn check_nulls(table: &TableDesc, columns: &[usize], rows: &Batch, eval: &EvalContext) -> Result<()> {
     let first_null = |(position, values): (&usize, &Arc<Column>)| {
         let row = (0..rows.rows).find(|row| values.is_null(*row))?;
-        Some((row, *position)).filter(|_| table.columns[*position].not_null)
+        Some((row, *position))
+            .filter(|_| table.columns[*position].not_null && !table.columns[*position].is_virtual())
     };
     let with_nulls = columns.iter().zip(&rows.columns).filter(|(_, values)| values.nulls().is_some());
-    let Some((_, position)) = with_nulls.filter_map(first_null).min() else { return Ok(()) };
+    let mut nulls: Vec<(usize, usize)> = with_nulls.filter_map(first_null).collect();
+    // A build that reads only some columns changes no values.
+    for (position, column) in
+        table.columns.iter().enumerate().filter(|_| columns.len() == table.columns.len())
+    {
+        let generated = column.generated.as_ref().filter(|generated| generated.is_virtual && column.not_null);
+        let Some(value) = generated.and_then(|generated| generated.to_scalar(table)) else { continue };
+        let value = Program::compile(&value)?;
+        for row in 0..rows.rows {
+            if value.eval_row(eval, &rows.row(row))?.is_null() {
+                nulls.push((row, position));
+                break;
+            }
+        }
+    }
+    let Some((_, position)) = nulls.into_iter().min() else { return Ok(()) };
     let column = &table.columns[position];
     let mut error = SqlError::new(
         SqlState::NOT_NULL_VIOLATION,
         format!("column \"{}\" of relation \"{}\" contains null values", column.name, table.name),
     );
     let fields = error.fields_mut();
-    fields.schema = text.schema_name(table.schema);
+    fields.schema = eval.text.schema_name(table.schema);
     fields.table = Some(table.name.clone());
     fields.column = Some(column.name.clone());
     Err(error)

@@ -69,9 +69,24 @@ impl RestorePlan {
                 };
                 txn.put(sequence.counter().key, position.clone()).await?;
             }
+            if let Descriptor::Database(database) = &mut object {
+                // The level follows from the target's slots, and a backup has none.
+                let log_level = target.log_level(database.id);
+                Arc::make_mut(database).log_level = log_level;
+            }
             object.header_mut().version = target.get(object.id).map_or(0, |replaced| replaced.version) + 1;
             store::write(txn, &object).await?;
             changes.descriptors.insert(object.id, Some(object));
+        }
+        if matches!(selection.scope, RestoreScope::Table { .. }) {
+            let mut restored = Catalog::clone(&target);
+            changes.apply_to(&mut restored, None);
+            for table in changes.descriptors.iter().filter_map(|(id, _)| restored.table(*id)) {
+                if !table.is_partitioned() && restored.log_topic(table).is_some() {
+                    let name = &table.name;
+                    warnings.push(format!("replication slots do not get the rows of table \"{name}\""));
+                }
+            }
         }
         Ok((changes, warnings))
     }
@@ -182,11 +197,10 @@ impl RestorePlan {
         let roles = &self.selection.source.roles;
         if matches!(self.selection.scope, RestoreScope::Cluster) {
             let copies = roles.iter().map(|role| {
-                let member_of = role.member_of.iter().map(|(of, membership)| {
-                    (
-                        self.new_role(*of),
-                        Membership { grantor: self.new_role(membership.grantor), ..*membership },
-                    )
+                let member_of = role.member_of.iter().map(|membership| Membership {
+                    role: self.new_role(membership.role),
+                    grantor: self.new_role(membership.grantor),
+                    ..*membership
                 });
                 Role { id: self.new_role(role.id), member_of: member_of.collect(), ..Role::clone(role) }
             });

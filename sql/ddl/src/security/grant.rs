@@ -29,7 +29,6 @@ use super::role::may_change_roles;
 use crate::extension::undefined_extension;
 use crate::schema::undefined_schema;
 use crate::table::column::{column_position, undefined_column};
-use crate::table::not_null::find_not_null;
 use crate::trigger::undefined_trigger_message;
 use crate::{Ddl, KindSelector, wrong_object_type};
 
@@ -242,7 +241,7 @@ impl Ddl<'_> {
         for role in &alter.for_roles {
             let role = self.resolve_role(role)?;
             if !catalog.has_privs_of_role(current, role.id) {
-                return Err(permission_denied(format!("must be member of role \"{}\"", role.name)));
+                return Err(permission_denied("permission denied to change default privileges"));
             }
             creators.push(role.id);
         }
@@ -289,8 +288,14 @@ impl Ddl<'_> {
         for role in owned.owners.iter().chain(&owned.new_owner) {
             let role = self.resolve_role(role)?;
             if !self.catalog().has_privs_of_role(current, role.id) {
-                let what = if owned.new_owner.is_some() { "reassign" } else { "drop" };
-                return Err(permission_denied(format!("permission denied to {what} objects")));
+                let verb = if owned.new_owner.is_some() { "reassign" } else { "drop" };
+                let whose = if by.len() < owned.owners.len() { "owned by" } else { "to" };
+                return Err(permission_denied(format!("permission denied to {verb} objects")).detail(
+                    format!(
+                        "Only roles with privileges of role \"{}\" may {verb} objects {whose} it.",
+                        role.name
+                    ),
+                ));
             }
             by.push(role.id);
         }
@@ -340,6 +345,7 @@ impl Ddl<'_> {
         for object in large_objects {
             LargeObjects { txn: &mut *self.txn, database }.remove(object).await?;
         }
+        self.revoke_granted_by(&by).await?;
         let current_catalog = self.catalog();
         let remaining: Vec<Descriptor> = current_catalog.all().filter(is_local).cloned().collect();
         for object in remaining {
@@ -405,8 +411,7 @@ impl Ddl<'_> {
     /// Returns whether DROP OWNED may change something that belongs to `owner`. Without this check
     /// any grantee could lock the object, or remove itself from a restrictive policy.
     fn may_clean_up_for(&self, owner: Oid) -> bool {
-        may_change_roles(&self.acting.current)
-            || self.catalog().has_privs_of_role(self.acting.current.id, owner)
+        self.catalog().has_privs_of_role(self.acting.current.id, owner)
     }
 
     /// Resolves the name of an object of this kind.
@@ -455,18 +460,6 @@ impl Ddl<'_> {
         if matches!(&comment.target, CommentTarget::Object(ObjectKind::Extension, name) if name.name == BUILT_IN.name)
         {
             return self.comment_on_plpgsql(comment.text.clone()).await;
-        }
-        if let CommentTarget::Constraint { name, on, is_domain: false } = &comment.target
-            && let table = self.find_relation(on)?
-            && find_not_null(&table, &name.name).is_some()
-        {
-            // No catalog could show the comment, and an error would stop the restore of a dump.
-            self.check_owner(&table)?;
-            self.notice(
-                SqlState::WARNING,
-                format!("comment on NOT NULL constraint \"{}\" is not stored", name.name),
-            );
-            return Ok(());
         }
         let ObjectRef { object, part } = self.comment_target(&comment.target)?;
         let Some(mut changed) = self.lock_owned_object(object).await? else { return Ok(()) };
@@ -582,10 +575,14 @@ impl Ddl<'_> {
             self.lock_roles().await?;
         }
         let role = self.resolve_role(role)?;
-        if role.is_superuser {
-            self.acting.require_superuser("must be superuser")?;
-        } else if !may_change_roles(&self.acting.current) {
-            return Err(permission_denied("must have CREATEROLE privilege"));
+        if !self.administers(&role) {
+            let needed = match self.acting.current.creates_roles {
+                _ if role.is_superuser => "SUPERUSER attribute".to_owned(),
+                false => "CREATEROLE attribute".to_owned(),
+                true => format!("ADMIN option on role \"{}\"", role.name),
+            };
+            let detail = format!("The current user must have the {needed}.");
+            return Err(permission_denied("permission denied").detail(detail));
         }
         let mut role = self.role_for_update(role.id).await?;
         role.comment = text;
@@ -622,14 +619,22 @@ impl Ddl<'_> {
         if self.owns(&object) || self.may_maintain(&object) {
             return Ok(());
         }
-        Err(permission_denied(format!("must be owner of {} {}", object.kind_noun(), object.name)))
+        Err(self.not_owner(object.kind_noun(), &object.name))
     }
 
-    /// Returns whether the current command accepts the MAINTAIN privilege in place of ownership,
-    /// and the current role has it.
-    pub(crate) fn may_maintain(&self, object: &ObjectHeader) -> bool {
+    /// Returns whether the current command accepts the MAINTAIN privilege in place of ownership.
+    fn is_maintenance(&self) -> bool {
         matches!(self.command, "REINDEX" | "CLUSTER" | "REFRESH MATERIALIZED VIEW")
-            && self.catalog().can_maintain(self.acting.current.id, object)
+    }
+
+    fn not_owner(&self, noun: &str, name: &str) -> SqlError {
+        let problem = if self.is_maintenance() { "permission denied for" } else { "must be owner of" };
+        permission_denied(format!("{problem} {noun} {name}"))
+    }
+
+    /// Returns whether the MAINTAIN privilege allows the current command on the object.
+    pub(crate) fn may_maintain(&self, object: &ObjectHeader) -> bool {
+        self.is_maintenance() && self.catalog().can_maintain(self.acting.current.id, object)
     }
 
     /// Locks an object that the current role owns. Ownership is checked before locking, so that
@@ -657,11 +662,7 @@ impl Ddl<'_> {
 
     /// Checks that the current role owns the table of an index.
     pub(crate) fn check_index_owner(&self, table: &TableDesc, name: &str) -> Result<()> {
-        if self.owns(table) || self.may_maintain(table) {
-            Ok(())
-        } else {
-            Err(permission_denied(format!("must be owner of index {name}")))
-        }
+        if self.owns(table) || self.may_maintain(table) { Ok(()) } else { Err(self.not_owner("index", name)) }
     }
 }
 
@@ -683,7 +684,7 @@ fn requested_privileges<'a>(
     kind: DescriptorKind,
     noun: &str,
 ) -> Result<(Privileges, Vec<(&'a Ident, Privileges)>)> {
-    let all = Privileges::valid_for(kind);
+    let all = Privileges::all_for(kind);
     let (mut whole, mut on_columns) = (Privileges::NONE, Vec::new());
     for (name, columns) in &statement.privileges {
         let (valid, noun) = match columns.is_empty() {
@@ -706,7 +707,7 @@ fn requested_privileges<'a>(
     if !statement.columns.is_empty() {
         on_columns.extend(statement.columns.iter().map(|column| (column, Privileges::ALL_ON_COLUMN)));
     } else if statement.privileges.is_empty() {
-        whole = if statement.is_grant { Privileges::all_for(kind) } else { all };
+        whole = all;
     }
     Ok((whole, on_columns))
 }

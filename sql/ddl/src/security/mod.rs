@@ -2,6 +2,7 @@
 
 pub(crate) mod default_privileges;
 pub(crate) mod grant;
+mod membership;
 pub(crate) mod own_role;
 pub(crate) mod policy;
 pub(crate) mod role;

@@ -1,4 +1,4 @@
-//! CREATE, ALTER and DROP ROLE; GRANT and REVOKE of membership.
+//! CREATE, ALTER and DROP ROLE.
 //!
 //! Role administrators serialize on one lock, which keeps the membership graph acyclic and names
 //! unique. Unprivileged roles never take that lock. In addition each role has its own lock: an
@@ -12,17 +12,17 @@ use std::time::Duration;
 use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::privilege::DefaultPrivileges;
-use cairn_sql_catalog::role::{Membership, Role, SALT_BYTES, Verifier, permission_denied};
+use cairn_sql_catalog::role::{Role, SALT_BYTES, Verifier, permission_denied};
 use cairn_sql_catalog::rowenc::{ids, object_lock};
 use cairn_sql_catalog::{Descriptor, DescriptorKind, FIRST_USER_OID, ObjectHeader, oids, store};
 use cairn_sql_exec::ExecEnv;
-use cairn_sql_parser::ast::{GrantRole, Ident, Password, RoleName, RoleOptions, RoleStatement};
+use cairn_sql_parser::ast::{Ident, Password, RoleName, RoleOptions, RoleStatement};
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, Type, TypeKind, parse_text};
 use cairn_txn::{LockStrength, TxnError};
 
 use crate::{Ddl, TempRelations};
 
-/// The limit of PostgreSQL 18. It keeps a role from filling its own row.
+/// PostgreSQL's limit. It keeps a role from filling its own row.
 const MAX_VERIFIER_BYTES: usize = 512;
 
 /// How long DROP ROLE waits for a disconnecting session to release its temporary objects.
@@ -63,7 +63,7 @@ impl Ddl<'_> {
             | RoleStatement::AlterGroup { members: grant, .. } => {
                 let catalog = self.catalog();
                 let mut item = grant.roles.iter().filter_map(|name| catalog.roles.find(&name.name));
-                item.any(|role| self.check_admin_option(role).is_ok())
+                item.any(|role| self.check_admin_option(role, "grant").is_ok())
             }
             _ => false,
         }
@@ -150,6 +150,13 @@ impl Ddl<'_> {
                 }
             }
         }
+        let role_name = |id: Oid| cluster.roles.get(id).map_or("", |role| role.name.as_str());
+        for (member, granted) in cluster.roles.memberships() {
+            if granted.grantor == role.id && member != role.id && granted.role != role.id {
+                let (member, of) = (role_name(member), role_name(granted.role));
+                details.push(format!("privileges for membership of role {member} in role {of}"));
+            }
+        }
         for (database, object) in objects {
             if *database == self.database {
                 details.push(format!("owner of large object {object}"));
@@ -211,52 +218,46 @@ impl Ddl<'_> {
 
     async fn create_role(&mut self, name: &Ident, options: &RoleOptions, text: &TextContext) -> Result<()> {
         let acting = self.acting.clone();
-        if options.superuser == Some(true) {
-            acting.require_superuser("must be superuser to create superusers")?;
-        } else if options.replication == Some(true) {
-            acting.require_superuser("must be superuser to create replication users")?;
-        } else if options.bypass_policies == Some(true) {
-            acting.require_superuser("must be superuser to create bypassrls users")?;
-        } else if !may_change_roles(&acting.current) {
-            return Err(permission_denied("permission denied to create role"));
+        if !may_change_roles(&acting.current) {
+            return Err(denied("create", "the CREATEROLE attribute may create roles"));
+        }
+        for (attribute, value, is_held) in self.restricted_attributes(options) {
+            if value == Some(true) && !is_held {
+                let who =
+                    format!("the {attribute} attribute may create roles with the {attribute} attribute");
+                return Err(denied("create", &who));
+            }
         }
         self.check_new_role_name(&name.name)?;
         let mut role = Role::new(self.node.new_oid().await?, &name.name);
         self.set_options(&mut role, options, text)?;
-        let id = role.id;
-        self.put_role(role).await?;
-        let new = RoleName::Named(name.clone());
-        for containing in options.in_roles.iter().flatten() {
-            let containing = self.resolve_role(containing)?;
-            self.add_member(&containing, std::slice::from_ref(&new), false, None).await?;
-        }
-        let members = [(&options.admins, true), (&options.members, false)];
-        for (members, is_admin) in members {
-            let role = self.role(id)?;
-            self.add_member(&role, members.as_deref().unwrap_or_default(), is_admin, None).await?;
-        }
-        Ok(())
+        self.put_role(role.clone()).await?;
+        self.grant_for_new_role(&role, options).await
     }
 
     async fn alter_role(&mut self, name: &RoleName, options: &RoleOptions, text: &TextContext) -> Result<()> {
         let role = self.resolve_alterable_role(name)?;
         let acting = self.acting.clone();
-        if role.is_superuser || options.superuser.is_some() {
-            acting.require_superuser(
-                "must be superuser to alter superuser roles or change superuser attribute",
-            )?;
-        } else if role.replicates || options.replication.is_some() {
-            acting.require_superuser(
-                "must be superuser to alter replication roles or change replication attribute",
-            )?;
-        } else if options.bypass_policies.is_some() {
-            acting.require_superuser("must be superuser to change bypassrls attribute")?;
-        } else if !may_change_roles(&acting.current) {
-            // Any role may change its own password, but no other attribute.
-            let password = RoleOptions { password: options.password.clone(), ..RoleOptions::default() };
-            if role.id != acting.current.id || options.password.is_none() || *options != password {
-                return Err(permission_denied("permission denied"));
+        let is_administered = self.administers(&role);
+        let password = RoleOptions { password: options.password.clone(), ..RoleOptions::default() };
+        let sets_only_password = options.password.is_some() && *options == password;
+        if role.is_superuser || !(is_administered || sets_only_password || options.superuser.is_some()) {
+            self.check_administers(&role, "alter")?;
+        }
+        for (attribute, value, is_held) in self.restricted_attributes(options) {
+            if value.is_some() && !is_held {
+                return Err(denied(
+                    "alter",
+                    &format!("the {attribute} attribute may change the {attribute} attribute"),
+                ));
             }
+        }
+        // Any role may change its own password.
+        if !is_administered && role.id != acting.current.id {
+            return Err(permission_denied("permission denied to alter role").detail(
+                "To change another role's password, the current user must have the CREATEROLE attribute and the \
+                 ADMIN option on the role.",
+            ));
         }
         // Nodes rely on this when they skip privilege checks with the leaseholder.
         if role.id == oids::POSTGRES_ROLE && options.superuser == Some(false) {
@@ -285,11 +286,7 @@ impl Ddl<'_> {
             }
         }
         self.check_new_role_name(&to.name)?;
-        if role.is_superuser {
-            acting.require_superuser("must be superuser to rename superusers")?;
-        } else if !may_change_roles(&acting.current) {
-            return Err(permission_denied("permission denied to rename role"));
-        }
+        self.check_administers(&role, "rename")?;
         let mut role = self.role_for_update(role.id).await?;
         role.name = to.name.clone();
         self.put_role(role).await
@@ -298,7 +295,10 @@ impl Ddl<'_> {
     async fn drop_roles(&mut self, names: &[RoleName], if_exists: bool) -> Result<()> {
         let acting = self.acting.clone();
         if !may_change_roles(&acting.current) {
-            return Err(permission_denied("permission denied to drop role"));
+            return Err(denied(
+                "drop",
+                "the CREATEROLE attribute and the ADMIN option on the target roles may drop roles",
+            ));
         }
         for name in names {
             let RoleName::Named(name) = name else {
@@ -318,9 +318,7 @@ impl Ddl<'_> {
                     return Err(SqlError::new(SqlState::OBJECT_IN_USE, message));
                 }
             }
-            if role.is_superuser {
-                acting.require_superuser("must be superuser to drop superusers")?;
-            }
+            self.check_administers(&role, "drop")?;
             if role.id < FIRST_USER_OID {
                 let message =
                     format!("cannot drop role {} because it is required by the database system", role.name);
@@ -340,13 +338,7 @@ impl Ddl<'_> {
             self.check_role_unused(&role, &objects)?;
             self.check_no_temporary_objects(&role).await?;
             self.drop_role_settings(role.id).await?;
-            let catalog = self.catalog();
-            let members = catalog.roles.iter().filter(|r| r.member_of.contains_key(&role.id)).cloned();
-            for member in members.collect::<Vec<_>>() {
-                let mut member = self.role_for_update(member.id).await?;
-                member.member_of.remove(&role.id);
-                self.put_role(member).await?;
-            }
+            self.replace_members(role.id, &[]).await?;
             store::remove_role(self.txn, role.id).await?;
             self.changes.pending_roles.remove(&role.id);
             self.changes.roles.insert(role.id, None);
@@ -355,101 +347,38 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    async fn grant_roles(&mut self, grant: &GrantRole) -> Result<()> {
-        // As in PostgreSQL 15, INHERIT is an attribute of the member, not of each membership.
-        for member in grant.members.iter().filter(|_| grant.inherit.is_some()) {
-            if grant.inherit != Some(self.resolve_role(member)?.inherits) {
-                return Err(SqlError::unsupported(
-                    "WITH INHERIT that differs from the member's INHERIT attribute",
-                ));
-            }
-        }
-        for name in &grant.roles {
-            let role = self.resolve_role(&RoleName::Named(name.clone()))?;
-            self.add_member(&role, &grant.members, grant.admin, grant.grantor.as_ref()).await?;
-        }
-        Ok(())
-    }
-
-    async fn revoke_roles(&mut self, grant: &GrantRole) -> Result<()> {
-        for name in &grant.roles {
-            let role = self.resolve_role(&RoleName::Named(name.clone()))?;
-            self.check_admin_option(&role)?;
-            for member in &grant.members {
-                let mut member = self.role_for_update(self.resolve_role(member)?.id).await?;
-                let Some(membership) = member.member_of.get_mut(&role.id) else {
-                    let message =
-                        format!("role \"{}\" is not a member of role \"{}\"", member.name, role.name);
-                    self.notice(SqlState::WARNING, message);
-                    continue;
-                };
-                if grant.admin {
-                    membership.is_admin = false;
-                } else {
-                    member.member_of.remove(&role.id);
-                }
-                self.put_role(member).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Makes `members` members of `role`.
-    async fn add_member(
-        &mut self,
-        role: &Role,
-        members: &[RoleName],
-        is_admin: bool,
-        grantor: Option<&RoleName>,
-    ) -> Result<()> {
-        if members.is_empty() {
-            return Ok(());
-        }
-        if role.id == oids::DATABASE_OWNER {
-            // PostgreSQL also reports this as an internal error.
-            let message = format!("role \"{}\" cannot have explicit members", role.name);
-            return Err(SqlError::new(SqlState::INTERNAL, message));
-        }
-        self.check_admin_option(role)?;
-        let grantor = match grantor {
-            None => self.acting.current.id,
-            Some(name) => {
-                let grantor = self.resolve_role(name)?.id;
-                if grantor != self.acting.current.id {
-                    self.acting.require_superuser("must be superuser to set grantor")?;
-                }
-                grantor
-            }
-        };
-        for member in members {
-            let mut member = self.role_for_update(self.resolve_role(member)?.id).await?;
-            if self.catalog().roles.is_member(role.id, member.id) {
-                let message = format!("role \"{}\" is a member of role \"{}\"", role.name, member.name);
-                return Err(SqlError::new(SqlState::INVALID_GRANT, message));
-            }
-            let before = member.member_of.get(&role.id).copied();
-            if before.is_some_and(|before| before.is_admin || !is_admin) {
-                let message =
-                    format!("role \"{}\" is already a member of role \"{}\"", member.name, role.name);
-                self.notice(SqlState::SUCCESS, message);
-                continue;
-            }
-            member.member_of.insert(role.id, Membership { grantor, is_admin });
-            self.put_role(member).await?;
-        }
-        Ok(())
-    }
-
-    /// Checks that the current role may grant and revoke membership in `role`.
-    fn check_admin_option(&self, role: &Role) -> Result<()> {
+    /// Returns whether the current role may alter and drop `role`.
+    pub(super) fn administers(&self, role: &Role) -> bool {
         let current = &self.acting.current;
-        if role.is_superuser {
-            return self.acting.require_superuser("must be superuser to alter superusers");
-        }
-        if may_change_roles(current) || self.catalog().roles.is_admin(current.id, role.id) {
-            return Ok(());
-        }
-        Err(permission_denied(format!("must have admin option on role \"{}\"", role.name)))
+        current.is_superuser
+            || current.creates_roles
+                && !role.is_superuser
+                && self.catalog().roles.is_admin(current.id, role.id)
+    }
+
+    /// Fails with 42501 unless the current role [administers](Ddl::administers) `role`.
+    pub(crate) fn check_administers(&self, role: &Role, verb: &str) -> Result<()> {
+        let who = match role.is_superuser {
+            _ if self.administers(role) => return Ok(()),
+            true => format!("the SUPERUSER attribute may {verb} roles with the SUPERUSER attribute"),
+            false => format!(
+                "the CREATEROLE attribute and the ADMIN option on role \"{}\" may {verb} this role",
+                role.name
+            ),
+        };
+        Err(denied(verb, &who))
+    }
+
+    /// Returns the attributes that only their holders can give to others: the name, the value in
+    /// `options`, and whether the current role has the attribute.
+    fn restricted_attributes(&self, options: &RoleOptions) -> [(&'static str, Option<bool>, bool); 4] {
+        let current = &self.acting.current;
+        [
+            ("SUPERUSER", options.superuser, current.is_superuser),
+            ("CREATEDB", options.create_database, current.is_superuser || current.creates_databases),
+            ("REPLICATION", options.replication, current.is_superuser || current.replicates),
+            ("BYPASSRLS", options.bypass_policies, current.is_superuser || current.bypasses_rls),
+        ]
     }
 
     fn set_options(&mut self, role: &mut Role, options: &RoleOptions, text: &TextContext) -> Result<()> {
@@ -578,6 +507,11 @@ impl Ddl<'_> {
 
 pub(crate) fn may_change_roles(role: &Role) -> bool {
     role.is_superuser || role.creates_roles
+}
+
+/// Builds the error for a command on a role. `who` names the required attribute and what it allows.
+fn denied(verb: &str, who: &str) -> SqlError {
+    permission_denied(format!("permission denied to {verb} role")).detail(format!("Only roles with {who}."))
 }
 
 fn has_dependents(role: &Role) -> SqlError {

@@ -54,7 +54,9 @@ fn pass(action: &AlterAction) -> AlterPass {
         | A::SetNotNull { not_null: false, .. } => AlterPass::Drops,
         A::SetType { .. } => AlterPass::Types,
         A::AddColumn { .. } => AlterPass::Columns,
-        A::SetNotNull { .. } => AlterPass::NotNull,
+        A::SetNotNull { .. } | A::AddConstraint(Constraint::NotNull { .. }) | A::SetExpression { .. } => {
+            AlterPass::NotNull
+        }
         A::AddConstraint(_) => AlterPass::Constraints,
         A::SetDefault { .. } | A::AddIdentity { .. } => AlterPass::Defaults,
         A::ValidateConstraint(_)
@@ -127,7 +129,6 @@ impl Ddl<'_> {
             let message = format!("cannot alter partition \"{}\" with an incomplete detach", table.name);
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(FINALIZE_HINT));
         }
-        let alter = super::not_null::resolve_drops(alter, &table);
         // CLUSTER itself locks the partitions that it rewrites.
         let only = alter.name.only || alter.object_kind == AlterObjectKind::Cluster;
         if !only {
@@ -164,8 +165,11 @@ impl Ddl<'_> {
             let AlterAction::AddColumn { column, if_not_exists } = action else { continue };
             columns.push((&**column, *if_not_exists, self.plan_steps(table, action, only).await?));
         }
-        let of_columns =
-            if columns.is_empty() { Vec::new() } else { self.add_columns(table, &columns).await? };
+        let of_columns = if columns.is_empty() {
+            Vec::new()
+        } else {
+            self.add_columns(table, &columns, &mut queue).await?
+        };
         for action in actions_in(AlterPass::NotNull) {
             self.run_action(table, action, only, &mut queue).await?;
         }
@@ -195,9 +199,22 @@ impl Ddl<'_> {
         only: bool,
         queue: &mut ValidationQueue,
     ) -> Result<()> {
+        if let AlterAction::SetNotNull { column, not_null } = action {
+            let Some(action) = self.not_null_action(table, column, *not_null, only)? else { return Ok(()) };
+            return self.run_action(table, &action, only, queue).await;
+        }
+        if let AlterAction::AddConstraint(Constraint::Key(key)) = action {
+            self.require_not_null_for_key(table, key, only, queue).await?;
+        }
         let steps = self.plan_steps(table, action, only).await?;
         let (named, children) = (self.locked(table), &steps[1..]);
         match action {
+            AlterAction::DropConstraint { name, .. } if named.not_null_column(&name.name).is_some() => {
+                self.drop_not_null(&named, &name.name, &steps).await
+            }
+            AlterAction::ValidateConstraint(name) if named.not_null_column(&name.name).is_some() => {
+                self.validate_not_null(&named, &name.name, &steps, queue).await
+            }
             // The steps of a drop run together, so that dependent objects are reported once.
             AlterAction::DropColumn { name, if_exists, cascade } => {
                 self.drop_column(&named, &name.name, *if_exists, *cascade, children).await
@@ -250,11 +267,11 @@ impl Ddl<'_> {
                 }
                 self.drop_expression(&table, column, *if_exists).await
             }
+            AlterAction::SetExpression { column, expr } => {
+                self.set_expression(&table, column, expr, queue).await
+            }
             AlterAction::SetDefault { column, default } => {
                 self.set_default(&table, column, default.as_ref()).await
-            }
-            AlterAction::SetNotNull { column, not_null } => {
-                self.set_not_null(&table, column, *not_null, queue).await
             }
             AlterAction::AddIdentity { column, identity } => {
                 self.add_identity(&table, column, identity).await
@@ -269,11 +286,9 @@ impl Ddl<'_> {
                 Effect::RepeatOnClone(key) => self.validate_foreign_key(&table, key, queue).await,
                 _ => self.validate_constraint(&table, &name.name, queue).await,
             },
-            AlterAction::AlterConstraint { name, deferrable, deferred } => match step.effect {
-                Effect::RepeatOnClone(key) => {
-                    self.set_deferrability(&table, key, *deferrable, *deferred).await
-                }
-                _ => self.alter_constraint(&table, &name.name, *deferrable, *deferred).await,
+            AlterAction::AlterConstraint { name, change } => match step.effect {
+                Effect::RepeatOnClone(key) => self.change_foreign_key(&table, key, *change, queue).await,
+                _ => self.alter_constraint(&table, &name.name, *change, queue).await,
             },
             AlterAction::RenameTable(to) => {
                 self.claim_new_name(&table, &to.name).await?;
@@ -318,6 +333,7 @@ impl Ddl<'_> {
             AlterAction::SetType { .. }
             | AlterAction::AddColumn { .. }
             | AlterAction::AddConstraint(_)
+            | AlterAction::SetNotNull { .. }
             | AlterAction::DropColumn { .. }
             | AlterAction::DropConstraint { .. }
             | AlterAction::SetTriggerState(_) => unreachable!("the steps of these actions run together"),
@@ -432,10 +448,11 @@ impl Ddl<'_> {
     ) -> Result<()> {
         match constraint {
             Constraint::Key(key) => self.add_key_constraint(table, key, only).await,
-            Constraint::NotNull { name, column } => {
-                self.set_not_null(table, column, true, queue).await?;
-                let Some(name) = name else { return Ok(()) };
-                self.name_not_null(table.id, column_position(table, &column.name)?, &name.name).await
+            Constraint::NotNull { column, definition, not_valid } => {
+                if self.add_not_null(table, &column.name, definition, !not_valid).await? {
+                    queue.add_not_null(table.id);
+                }
+                Ok(())
             }
             Constraint::Check(check) => {
                 let check = self.bind(|binder| binder.bind_new_check(check, &table.name, &table.columns))?;
@@ -474,18 +491,10 @@ impl Ddl<'_> {
                 self.inherit_check(named, &name.name, step, queue).await
             }
             Constraint::NotNull { column, .. } => {
-                self.set_not_null(&self.locked(step.table), column, true, queue).await
+                let column = &named.columns[column_position(named, &column.name)?];
+                self.inherit_not_null(column, step.table, queue).await
             }
-            Constraint::Key(_) => {
-                let key = named.indexes.iter().find(|index| index.primary_key);
-                let positions: Vec<usize> = key.into_iter().flat_map(|key| key.positions()).collect();
-                for position in positions {
-                    let column = Ident { name: named.columns[position].name.clone(), position: 0 };
-                    self.set_not_null(&self.locked(step.table), &column, true, queue).await?;
-                }
-                Ok(())
-            }
-            Constraint::ForeignKey(_) | Constraint::Exclusion(_) => {
+            Constraint::Key(_) | Constraint::ForeignKey(_) | Constraint::Exclusion(_) => {
                 unreachable!("these constraints have no steps for descendants")
             }
         }
@@ -520,7 +529,7 @@ impl Ddl<'_> {
         }
         let mut new = (**table).clone();
         let mut index = match key.primary_key {
-            true => self.primary_index(&mut new, key).await?,
+            true => self.primary_index(table, key).await?,
             false => self.unique_index(table, key).await?,
         };
         self.check_partitioned_unique(table, &index)?;
@@ -623,10 +632,6 @@ impl Ddl<'_> {
             self.assign_new_index_id(&mut new, position).await?;
         } else if !key.primary_key {
             return self.put(new).await.map(|_| ());
-        }
-        if key.primary_key {
-            let columns: Vec<usize> = new.indexes[position].positions().collect();
-            columns.into_iter().for_each(|column| new.columns[column].not_null = true);
         }
         self.add_key(&table, new, position).await
     }

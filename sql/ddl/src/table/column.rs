@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, apply_reset, apply_set};
-use cairn_sql_catalog::{ForeignKeyDesc, IndexKey, ReplicaIdentity, TableDesc};
+use cairn_sql_catalog::{ForeignKeyDesc, IndexKey, TableDesc};
 use cairn_sql_expr::Program;
 use cairn_sql_parser::ast::{self, ColumnDef, Constraint, Expr, Ident, TypeName};
 use cairn_sql_planner::bind::{BoundTypeChanges, ColumnTypeChange, check_column_name};
@@ -13,7 +13,7 @@ use cairn_sql_system::default_storage;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState, Type, TypeKind};
 
 use super::check_column_count;
-use super::inheritance::{self, invalid, wrong_type};
+use super::inheritance::{invalid, set_inherited, wrong_type};
 use super::recursion::{Effect, Step, foreign_key_clones};
 use super::rewrite::RewriteValues;
 use super::validation::ValidationQueue;
@@ -30,6 +30,7 @@ impl Ddl<'_> {
         &mut self,
         table: Oid,
         added: &[(&'a ColumnDef, bool, Vec<Step>)],
+        queue: &mut ValidationQueue,
     ) -> Result<Vec<&'a Constraint>> {
         let old = self.locked(table);
         if old.of_type.is_some() {
@@ -52,7 +53,7 @@ impl Ddl<'_> {
                 return Err(duplicate_column(name, &old.name));
             }
             check_column_name(name)?;
-            if column.identity.is_some() && steps.len() > 1 {
+            if column.identity.is_some() && steps.len() > 1 && !old.is_partitioned() {
                 return Err(invalid("cannot recursively add identity column to table that has child tables"));
             }
             inherited.extend(steps[1..].iter().map(|step| (old.columns.len() + defined.len(), *step)));
@@ -74,25 +75,43 @@ impl Ddl<'_> {
             }
             let sequence = self.push_column(&mut new, column).await?;
             sequences.extend(sequence.map(|sequence| (column.name.clone(), sequence)));
+            let position = new.columns.len() - 1;
+            self.push_declared_not_null(&mut new, position, column).await?;
         }
-        let children = self.inherit_columns(&new, &inherited)?;
+        let children = self.inherit_columns(&new, &inherited).await?;
         self.put_columns(&old, new, &sequences).await?;
         for child in children {
             self.put_columns(&self.locked(child.id), child, &sequences).await?;
+        }
+        // A child that had the column already may still lack the constraint.
+        let new = self.locked(table);
+        for (position, step) in inherited.iter().filter(|(_, step)| step.effect == Effect::Merge) {
+            for child in [step.table].into_iter().chain(self.catalog().descendants(step.table)) {
+                self.inherit_not_null(&new.columns[*position], child, queue).await?;
+            }
         }
         Ok(constraints)
     }
 
     /// Returns the new descriptors of the descendants of `parent`. Each step comes with the
     /// position of its column in `parent`.
-    fn inherit_columns(&mut self, parent: &TableDesc, steps: &[(usize, Step)]) -> Result<Vec<TableDesc>> {
+    async fn inherit_columns(
+        &mut self,
+        parent: &TableDesc,
+        steps: &[(usize, Step)],
+    ) -> Result<Vec<TableDesc>> {
         let (mut children, mut positions) = (Vec::new(), BTreeMap::new());
         for (column, step) in steps {
             let position = *positions.entry(step.table).or_insert_with(|| {
                 children.push((*self.locked(step.table)).clone());
                 children.len() - 1
             });
-            self.inherit_column(&mut children[position], &parent.columns[*column], step.effect)?;
+            let (child, column) = (&mut children[position], &parent.columns[*column]);
+            self.inherit_column(child, column, step.effect)?;
+            if step.effect != Effect::Merge {
+                let position = child.columns.len() - 1;
+                self.push_inherited_not_null(child, position, column).await?;
+            }
         }
         for child in &mut children {
             check_column_count(child.columns.len())?;
@@ -136,7 +155,7 @@ impl Ddl<'_> {
         if !generated.is_empty() {
             self.bind(|binder| binder.bind_table_expressions(&new))?;
         }
-        for position in generated {
+        for position in generated.into_iter().filter(|position| !new.columns[*position].is_virtual()) {
             let expression = new.columns[position].generated.as_ref().and_then(|g| g.to_scalar(&new));
             values.compute(position, &expression.expect("the expression was bound above"))?;
         }
@@ -190,6 +209,7 @@ impl Ddl<'_> {
         for &(column, ty, collation, using) in changes {
             retypes.push(ColumnTypeChange {
                 column: column_position(&old, &column.name)?,
+                position: column.position,
                 ty,
                 collation,
                 using,
@@ -199,8 +219,34 @@ impl Ddl<'_> {
             self.bind(|binder| binder.bind_type_changes(&old, &retypes))?;
         let attnums: Vec<i16> = retypes.iter().map(|change| old.columns[change.column].attnum).collect();
         self.check_retype_dependents(&old, &attnums)?;
+        let keys = self.foreign_keys_on(&new, &attnums).await?;
+        if values.is_empty() {
+            self.put(new).await?;
+            return Ok(());
+        }
+        new.stats = None;
+        let mut converted = RewriteValues::default();
+        for (column, value) in &values {
+            converted.convert(*column, value)?;
+        }
+        let new = self.rewrite(&old, new, &converted).await?;
+        for ColumnTypeChange { column, .. } in &retypes {
+            if let Some(sequence) = self.identity_sequence(&new, *column).await? {
+                let ty = Some(new.columns[*column].ty.kind);
+                self.change_sequence(&sequence, ty, &ast::SequenceOptions::default()).await?;
+            }
+        }
+        self.queue_constraints_on(&new, &attnums, &keys, queue).await
+    }
+
+    /// Returns the foreign keys from and to changed columns, each with its referencing table, and
+    /// locks their tables. Fails if the types of a key no longer match.
+    pub(super) async fn foreign_keys_on(
+        &mut self,
+        new: &TableDesc,
+        attnums: &[i16],
+    ) -> Result<Vec<(Oid, ForeignKeyDesc)>> {
         let uses_changed = |columns: &[i16]| columns.iter().any(|attnum| attnums.contains(attnum));
-        // The foreign keys from and to the columns, each with its referencing table.
         let mut keys: Vec<(Oid, ForeignKeyDesc)> = Vec::new();
         for child in new.referenced_by.iter().chain([&new.id]) {
             let Some(child) = self.lock(*child).await? else { continue };
@@ -212,30 +258,26 @@ impl Ddl<'_> {
                     continue;
                 }
                 let parent = if key.table == new.id { None } else { self.lock(key.table).await? };
-                let parent = parent.as_deref().unwrap_or(&new);
-                let columns = (if is_same_table { &new } else { &*child }, key.columns.as_slice());
+                let parent = parent.as_deref().unwrap_or(new);
+                let columns = (if is_same_table { new } else { &*child }, key.columns.as_slice());
                 self.check_key_types(&key.name, columns, (parent, &key.referenced))?;
                 keys.push((child.id, key.clone()));
             }
         }
-        if values.is_empty() {
-            self.put(new).await?;
-            return Ok(());
-        }
-        new.stats = None;
-        let mut converted = RewriteValues::default();
-        for (column, value) in &values {
-            converted.convert(*column, value)?;
-        }
-        let new = self.rewrite(&old, new, &converted).await?;
+        Ok(keys)
+    }
+
+    /// Queues the validation of the CHECK constraints on changed columns, and of their `keys`.
+    pub(super) async fn queue_constraints_on(
+        &mut self,
+        new: &TableDesc,
+        attnums: &[i16],
+        keys: &[(Oid, ForeignKeyDesc)],
+        queue: &mut ValidationQueue,
+    ) -> Result<()> {
+        let uses_changed = |columns: &[i16]| columns.iter().any(|attnum| attnums.contains(attnum));
         for check in new.checks.iter().filter(|check| check.validated && uses_changed(&check.columns)) {
             queue.add_check(new.id, &check.name);
-        }
-        for ColumnTypeChange { column, .. } in &retypes {
-            if let Some(sequence) = self.identity_sequence(&new, *column).await? {
-                let ty = Some(new.columns[*column].ty.kind);
-                self.change_sequence(&sequence, ty, &ast::SequenceOptions::default()).await?;
-            }
         }
         for (child, key) in keys.iter().filter(|(_, key)| key.parent.is_none()) {
             let clones = foreign_key_clones(&self.catalog(), *child, key.id);
@@ -305,7 +347,7 @@ impl Ddl<'_> {
             let position = column_position(&child, name)?;
             if let Effect::Keep(inherited) = step.effect {
                 let mut child = (*child).clone();
-                child.columns[position].inherited = inherited;
+                set_inherited(&mut child.columns[position], inherited);
                 self.put(child).await?;
             } else {
                 dropped
@@ -325,15 +367,22 @@ impl Ddl<'_> {
         let position = column_position(table, &column.name)?;
         let found = &table.columns[position];
         let special = [
-            (found.identity.is_some(), "an identity", "IDENTITY"),
-            (found.generated.is_some(), "a generated", "EXPRESSION"),
+            (found.identity.is_some(), "an identity", default.is_none().then_some("DROP IDENTITY")),
+            (found.is_virtual() && default.is_none(), "a generated", None),
+            (
+                found.generated.is_some(),
+                "a generated",
+                Some(if default.is_none() { "DROP EXPRESSION" } else { "SET EXPRESSION" }),
+            ),
         ];
-        if let Some((_, description, drop)) = special.into_iter().find(|(is_it, ..)| *is_it) {
+        if let Some((_, description, other)) = special.into_iter().find(|(is_it, ..)| *is_it) {
             let message =
                 format!("column \"{}\" of relation \"{}\" is {description} column", column.name, table.name);
             let error = SqlError::new(SqlState::SYNTAX_ERROR, message);
-            let hint = format!("Use ALTER TABLE ... ALTER COLUMN ... DROP {drop} instead.");
-            return Err(if default.is_none() { error.hint(hint) } else { error });
+            return Err(match other {
+                Some(other) => error.hint(format!("Use ALTER TABLE ... ALTER COLUMN ... {other} instead.")),
+                None => error,
+            });
         }
         let default = match default {
             Some(expr) => self.bind(|binder| binder.define_default(column, found.ty, expr))?,
@@ -341,69 +390,6 @@ impl Ddl<'_> {
         };
         let mut changed = table.clone();
         changed.columns[position].default = default;
-        self.put(changed).await?;
-        Ok(())
-    }
-
-    /// Executes SET NOT NULL or DROP NOT NULL.
-    pub(super) async fn set_not_null(
-        &mut self,
-        table: &TableDesc,
-        column: &Ident,
-        not_null: bool,
-        queue: &mut ValidationQueue,
-    ) -> Result<()> {
-        let position = column_position(table, &column.name)?;
-        if !not_null && table.columns[position].identity.is_some() {
-            let message =
-                format!("column \"{}\" of relation \"{}\" is an identity column", column.name, table.name);
-            return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));
-        }
-        let mut keys = table.indexes.iter().filter(|index| index.primary_key);
-        if !not_null && keys.any(|key| key.positions().any(|column| column == position)) {
-            let message = format!("column \"{}\" is in a primary key", column.name);
-            return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
-        }
-        let identity =
-            table.indexes.iter().find(|index| table.replica_identity == ReplicaIdentity::Index(index.id));
-        if !not_null && identity.is_some_and(|index| index.positions().any(|column| column == position)) {
-            let message = format!("column \"{}\" is in index used as replica identity", column.name);
-            return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
-        }
-        let parent = table.partition_of().map(|parent| self.locked(parent));
-        let in_parent = parent.as_ref().and_then(|parent| inheritance::column(parent, &column.name));
-        if !not_null && in_parent.is_some_and(|column| column.not_null) {
-            return Err(invalid(format!("column \"{}\" is marked NOT NULL in parent table", column.name)));
-        }
-        let mut changed = table.clone();
-        changed.columns[position].not_null = not_null;
-        changed.columns[position].not_null_name.take_if(|_| !not_null);
-        if not_null && !table.columns[position].not_null {
-            queue.add_not_null(table.id);
-        }
-        self.put(changed).await?;
-        Ok(())
-    }
-
-    /// Executes DROP EXPRESSION.
-    pub(crate) async fn drop_expression(
-        &mut self,
-        table: &TableDesc,
-        column: &Ident,
-        if_exists: bool,
-    ) -> Result<()> {
-        let position = column_position(table, &column.name)?;
-        let mut changed = table.clone();
-        if changed.columns[position].generated.take().is_none() {
-            let (name, table) = (&column.name, &table.name);
-            let message =
-                format!("column \"{name}\" of relation \"{table}\" is not a stored generated column");
-            if !if_exists {
-                return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message));
-            }
-            self.notice(SqlState::SUCCESS, format!("{message}, skipping"));
-            return Ok(());
-        }
         self.put(changed).await?;
         Ok(())
     }
@@ -431,6 +417,9 @@ impl Ddl<'_> {
                 retained.statistics =
                     u32::try_from(*target).ok().map(|target| target.min(MAX_STATISTICS as u32) as i32);
             }
+            ast::ColumnStorage::Storage(name) if name.eq_ignore_ascii_case("default") => {
+                retained.storage = None
+            }
             ast::ColumnStorage::Storage(name) => retained.storage = Some(parse_storage(name, column.ty)?),
             ast::ColumnStorage::Compression(name) => {
                 retained.compression = parse_compression(name, column.ty)?;
@@ -452,7 +441,6 @@ fn parse_storage(name: &str, ty: Type) -> Result<u8> {
         "external" => b'e',
         "extended" => b'x',
         "main" => b'm',
-        "default" => return Err(SqlError::unsupported("SET STORAGE DEFAULT")),
         _ => {
             let message = format!("invalid storage type \"{name}\"");
             return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));

@@ -22,7 +22,6 @@ use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState};
 use cairn_txn::{Scan, Txn};
 
 use super::inheritance::{check_mergeable, invalid};
-use super::not_null::find_not_null;
 use super::recursion::{Effect, Step};
 use super::validation::ValidationQueue;
 use crate::Ddl;
@@ -237,9 +236,6 @@ impl Ddl<'_> {
         name: &str,
         queue: &mut ValidationQueue,
     ) -> Result<()> {
-        if find_not_null(table, name).is_some() {
-            return Ok(());
-        }
         if table.unenforced_constraints().any(|other| other == name) {
             return Err(SqlError::new(
                 SqlState::OBJECT_NOT_IN_STATE,
@@ -255,11 +251,9 @@ impl Ddl<'_> {
         }
         let Some(position) = table.checks.iter().position(|check| check.name == name) else {
             if table.has_constraint(name) {
-                let message = format!(
-                    "constraint \"{name}\" of relation \"{}\" is not a foreign key or check constraint",
-                    table.name
-                );
-                return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
+                let message = format!("cannot validate constraint \"{name}\" of relation \"{}\"", table.name);
+                return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
+                    .detail("This operation is not supported for this type of constraint."));
             }
             return Err(undefined_constraint(name, table));
         };
@@ -377,15 +371,14 @@ impl Ddl<'_> {
 
     /// Executes ALTER TABLE … RENAME CONSTRAINT.
     pub(crate) async fn rename_constraint(&mut self, table: &TableDesc, from: &str, to: &str) -> Result<()> {
-        if let Some(position) = find_not_null(table, from) {
-            return self.name_not_null(table.id, position, to).await;
-        }
         if table.indexes.iter().any(|index| index.constraint && index.name == from) {
             self.check_constraint_name(table, to)?;
             return self.rename_index(table, from, to).await;
         }
         let mut changed = table.clone();
         let checks = changed.checks.iter_mut().map(|check| &mut check.name);
+        let not_nulls = changed.columns.iter_mut().filter_map(|column| column.not_null_constraint.as_mut());
+        let checks = checks.chain(not_nulls.map(|constraint| &mut constraint.name));
         let mut names = checks.chain(changed.foreign_keys.iter_mut().map(|key| &mut key.name));
         let Some(name) = names.find(|name| *name == from) else {
             let message = format!("constraint \"{from}\" for table \"{}\" does not exist", table.name);

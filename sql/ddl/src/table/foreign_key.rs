@@ -9,7 +9,7 @@ use cairn_kv::boxed;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{Catalog, DescriptorKind, ForeignKeyDesc, IndexDesc, TableDesc};
 use cairn_sql_exec::dml::foreign_key::TableKeyConstraints;
-use cairn_sql_parser::ast::{ForeignKey, Ident, ReferentialAction};
+use cairn_sql_parser::ast::{ForeignKey, ForeignKeyChange, Ident, ReferentialAction};
 use cairn_sql_planner::lower::TableChanges;
 use cairn_sql_planner::plan::WriteConstraints;
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
@@ -17,6 +17,7 @@ use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, Type};
 
 use super::constraint::{LatestRowScan, undefined_constraint};
 use super::persistence::check_reference;
+use super::validation::ValidationQueue;
 use crate::Ddl;
 
 fn is_violation(checked: &Result<()>) -> bool {
@@ -109,20 +110,25 @@ impl Ddl<'_> {
         Ok(key)
     }
 
-    /// Executes ALTER CONSTRAINT, which changes the deferrability of a foreign key, on the named
-    /// table.
-    pub(crate) async fn alter_constraint(
+    /// Executes ALTER CONSTRAINT for a foreign key of the named table.
+    pub(super) async fn alter_constraint(
         &mut self,
         table: &TableDesc,
         name: &str,
-        deferrable: bool,
-        deferred: bool,
+        change: ForeignKeyChange,
+        queue: &mut ValidationQueue,
     ) -> Result<()> {
         let Some(key) = table.foreign_keys.iter().find(|key| key.name == name) else {
             if table.has_constraint(name) {
                 let of = &table.name;
-                let message =
-                    format!("constraint \"{name}\" of relation \"{of}\" is not a foreign key constraint");
+                let message = match change {
+                    ForeignKeyChange { deferral: None, enforced: Some(_) } => {
+                        format!("cannot alter enforceability of constraint \"{name}\" of relation \"{of}\"")
+                    }
+                    _ => {
+                        format!("constraint \"{name}\" of relation \"{of}\" is not a foreign key constraint")
+                    }
+                };
                 return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
             }
             return Err(undefined_constraint(name, table));
@@ -144,25 +150,37 @@ impl Ddl<'_> {
                 None => error,
             });
         }
-        self.set_deferrability(table, key.id, deferrable, deferred).await?;
+        self.change_foreign_key(table, key.id, change, queue).await?;
         // Invalidate plans that modify the referenced table, because they have the old definition.
         if let Some(referenced) = self.lock(key.table).await? {
             self.put((*referenced).clone()).await?;
+            if referenced.is_partitioned() && change.enforced.is_some() {
+                // As in `add_foreign_key`, exclude the statements that write to a partition.
+                for partition in self.catalog().descendants(referenced.id) {
+                    self.lock(partition).await?;
+                }
+            }
         }
         Ok(())
     }
 
-    /// Sets the deferrability of the foreign key `id` of a locked table.
-    pub(super) async fn set_deferrability(
+    /// Changes the foreign key `id` of a locked table. One that becomes enforced is validated.
+    pub(super) async fn change_foreign_key(
         &mut self,
         table: &TableDesc,
         id: Oid,
-        deferrable: bool,
-        deferred: bool,
+        change: ForeignKeyChange,
+        queue: &mut ValidationQueue,
     ) -> Result<()> {
         let mut changed = table.clone();
         for key in changed.foreign_keys.iter_mut().filter(|key| key.id == id) {
-            (key.deferrable, key.deferred) = (deferrable, deferred);
+            (key.deferrable, key.deferred) = change.deferral.unwrap_or((key.deferrable, key.deferred));
+            if let Some(enforced) = change.enforced.filter(|enforced| *enforced == key.not_enforced) {
+                (key.not_enforced, key.validated) = (!enforced, enforced);
+                if enforced {
+                    queue.add_foreign_key(table.id, id);
+                }
+            }
         }
         self.put(changed).await.map(drop)
     }
@@ -276,13 +294,15 @@ impl Ddl<'_> {
             if self.bind(|binder| binder.planner().reference_value(position, referencing, other))?.is_none() {
                 let message = format!("foreign key constraint \"{name}\" cannot be implemented");
                 return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).detail(format!(
-                    "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",
+                    "Key columns \"{}\" of the referencing table and \"{}\" of the referenced table are of incompatible \
+                     types: {} and {}.",
                     referencing.name,
                     other.name,
                     Type::new(referencing.ty.kind),
                     Type::new(other.ty.kind)
                 )));
             }
+            self.bind(|binder| binder.check_key_collations(name, referencing, other))?;
         }
         Ok(())
     }

@@ -1,16 +1,19 @@
 //! Identity columns, and the creation of the sequences that identity and SERIAL columns own. An
-//! identity column's sequence cannot be dropped or reassigned on its own.
+//! identity column's sequence cannot be dropped or reassigned on its own. The partitions of a table
+//! share its identity columns, whose defaults name the table's sequences.
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::sequence::nextval;
 use cairn_sql_catalog::{Identity, TableDesc};
 use cairn_sql_parser::ast::{Ident, IdentityDef, SequenceOptions};
 use cairn_sql_planner::bind::check_identity_type;
-use cairn_sql_types::{Result, SqlError, SqlState, TypeKind};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState, TypeKind};
 
 use super::column::column_position;
+use super::inheritance;
 use crate::sequence::{build_sequence_desc, declared_sequence_type};
 use crate::{Ddl, duplicate_relation};
 
@@ -96,6 +99,33 @@ impl Ddl<'_> {
         column.identity = Some(Identity::from(identity));
         column.default = Some(nextval(sequence.id));
         self.put(changed).await?;
+        self.share_identity(table.id).await
+    }
+
+    /// Gives `root` and its descendants the identity columns of their partitioned tables, and removes
+    /// those that they no longer share. All of them must be locked.
+    #[boxed]
+    pub(crate) async fn share_identity(&mut self, root: Oid) -> Result<()> {
+        for id in [root].into_iter().chain(self.catalog().descendants(root)) {
+            let (catalog, table) = (self.catalog(), self.locked(id));
+            let parent = table.partition_of().and_then(|parent| catalog.table(parent));
+            let mut changed = None;
+            for (position, own) in table.columns.iter().enumerate() {
+                let in_parent = parent.and_then(|parent| inheritance::column(parent, &own.name));
+                let wanted = match in_parent.filter(|column| column.identity.is_some()) {
+                    Some(column) => (column.identity, column.default.clone()),
+                    None => (None, None),
+                };
+                let is_linked = |sequence: &Arc<TableDesc>| self.identity_column_of(sequence).is_some();
+                if own.identity != wanted.0 && !catalog.sequences_of_column(id, own.attnum).any(is_linked) {
+                    let column = &mut changed.get_or_insert_with(|| (*table).clone()).columns[position];
+                    (column.identity, column.default) = wanted;
+                }
+            }
+            if let Some(changed) = changed {
+                self.put(changed).await?;
+            }
+        }
         Ok(())
     }
 
@@ -119,6 +149,7 @@ impl Ddl<'_> {
             changed.columns[position].identity =
                 Some(if always { Identity::Always } else { Identity::ByDefault });
             self.put(changed).await?;
+            self.share_identity(table.id).await?;
         }
         if *options == SequenceOptions::default() {
             return Ok(());
@@ -144,6 +175,7 @@ impl Ddl<'_> {
         let mut changed = table.clone();
         (changed.columns[position].identity, changed.columns[position].default) = (None, None);
         self.put(changed).await?;
+        self.share_identity(table.id).await?;
         self.drop_objects(&[ObjectRef::whole(sequence.id)], false).await
     }
 

@@ -11,7 +11,7 @@ use cairn_kv::boxed;
 use cairn_sql_catalog::tree::Definition;
 use cairn_sql_catalog::{CheckDesc, ColumnDesc, Inherited, TableDesc};
 use cairn_sql_parser::ast::{CreateTable, ObjectName};
-use cairn_sql_planner::bind::is_same_expression;
+use cairn_sql_planner::bind::different_generation_kind;
 use cairn_sql_planner::plan::{NewCheck, NewTable};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
@@ -143,6 +143,13 @@ impl Ddl<'_> {
         }
         let mut changed = (**child).clone();
         remove_parent(&mut changed, &parent);
+        // A column can keep a parent from which it does not inherit its NOT NULL constraint.
+        for position in 0..changed.columns.len() {
+            let status = self.catalog().not_null_status(&changed, &changed.columns[position]);
+            if let (Some(own), Some(status)) = (&mut changed.columns[position].not_null_constraint, status) {
+                own.inherited_only = status.inherited_only;
+            }
+        }
         self.put(changed).await?;
         Ok(())
     }
@@ -211,7 +218,8 @@ impl Ddl<'_> {
     }
 
     /// Adds the new column `new` of an ancestor to the descriptor of `child`, or merges it with the
-    /// child's column. A generation expression still has the ancestor's attribute numbers.
+    /// child's column. A generation expression still has the ancestor's attribute numbers, and the
+    /// NOT NULL constraint is left to the caller.
     pub(super) fn inherit_column(
         &mut self,
         child: &mut TableDesc,
@@ -223,6 +231,8 @@ impl Ddl<'_> {
             child.columns.push(ColumnDesc {
                 attnum: child.next_attnum,
                 missing: None,
+                not_null: false,
+                not_null_constraint: None,
                 inherited: Inherited::ONCE,
                 ..new.clone()
             });
@@ -285,19 +295,34 @@ pub(crate) fn add_parent(child: &mut TableDesc, parent: &TableDesc) -> Result<()
             _ if in_child.ty.collation_oid() != in_parent.ty.collation_oid() => {
                 return Err(different_collation(&child.name, name));
             }
-            _ if in_parent.not_null && !in_child.not_null => {
-                format!("column \"{name}\" in child table must be marked NOT NULL")
+            _ if in_parent.inheritable_not_null().is_some() && in_child.not_null_constraint.is_none() => {
+                format!("column \"{name}\" in child table \"{}\" must be marked NOT NULL", child.name)
             }
             Some(_) if in_child.generated.is_none() => {
                 format!("column \"{name}\" in child table must be a generated column")
             }
-            Some(generated)
-                if !is_same_expression(in_child.generated.as_ref(), Some(generated), child, parent) =>
-            {
-                format!("column \"{name}\" in child table has a conflicting generation expression")
+            None if in_child.generated.is_some() => {
+                format!("column \"{name}\" in child table must not be a generated column")
+            }
+            Some(generated) if generated.is_virtual != in_child.is_virtual() => {
+                return Err(different_generation_kind(
+                    SqlState::DATATYPE_MISMATCH,
+                    name,
+                    generated.is_virtual,
+                ));
             }
             _ => {
-                inherit(&mut child.columns[position].inherited);
+                let in_child = &mut child.columns[position];
+                inherit(&mut in_child.inherited);
+                if let Some(own) = &mut in_child.not_null_constraint
+                    && in_parent.inheritable_not_null().is_some()
+                {
+                    if own.no_inherit || in_parent.not_null && !in_child.not_null {
+                        let conflict = if own.no_inherit { "non-inherited" } else { "NOT VALID" };
+                        return Err(conflicts_in_child(&own.name, conflict, &child.header.name));
+                    }
+                    own.inherited_only |= is_partition;
+                }
                 continue;
             }
         };
@@ -325,10 +350,7 @@ pub(crate) fn add_parent(child: &mut TableDesc, parent: &TableDesc) -> Result<()
                 continue;
             }
         };
-        let message = format!(
-            "constraint \"{name}\" conflicts with {conflict} constraint on child table \"{table_name}\""
-        );
-        return Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message));
+        return Err(conflicts_in_child(name, conflict, &table_name));
     }
     child.parents.push(parent.id);
     Ok(())
@@ -341,7 +363,9 @@ pub(crate) fn remove_parent(child: &mut TableDesc, parent: &TableDesc) {
         inherited.inherited_only &= inherited.parents > 0;
     };
     for in_child in child.columns.iter_mut().filter(|in_child| column(parent, &in_child.name).is_some()) {
-        lose(&mut in_child.inherited);
+        let mut inherited = in_child.inherited;
+        lose(&mut inherited);
+        set_inherited(in_child, inherited);
     }
     for in_child in &mut child.checks {
         if check(parent, &in_child.name).is_some_and(|check| !check.no_inherit) {
@@ -349,6 +373,22 @@ pub(crate) fn remove_parent(child: &mut TableDesc, parent: &TableDesc) {
         }
     }
     child.parents.retain(|id| *id != parent.id);
+}
+
+/// Sets the inheritance status of a column that has lost a parent. Without parents, its NOT NULL
+/// constraint becomes a local definition.
+pub(super) fn set_inherited(column: &mut ColumnDesc, inherited: Inherited) {
+    column.inherited = inherited;
+    if let Some(constraint) = &mut column.not_null_constraint {
+        constraint.inherited_only &= inherited.is_inherited();
+    }
+}
+
+fn conflicts_in_child(constraint: &str, conflict: &str, child: &str) -> SqlError {
+    let message = format!(
+        "constraint \"{constraint}\" conflicts with {conflict} constraint on child table \"{child}\""
+    );
+    SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message)
 }
 
 fn different_collation(child: &str, column: &str) -> SqlError {

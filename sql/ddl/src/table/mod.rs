@@ -5,9 +5,10 @@ pub(crate) mod column;
 pub(crate) mod constraint;
 mod distribution;
 pub(crate) mod foreign_key;
+pub(crate) mod generated;
 pub(crate) mod identity;
 pub(crate) mod inheritance;
-pub(crate) mod not_null;
+mod not_null;
 pub(crate) mod partition;
 pub(crate) mod persistence;
 mod recursion;
@@ -18,14 +19,15 @@ mod validation;
 use std::sync::Arc;
 
 use cairn_kv::boxed;
+use cairn_sql_catalog::change_log::{LogRecordKind, LoggedTruncate};
 use cairn_sql_catalog::dependency::Part;
-use cairn_sql_catalog::descriptor::publication::Truncations;
 use cairn_sql_catalog::descriptor::sequence::nextval;
 use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, validate};
 use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{
     ColumnDesc, DeferredKey, DescriptorKind, IndexColumn, IndexDesc, IndexMethod, ObjectHeader, TableDesc,
+    choose_name,
 };
 use cairn_sql_parser::ast::{ExclusionConstraint, Ident, KeyConstraint, TableLikeClause, Truncate};
 use cairn_sql_planner::bind::{MAX_INDEX_COLUMNS, check_column_name};
@@ -35,9 +37,6 @@ use cairn_sql_types::{Oid, Result, SqlError, SqlState, Type, TypeKind};
 use self::inheritance::wrong_type;
 use crate::user_type::type_exists;
 use crate::{Ddl, duplicate_relation};
-
-/// Maximum length of a name in bytes.
-const MAX_NAME: usize = 63;
 
 /// The hint for a relation whose name conflicts with a type.
 pub(crate) const ROW_TYPE_NAME_HINT: &str = "A relation has an associated type of the same name, so you must use a name that doesn't conflict with any existing type.";
@@ -55,6 +54,7 @@ impl Ddl<'_> {
         if let Some((_, values)) = &create.partition_of {
             self.check_bound(&table, values)?;
             self.check_default_partition(&table).await?;
+            self.share_identity(table.id).await?;
             self.clone_from_parent(table.id, None).await?;
         }
         Ok(Some(self.locked(table.id)))
@@ -78,6 +78,12 @@ impl Ddl<'_> {
             return Err(type_exists(name).hint(ROW_TYPE_NAME_HINT));
         }
         check_column_count(new.columns.len())?;
+        if new.unlogged && new.partitioned.is_some() {
+            return Err(SqlError::new(
+                SqlState::FEATURE_NOT_SUPPORTED,
+                "partitioned tables cannot be unlogged",
+            ));
+        }
         let id = self.node.new_oid().await?;
         let mut table = TableDesc {
             header: ObjectHeader::new(DescriptorKind::Table, id, schema, name),
@@ -110,7 +116,7 @@ impl Ddl<'_> {
             return Err(multiple_primary_keys(&table.name).at(second.position));
         }
         let index = match primary.first() {
-            Some(constraint) => self.primary_index(&mut table, constraint).await?,
+            Some(constraint) => self.primary_index(&table, constraint).await?,
             None => self.hidden_index(&mut table).await?,
         };
         if index.deferred_key.is_some() {
@@ -120,11 +126,15 @@ impl Ddl<'_> {
             table.indexes.push(rows);
         }
         table.indexes.push(index);
-        for constraint in new.keys.iter().filter(|c| !c.primary_key) {
+        let written = &new.keys[..new.keys.len() - new.copied_keys];
+        let is_primary_written = written.iter().any(|c| c.primary_key);
+        for (number, constraint) in new.keys.iter().enumerate().filter(|(_, c)| !c.primary_key) {
             let index = self.unique_index(&table, constraint).await?;
-            // Skip an unnamed constraint that duplicates an earlier one.
+            // Skip an unnamed constraint that duplicates an earlier one, unless LIKE copied either.
             let is_redundant = |i: &IndexDesc| {
                 i.constraint
+                    && number < written.len()
+                    && (is_primary_written || !i.primary_key)
                     && constraint.name.is_none()
                     && (&i.columns, &i.included) == (&index.columns, &index.included)
                     && (i.nulls_not_distinct, i.deferred_key)
@@ -143,6 +153,9 @@ impl Ddl<'_> {
         }
         for check in &new.checks {
             self.push_check(&mut table, check).await?;
+        }
+        for (position, column) in new.columns.iter().enumerate() {
+            self.push_declared_not_null(&mut table, position, column).await?;
         }
         self.distribute_new_table(&mut table).await?;
         let mut table = self.put(table).await?;
@@ -170,16 +183,13 @@ impl Ddl<'_> {
         Ok(Some(table))
     }
 
-    /// Builds the index descriptor for a primary key, and marks its columns NOT NULL.
+    /// Builds the index descriptor for a primary key.
     pub(crate) async fn primary_index(
         &mut self,
-        table: &mut TableDesc,
+        table: &TableDesc,
         constraint: &KeyConstraint,
     ) -> Result<IndexDesc> {
         let index = key_index(self, table, constraint)?;
-        for position in index.positions() {
-            table.columns[position].not_null = true;
-        }
         let name = match &constraint.name {
             Some(name) => name.name.clone(),
             None => self.choose_relation_name(table, &[], "pkey"),
@@ -254,7 +264,7 @@ impl Ddl<'_> {
     /// `ChooseRelationName`.
     pub(crate) fn choose_relation_name(&self, table: &TableDesc, columns: &[String], suffix: &str) -> String {
         let catalog = self.catalog();
-        choose_name(table, columns, suffix, |name| {
+        choose_name(&table.name, columns, suffix, |name| {
             let taken = table.indexes.iter().any(|i| i.name == name) || table.name == name;
             taken || suffix != "idx" && table.has_constraint(name) || catalog.name_taken(table.schema, name)
         })
@@ -269,13 +279,13 @@ impl Ddl<'_> {
         suffix: &str,
     ) -> String {
         let catalog = self.catalog();
-        choose_name(table, columns, suffix, |name| {
-            let mut others = catalog.tables_with(ObjectKey::Container(table.schema));
-            table.has_constraint(name) || others.any(|other| other.has_constraint(name))
+        choose_name(&table.name, columns, suffix, |name| {
+            table.has_constraint(name) || catalog.has_constraint(table.schema, name)
         })
     }
 
-    /// Appends a column to the descriptor. Returns the sequence created for it, if any.
+    /// Appends a column to the descriptor, without its NOT NULL constraint. Returns the sequence
+    /// created for it, if any.
     pub(crate) async fn push_column(
         &mut self,
         table: &mut TableDesc,
@@ -292,8 +302,6 @@ impl Ddl<'_> {
         table.columns.push(ColumnDesc {
             name: column.name.clone(),
             ty: column.ty,
-            not_null: column.not_null,
-            not_null_name: column.not_null_name.clone(),
             default: sequence.as_ref().map_or_else(|| column.default.clone(), |s| Some(nextval(s.id))),
             attnum,
             generated: column.generated.clone(),
@@ -339,17 +347,17 @@ impl Ddl<'_> {
                 self.check_owner(self.locked(sequence))?;
             }
         }
-        self.empty_tables(all, Some(truncate)).await
+        self.empty_tables(all.clone(), truncate.restart_identity).await?;
+        let catalog = self.catalog();
+        let logged = all.into_iter().filter_map(|id| Some((id, catalog.log_topic(catalog.table(id)?)?)));
+        let (tables, topics): (Vec<Oid>, Vec<_>) = logged.unzip();
+        let Some(topic) = topics.first() else { return Ok(()) };
+        let (cascade, restart_identity) = (truncate.cascade, truncate.restart_identity);
+        topic.append(self.txn, LogRecordKind::Truncate(LoggedTruncate { tables, cascade, restart_identity }))
     }
 
     /// Empties tables by giving all their indexes new ids.
-    pub(crate) async fn empty_tables(
-        &mut self,
-        tables: Vec<Oid>,
-        statement: Option<&Truncate>,
-    ) -> Result<()> {
-        let (cascade, restart_identity) =
-            statement.map_or((false, false), |s| (s.cascade, s.restart_identity));
+    pub(crate) async fn empty_tables(&mut self, tables: Vec<Oid>, restart_identity: bool) -> Result<()> {
         for id in tables {
             let Some(table) = self.lock(id).await? else { continue };
             self.check_no_pending_events(&table)?;
@@ -360,8 +368,6 @@ impl Ddl<'_> {
                 self.drop_index_data(table.storage_of(&table.indexes[position])).await?;
                 self.assign_new_index_id(&mut table, position).await?;
             }
-            let count = table.truncations.unwrap_or_default().count + 1;
-            table.truncations = Some(Truncations { count, cascade, restart_identity });
             table.stats = None;
             let table = self.put(table).await?;
             if restart_identity {
@@ -389,6 +395,9 @@ fn copy_like_attributes(table: &mut TableDesc, like: &TableLikeClause, source: &
             in_table.storage.compression = in_source.storage.compression;
         }
         parts.push((Part::Column(in_source.attnum), Part::Column(in_table.attnum)));
+        if let (Some(source), Some(copy)) = (&in_source.not_null_constraint, &in_table.not_null_constraint) {
+            parts.push((Part::Constraint(source.id), Part::Constraint(copy.id)));
+        }
     }
     for in_source in source.checks.iter().filter(|_| like.constraints) {
         let in_table = table.checks.iter().find(|in_table| in_table.name == in_source.name);
@@ -488,39 +497,4 @@ pub(crate) fn multiple_primary_keys(table: &str) -> SqlError {
         SqlState::INVALID_TABLE_DEFINITION,
         format!("multiple primary keys for table \"{table}\" are not allowed"),
     )
-}
-
-pub(crate) fn choose_name(
-    table: &TableDesc,
-    columns: &[String],
-    suffix: &str,
-    is_taken: impl Fn(&str) -> bool,
-) -> String {
-    let columns = columns.join("_");
-    let names = (0..).map(|number| {
-        let suffix = if number == 0 { suffix.to_owned() } else { format!("{suffix}{number}") };
-        make_name(&table.name, &columns, &suffix)
-    });
-    names.into_iter().find(|name| !is_taken(name)).expect("some numeric suffix is unused")
-}
-
-/// Returns `a_b_suffix`, truncated to the maximum name length. The longer of `a` and `b` is
-/// shortened first.
-fn make_name(a: &str, b: &str, suffix: &str) -> String {
-    let separators = if b.is_empty() { 1 } else { 2 };
-    let room = MAX_NAME - suffix.len() - separators;
-    let (mut left, mut right) = (a.len(), b.len());
-    while left + right > room {
-        if left > right { left -= 1 } else { right -= 1 }
-    }
-    let cut = |s: &str, mut n: usize| {
-        while !s.is_char_boundary(n) {
-            n -= 1;
-        }
-        s[..n].to_owned()
-    };
-    match b.is_empty() {
-        true => format!("{}_{suffix}", cut(a, left)),
-        false => format!("{}_{}_{suffix}", cut(a, left), cut(b, right)),
-    }
 }

@@ -8,17 +8,15 @@ use std::sync::Arc;
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::inheritance_tree::spans_of;
-use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_catalog::tree::remap_columns;
 use cairn_sql_catalog::{
-    Catalog, ForeignKeyDesc, IndexColumn, IndexDesc, PartitionBound, TableDesc, TriggerDesc,
+    Catalog, ForeignKeyDesc, IndexColumn, IndexDesc, PartitionBound, TableDesc, TriggerDesc, choose_name,
 };
 use cairn_sql_parser::ast::{Constraint, ObjectName, PartitionBoundSpec};
 use cairn_sql_system::deparse::partition::format_range_bound;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 use cairn_txn::LockStrength;
 
-use super::choose_name;
 use super::constraint::LatestRowScan;
 use super::inheritance::{add_parent, remove_parent, wrong_type};
 use crate::Ddl;
@@ -365,7 +363,7 @@ impl Ddl<'_> {
         name: &ObjectName,
         values: &PartitionBoundSpec,
     ) -> Result<()> {
-        check_partitioned(parent)?;
+        check_partitioned(parent, "ATTACH")?;
         let child = self.lock_table(name).await?;
         self.lock_descendants(child.id).await?;
         let (parent_name, name, is_temporary) = (&parent.name, &child.name, child.is_temporary());
@@ -401,6 +399,11 @@ impl Ddl<'_> {
             return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message)
                 .detail("The new partition may contain only the columns present in parent."));
         }
+        if let Some(column) = child.columns.iter().find(|column| column.identity.is_some()) {
+            let message =
+                format!("table \"{name}\" being attached contains an identity column \"{}\"", column.name);
+            return Err(not_in_state(message).detail("The new partition may not contain an identity column."));
+        }
         if let Some(trigger) = child.triggers.iter().find(|t| t.for_each_row && t.has_transition_tables()) {
             let message =
                 format!("trigger \"{}\" prevents table \"{name}\" from becoming a partition", trigger.name);
@@ -417,6 +420,7 @@ impl Ddl<'_> {
         })
         .await?;
         self.check_default_partition(&changed).await?;
+        self.share_identity(changed.id).await?;
         self.clone_from_parent(changed.id, None).await
     }
 
@@ -430,7 +434,7 @@ impl Ddl<'_> {
         concurrently: bool,
         finalize: bool,
     ) -> Result<()> {
-        check_partitioned(parent)?;
+        check_partitioned(parent, "DETACH")?;
         let catalog = self.catalog();
         let mut partitions = catalog.children(parent.id);
         if concurrently && partitions.any(|other| matches!(other.bound, Some(PartitionBound::Default))) {
@@ -507,6 +511,7 @@ impl Ddl<'_> {
                 self.put(changed).await?;
             }
         }
+        self.share_identity(child.id).await?;
         // A transaction that writes references needs a lock on the parent, which this one holds.
         // Blocking writes to the referencing tables as well would make a concurrent detach prone to
         // deadlocks.
@@ -536,17 +541,15 @@ impl Ddl<'_> {
         for id in &table.referenced_by {
             let child = if *id == table.id { Some(table) } else { catalog.table(*id).map(|child| &**child) };
             let Some(child) = child else { continue };
-            let is_used = |name: &str| {
-                let mut others = catalog.tables_with(ObjectKey::Container(child.schema));
-                child.has_constraint(name) || others.any(|other| other.has_constraint(name))
-            };
+            let is_used =
+                |name: &str| child.has_constraint(name) || catalog.has_constraint(child.schema, name);
             for key in child.foreign_keys.iter().filter(|key| key.table == table.id && key.parent.is_none()) {
-                let columns = key.columns.iter().filter_map(|attnum| child.position_of(*attnum));
-                let columns: Vec<String> = columns.map(|at| child.columns[at].name.clone()).collect();
                 for partition in &partitions {
                     let name =
                         table.partition_fk_names.get(&(key.id, *partition)).cloned().unwrap_or_else(|| {
-                            choose_name(child, &columns, "fkey", |name| taken.contains(name) || is_used(name))
+                            choose_name(&key.name, &[], "", |name| {
+                                name.ends_with('_') || taken.contains(name) || is_used(name)
+                            })
                         });
                     taken.insert(name.clone());
                     names.insert((key.id, *partition), name);
@@ -709,11 +712,13 @@ fn partitions_in_order(catalog: &Catalog, table: &TableDesc, out: &mut Vec<Oid>)
     }
 }
 
-fn check_partitioned(table: &TableDesc) -> Result<()> {
-    match table.is_partitioned() {
-        true => Ok(()),
-        false => Err(invalid(format!("table \"{}\" is not partitioned", table.name))),
+fn check_partitioned(table: &TableDesc, action: &str) -> Result<()> {
+    if table.is_partitioned() {
+        return Ok(());
     }
+    let message =
+        format!("ALTER action {action} PARTITION cannot be performed on relation \"{}\"", table.name);
+    Err(wrong_type(message).detail("This operation is not supported for tables."))
 }
 
 /// Returns the position of an index of `partition` that can be attached to the parent's `index`.

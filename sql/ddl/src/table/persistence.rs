@@ -27,6 +27,12 @@ impl Ddl<'_> {
     /// Fails with 42P16 if it is temporary, or if a logged table would reference an unlogged one.
     pub(crate) async fn set_unlogged(&mut self, table: &TableDesc, unlogged: bool) -> Result<()> {
         let name = &table.name;
+        if table.is_partitioned() {
+            let action = if unlogged { "UNLOGGED" } else { "LOGGED" };
+            let message = format!("ALTER action SET {action} cannot be performed on relation \"{name}\"");
+            return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
+                .detail("This operation is not supported for partitioned tables."));
+        }
         if table.is_temporary() {
             let message = format!("cannot change logged status of table \"{name}\" because it is temporary");
             return Err(self.persistence_error(table, None, message));
@@ -41,10 +47,6 @@ impl Ddl<'_> {
                 .detail("Unlogged relations cannot be replicated."));
         }
         self.check_linked_tables(table, unlogged)?;
-        // PostgreSQL 15 accepts the command for a partitioned table and leaves it unchanged.
-        if table.is_partitioned() {
-            return Ok(());
-        }
         self.put(TableDesc { unlogged, ..table.clone() }).await?;
         for id in self.owned_sequences(table.id) {
             if let Some(sequence) = self.lock(id).await? {

@@ -8,19 +8,19 @@
 //! the tables that it reaches. The tree cannot change otherwise: DDL on a descendant needs the lock
 //! on the named table, which this transaction holds.
 //!
-//! The behavior is that of PostgreSQL 15 (`ATPrepCmd` in `tablecmds.c`).
+//! The behavior is that of PostgreSQL (`ATPrepCmd` in `tablecmds.c`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::{Catalog, Inherited, TableDesc};
-use cairn_sql_parser::ast::{AlterAction, ColumnStorage, Constraint, KeyConstraint};
+use cairn_sql_parser::ast::{AlterAction, ColumnStorage, Constraint};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
 use super::inheritance::{check, column, invalid, is_in_partition_key, wrong_type};
 use crate::Ddl;
 
-const NO_ONLY_HINT: &str = "Do not specify the ONLY keyword.";
+pub(super) const NO_ONLY_HINT: &str = "Do not specify the ONLY keyword.";
 
 /// The part of an action that concerns one table. A table can have a step for each of its parents.
 #[derive(Clone, Copy, Debug)]
@@ -88,10 +88,8 @@ enum Only<'a> {
     Rejected(SqlError),
     /// An error even if the table has no children.
     Unsupported(SqlError),
-    /// The children keep the dropped member, and it becomes a local definition.
+    /// The children keep the dropped member, which usually becomes a local definition.
     KeepInChildren(Member<'a>),
-    /// These columns must already be NOT NULL in all descendants.
-    RequiresNotNull(Vec<&'a str>),
 }
 
 /// A column or constraint. Parents and children match them by name.
@@ -99,12 +97,15 @@ enum Only<'a> {
 enum Member<'a> {
     Column(&'a str),
     Constraint(&'a str),
+    /// The NOT NULL constraint of the column with this name.
+    NotNull(&'a str),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Change {
     Drop,
-    Retype,
+    /// Has the position of the column's name in the statement.
+    Retype(usize),
     Rename,
 }
 
@@ -124,6 +125,7 @@ impl Ddl<'_> {
         only: bool,
     ) -> Result<Vec<Step>> {
         let (catalog, table) = (self.catalog(), self.locked(table));
+        check_identity_change(&table, action, only)?;
         let rule = rule(action, &table);
         if let Some(changes) = rule.changes {
             self.check_change(&table, changes, &BTreeSet::new())?;
@@ -158,28 +160,58 @@ impl Ddl<'_> {
         (member, change): (Member<'_>, Change),
         tree: &BTreeSet<Oid>,
     ) -> Result<()> {
-        let Some(inherited) = member.status(table) else { return Ok(()) };
+        let Some(inherited) = member.status(&self.catalog(), table) else { return Ok(()) };
         let verb = match change {
             Change::Drop => "drop",
-            Change::Retype => "alter",
+            Change::Retype(_) => "alter",
             Change::Rename => "rename",
         };
+        let locate =
+            |error: SqlError| if let Change::Retype(position) = change { error.at(position) } else { error };
         let of_relation = format!(" of relation \"{}\"", table.name);
         if usize::from(inherited.parents) > table.parents.iter().filter(|id| tree.contains(id)).count() {
             let (noun, name, names_relation) = match member {
-                Member::Column(name) => ("column", name, change == Change::Retype && !tree.is_empty()),
+                Member::Column(name) => {
+                    ("column", name, matches!(change, Change::Retype(_)) && !tree.is_empty())
+                }
                 Member::Constraint(name) => ("constraint", name, change == Change::Drop),
+                Member::NotNull(name) => {
+                    let constraint = column(table, name).and_then(|own| own.not_null_constraint.as_ref());
+                    ("constraint", constraint.map_or(name, |own| own.name.as_str()), change == Change::Drop)
+                }
             };
             let suffix = if names_relation { of_relation.as_str() } else { "" };
-            return Err(invalid(format!("cannot {verb} inherited {noun} \"{name}\"{suffix}")));
+            let error = invalid(format!("cannot {verb} inherited {noun} \"{name}\"{suffix}"));
+            return Err(if tree.is_empty() { locate(error) } else { error });
         }
-        let (Member::Column(name), Change::Drop | Change::Retype) = (member, change) else { return Ok(()) };
+        let (Member::Column(name), Change::Drop | Change::Retype(_)) = (member, change) else {
+            return Ok(());
+        };
         if is_in_partition_key(table, name) {
-            return Err(invalid(format!(
+            return Err(locate(invalid(format!(
                 "cannot {verb} column \"{name}\" because it is part of the partition key{of_relation}"
-            )));
+            ))));
         }
         self.check_row_type_unused(table)
+    }
+}
+
+/// Fails if `action` would make the identity columns of a partition differ from its parent's.
+fn check_identity_change(table: &TableDesc, action: &AlterAction, only: bool) -> Result<()> {
+    let change = match action {
+        AlterAction::AddIdentity { .. } => "add identity to a",
+        AlterAction::SetIdentity { .. } => "change identity",
+        AlterAction::DropIdentity { .. } => "drop identity from a",
+        _ => return Ok(()),
+    };
+    if only && table.is_partitioned() {
+        return Err(
+            invalid(format!("cannot {change} column of only the partitioned table")).hint(NO_ONLY_HINT)
+        );
+    }
+    match table.is_partition() {
+        true => Err(invalid(format!("cannot {change} column of a partition"))),
+        false => Ok(()),
     }
 }
 
@@ -188,11 +220,14 @@ impl Ddl<'_> {
 fn rule<'a>(action: &'a AlterAction, table: &'a TableDesc) -> Rule<'a> {
     use AlterAction as A;
     let rejected = |message: &str| Only::Rejected(invalid(message));
-    let rejected_if_partitioned = |change: &str, otherwise: Only<'a>| {
-        let message = format!("cannot {change} from only the partitioned table when partitions exist");
-        if table.is_partitioned() { Only::Rejected(invalid(message).hint(NO_ONLY_HINT)) } else { otherwise }
+    // Returns the constraint with this name and whether it is valid, if children inherit it.
+    let inheritable = |name: &'a str| match table.not_null_column(name) {
+        Some(own) => own.inheritable_not_null().map(|_| (Member::NotNull(&own.name), own.not_null)),
+        None => {
+            let check = check(table, name).filter(|check| !check.no_inherit);
+            check.map(|check| (Member::Constraint(name), check.validated))
+        }
     };
-    let inheritable_check = |name: &str| check(table, name).filter(|check| !check.no_inherit);
     let foreign_key = |name: &str| table.foreign_keys.iter().find(|key| key.name == name);
     match action {
         A::AddColumn { column, .. } => Rule::as_owner(
@@ -201,7 +236,11 @@ fn rule<'a>(action: &'a AlterAction, table: &'a TableDesc) -> Rule<'a> {
         ),
         A::DropColumn { name, .. } => {
             let member = Member::Column(&name.name);
-            let only = rejected_if_partitioned("drop column", Only::KeepInChildren(member));
+            let message = "cannot drop column from only the partitioned table when partitions exist";
+            let only = match table.is_partitioned() {
+                true => Only::Rejected(invalid(message).hint(NO_ONLY_HINT)),
+                false => Only::KeepInChildren(member),
+            };
             Rule::as_owner(Recursion::Drop(member), only).changing(member, Change::Drop)
         }
         A::RenameColumn { from, .. } => {
@@ -214,9 +253,10 @@ fn rule<'a>(action: &'a AlterAction, table: &'a TableDesc) -> Rule<'a> {
             let name = &column.name;
             let message = format!("type of inherited column \"{name}\" must be changed in child tables too");
             Rule::as_owner(Recursion::Descendants, rejected(&message))
-                .changing(Member::Column(name), Change::Retype)
+                .changing(Member::Column(name), Change::Retype(column.position))
         }
         A::SetDefault { .. }
+        | A::SetExpression { .. }
         | A::SetColumnStorage { storage: ColumnStorage::Statistics(_) | ColumnStorage::Storage(_), .. } => {
             Rule::as_owner(Recursion::Descendants, Only::Allowed)
         }
@@ -225,18 +265,13 @@ fn rule<'a>(action: &'a AlterAction, table: &'a TableDesc) -> Rule<'a> {
             let error = SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message);
             Rule::as_owner(Recursion::Descendants, Only::Rejected(error))
         }
-        A::SetNotNull { not_null: false, .. } => Rule::as_owner(
-            Recursion::Descendants,
-            rejected_if_partitioned("remove constraint", Only::Allowed),
+        A::AddConstraint(Constraint::NotNull { definition, .. }) if definition.no_inherit => Rule::LOCAL,
+        A::AddConstraint(Constraint::NotNull { column, .. }) => Rule::as_owner(
+            Recursion::Add(Member::NotNull(&column.name)),
+            rejected("constraint must be added to child tables too"),
         ),
-        A::SetNotNull { column, not_null: true } | A::AddConstraint(Constraint::NotNull { column, .. }) => {
-            not_null_rule(table, vec![&column.name])
-        }
-        // The steps make the key's columns NOT NULL. Partitions get the index of a key as they get
-        // any other index, from `clone_to_partitions`, which ONLY suppresses.
-        A::AddConstraint(Constraint::Key(key)) if key.primary_key => {
-            not_null_rule(table, key_columns(table, key))
-        }
+        // Partitions get the index of a key as they get any other index, from
+        // `clone_to_partitions`, which ONLY suppresses.
         A::AddConstraint(Constraint::Key(_) | Constraint::Exclusion(_)) => Rule::LOCAL,
         // Partitions get a foreign key from `clone_to_partitions` too.
         A::AddConstraint(Constraint::ForeignKey(key)) if table.is_partitioned() => {
@@ -255,26 +290,21 @@ fn rule<'a>(action: &'a AlterAction, table: &'a TableDesc) -> Rule<'a> {
                 rejected("constraint must be added to child tables too"),
             )
         }
-        A::DropConstraint { name, .. } => {
-            let member = Member::Constraint(&name.name);
-            let only = rejected_if_partitioned("remove constraint", Only::KeepInChildren(member));
-            let rule = match inheritable_check(&name.name) {
-                Some(_) => Rule::as_owner(Recursion::Drop(member), only),
-                // The clones of a key depend on it, and are dropped with it.
-                None => Rule::LOCAL,
-            };
-            rule.changing(member, Change::Drop)
-        }
-        A::RenameConstraint { from, .. } if inheritable_check(&from.name).is_some() => {
+        A::DropConstraint { name, .. } => match inheritable(&name.name) {
+            Some((member, _)) => Rule::as_owner(Recursion::Drop(member), Only::KeepInChildren(member))
+                .changing(member, Change::Drop),
+            // The clones of a key depend on it, and are dropped with it.
+            None => Rule::LOCAL.changing(Member::Constraint(&name.name), Change::Drop),
+        },
+        A::RenameConstraint { from, .. } => {
             let name = &from.name;
+            // The clones of a key keep their names.
+            let Some((member, _)) = inheritable(name) else { return Rule::LOCAL };
             let message = format!("inherited constraint \"{name}\" must be renamed in child tables too");
-            Rule::as_owner(Recursion::Descendants, rejected(&message))
-                .changing(Member::Constraint(name), Change::Rename)
+            Rule::as_owner(Recursion::Descendants, rejected(&message)).changing(member, Change::Rename)
         }
-        // The clones of a key keep their names.
-        A::RenameConstraint { .. } => Rule::LOCAL,
-        A::ValidateConstraint(name) => match (inheritable_check(&name.name), foreign_key(&name.name)) {
-            (Some(check), _) if !check.validated => Rule::as_anyone(
+        A::ValidateConstraint(name) => match (inheritable(&name.name), foreign_key(&name.name)) {
+            (Some((_, false)), _) => Rule::as_anyone(
                 Recursion::Descendants,
                 rejected("constraint must be validated on child tables too"),
             ),
@@ -283,20 +313,23 @@ fn rule<'a>(action: &'a AlterAction, table: &'a TableDesc) -> Rule<'a> {
             _ => Rule::LOCAL,
         },
         A::AlterConstraint { name, .. } => match foreign_key(&name.name) {
-            Some(key) => Rule::as_anyone(Recursion::Clones(key.id), Only::Ignored),
-            None => Rule::LOCAL,
+            Some(key) if table.is_partitioned() => {
+                let error = invalid("constraint must be altered in child tables too").hint(NO_ONLY_HINT);
+                Rule::as_anyone(Recursion::Clones(key.id), Only::Unsupported(error))
+            }
+            _ => Rule::LOCAL,
         },
         A::SetTriggerState(_) if table.is_partitioned() => {
             Rule::as_anyone(Recursion::Descendants, Only::Allowed)
         }
+        // Partitions follow through `share_identity`.
+        A::AddIdentity { .. } | A::SetIdentity { .. } | A::DropIdentity { .. } => Rule::LOCAL,
+        A::SetNotNull { .. } => unreachable!("this action is replaced by one on the constraint"),
         A::SetTriggerState(_)
         | A::SetColumnStorage {
             storage: ColumnStorage::Compression(_) | ColumnStorage::Set(_) | ColumnStorage::Reset(_),
             ..
         }
-        | A::AddIdentity { .. }
-        | A::SetIdentity { .. }
-        | A::DropIdentity { .. }
         | A::RenameTable(_)
         | A::SetOptions(_)
         | A::ResetOptions(_)
@@ -315,27 +348,6 @@ fn rule<'a>(action: &'a AlterAction, table: &'a TableDesc) -> Rule<'a> {
     }
 }
 
-/// Returns the rule for an action that makes `columns` NOT NULL.
-fn not_null_rule<'a>(table: &TableDesc, columns: Vec<&'a str>) -> Rule<'a> {
-    if !table.is_partitioned() {
-        return Rule::as_owner(Recursion::Descendants, Only::Allowed);
-    }
-    // Unlike an inheritance child, a partition cannot drop its parent's NOT NULL.
-    if columns.iter().all(|name| column(table, name).is_none_or(|column| column.not_null)) {
-        return Rule::LOCAL;
-    }
-    Rule::as_owner(Recursion::Descendants, Only::RequiresNotNull(columns))
-}
-
-/// Returns the names of the columns of a new key, which USING INDEX takes from the index.
-fn key_columns<'a>(table: &'a TableDesc, key: &'a KeyConstraint) -> Vec<&'a str> {
-    let Some(name) = &key.using_index else {
-        return key.columns.iter().map(|column| column.name.as_str()).collect();
-    };
-    let index = table.indexes.iter().filter(|index| index.name == name.name);
-    index.flat_map(|index| index.positions()).map(|position| table.columns[position].name.as_str()).collect()
-}
-
 /// Returns the steps for the descendants of `table`.
 fn expand(catalog: &Catalog, table: &TableDesc, recursion: Recursion<'_>) -> Vec<Step> {
     match recursion {
@@ -345,19 +357,21 @@ fn expand(catalog: &Catalog, table: &TableDesc, recursion: Recursion<'_>) -> Vec
             descendants.map(|table| Step { table, effect: Effect::Repeat }).collect()
         }
         // The named table will merge the member, skip it or fail.
-        Recursion::Add(member) if member.status(table).is_some() => Vec::new(),
+        Recursion::Add(member) if member.status(catalog, table).is_some() => Vec::new(),
         Recursion::Add(member) => {
             let mut added = BTreeSet::new();
-            walk(catalog, table, |child| match member.status(child).is_none() && added.insert(child.id) {
-                true => Some(Effect::Repeat),
-                false => Some(Effect::Merge),
+            walk(catalog, table, |child| {
+                match member.status(catalog, child).is_none() && added.insert(child.id) {
+                    true => Some(Effect::Repeat),
+                    false => Some(Effect::Merge),
+                }
             })
         }
-        Recursion::Drop(member) if member.status(table).is_none() => Vec::new(),
+        Recursion::Drop(member) if member.status(catalog, table).is_none() => Vec::new(),
         Recursion::Drop(member) => {
             let mut statuses = BTreeMap::new();
             walk(catalog, table, |child| {
-                let status = statuses.entry(child.id).or_insert(member.status(child)?);
+                let status = statuses.entry(child.id).or_insert(member.status(catalog, child)?);
                 status.parents = status.parents.checked_sub(1)?;
                 let is_dropped = status.parents == 0 && status.inherited_only;
                 Some(if is_dropped { Effect::Repeat } else { Effect::Keep(*status) })
@@ -419,21 +433,12 @@ fn restrict_to_only(
         Only::Rejected(error) | Only::Unsupported(error) => Err(error),
         Only::KeepInChildren(_) if steps.is_empty() => Ok(steps),
         Only::KeepInChildren(member) => Ok(walk(catalog, table, |child| {
-            let parents = member.status(child)?.parents.checked_sub(1)?;
-            Some(Effect::Keep(Inherited { parents, inherited_only: false }))
+            let status = member.status(catalog, child)?;
+            let parents = status.parents.checked_sub(1)?;
+            // Unlike a constraint, a column becomes local even if it has another parent.
+            let inherited_only = status.inherited_only && parents > 0 && !matches!(member, Member::Column(_));
+            Some(Effect::Keep(Inherited { parents, inherited_only }))
         })),
-        Only::RequiresNotNull(columns) => {
-            for name in columns {
-                let mut children = steps.iter().filter_map(|step| catalog.table(step.table));
-                if let Some(child) = children.find(|child| column(child, name).is_some_and(|c| !c.not_null)) {
-                    let child = &child.name;
-                    return Err(invalid("constraint must be added to child tables too")
-                        .detail(format!("Column \"{name}\" of relation \"{child}\" is not already NOT NULL."))
-                        .hint(NO_ONLY_HINT));
-                }
-            }
-            Ok(Vec::new())
-        }
     }
 }
 
@@ -457,8 +462,9 @@ impl<'a> Rule<'a> {
 impl Member<'_> {
     /// Returns the member's inheritance status in `table`, or `None` if the table lacks it. A
     /// partition's clone of a key counts as inherited.
-    fn status(self, table: &TableDesc) -> Option<Inherited> {
+    fn status(self, catalog: &Catalog, table: &TableDesc) -> Option<Inherited> {
         match self {
+            Member::NotNull(name) => catalog.not_null_status(table, column(table, name)?),
             Member::Column(name) => column(table, name).map(|column| column.inherited),
             Member::Constraint(name) => {
                 let id = table.find_constraint(name)?;

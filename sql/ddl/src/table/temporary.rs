@@ -187,7 +187,7 @@ impl Ddl<'_> {
             tables.iter().partition(|table| table.on_commit == OnCommit::Drop);
         let dropped: Vec<ObjectRef> = dropped.iter().map(|table| ObjectRef::whole(table.id)).collect();
         self.drop_objects(&dropped, true).await?;
-        self.empty_tables(emptied.iter().map(|table| table.id).collect(), None).await
+        self.empty_tables(emptied.iter().map(|table| table.id).collect(), false).await
     }
 
     /// Drops all temporary relations of the session.

@@ -8,6 +8,7 @@ use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::{TableDesc, TypeDesc, TypeForm};
 use cairn_sql_expr::Program;
 use cairn_sql_parser::ast::{Expr, Ident};
+use cairn_sql_planner::bind::domain_constraint_name;
 use cairn_sql_types::domain::{Domain, DomainCheck};
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState};
 
@@ -46,12 +47,20 @@ impl Ddl<'_> {
         self.apply_domain_constraint(desc, Some(&check), false).await
     }
 
-    /// Executes SET NOT NULL.
+    /// Executes SET NOT NULL or ADD NOT NULL.
     #[boxed]
-    pub(crate) async fn set_domain_not_null(&mut self, mut desc: TypeDesc) -> Result<()> {
-        if std::mem::replace(&mut domain_of(&mut desc)?.not_null, true) {
+    pub(crate) async fn set_domain_not_null(
+        &mut self,
+        mut desc: TypeDesc,
+        name: Option<&Ident>,
+    ) -> Result<()> {
+        let domain_name = desc.name.clone();
+        let domain = domain_of(&mut desc)?;
+        if domain.not_null.is_some() {
             return Ok(());
         }
+        let given = name.map(|name| name.name.as_str());
+        domain.not_null = Some(domain_constraint_name(&domain_name, domain, given, "not_null")?);
         self.apply_domain_constraint(desc, None, true).await
     }
 

@@ -135,6 +135,9 @@ impl Ddl<'_> {
         let Some(found) = self.lock_owned_as(found.id, Descriptor::as_type).await? else {
             return Err(undefined(&alter.name));
         };
+        if !matches!(alter.change, TypeChange::OwnerTo(_)) {
+            self.check_not_in_extension(&found, "alter")?;
+        }
         let mut changed = (*found).clone();
         match &alter.change {
             TypeChange::SetDefault(default) => {
@@ -147,8 +150,11 @@ impl Ddl<'_> {
                     None => None,
                 };
             }
-            TypeChange::DropNotNull => domain_of(&mut changed)?.not_null = false,
-            TypeChange::SetNotNull => return self.set_domain_not_null(changed).await,
+            TypeChange::DropNotNull => {
+                domain_of(&mut changed)?.not_null = None;
+                changed.comments.remove(&Part::Constraint(cairn_sql_types::domain::NOT_NULL_NUMBER));
+            }
+            TypeChange::SetNotNull(name) => return self.set_domain_not_null(changed, name.as_ref()).await,
             TypeChange::AddConstraint { name, condition, validated } => {
                 let added = self.add_domain_check(changed, name.as_ref(), condition, *validated);
                 return Box::pin(added).await;
@@ -157,8 +163,8 @@ impl Ddl<'_> {
                 return self.validate_domain_check(changed, &name.name).await;
             }
             TypeChange::DropConstraint { name, if_exists } => {
-                let checks = &domain_of(&mut changed)?.checks;
-                let Some(place) = checks.iter().position(|check| check.name == name.name) else {
+                domain_of(&mut changed)?;
+                let Some(number) = found.find_constraint(&name.name) else {
                     let message =
                         format!("constraint \"{}\" of domain \"{}\" does not exist", name.name, found.name);
                     if *if_exists {
@@ -167,22 +173,24 @@ impl Ddl<'_> {
                     }
                     return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message));
                 };
-                let constraint = ObjectRef { object: found.id, part: Part::Constraint(place as Oid + 1) };
+                let constraint = ObjectRef { object: found.id, part: Part::Constraint(number) };
                 return self.drop_objects(&[constraint], false).await;
             }
             TypeChange::RenameConstraint { from, to } => {
-                let checks = &mut domain_of(&mut changed)?.checks;
-                if checks.iter().any(|check| check.name == to.name) {
+                let domain = domain_of(&mut changed)?;
+                if domain.has_constraint(&to.name) {
                     let message =
                         format!("constraint \"{}\" for domain {} already exists", to.name, found.name);
                     return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
                 }
-                let Some(check) = checks.iter_mut().find(|check| check.name == from.name) else {
+                let mut names =
+                    domain.checks.iter_mut().map(|check| &mut check.name).chain(&mut domain.not_null);
+                let Some(name) = names.find(|name| **name == from.name) else {
                     let message =
                         format!("constraint \"{}\" for domain {} does not exist", from.name, found.name);
                     return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message));
                 };
-                check.name.clone_from(&to.name);
+                name.clone_from(&to.name);
             }
             TypeChange::RenameTo(to) => {
                 self.lock_type_name(found.schema, &to.name).await?;
@@ -239,6 +247,7 @@ impl Ddl<'_> {
                 return Err(wrong_object_type("domain", &found.name));
             }
             self.check_drop_privilege(&found)?;
+            self.check_not_in_extension(&found, "drop")?;
             let Some(found) = self.lock_object(found.id).await? else { return Err(undefined(name)) };
             self.check_drop_privilege(&found)?;
             roots.push(ObjectRef::whole(found.id));

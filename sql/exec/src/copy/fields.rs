@@ -11,6 +11,8 @@ use super::ResolvedCopyOptions;
 pub struct LineFields {
     bytes: Vec<u8>,
     ends: Vec<(usize, bool)>,
+    /// The fields that consist of the DEFAULT string.
+    pub defaults: Vec<usize>,
 }
 
 impl LineFields {
@@ -28,6 +30,7 @@ impl LineFields {
     fn clear(&mut self) {
         self.bytes.clear();
         self.ends.clear();
+        self.defaults.clear();
     }
 
     /// Parses a line, replacing the previous fields.
@@ -57,6 +60,9 @@ impl LineFields {
             }
             let raw = &line[start..position];
             let null = raw == options.null;
+            if options.default.as_deref() == Some(raw) {
+                self.defaults.push(self.ends.len());
+            }
             if !null {
                 if escaped { unescape(raw, &mut self.bytes) } else { self.bytes.extend_from_slice(raw) }
             }
@@ -102,6 +108,9 @@ impl LineFields {
                 position += 1;
             }
             let null = !quoted && self.bytes[start..] == options.null[..];
+            if !quoted && options.default.as_deref() == Some(&self.bytes[start..]) {
+                self.defaults.push(self.ends.len());
+            }
             self.ends.push((self.bytes.len(), null));
             if position >= line.len() {
                 return;

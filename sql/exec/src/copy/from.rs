@@ -10,6 +10,7 @@ use std::sync::Arc;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_expr::{EvalContext, Program, Scalar, SequenceRef, collect_sequences};
+use cairn_sql_parser::ast::CopyVerbosity;
 use cairn_sql_planner::plan::WriteConstraints;
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::binary::validate_utf8;
@@ -48,7 +49,13 @@ pub struct CopyIn {
     options: ResolvedCopyOptions,
     /// The table column of each input field.
     columns: Vec<usize>,
-    /// Default expressions of the columns that are not in the input.
+    /// For each table column, whether the current line has a value for it.
+    is_given: Vec<bool>,
+    /// The number of rows that ON_ERROR IGNORE has skipped.
+    skipped: u64,
+    /// Notices that the client has yet to receive.
+    pub notices: Vec<SqlError>,
+    /// Default expressions of the columns for which a line may have no value.
     defaults: Vec<(usize, Program)>,
     /// The defaults that call user-defined functions.
     routine_defaults: Vec<(usize, Program)>,
@@ -116,15 +123,15 @@ impl CopyIn {
             compiled(domain_checks)?.into_iter().partition(|(_, value)| value.calls_routines());
         let filter = filter.map(Program::compile).transpose()?;
         let names: Vec<&str> = columns.iter().map(|column| table.columns[*column].name.as_str()).collect();
-        for column in options.force_not_null.iter().chain(&options.force_null) {
+        for column in options.force_not_null.iter().chain(&options.force_null).flatten() {
             if !table.columns.iter().any(|other| other.name == column.name && !other.hidden) {
                 let message =
                     format!("column \"{}\" of relation \"{}\" does not exist", column.name, table.name);
                 return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message));
             }
         }
-        let not_null = option_column_flags("FORCE_NOT_NULL", &options.force_not_null, &names)?;
-        let null = option_column_flags("FORCE_NULL", &options.force_null, &names)?;
+        let not_null = option_column_flags("FORCE_NOT_NULL", options.force_not_null.as_deref(), &names)?;
+        let null = option_column_flags("FORCE_NULL", options.force_null.as_deref(), &names)?;
         let force_flags = not_null.into_iter().zip(null).map(<[bool; 2]>::from).collect();
         Ok(CopyIn {
             calls_routines: rules.calls_routines()
@@ -132,6 +139,9 @@ impl CopyIn {
                 || !routine_domain_checks.is_empty()
                 || filter.as_ref().is_some_and(Program::calls_routines),
             started: false,
+            is_given: (0..table.columns.len()).map(|position| columns.contains(&position)).collect(),
+            skipped: 0,
+            notices: Vec::new(),
             routine_defaults,
             row: vec![Datum::Null; table.columns.len()],
             writer: TableWriter::with_members(table, rules, WriteOperation::default())?,
@@ -223,13 +233,31 @@ impl CopyIn {
         }
         let text = self.eval.text.clone();
         while self.read_row(data.is_none(), &text)? {
-            for (column, program) in &self.routine_domain_checks {
-                let value = cx.evaluate(program, &self.row).await;
-                self.row[*column] =
-                    value.map_err(|error| error.context(self.column_error_context(*column)))?;
+            let mut invalid = None;
+            for (column, program) in
+                self.routine_domain_checks.iter().filter(|(column, _)| self.is_given[*column])
+            {
+                match cx.evaluate(program, &self.row).await {
+                    Ok(value) => self.row[*column] = value,
+                    Err(error) => {
+                        invalid = Some((*column, error));
+                        break;
+                    }
+                }
+            }
+            if let Some((column, error)) = invalid {
+                // The error of a routine may have left its work half done, so only a failed
+                // constraint can be ignored.
+                if error.fields().context.is_some() {
+                    return Err(error.context(self.column_error_context(column)));
+                }
+                self.skip_row(column, error)?;
+                continue;
             }
             self.fill_defaults(cx.node).await?;
-            for (column, program) in &self.routine_defaults {
+            for (column, program) in
+                self.routine_defaults.iter().filter(|(column, _)| !self.is_given[*column])
+            {
                 self.row[*column] = cx.evaluate(program, &[]).await?;
             }
             if let Some(filter) = &self.filter
@@ -352,7 +380,7 @@ impl CopyIn {
         let mut cx = Context { txn, node, eval, memory, isolation: *isolation, cancel, session: None };
         let target = prepare_insert(&mut cx, writer, row, *row_id).await?.expect("only triggers skip rows");
         if *rows >= cx.txn.bulk_threshold_rows() || (target.position.is_none() && bulk.is_loading()) {
-            bulk.add(target, state, row, &cx, line)?;
+            bulk.add(target, state, row, &mut cx, line)?;
         } else {
             self.queued_bytes += row.iter().map(Datum::heap_size).sum::<usize>();
             self.queued.push((line, target.position, row.clone()));
@@ -381,10 +409,44 @@ impl CopyIn {
                 self.check_header(range)?;
                 continue;
             }
-            self.parse_fields(range, text)?;
-            self.check_domains()?;
-            return Ok(true);
+            match self.parse_fields(range, text)?.or_else(|| self.check_domains()) {
+                None => return Ok(true),
+                Some((column, error)) => self.skip_row(column, error)?,
+            }
         }
+    }
+
+    /// Counts a row with an invalid value in the column at `position`. Fails with `error` unless
+    /// ON_ERROR IGNORE applies.
+    #[cold]
+    fn skip_row(&mut self, position: usize, error: SqlError) -> Result<()> {
+        let Some(limit) = self.options.reject_limit.filter(|_| error.is_input_error()) else {
+            return Err(error.context(self.column_error_context(position)));
+        };
+        self.skipped += 1;
+        if self.options.log_verbosity == CopyVerbosity::Verbose {
+            let (line, name) = (self.line_number(), &self.writer.table.columns[position].name);
+            let message = format!(
+                "skipping row due to data type incompatibility at line {line} for column \"{name}\": {}",
+                self.quote_field(position)
+            );
+            let context = format!("COPY {}", self.writer.table.name);
+            self.notices.push(SqlError::new(SqlState::SUCCESS, message).context(context));
+        }
+        if self.skipped <= limit {
+            return Ok(());
+        }
+        let message =
+            format!("skipped more than REJECT_LIMIT ({limit}) rows due to data type incompatibility");
+        Err(SqlError::new(SqlState::INVALID_TEXT, message).context(self.column_error_context(position)))
+    }
+
+    /// Returns the notice that reports the number of skipped rows, if one is due.
+    pub fn skipped_rows_notice(&self) -> Option<SqlError> {
+        let rows = if self.skipped == 1 { "row was" } else { "rows were" };
+        let message = format!("{} {rows} skipped due to data type incompatibility", self.skipped);
+        (self.skipped > 0 && self.options.log_verbosity != CopyVerbosity::Silent)
+            .then(|| SqlError::new(SqlState::SUCCESS, message))
     }
 
     fn read_binary_row(&mut self, is_final: bool, text: &TextContext) -> Result<bool> {
@@ -407,8 +469,10 @@ impl CopyIn {
                 .map_err(|error| error.context(format!("{}, column {}", self.error_context(), column.name)))?
                 .unwrap_or(Datum::Null);
         }
-        self.check_domains()?;
-        Ok(true)
+        match self.check_domains() {
+            None => Ok(true),
+            Some((column, error)) => Err(error.context(self.column_error_context(column))),
+        }
     }
 
     /// Builds a format error whose context quotes the line.
@@ -446,7 +510,8 @@ impl CopyIn {
         Ok(())
     }
 
-    fn parse_fields(&mut self, line: Range<usize>, text: &TextContext) -> Result<()> {
+    /// Parses the fields into `row`. Returns the first column with an invalid value, if any.
+    fn parse_fields(&mut self, line: Range<usize>, text: &TextContext) -> Result<Option<(usize, SqlError)>> {
         let table = &self.writer.table;
         // An empty line is a row of a table without columns.
         if self.fields.len() > self.columns.len() && !line.is_empty() {
@@ -456,6 +521,16 @@ impl CopyIn {
             let column = &table.columns[*position];
             if i == self.fields.len() {
                 return Err(self.bad_line(line, format!("missing data for column \"{}\"", column.name)));
+            }
+            self.is_given[*position] = !self.fields.defaults.contains(&i);
+            if !self.is_given[*position] {
+                if self.defaults.iter().chain(&self.routine_defaults).any(|(other, _)| other == position) {
+                    continue;
+                }
+                let detail = format!("Column \"{}\" has no default value.", column.name);
+                return Err(self
+                    .bad_line(line, "unexpected default marker in COPY data".into())
+                    .detail(detail));
             }
             let null = &*self.options.null;
             let bytes = match (self.fields.get(i), self.force_flags[i]) {
@@ -468,34 +543,39 @@ impl CopyIn {
                 continue;
             };
             let input = validate_utf8(bytes).map_err(|error| error.context(self.error_context()))?;
-            self.row[*position] =
-                interrupt::catch(|| parse_text(input, column.ty, text)).map_err(|error| {
-                    let context =
-                        format!("{}, column {}: \"{}\"", self.error_context(), column.name, shorten(input));
-                    error.context(context)
-                })?;
+            match interrupt::catch(|| parse_text(input, column.ty, text)) {
+                Ok(value) => self.row[*position] = value,
+                Err(error) => return Ok(Some((*position, error))),
+            }
         }
-        Ok(())
+        Ok(None)
     }
 
-    /// Checks the domain constraints that call no user-defined function.
-    fn check_domains(&mut self) -> Result<()> {
-        for (position, program) in &self.domain_checks {
-            let value = program.eval_row(&self.eval, &self.row);
-            self.row[*position] =
-                value.map_err(|error| error.context(self.column_error_context(*position)))?;
+    /// Checks the domain constraints that call no user-defined function. Returns the first column
+    /// with an invalid value, if any.
+    fn check_domains(&mut self) -> Option<(usize, SqlError)> {
+        for (position, program) in self.domain_checks.iter().filter(|(position, _)| self.is_given[*position])
+        {
+            match program.eval_row(&self.eval, &self.row) {
+                Ok(value) => self.row[*position] = value,
+                Err(error) => return Some((*position, error)),
+            }
         }
-        Ok(())
+        None
     }
 
     /// Returns the error context for a column, such as `COPY t, line 3, column a: "x"`.
     fn column_error_context(&self, position: usize) -> String {
         let column = format!("{}, column {}", self.error_context(), self.writer.table.columns[position].name);
+        if self.options.binary { column } else { format!("{column}: {}", self.quote_field(position)) }
+    }
+
+    /// Shows the text of the current line's field for a column in a message.
+    fn quote_field(&self, position: usize) -> String {
         let field = self.columns.iter().position(|column| *column == position);
         match field.and_then(|i| self.fields.get(i)) {
-            _ if self.options.binary => column,
-            Some(input) => format!("{column}: \"{}\"", shorten(&String::from_utf8_lossy(input))),
-            None => format!("{column}: null input"),
+            Some(input) => format!("\"{}\"", shorten(&String::from_utf8_lossy(input))),
+            None => "null input".to_owned(),
         }
     }
 
@@ -513,6 +593,10 @@ impl CopyIn {
         }
         let (mut done, mut retries) = (0, 0);
         while let Some((column, program)) = self.defaults.get(done) {
+            if self.is_given[*column] {
+                done += 1;
+                continue;
+            }
             match program.eval_row(&self.eval, &[]) {
                 // On the leaseholder's node, other sessions share the logged sequence values. COPY
                 // cannot be retried as a whole, so reserve more and retry here.

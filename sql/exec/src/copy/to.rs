@@ -19,11 +19,7 @@ pub struct CopyWriter {
 impl CopyWriter {
     pub fn new(options: ResolvedCopyOptions, columns: &[OutputColumn]) -> Result<CopyWriter> {
         let names: Vec<&str> = columns.iter().map(|column| &*column.name).collect();
-        let quoted = match &options.force_quote {
-            None => vec![false; names.len()],
-            Some(all) if all.is_empty() => vec![true; names.len()],
-            Some(named) => option_column_flags("FORCE_QUOTE", named, &names)?,
-        };
+        let quoted = option_column_flags("FORCE_QUOTE", options.force_quote.as_deref(), &names)?;
         Ok(CopyWriter { options, quoted, value: Vec::new() })
     }
 

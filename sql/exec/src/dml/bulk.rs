@@ -55,6 +55,7 @@ impl InsertBuffer {
     /// the row in errors.
     pub fn add(
         &mut self,
+        txn: &mut Txn,
         writer: &TableWriter,
         state: &mut WriteState,
         row: &[Datum],
@@ -65,6 +66,7 @@ impl InsertBuffer {
 
         writer.assert_storable(row);
         writer.queue_bulk_checks(state, row, eval)?;
+        writer.log_change(txn, None, Some(row))?;
         self.rows += 1;
         self.entries.add(&writer.layout, 0..writer.layout.indexes.len(), row, (eval.xid(), &eval.text), tag)
     }
@@ -97,6 +99,8 @@ impl InsertBuffer {
         text: &TextContext,
     ) -> std::result::Result<(), (Option<u64>, SqlError)> {
         RowChange::Insert.count(txn, TableKey::of(&writer.table), std::mem::take(&mut self.rows));
+        // A bulk load bypasses the write buffer, which holds the log.
+        txn.flush_log().await.map_err(|error| (None, error.into()))?;
         // A vector index may still have the same entry from a deleted row, which is no duplicate.
         for key in self.entries.take_vector_entries(&writer.layout) {
             Box::pin(txn.put(key, Bytes::new())).await.map_err(|error| (None, error.into()))?;
@@ -190,14 +194,14 @@ impl InsertBuffers {
         target: WriteTarget<'_>,
         state: &mut WriteState,
         row: &[Datum],
-        cx: &Context<'_>,
+        cx: &mut Context<'_>,
         tag: u64,
     ) -> Result<()> {
         let buffer = match target.position {
             None => &mut self.root,
             Some(member) => self.partitions.entry(member).or_default(),
         };
-        buffer.add(target.writer, state, row, cx.eval, tag)
+        buffer.add(cx.txn, target.writer, state, row, cx.eval, tag)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -333,7 +337,9 @@ impl PendingChanges {
             Some(new) => self.bulk.update(writer, (old, key), new, cx.eval)?,
             None => self.bulk.delete(writer, old, key, &cx.eval.text)?,
         };
-        if !is_added {
+        if is_added {
+            writer.log_change(cx.txn, Some(old), new)?;
+        } else {
             self.enqueue(change);
         }
         self.flush_if_full(cx).await
@@ -481,7 +487,7 @@ impl ChangeBuffer {
         let (ColumnValues::Bytea(row_keys), None) = (row_keys.values(), row_keys.nulls()) else {
             return None;
         };
-        if writer.layout.indexes.len() > 1 {
+        if writer.layout.indexes.len() > 1 || writer.log_topic.is_some() {
             return None;
         }
         let rows = row_keys.len();

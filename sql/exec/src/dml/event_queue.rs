@@ -23,12 +23,17 @@ pub trait QueuedEvent: Clone {
 
     /// The inverse of [`QueuedEvent::into_parts`].
     fn from_parts(shared: Self::Shared, rows: [Option<Datum>; 2]) -> Self;
+
+    /// Returns the `xmin` of the old row, if the event keeps it. It is not among the parts.
+    fn old_xmin(&mut self) -> Option<&mut u32> {
+        None
+    }
 }
 
 /// A queue of events in insertion order, which can spill to disk.
 pub struct EventQueue<N: QueuedEvent> {
-    /// Older events, encoded as rows: an index into `shared_parts`, the old record and the new
-    /// record.
+    /// Older events, encoded as rows: an index into `shared_parts`, the old record, the new record
+    /// and the `xmin` of the old row.
     encoded: Option<RowBuffer>,
     shared_parts: Vec<N::Shared>,
     /// The most recent events, not encoded yet.
@@ -88,16 +93,22 @@ impl<N: QueuedEvent> EventQueue<N> {
         if self.latest.len() < BATCH_ROWS {
             return Ok(());
         }
-        let kinds = [TypeKind::Int4, TypeKind::Record, TypeKind::Record];
+        let kinds = [TypeKind::Int4, TypeKind::Record, TypeKind::Record, TypeKind::Xid];
         let mut rows = Vec::with_capacity(self.latest.len());
-        for event in self.latest.drain(..) {
+        for mut event in self.latest.drain(..) {
+            let xmin = event.old_xmin().map_or(Datum::Null, |xmin| Datum::Oid(*xmin));
             let (shared, [old, new]) = event.into_parts();
             let number =
                 self.shared_parts.iter().rposition(|existing| *existing == shared).unwrap_or_else(|| {
                     self.shared_parts.push(shared);
                     self.shared_parts.len() - 1
                 });
-            rows.push([Datum::Int4(number as i32), old.unwrap_or(Datum::Null), new.unwrap_or(Datum::Null)]);
+            rows.push([
+                Datum::Int4(number as i32),
+                old.unwrap_or(Datum::Null),
+                new.unwrap_or(Datum::Null),
+                xmin,
+            ]);
         }
         let buffer = self.encoded.get_or_insert_with(|| RowBuffer::new(kinds.into()));
         for rows in rows.chunks(BATCH_ROWS) {
@@ -121,7 +132,12 @@ impl<N: QueuedEvent> EventQueue<N> {
             |column: usize, row: usize| Some(batch.columns[column].get(row)).filter(|r| !r.is_null());
         let event = |row: usize| {
             let number = batch.columns[0].get(row).as_i64().unwrap_or_default();
-            N::from_parts(self.shared_parts[number as usize].clone(), [record(1, row), record(2, row)])
+            let mut event =
+                N::from_parts(self.shared_parts[number as usize].clone(), [record(1, row), record(2, row)]);
+            if let (Some(xmin), Datum::Oid(stored)) = (event.old_xmin(), batch.columns[3].get(row)) {
+                *xmin = stored;
+            }
+            event
         };
         Ok((offset..batch.rows).map(event).collect())
     }

@@ -144,7 +144,7 @@ impl ExpectedLocks {
     fn add_merged_row(&mut self, plan: &MergePlan, input: &[Datum], eval: &EvalContext) -> Option<()> {
         let (root, key) = (&plan.writer, row_key(&plan.writer, input));
         let old = &input[..root.table.columns.len()];
-        for clause in plan.clauses.iter().filter(|clause| clause.matched == key.is_some()) {
+        for clause in plan.clauses.iter().filter(|clause| clause.has_target == key.is_some()) {
             if let Some(condition) = &clause.condition
                 && predict(condition, input, eval)?.as_bool() != Some(true)
             {

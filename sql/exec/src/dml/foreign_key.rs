@@ -660,6 +660,7 @@ impl OutboundForeignKey {
 
     fn violation(&self, table: &TableDesc, text: &TextContext) -> SqlError {
         violation(
+            SqlState::FOREIGN_KEY_VIOLATION,
             format!(
                 "insert or update on table \"{}\" violates foreign key constraint \"{}\"",
                 table.name, self.key.name
@@ -671,8 +672,14 @@ impl OutboundForeignKey {
     }
 }
 
-fn violation(message: String, table: &TableDesc, key: &ForeignKeyDesc, text: &TextContext) -> SqlError {
-    let mut error = SqlError::new(SqlState::FOREIGN_KEY_VIOLATION, message);
+fn violation(
+    state: SqlState,
+    message: String,
+    table: &TableDesc,
+    key: &ForeignKeyDesc,
+    text: &TextContext,
+) -> SqlError {
+    let mut error = SqlError::new(state, message);
     let fields = error.fields_mut();
     fields.schema = text.schema_name(table.schema);
     fields.table = Some(table.name.clone());
@@ -1011,13 +1018,17 @@ impl ForeignKeyChecks {
     fn still_referenced_error(&self, removed: &RemovedKey<'_>, text: &TextContext) -> SqlError {
         let InboundForeignKey { key, child, columns, .. } = removed.foreign_key;
         let table = &self.tables[&removed.change.parent.table].writer.table;
+        let (state, setting, still) = match removed.is_restrict() {
+            true => (SqlState::RESTRICT_VIOLATION, "RESTRICT setting of ", ""),
+            false => (SqlState::FOREIGN_KEY_VIOLATION, "", "still "),
+        };
         let message = format!(
-            "update or delete on table \"{}\" violates foreign key constraint \"{}\" on table \"{}\"",
+            "update or delete on table \"{}\" violates {setting}foreign key constraint \"{}\" on table \"{}\"",
             table.name, key.name, child.name
         );
         let described = format_key_detail(table, columns, &removed.old, text);
-        let detail = format!("Key{described} is still referenced from table \"{}\".", child.name);
-        violation(message, child, key, text).detail(detail)
+        let detail = format!("Key{described} is {still}referenced from table \"{}\".", child.name);
+        violation(state, message, child, key, text).detail(detail)
     }
 
     async fn check_references(&self, cx: &mut Context<'_>, references: Vec<ReferenceCheck>) -> Result<()> {

@@ -113,6 +113,10 @@ pub struct MergePlan {
     pub input: PlanRef,
     /// The WHEN clauses, in order.
     pub clauses: Vec<MergeWhenPlan>,
+    /// The input columns that follow the new row, its table's OID and the command in the output.
+    pub returning: Option<Vec<Program>>,
+    /// The types of the output columns.
+    pub kinds: Vec<TypeKind>,
     /// The trigger events that the statement can fire.
     pub events: &'static [TriggerOp],
     /// The `nextval` calls made for each row.
@@ -121,8 +125,8 @@ pub struct MergePlan {
 
 /// A compiled WHEN clause of MERGE.
 pub struct MergeWhenPlan {
-    /// True for WHEN MATCHED, false for WHEN NOT MATCHED.
-    pub matched: bool,
+    /// Whether it applies to the rows that have a target row, or to the others.
+    pub has_target: bool,
     /// The AND condition.
     pub condition: Option<Program>,
     pub action: MergeActionPlan,
@@ -725,13 +729,13 @@ async fn merge(
     if should_expect_locks(writer, batch.rows, cx) {
         expect_merges(cx, plan, batch);
     }
-    let mut output = ReturningBuffer::new(None);
+    let mut output = ReturningBuffer::new(Some(plan.kinds.clone()));
     let mut input = Vec::new();
     for i in 0..batch.rows {
         read_row(batch, i, &mut input);
         let key = row_key(writer, &input);
         let mut action = &MergeActionPlan::Nothing;
-        for clause in plan.clauses.iter().filter(|clause| clause.matched == key.is_some()) {
+        for clause in plan.clauses.iter().filter(|clause| clause.has_target == key.is_some()) {
             let applies = match &clause.condition {
                 None => true,
                 Some(condition) => cx.evaluate(condition, &input).await?.as_bool() == Some(true),
@@ -741,11 +745,14 @@ async fn merge(
                 break;
             }
         }
-        if let MergeActionPlan::Nothing = action {
-            continue;
-        }
-        let mut seen = None;
-        if let Some(key) = &key {
+        let command = match action {
+            MergeActionPlan::Nothing => continue,
+            MergeActionPlan::Insert(_) => TriggerOp::Insert,
+            MergeActionPlan::Update(_) => TriggerOp::Update,
+            MergeActionPlan::Delete => TriggerOp::Delete,
+        };
+        let (values, mut seen) = (&input[..width], None);
+        if let Some(key) = key.as_ref().filter(|_| !writer.table.is_view()) {
             if !state.mark_changed(key) {
                 let message = "MERGE command cannot affect row a second time";
                 return Err(SqlError::new(SqlState::CARDINALITY_VIOLATION, message)
@@ -753,40 +760,58 @@ async fn merge(
             }
             // If the row has a newer version than the one that was read, this fails and the
             // statement is retried.
-            let strength = match action {
+            let (strength, event) = match action {
                 MergeActionPlan::Update(assignments) => {
-                    writer.update_lock_strength(assigned_columns(assignments))
+                    (writer.update_lock_strength(assigned_columns(assignments)), PolicyEvent::MergeUpdate)
                 }
-                _ => LockStrength::Exclusive,
+                _ => (LockStrength::Exclusive, PolicyEvent::MergeDelete),
             };
             seen = cx.txn.get_locked(key, strength).await?;
+            WriteTarget::table(writer).check_policies(cx, event, values).await?;
         }
-        let values = &input[..width];
-        let lock = RowLock::Locked { seen: seen.as_ref(), verb: "updated or deleted" };
-        let is_written = match (action, &key) {
-            (MergeActionPlan::Update(assignments), Some(key)) => {
-                WriteTarget::table(writer).check_policies(cx, PolicyEvent::MergeUpdate, values).await?;
-                let mut new = apply_assignments(assignments, values, &input, cx).await?;
-                update_row(cx, state, writer, OldRow { key, values, lock }, &mut new, &[]).await?.is_some()
+        let mut new = Vec::new();
+        match action {
+            MergeActionPlan::Update(assignments) => {
+                new = apply_assignments(assignments, values, &input, cx).await?
             }
-            (MergeActionPlan::Delete, Some(key)) => {
-                WriteTarget::table(writer).check_policies(cx, PolicyEvent::MergeDelete, values).await?;
-                delete_row(cx, state, writer, OldRow { key, values, lock }).await?
-            }
-            (MergeActionPlan::Insert(programs), _) => {
-                let mut row = Vec::with_capacity(width);
+            MergeActionPlan::Insert(programs) => {
                 for program in programs {
-                    row.push(cx.evaluate(program, &input).await?);
+                    new.push(cx.evaluate(program, &input).await?);
                 }
-                let row_id = row_ids;
-                row_ids += 1;
-                insert_row(cx, state, writer, &mut row, row_id).await?.is_some()
             }
-            _ => unreachable!("only WHEN MATCHED clauses update or delete"),
-        };
-        if is_written {
-            output.push([]);
+            MergeActionPlan::Nothing | MergeActionPlan::Delete => {}
         }
+        let (lock, is_delete) = (
+            RowLock::Locked { seen: seen.as_ref(), verb: "updated or deleted" },
+            command == TriggerOp::Delete,
+        );
+        let written = match &key {
+            _ if writer.table.is_view() => {
+                let (old, new) = (key.is_some().then_some(values), (!is_delete).then_some(&mut new));
+                writer.fire_instead_of(cx, command, old, new).await?.then(|| WriteTarget::table(writer))
+            }
+            Some(key) if is_delete => delete_row(cx, state, writer, OldRow { key, values, lock })
+                .await?
+                .then(|| WriteTarget::table(writer)),
+            Some(key) => update_row(cx, state, writer, OldRow { key, values, lock }, &mut new, &[]).await?,
+            None => {
+                row_ids += 1;
+                insert_row(cx, state, writer, &mut new, row_ids - 1).await?
+            }
+        };
+        let Some(target) = written else { continue };
+        let Some(returning) = &plan.returning else {
+            output.push([]);
+            continue;
+        };
+        let mut row = target.root_row(&new).into_owned();
+        row.extend((!is_delete).then(|| Datum::Oid(target.writer.table.id)));
+        row.resize(width + 1, Datum::Null);
+        row.push(Datum::text(command.name()));
+        for program in returning {
+            row.push(program.eval_row(cx.eval, &input)?);
+        }
+        output.push(&row);
     }
     writer.check_references_early(cx.txn, state).await?;
     output.finish(None, cx).await

@@ -150,7 +150,7 @@ impl<'a> ColumnUse<'a> {
                 (self.updates, self.deletes) = (false, true);
                 returning
             }
-            Op::Merge { clauses, .. } => {
+            Op::Merge { clauses, returning: None, .. } => {
                 self.deletes = clauses.iter().any(|clause| matches!(clause.action, MergeAction::Delete));
                 self.add_scalars(table, clauses.iter().flat_map(MergeClause::scalars));
                 // A column that one clause assigns keeps its value in another.
@@ -221,8 +221,11 @@ impl<'a> ColumnUse<'a> {
         }
     }
 
-    /// Adds what the constraints, generated columns and indexes of a table read.
+    /// Adds what the change log, constraints, generated columns and indexes of a table read.
     fn add_table(&mut self, table: &'a TableDesc, rules: &WriteConstraints) -> Option<()> {
+        if rules.log_topic(table.id).is_some() && (self.updates || table.logs_whole_old_rows()) {
+            return None;
+        }
         if let Some(rules) = rules.tables.get(&table.id) {
             if rules.checks.iter().any(|(_, check)| check.calls_routines()) {
                 return None;
@@ -232,7 +235,8 @@ impl<'a> ColumnUse<'a> {
         let mut attnums: Vec<i16> = table.foreign_keys.iter().flat_map(|key| &key.columns).copied().collect();
         for column in table.columns.iter().filter(|_| self.updates) {
             if let Some(expression) = &column.generated
-                && self.assigned.contains(&&*column.name)
+                && (self.assigned.contains(&&*column.name)
+                    || expression.is_virtual && column.not_null_constraint.is_some())
             {
                 attnums.extend(expression.columns.iter().chain([&column.attnum]));
             }

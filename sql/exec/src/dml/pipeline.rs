@@ -110,7 +110,7 @@ pub async fn finish_insert(
     // Stable functions and the subqueries of policies may read the table, and must not see the row.
     state.reads_own_table |= cx.session.is_some() || target.root.has_policies();
     target.writer.insert(cx.txn, state, row, cx.eval).await?;
-    queue_after_events(cx, state, target, TriggerOp::Insert, None, Some(row)).await
+    queue_after_events(cx, state, target, TriggerOp::Insert, (None, None), Some(row)).await
 }
 
 /// Replaces a row of `root`, or of a table that inherits from it, with `new`, which has the same
@@ -288,13 +288,16 @@ async fn move_row<'w>(
         .delete(cx.txn, state, old.values, LockedRow::new(old.key, seen), moved, &cx.eval.text)
         .await?;
     root.queue_member_transition(&mut state.events, TriggerOp::Update, member, Some(old.values), moved);
-    source.writer.queue_after_row(cx, &mut state.events, TriggerOp::Delete, Some(old.values), None).await?;
+    source
+        .writer
+        .queue_after_row(cx, &mut state.events, TriggerOp::Delete, (Some(old.values), seen), None)
+        .await?;
     if !is_inserted {
         return Ok(None);
     }
     target.writer.insert(cx.txn, state, new, cx.eval).await?;
     target.check_policies(cx, PolicyEvent::ViewCheck, new).await?;
-    target.writer.queue_after_row(cx, &mut state.events, TriggerOp::Insert, None, Some(new)).await?;
+    target.writer.queue_after_row(cx, &mut state.events, TriggerOp::Insert, (None, None), Some(new)).await?;
     Ok(Some(target))
 }
 
@@ -332,7 +335,7 @@ async fn write_change(
         None => target.writer.delete(cx.txn, state, old, locked, None, &cx.eval.text).await?,
     }
     let event = if new.is_some() { TriggerOp::Update } else { TriggerOp::Delete };
-    queue_after_events(cx, state, target, event, Some(old), new).await
+    queue_after_events(cx, state, target, event, (Some(old), stored), new).await
 }
 
 /// Runs step 9.
@@ -341,13 +344,13 @@ async fn queue_after_events(
     state: &mut WriteState,
     target: WriteTarget<'_>,
     event: TriggerOp,
-    old: Option<&[Datum]>,
+    (old, stored): (Option<&[Datum]>, Option<&Bytes>),
     new: Option<&[Datum]>,
 ) -> Result<()> {
     if let Some(new) = new {
         target.check_policies(cx, PolicyEvent::ViewCheck, new).await?;
     }
-    target.writer.queue_after_row(cx, &mut state.events, event, old, new).await?;
+    target.writer.queue_after_row(cx, &mut state.events, event, (old, stored), new).await?;
     if let Some(member) = target.member() {
         target.root.queue_member_transition(&mut state.events, event, member, old, new);
     }

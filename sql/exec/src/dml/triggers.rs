@@ -12,6 +12,7 @@ use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::routine::RoutineDesc;
 use cairn_sql_catalog::inheritance_tree::TreeMember;
+use cairn_sql_catalog::rowenc::row::xid_of;
 use cairn_sql_catalog::{ColumnDesc, TableDesc, TriggerDesc};
 use cairn_sql_expr::Program;
 use cairn_sql_parser::ast::TriggerTiming;
@@ -46,6 +47,7 @@ pub struct AfterTriggerEvent {
     shared: AfterTriggerShared,
     old: Option<Datum>,
     new: Option<Datum>,
+    old_xmin: u32,
 }
 
 /// The part of a [`AfterTriggerEvent`] that many rows have in common (PostgreSQL's
@@ -77,7 +79,11 @@ impl QueuedEvent for AfterTriggerEvent {
     }
 
     fn from_parts(shared: AfterTriggerShared, [old, new]: [Option<Datum>; 2]) -> AfterTriggerEvent {
-        AfterTriggerEvent { shared, old, new }
+        AfterTriggerEvent { shared, old, new, old_xmin: 0 }
+    }
+
+    fn old_xmin(&mut self) -> Option<&mut u32> {
+        Some(&mut self.old_xmin)
     }
 }
 
@@ -108,6 +114,8 @@ pub struct DeferredTrigger {
     pub old: Option<Datum>,
     /// The NEW row.
     pub new: Option<Datum>,
+    /// See [`TriggerCall::old_xmin`].
+    pub old_xmin: u32,
 }
 
 fn fires_on(trigger: &TriggerDesc, event: TriggerOp) -> bool {
@@ -192,7 +200,7 @@ impl TableTriggers {
         cx: &mut Context<'_>,
         timing: TriggerTiming,
         event: TriggerOp,
-        old: Option<&[Datum]>,
+        (old, old_xmin): (Option<&[Datum]>, u32),
         mut new: Option<&mut Vec<Datum>>,
     ) -> Result<bool> {
         for number in self.matching(timing, true, event) {
@@ -206,12 +214,15 @@ impl TableTriggers {
                 event,
                 old: old.map(|row| self.record(row)),
                 new: new.as_deref().map(|row| self.record(row)),
+                old_xmin,
                 tables: Vec::new(),
             };
             let Datum::Record(returned) = cx.fire(firing).await? else { return Ok(false) };
             if let Some(new) = &mut new {
                 for (position, (_, value)) in self.visible_columns.iter().zip(&returned.fields) {
-                    new[*position] = value.clone();
+                    if !self.table.columns[*position].is_virtual() {
+                        new[*position] = value.clone();
+                    }
                 }
             }
         }
@@ -231,8 +242,17 @@ impl TableTriggers {
                 let trigger = &self.all[number].0;
                 let tables = self.transition_tables(cx, trigger, event, changed)?;
                 let (table, function) = (&self.table, None);
-                cx.fire(TriggerCall { table, trigger, function, event, old: None, new: None, tables })
-                    .await?;
+                cx.fire(TriggerCall {
+                    table,
+                    trigger,
+                    function,
+                    event,
+                    old: None,
+                    new: None,
+                    old_xmin: 0,
+                    tables,
+                })
+                .await?;
             }
         }
         Ok(())
@@ -303,8 +323,12 @@ async fn fire_after_row_triggers(
             return Ok(());
         }
         next += queued_events.len() as u64;
-        for AfterTriggerEvent { shared: AfterTriggerShared { triggers, event, fires, role }, old, new } in
-            queued_events
+        for AfterTriggerEvent {
+            shared: AfterTriggerShared { triggers, event, fires, role },
+            old,
+            new,
+            old_xmin,
+        } in queued_events
         {
             for number in fires {
                 let trigger = &triggers.all[number].0;
@@ -318,6 +342,7 @@ async fn fire_after_row_triggers(
                         event,
                         old,
                         new,
+                        old_xmin,
                     })));
                     continue;
                 }
@@ -330,7 +355,9 @@ async fn fire_after_row_triggers(
                 };
                 let caller = cx.switch_role(role);
                 let (table, function) = (&triggers.table, triggers.functions[number].as_ref());
-                let fired = cx.fire(TriggerCall { table, trigger, function, event, old, new, tables }).await;
+                let fired = cx
+                    .fire(TriggerCall { table, trigger, function, event, old, new, old_xmin, tables })
+                    .await;
                 cx.restore_role(caller);
                 fired?;
             }
@@ -419,7 +446,7 @@ impl TableWriter {
         match &self.triggers {
             Some(triggers) => {
                 triggers
-                    .fire_row_triggers(cx, TriggerTiming::Before, TriggerOp::Insert, None, Some(row))
+                    .fire_row_triggers(cx, TriggerTiming::Before, TriggerOp::Insert, (None, 0), Some(row))
                     .await
             }
             None => Ok(true),
@@ -436,7 +463,9 @@ impl TableWriter {
         new: Option<&mut Vec<Datum>>,
     ) -> Result<bool> {
         match &self.triggers {
-            Some(triggers) => triggers.fire_row_triggers(cx, TriggerTiming::InsteadOf, event, old, new).await,
+            Some(triggers) => {
+                triggers.fire_row_triggers(cx, TriggerTiming::InsteadOf, event, (old, 0), new).await
+            }
             None => Ok(false),
         }
     }
@@ -448,7 +477,7 @@ impl TableWriter {
         cx: &mut Context<'_>,
         old: &[Datum],
         key: &[u8],
-        new: Option<&mut Vec<Datum>>,
+        mut new: Option<&mut Vec<Datum>>,
     ) -> Result<bool> {
         let Some(triggers) = &self.triggers else { return Ok(true) };
         let (event, verb) =
@@ -461,8 +490,18 @@ impl TableWriter {
         let seen = cx.txn.get_locked(key, strength).await?;
         // PostgreSQL says "updated" here even for a deletion.
         check_unmodified(cx, key, seen.as_ref(), "updated").await?;
-        if !triggers.fire_row_triggers(cx, TriggerTiming::Before, event, Some(old), new).await? {
+        // The triggers see NULL in generated columns. The old values are then put back, because
+        // only those whose inputs may have changed are computed again.
+        let generated = || (0..old.len()).filter(|at| self.table.columns[*at].generated.is_some());
+        if let Some(new) = &mut new {
+            generated().for_each(|at| new[at] = Datum::Null);
+        }
+        let version = (Some(old), stored_xmin(seen.as_ref()));
+        if !triggers.fire_row_triggers(cx, TriggerTiming::Before, event, version, new.as_deref_mut()).await? {
             return Ok(false);
+        }
+        if let Some(new) = new {
+            generated().for_each(|at| new[at] = old[at].clone());
         }
         if cx.txn.get_newest(key).await? != seen {
             return Err(already_modified_error(verb));
@@ -495,16 +534,17 @@ impl TableWriter {
             fires: Vec::new(),
             role: self.table.owner,
         };
-        events.trigger_events.push(AfterTriggerEvent { shared, old, new });
+        events.trigger_events.push(AfterTriggerEvent { shared, old, new, old_xmin: 0 });
     }
 
-    /// Queues a changed row for AFTER ROW triggers and transition tables.
+    /// Queues a changed row for AFTER ROW triggers and transition tables. `stored` is the encoded
+    /// old row.
     pub(super) async fn queue_after_row(
         &self,
         cx: &mut Context<'_>,
         events: &mut StatementEvents,
         event: TriggerOp,
-        old: Option<&[Datum]>,
+        (old, stored): (Option<&[Datum]>, Option<&Bytes>),
         new: Option<&[Datum]>,
     ) -> Result<()> {
         let Some(triggers) = &self.triggers else { return Ok(()) };
@@ -525,10 +565,15 @@ impl TableWriter {
                 shared: AfterTriggerShared { triggers: triggers.clone(), event, fires, role },
                 old: old.map(|row| triggers.record(row)),
                 new: new.map(|row| triggers.record(row)),
+                old_xmin: stored_xmin(stored),
             });
         }
         Ok(())
     }
+}
+
+fn stored_xmin(stored: Option<&Bytes>) -> u32 {
+    stored.map_or(0, |value| xid_of(value))
 }
 
 /// The operation that fires a trigger.
@@ -564,6 +609,8 @@ pub struct TriggerCall<'a> {
     pub old: Option<Datum>,
     /// The NEW row; `None` for a statement-level trigger.
     pub new: Option<Datum>,
+    /// The `xmin` of the OLD row, or 0 if no stored row is changed.
+    pub old_xmin: u32,
     /// Transition tables with their rows.
     pub tables: TransitionTables,
 }

@@ -9,11 +9,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_sql_catalog::activity::{RowChange, TableKey};
+use cairn_sql_catalog::change_log::LogTopic;
 use cairn_sql_catalog::inheritance_tree::{InheritanceTree, TreeMember};
 use cairn_sql_catalog::key_text::format_key_column;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::large_value::has_references;
 use cairn_sql_catalog::rowenc::layout::{EntryKind, IndexLayout, TableLayout};
+use cairn_sql_catalog::rowenc::row::xid_of;
 use cairn_sql_catalog::{ColumnDesc, IndexColumn, IndexDesc, TableDesc, conflict_operator};
 use cairn_sql_expr::readable::readable;
 use cairn_sql_expr::{EvalContext, Program};
@@ -38,6 +40,8 @@ pub struct TableWriter {
     pub layout: Arc<TableLayout>,
     /// Position of the hidden row ID column, if there is one.
     pub row_id_column: Option<usize>,
+    /// Set if a replication slot can decode the table's changes.
+    pub(super) log_topic: Option<LogTopic>,
     /// Positions of NOT NULL columns.
     pub(super) not_null: Vec<usize>,
     /// Positions of the columns that updates assign.
@@ -52,8 +56,10 @@ pub struct TableWriter {
     pub(super) unchanged: Vec<usize>,
     /// Columns of the unique keys that foreign keys can reference.
     key_columns: Vec<usize>,
-    /// Position and expression of each generated column.
+    /// Position and expression of each stored generated column.
     generated: Vec<(usize, Program)>,
+    /// The same for each virtual generated column that is NOT NULL.
+    virtual_not_null: Vec<(usize, Program)>,
     /// Name and condition of each CHECK constraint, if none calls a user-defined function.
     checks: Vec<(String, Program)>,
     /// All CHECK constraints, if any of them calls a user-defined function. See
@@ -205,7 +211,11 @@ impl TableWriter {
         assigned: &[usize],
     ) -> Result<TableWriter> {
         table.indexes.iter().try_for_each(|index| index.check_collation_version(&table))?;
-        let not_null = table.columns.iter().enumerate().filter(|(_, c)| c.not_null && !c.hidden);
+        let not_null = table
+            .columns
+            .iter()
+            .enumerate()
+            .filter(|(_, c)| c.not_null_constraint.is_some() && !c.is_virtual());
         let not_null = not_null.map(|(i, _)| i).collect();
         let is_key = |index: &&IndexDesc| index.unique && index.predicate.is_none() && index.is_plain();
         let key_columns = table.indexes.iter().filter(is_key);
@@ -229,16 +239,21 @@ impl TableWriter {
             .flatten();
         let partition_of = rules.partition_roots.iter().find(|(id, ..)| *id == table.id);
         let partition_of = partition_of.map(|(_, tree, member)| (tree.clone(), *member));
-        let mut generated = Vec::new();
+        let (mut generated, mut virtual_not_null) = (Vec::new(), Vec::new());
         for (position, column) in table.columns.iter().enumerate() {
             let Some(expression) = &column.generated else { continue };
             let value = expression.to_scalar(&table).ok_or_else(|| {
                 SqlError::new(SqlState::INTERNAL, "expression of a generated column is not bound")
             })?;
-            generated.push((position, Program::compile(&value)?));
+            if !expression.is_virtual {
+                generated.push((position, Program::compile(&value)?));
+            } else if column.not_null_constraint.is_some() {
+                virtual_not_null.push((position, Program::compile(&value)?));
+            }
         }
         Ok(TableWriter {
             root: table.clone(),
+            log_topic: rules.log_topic(table.id),
             table,
             layout,
             row_id_column,
@@ -249,6 +264,7 @@ impl TableWriter {
             unchanged: Vec::new(),
             key_columns,
             generated,
+            virtual_not_null,
             checks,
             routine_checks,
 
@@ -269,7 +285,7 @@ impl TableWriter {
     pub fn columns_unused_by_delete(&self) -> Vec<usize> {
         let needs_all_columns =
             self.triggers.is_some() || self.key_constraints.is_some() || self.members.is_some();
-        if needs_all_columns || self.table.is_view() {
+        if needs_all_columns || self.table.is_view() || self.log_topic.is_some() {
             return Vec::new();
         }
         let secondary = || self.table.indexes.iter().skip(1);
@@ -352,8 +368,13 @@ impl TableWriter {
         self.check_conditions(row, eval)
     }
 
-    /// Like [`TableWriter::check_row`], without the NOT NULL constraints.
+    /// Like [`TableWriter::check_row`], without the NOT NULL constraints of stored columns.
     pub(super) fn check_conditions(&self, row: &[Datum], eval: &EvalContext) -> Result<()> {
+        for (column, value) in &self.virtual_not_null {
+            if value.eval_row(eval, row)?.is_null() {
+                return Err(self.not_null_violation(*column, row, &eval.text));
+            }
+        }
         for (name, condition) in &self.checks {
             if matches!(condition.eval_row(eval, row)?, Datum::Bool(false)) {
                 return Err(self.check_violation(name, row, &eval.text));
@@ -604,6 +625,7 @@ impl TableWriter {
                 &eval.text,
             )?;
         }
+        self.log_change(txn, None, Some(row))?;
         txn.put(key, value.into()).await?;
         RowChange::Insert.count(txn, TableKey::of(&self.table), 1);
         if !state.reads_own_table {
@@ -744,7 +766,10 @@ impl TableWriter {
         }
         if let Some(key_constraints) = &self.key_constraints {
             let (old_row, new_row) = (Some((old_key, old)), (&new_key, new));
-            key_constraints.queue_reference_checks(&self.table, &mut state.events, new_row, old_row, eval)?;
+            // A trigger can undo a referential action. Like PostgreSQL, notice that in a row that
+            // this transaction has written, by checking its keys even if they are unchanged.
+            let checked = old_row.filter(|_| self.triggers.is_none() || xid_of(locked.stored) != eval.xid());
+            key_constraints.queue_reference_checks(&self.table, &mut state.events, new_row, checked, eval)?;
             key_constraints.queue_key_checks(
                 &self.layout,
                 &self.table,
@@ -755,6 +780,7 @@ impl TableWriter {
             )?;
             key_constraints.queue_parent_change(&self.table, &mut state.events, old, Some(new));
         }
+        self.log_change(txn, Some(old), Some(new))?;
         txn.put(new_key, value.into()).await?;
         RowChange::Update.count(txn, TableKey::of(&self.table), 1);
         Ok(())
@@ -792,8 +818,28 @@ impl TableWriter {
         if let Some(key_constraints) = &self.key_constraints {
             key_constraints.queue_parent_change(&self.table, &mut state.events, old, new);
         }
+        self.log_change(txn, Some(old), None)?;
         txn.delete(Bytes::copy_from_slice(old_key)).await?;
         RowChange::Delete.count(txn, TableKey::of(&self.table), 1);
+        Ok(())
+    }
+
+    /// Appends the change of a row to the transaction's log, if the table is logged. Every path that
+    /// writes a row must call this (invariant `change-log-follows-writes`).
+    #[inline]
+    pub(super) fn log_change(
+        &self,
+        txn: &mut Txn,
+        old: Option<&[Datum]>,
+        new: Option<&[Datum]>,
+    ) -> Result<()> {
+        let Some(topic) = self.log_topic else { return Ok(()) };
+        topic.append_row(txn, &self.table, old, new)?;
+        if txn.needs_log_anchor() {
+            let mut key = Vec::new();
+            self.layout.row_key(new.or(old).expect("a change has a row"), &mut key)?;
+            txn.set_log_anchor(&key);
+        }
         Ok(())
     }
 
@@ -937,6 +983,7 @@ impl TableWriter {
 fn describe_row(row: &[(&ColumnDesc, &Datum)], text: &TextContext) -> String {
     const MAX_VALUE_BYTES: usize = 64;
     let values = row.iter().map(|(column, value)| match text_for_message(value, column.ty, text) {
+        None if column.is_virtual() => "virtual".to_owned(),
         None => "null".to_owned(),
         Some(shown) if shown.len() <= MAX_VALUE_BYTES => shown.to_string(),
         Some(shown) => {

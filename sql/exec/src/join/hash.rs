@@ -194,11 +194,11 @@ impl HashJoin {
         if let Some(multi_pass) = &mut self.multi_pass {
             multi_pass.is_last_pass = is_complete;
         }
-        let hash_table = JoinHashTable::new(&self.plan, rows, cx)?;
+        let hash_table = JoinHashTable::build(&self.plan, rows, cx).await?;
         let needs_match = matches!(self.plan.kind, JoinKind::Inner | JoinKind::Right | JoinKind::Semi);
         if is_complete && self.level == 0 && needs_match {
             if !self.plan.filters_build_side {
-                push_key_filter(&mut *self.left, &self.plan.left_keys, &hash_table.hashes);
+                push_key_filter(&mut *self.left, &self.plan.left_keys, hash_table.chains.hashes());
             }
             // Without build rows, these joins return nothing, so the probe side need not run.
             self.left_done |= hash_table.rows.rows == 0;

@@ -7,9 +7,9 @@ use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::physical::JoinKind;
 use cairn_sql_types::batch::{BATCH_ROWS, Batch, Column};
 use cairn_sql_types::{Result, interrupt};
-use hashbrown::HashTable;
 
 use super::hash::{HashJoinPlan, NO_ROW, apply_join_kind, join_rows};
+use super::key_chains::KeyChains;
 use crate::Context;
 use crate::operator::limit::slice;
 use crate::parallel::morsel::MORSEL_BYTES;
@@ -21,12 +21,7 @@ const MAX_PENDING_PAIRS: usize = 64 * BATCH_ROWS;
 
 pub struct JoinHashTable {
     pub rows: MaterializedRows,
-    keys: Vec<Arc<Column>>,
-    /// The first row of each key's chain.
-    table: HashTable<u32>,
-    pub hashes: Vec<u64>,
-    /// For each row, the next row with the same key, or [`NO_ROW`].
-    next: Vec<u32>,
+    pub chains: KeyChains,
     /// Whether each row has matched. Empty unless the join returns unmatched right rows.
     matched: Vec<AtomicBool>,
     record_keys: RecordKeyCheck,
@@ -52,30 +47,16 @@ pub enum ProbeStep {
 }
 
 impl JoinHashTable {
-    pub fn new(plan: &HashJoinPlan, mut rows: MaterializedRows, cx: &Context<'_>) -> Result<JoinHashTable> {
+    pub async fn build(
+        plan: &HashJoinPlan,
+        mut rows: MaterializedRows,
+        cx: &Context<'_>,
+    ) -> Result<JoinHashTable> {
         let columns = std::mem::take(&mut rows.columns).into_iter().map(Arc::new).collect();
         let batch = Batch::new(columns, rows.rows);
         let keys = plan.right_keys.iter().map(|p| p.eval(cx.eval, &batch)).collect::<Result<Vec<_>>>()?;
-        let key_columns: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
-        let hashes = hash_rows(&key_columns, rows.rows)?;
-        let mut table: HashTable<u32> = HashTable::with_capacity(rows.rows);
-        let mut next = vec![NO_ROW; rows.rows];
-        // Insert in reverse, so that each chain is in input order.
-        interrupt::catch(|| {
-            for row in (0..rows.rows).rev() {
-                if key_columns.iter().any(|k| k.is_null(row)) {
-                    continue;
-                }
-                let equal = |other: &u32| key_columns.iter().all(|k| k.rows_equal(row, k, *other as usize));
-                match table.find_mut(hashes[row], equal) {
-                    Some(head) => next[row] = std::mem::replace(head, row as u32),
-                    None => {
-                        table.insert_unique(hashes[row], row as u32, |r| hashes[*r as usize]);
-                    }
-                }
-            }
-            Ok(())
-        })?;
+        let chains = KeyChains::build(keys, rows.rows, cx).await?;
+        let key_columns: Vec<&Column> = chains.keys().iter().map(Arc::as_ref).collect();
         let record_keys = RecordKeyCheck::default();
         record_keys.check((&key_columns, rows.rows), (&key_columns, 0))?;
         let matched = match plan.kind {
@@ -84,7 +65,7 @@ impl JoinHashTable {
         };
         drop(key_columns);
         rows.columns = batch.columns.into_iter().map(Arc::unwrap_or_clone).collect();
-        Ok(JoinHashTable { rows, keys, table, hashes, next, matched, record_keys })
+        Ok(JoinHashTable { rows, chains, matched, record_keys })
     }
 
     /// Returns whether a build row has matched. Valid once all left rows have been probed.
@@ -136,7 +117,7 @@ impl JoinHashTable {
         let keys = plan.left_keys.iter().map(|p| p.eval(eval, &batch)).collect::<Result<Vec<_>>>()?;
         let keys: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
         let hashes = hash_rows(&keys, batch.rows)?;
-        self.record_keys.check((&self.keys, self.hashes.len()), (&keys, batch.rows))?;
+        self.record_keys.check((self.chains.keys(), self.rows.rows), (&keys, batch.rows))?;
         let (mut left, mut right) = (Vec::new(), Vec::new());
         let mut probed = batch.rows;
         interrupt::catch(|| {
@@ -145,12 +126,12 @@ impl JoinHashTable {
                     probed = i;
                     break;
                 }
-                let mut row = self.find(&keys, i, hash);
+                let mut row = self.chains.first(&keys, i, hash);
                 let stop_at_first = plan.residual.is_none() && plan.is_semi_or_anti();
                 while row != NO_ROW {
                     left.push(i as u32);
                     right.push(row);
-                    row = if stop_at_first { NO_ROW } else { self.next[row as usize] };
+                    row = if stop_at_first { NO_ROW } else { self.chains.next(row) };
                 }
             }
             Ok(())
@@ -180,16 +161,6 @@ impl JoinHashTable {
             }
         }
         Ok(MatchedPairs { batch, left, right, probed, from: 0 })
-    }
-
-    fn find(&self, keys: &[&Column], i: usize, hash: u64) -> u32 {
-        if keys.iter().any(|k| k.is_null(i)) {
-            return NO_ROW;
-        }
-        let equal = |row: &u32| {
-            self.keys.iter().zip(keys).all(|(build_key, k)| build_key.rows_equal(*row as usize, k, i))
-        };
-        self.table.find(hash, equal).copied().unwrap_or(NO_ROW)
     }
 }
 

@@ -2,5 +2,6 @@
 
 pub(crate) mod hash;
 mod hash_table;
+mod key_chains;
 pub(crate) mod lookup;
 pub(crate) mod nested_loop;

@@ -338,7 +338,9 @@ impl Operator for Apply {
             let mut row = Vec::new();
             let mut prefetched = PrefetchProgress::default();
             for i in 0..batch.rows {
-                if prefetched.is_due(i, cx.txn) {
+                // Locally, predicting a row's lookups costs more than finding its memoized result.
+                let is_mostly_memoized = self.memo.as_ref().is_some_and(|memo| memo.hits > memo.values.len());
+                if prefetched.is_due(i, cx.txn) && (!is_mostly_memoized || cx.txn.should_prefetch()) {
                     let Subquery { lookups, slots, .. } = &plan.subquery;
                     prefetched.end = prefetch_correlated(cx, (lookups, slots), &batch, i).await?;
                 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod append;
 pub(crate) mod apply;
+pub(crate) mod commit_timestamp;
 pub(crate) mod conditional;
 pub(crate) mod cte;
 pub(crate) mod distinct;

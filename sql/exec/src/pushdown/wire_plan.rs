@@ -199,7 +199,7 @@ impl WireTableAccess {
     ) -> Option<WireTableAccess> {
         // The leaseholder's catalog may be older or newer than the plan, so send the layout.
         let indexes = std::iter::once(0).chain((access.index > 0).then_some(access.index));
-        let layout = TableDesc {
+        let mut layout = TableDesc {
             header: table.header.clone(),
             columns: table.columns.clone(),
             dropped: table.dropped.clone(),
@@ -208,6 +208,10 @@ impl WireTableAccess {
             indexes: indexes.map(|index| table.indexes[index].clone()).collect(),
             ..TableDesc::default()
         };
+        // Decoding rows needs none of these.
+        layout.header.grants.clear();
+        layout.header.comments.clear();
+        layout.columns.iter_mut().for_each(|column| column.not_null_constraint = None);
         let condition = |condition: &KeyCondition| {
             let one = std::slice::from_ref;
             let (op, column, values, comparison): (_, _, &[Scalar], _) = match condition {

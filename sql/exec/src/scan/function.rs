@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::replication_slot::check_no_writes;
 use cairn_sql_expr::func::table::Rows;
-use cairn_sql_expr::func::{AsyncOp, Builtin, TableFunction};
+use cairn_sql_expr::func::{AsyncOp, Builtin, ReplicationOp, TableFunction};
 use cairn_sql_expr::{Program, ResolvedRoutine};
 use cairn_sql_types::batch::{BATCH_BYTES, BATCH_ROWS, Batch, Column};
 use cairn_sql_types::{Datum, Result, TypeKind, interrupt};
 
 use crate::large_object::call_lo_function;
+use crate::logical_message::emit_message;
 use crate::snapshot::export_snapshot;
 use crate::spill::RowBuffer;
 use crate::{Context, ExecState, Operator, Plan};
@@ -61,16 +63,30 @@ impl FunctionScanPlan {
         for source in &self.sources {
             let value = match source {
                 FunctionSource::Call(function, args) => {
-                    let mut args = values(args, cx)?;
-                    if let Some(op) = function.async_op.filter(|_| !args.iter().any(Datum::is_null)) {
-                        cx.txn.release_unused_locks().await?;
-                        args.push(cx.eval.session.wait(op, &args).await?);
-                    }
-                    started.push((function.rows(cx.eval, &args)?, function.columns.len()));
+                    let args = values(args, cx)?;
+                    let rows = match function.async_op {
+                        Some(op) => {
+                            if op == AsyncOp::Replication(ReplicationOp::CreateSlot) {
+                                check_no_writes(cx.txn)?;
+                            }
+                            cx.txn.release_unused_locks().await?;
+                            buffer_rows(produce_rows(cx, function, op, &args).await?)
+                        }
+                        None => function.rows(cx.eval, &args)?,
+                    };
+                    started.push((rows, function.columns.len()));
                     continue;
                 }
                 FunctionSource::Blocking(_, AsyncOp::ExportSnapshot, _) => {
                     Datum::text(export_snapshot(cx.txn).await?)
+                }
+                FunctionSource::Blocking(_, AsyncOp::EmitMessage, args) => {
+                    let args = values(args, cx)?;
+                    if args.iter().any(Datum::is_null) {
+                        Datum::Null
+                    } else {
+                        emit_message(cx, &args).await?
+                    }
                 }
                 FunctionSource::Blocking(function, AsyncOp::LargeObject(call), args) => {
                     let args = values(args, cx)?;
@@ -101,6 +117,40 @@ impl FunctionScanPlan {
         }
         Ok(started)
     }
+}
+
+/// Has the session execute a function, and collects all its rows.
+async fn produce_rows(
+    cx: &Context<'_>,
+    function: &TableFunction,
+    op: AsyncOp,
+    args: &[Datum],
+) -> Result<RowBuffer> {
+    let kinds: Arc<[TypeKind]> = function.columns.iter().map(|(_, kind)| *kind).collect();
+    let (mut buffer, mut rows, mut bytes) = (RowBuffer::new(kinds.clone()), Vec::new(), 0);
+    let mut flush = |rows: &mut Vec<Vec<Datum>>| {
+        let mut columns: Vec<Column> = kinds.iter().map(|kind| Column::new(*kind, rows.len())).collect();
+        let count = rows.len();
+        for row in rows.drain(..) {
+            columns.iter_mut().zip(&row).for_each(|(column, value)| column.push(value));
+        }
+        buffer.push(Batch::new(columns.into_iter().map(Arc::new).collect(), count), cx)
+    };
+    let mut sink = |row: Vec<Datum>| -> Result<()> {
+        bytes += row.iter().map(Datum::heap_size).sum::<usize>();
+        rows.push(row);
+        if rows.len() >= BATCH_ROWS || bytes >= BATCH_BYTES {
+            bytes = 0;
+            cx.check_cancel()?;
+            flush(&mut rows)?;
+        }
+        Ok(())
+    };
+    cx.eval.session.produce_rows(op, args, &mut sink).await?;
+    if !rows.is_empty() {
+        flush(&mut rows)?;
+    }
+    Ok(buffer)
 }
 
 /// Returns an iterator over the rows of a buffer.

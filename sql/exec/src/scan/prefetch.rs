@@ -3,6 +3,9 @@
 //! Lookup joins, correlated subqueries and foreign key actions run one lookup per outer row. They
 //! first collect the lookups of the upcoming rows in a [`LookupPrefetch`], so that the transaction
 //! has the results when each row's turn comes.
+//!
+//! If all leaseholders are on this node, there are no round trips to save, but the short scans of a
+//! correlated subplan are still read ahead, so that they share one storage iterator.
 
 use std::sync::Arc;
 
@@ -27,6 +30,11 @@ use crate::join::nested_loop::set_slots;
 const MAX_LOOKUPS: usize = 4096;
 const MAX_ENTRIES: usize = 2 * SCAN_ROWS;
 const MAX_ROW_BYTES: usize = 2 << 20;
+
+/// Limits on reading ahead at a local leaseholder: the spans of one batch, and the lookups of the
+/// subplan. More lookups usually mean partitions, of which each row needs only one.
+const MAX_LOCAL_SPANS: usize = 256;
+const MAX_LOCAL_LOOKUPS: usize = 4;
 
 /// How often the lookups of one batch of outer rows are fetched again because the snapshot moved.
 const MAX_REFETCHES: u8 = 3;
@@ -248,8 +256,11 @@ pub(crate) async fn prefetch_correlated(
     first: usize,
 ) -> Result<usize> {
     let is_predictable = !slots.is_empty() && slots.iter().all(|(_, value)| is_predictable(value));
-    if lookups.is_empty() || !is_predictable || batch.rows - first < 2 || !cx.txn.should_prefetch() {
+    if lookups.is_empty() || !is_predictable || batch.rows - first < 2 {
         return Ok(batch.rows);
+    }
+    if !cx.txn.should_prefetch() {
+        return read_ahead_locally(cx, (lookups, slots), batch, first).await;
     }
     let (mut prefetch, mut row) = (LookupPrefetch::default(), Vec::new());
     for i in first..batch.rows {
@@ -259,6 +270,40 @@ pub(crate) async fn prefetch_correlated(
         }
     }
     Ok(prefetch.run(cx.txn).await?.0)
+}
+
+/// Implements [`prefetch_correlated`] if the leaseholders are on this node.
+async fn read_ahead_locally(
+    cx: &mut Context<'_>,
+    (lookups, slots): (&[IndexLookup], &[(usize, Program)]),
+    batch: &Batch,
+    first: usize,
+) -> Result<usize> {
+    let scans = || lookups.iter().filter(|lookup| !lookup.access.unique && !lookup.access.reverse);
+    let max_entries = scans().map(|lookup| lookup.max_entries as usize).max();
+    let Some(max_entries) = max_entries.filter(|_| lookups.len() <= MAX_LOCAL_LOOKUPS) else {
+        return Ok(batch.rows);
+    };
+    let (mut spans, mut row, mut end) = (Vec::new(), Vec::new(), first);
+    while end < batch.rows && spans.len() < MAX_LOCAL_SPANS {
+        read_row(batch, end, &mut row);
+        end += 1;
+        // The row reports an error when its turn comes.
+        if set_slots(slots, cx, &row).is_err() {
+            break;
+        }
+        for lookup in scans() {
+            if let Ok(cursor) = IndexCursor::open(&lookup.access, &lookup.layout, cx.eval, &[])
+                && let Some((scan, false)) = cursor.upcoming().next()
+            {
+                spans.push((scan.start, scan.end));
+            }
+        }
+    }
+    if spans.len() > 1 {
+        cx.txn.read_ahead(&spans, max_entries).await?;
+    }
+    Ok(end)
 }
 
 /// Returns whether an expression may be evaluated an extra time, ahead of its row.

@@ -48,7 +48,7 @@ impl SystemScanPlan {
             Some(one) => std::slice::from_ref(one),
             None => &[],
         };
-        let required = required_values(view, columns, conjuncts);
+        let required = required_values(columns, conjuncts);
         let positions: Vec<usize> = required.iter().map(|(position, _)| *position).collect();
         let hints = required.iter().map(|(at, value)| Ok((view.columns[*at].0, Program::compile(value)?)));
         Ok(SystemScanPlan {
@@ -157,7 +157,7 @@ impl SystemScan {
             batch.selection = hints.0.iter().filter_map(find).min_by_key(|rows| rows.len()).map(Into::into);
             return Ok(batch.compact());
         }
-        if matches!(view.name, "pg_replication_slots" | "pg_stat_replication") {
+        if matches!(view.name, "pg_replication_slots" | "pg_stat_replication" | "replication_slots") {
             source.fetch_replication_slots().await?;
         }
         if view.name.contains("subscription") {

@@ -237,6 +237,15 @@ fn shorten_value(value: Datum) -> Datum {
             let leading = vector.values()[..MAX_VALUE_BYTES / 4].to_vec();
             cairn_sql_types::vector::Vector::new(vector.kind(), leading).expect("a prefix is valid").into()
         }
+        Datum::TsVector(document) if document.as_bytes().len() > MAX_VALUE_BYTES => {
+            let mut bytes = 0;
+            let leading = document.lexemes().take_while(|lexeme| {
+                bytes += lexeme.word().len() + 2 * lexeme.positions().len() + 5;
+                bytes <= MAX_VALUE_BYTES
+            });
+            cairn_sql_types::text_search::TsVectorData(leading.map(|lexeme| lexeme.to_lexeme()).collect())
+                .into()
+        }
         Datum::Jsonb(document) if document.as_bytes().len() > MAX_VALUE_BYTES => {
             let digest = ring::digest::digest(&ring::digest::SHA256, document.as_bytes());
             let digits: String = digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();

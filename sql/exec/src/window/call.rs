@@ -401,6 +401,7 @@ fn shallow_size(value: &Datum) -> usize {
         Datum::Text(text) => text.len(),
         Datum::Bytea(bytes) => bytes.len(),
         Datum::Jsonb(document) => document.as_bytes().len(),
+        Datum::TsVector(document) => document.as_bytes().len(),
         _ => 0,
     }
 }

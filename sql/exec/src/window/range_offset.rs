@@ -98,6 +98,16 @@ impl RangeOffset {
         {
             return Ok(Ordering::Equal);
         }
+        let is_opposite = match (base, &self.offset) {
+            (_, Datum::Interval(offset)) if offset.is_finite() => false,
+            (Datum::Timestamp(base), _) => *base == if self.subtracts { i64::MAX } else { i64::MIN },
+            (Datum::Date(base), _) => *base == if self.subtracts { i32::MAX } else { i32::MIN },
+            (Datum::Interval(base), _) => !base.is_finite() && (base.months > 0) == self.subtracts,
+            _ => false,
+        };
+        if is_opposite {
+            return Ok(Ordering::Equal);
+        }
         let function =
             self.function.expect("the binder allows RANGE offsets only for types with this operator");
         let types = [self.kind, function.args[1], function.result].map(Type::new);

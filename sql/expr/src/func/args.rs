@@ -67,6 +67,13 @@ pub fn vector(d: &Datum) -> &Vector {
     }
 }
 
+pub fn coordinates(d: &Datum) -> &[f64] {
+    match d {
+        Datum::Geometry(v) => v,
+        _ => mismatch("geometric", d),
+    }
+}
+
 pub fn array(d: &Datum) -> &Arc<Array> {
     match d {
         Datum::Array(v) => v,

@@ -254,6 +254,14 @@ static RELABELS: &[(TypeKind, TypeKind, CastContext)] = &[
     (VarBit, Bit, Implicit),
 ];
 
+/// Pads a big-endian `bytea` to the `N` bytes of the integer type `type_name`.
+fn zero_extend<const N: usize>(value: &Datum, type_name: &str) -> Result<[u8; N]> {
+    let (given, mut bytes) = (bytea(value), [0; N]);
+    let start = N.checked_sub(given.len()).ok_or_else(|| out_of_range(type_name))?;
+    bytes[start..].copy_from_slice(given);
+    Ok(bytes)
+}
+
 macro_rules! casts {
     ($($from:ident => $to:ident $context:ident $kernel:ident |$a:ident| $body:expr;)*) => {
         static FUNCTIONS: &[(CastContext, Builtin)] = &[$(
@@ -276,6 +284,12 @@ casts! {
     Int4 => Float4 Implicit None |a| Ok(Datum::Float4(int4(a) as f32));
     Int4 => Float8 Implicit Widen |a| Ok(Datum::Float8(int4(a).into()));
     Int4 => Numeric Implicit Widen |a| Ok(Datum::numeric(Num::from(i64::from(int4(a)))));
+    Int2 => Bytea Explicit None |a| Ok(Datum::Bytea(int2(a).to_be_bytes().into()));
+    Int4 => Bytea Explicit None |a| Ok(Datum::Bytea(int4(a).to_be_bytes().into()));
+    Int8 => Bytea Explicit None |a| Ok(Datum::Bytea(int8(a).to_be_bytes().into()));
+    Bytea => Int2 Explicit None |a| zero_extend(a, "smallint").map(|bytes| Datum::Int2(i16::from_be_bytes(bytes)));
+    Bytea => Int4 Explicit None |a| zero_extend(a, "integer").map(|bytes| Datum::Int4(i32::from_be_bytes(bytes)));
+    Bytea => Int8 Explicit None |a| zero_extend(a, "bigint").map(|bytes| Datum::Int8(i64::from_be_bytes(bytes)));
     Int4 => Bool Explicit None |a| Ok(Datum::Bool(int4(a) != 0));
     Bool => Int4 Explicit None |a| Ok(Datum::Int4(boolean(a).into()));
     Int8 => Int2 Assignment None |a| to_int2(int8(a));
@@ -340,7 +354,10 @@ casts! {
         t => Datum::Time(t.rem_euclid(datetime::MICROS_PER_DAY)),
     });
     Time => Interval Implicit None |a| Ok(Datum::Interval(cairn_sql_types::Interval { micros: time(a), ..Default::default() }));
-    Interval => Time Assignment None |a| Ok(Datum::Time(interval(a).micros.rem_euclid(datetime::MICROS_PER_DAY)));
+    Interval => Time Assignment None |a| match interval(a) {
+        span if span.is_finite() => Ok(Datum::Time(span.micros.rem_euclid(datetime::MICROS_PER_DAY))),
+        _ => Err(SqlError::new(SqlState::DATETIME_OVERFLOW, "cannot convert infinite interval to time")),
+    };
 }
 
 /// Casts that depend on the session's time zone or, for `regclass`, on the catalog.

@@ -35,7 +35,13 @@ pub static COLLATE_FIELDS: Builtin = Builtin::new(
 );
 
 /// Case conversion for arguments of a collated type.
-static CASE_FUNCTIONS: [Builtin; 3] = [
+static CASE_FUNCTIONS: [Builtin; 4] = [
+    Builtin::new(
+        "casefold",
+        &[AnyElement],
+        Text,
+        Body::Typed(|_, types, a| Ok(Datum::text(collator(types).fold_case(text(&a[0]))))),
+    ),
     Builtin::new(
         "lower",
         &[AnyElement],

@@ -53,6 +53,8 @@ comparisons! {
     Text Text "text" "text_";
     Bpchar Bpchar "bpchar" "bpchar";
     Citext Citext "citext_" "citext_";
+    Ltree Ltree "ltree_" "ltree_";
+    Cube Cube "cube_" "cube_";
     Name Name "name" "name";
     Bytea Bytea "bytea" "bytea";
     InternalChar InternalChar "char" "char";

@@ -130,7 +130,9 @@ pub fn hash(value: &Datum, kind: TypeKind, seed: Seed) -> u64 {
         Datum::Float4(v) => hash_float8((*v).into(), seed),
         Datum::Float8(v) => hash_float8(*v, seed),
         Datum::Numeric(v) => hash_numeric(v, seed),
+        Datum::Text(v) if kind == TypeKind::Ltree => cairn_sql_types::ltree::hash(v, seed),
         Datum::Text(v) => hash_bytes(comparison_text(v, kind).as_bytes(), seed),
+        Datum::TsVector(v) => hash_bytes(v.to_text().as_bytes(), seed),
         Datum::Bytea(v) => hash_bytes(v, seed),
         Datum::Uuid(v) => hash_bytes(v, seed),
         Datum::MacAddr(v) => hash_bytes(v, seed),
@@ -205,6 +207,7 @@ hashes! {
     Jsonb "jsonb_hash" "_extended";
     Citext "citext_hash" "_extended";
     Hstore "hstore_hash" "_extended";
+    Ltree "hash_ltree" "_extended";
 }
 
 pub(super) static LISTS: &[&[Builtin]] = &[FUNCTIONS];

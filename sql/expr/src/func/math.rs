@@ -386,6 +386,13 @@ static FLOATS: &[Builtin] = &[
     f8!("sinh", |v| Ok(v.sinh())),
     f8!("cosh", |v| Ok(v.cosh())),
     f8!("tanh", |v| Ok(v.tanh())),
+    f8!("erf", |v| Ok(libm::erf(v))),
+    f8!("erfc", |v| Ok(libm::erfc(v))),
+    f8!("gamma", |v| match libm::tgamma(v) {
+        pole if pole.is_nan() && !v.is_nan() => Err(float_overflow()),
+        value => checked_f64(value, v.is_infinite(), false),
+    }),
+    f8!("lgamma", |v| checked_f64(libm::lgamma(v), v.is_infinite(), true)),
     Builtin::new("pi", &[], Float8, Body::Plain(|_| Ok(Datum::Float8(std::f64::consts::PI)))),
     Builtin::new(
         "random",
@@ -507,6 +514,30 @@ static CONVERSIONS: &[Builtin] = &[
         &[Int8],
         TypeKind::Text,
         Body::Plain(|a| Ok(Datum::text(format!("{:x}", int8(&a[0]))))),
+    ),
+    Builtin::new(
+        "to_bin",
+        &[Int4],
+        TypeKind::Text,
+        Body::Plain(|a| Ok(Datum::text(format!("{:b}", int4(&a[0]))))),
+    ),
+    Builtin::new(
+        "to_bin",
+        &[Int8],
+        TypeKind::Text,
+        Body::Plain(|a| Ok(Datum::text(format!("{:b}", int8(&a[0]))))),
+    ),
+    Builtin::new(
+        "to_oct",
+        &[Int4],
+        TypeKind::Text,
+        Body::Plain(|a| Ok(Datum::text(format!("{:o}", int4(&a[0]))))),
+    ),
+    Builtin::new(
+        "to_oct",
+        &[Int8],
+        TypeKind::Text,
+        Body::Plain(|a| Ok(Datum::text(format!("{:o}", int8(&a[0]))))),
     ),
 ];
 

@@ -8,6 +8,7 @@
 pub mod aggregate;
 pub mod args;
 mod array;
+mod array_order;
 mod bits;
 mod buckets;
 pub mod cast;
@@ -18,7 +19,9 @@ mod datetime;
 mod domain;
 mod enums;
 mod event;
+mod geometry;
 mod hash;
+pub mod index_support;
 mod json;
 mod large_object;
 mod math;
@@ -27,6 +30,7 @@ mod network;
 mod number;
 mod oids;
 mod parameters;
+mod random;
 mod range;
 mod record;
 mod registry;
@@ -48,6 +52,7 @@ pub mod xml;
 
 use cairn_sql_types::{Datum, Repr, Result, SqlError, Type, TypeKind, compare, interrupt};
 
+use self::index_support::IndexSupport;
 use crate::EvalContext;
 
 pub use aggregate::Aggregate;
@@ -77,7 +82,7 @@ pub use search::{SEARCH_SORT_KEY, TSVECTOR_UPDATE_TRIGGER, search_token_type, ts
 pub use sequence::IDENTITY_NEXTVAL;
 pub use string::{like_prefix, quote_literal};
 pub use subscript::{ASSIGN_ELEMENT, ASSIGN_FIELD, ASSIGN_GEOMETRY, ASSIGN_SLICE, GEOMETRY_SUBSCRIPT};
-pub use system_columns::{CURRENT_XID, KEY_TO_TID, TID_TO_KEY, TIDS_TO_KEYS, tid_to_key};
+pub use system_columns::{CATALOG_XID, COMMIT_TIMESTAMP, CURRENT_XID, commit_timestamp_key};
 pub use table::TableFunction;
 pub use waiting::{AsyncOp, ReplicationOp};
 pub use window::{WindowFunction, WindowKind};
@@ -227,6 +232,13 @@ pub struct Builtin {
     pub reads_session: bool,
     /// How it depends on the collation of its arguments, if its operator does not tell.
     pub collation: Option<CollationDependence>,
+    /// The extension that must be installed for SQL to find it.
+    pub extension: Option<&'static str>,
+    /// The positions in `args` whose type is the domain of `extension` over the declared type. The
+    /// position after the last stands for the result, which must satisfy the domain.
+    pub domain_positions: &'static [usize],
+    /// How to search an index on the left and on the right operand.
+    pub index_support: [Option<&'static IndexSupport>; 2],
     pub body: Body,
 }
 
@@ -263,6 +275,9 @@ impl Builtin {
             is_infallible: false,
             reads_session: false,
             collation: None,
+            extension: None,
+            domain_positions: &[],
+            index_support: [None; 2],
             body,
         }
     }
@@ -292,6 +307,22 @@ impl Builtin {
 
     pub const fn collated(self, dependence: CollationDependence) -> Builtin {
         Builtin { collation: Some(dependence), ..self }
+    }
+
+    pub const fn of_extension(self, name: &'static str) -> Builtin {
+        Builtin { extension: Some(name), ..self }
+    }
+
+    pub const fn with_domain_at(self, domain_positions: &'static [usize]) -> Builtin {
+        Builtin { domain_positions, ..self }
+    }
+
+    pub const fn indexed(
+        self,
+        left: Option<&'static IndexSupport>,
+        right: Option<&'static IndexSupport>,
+    ) -> Builtin {
+        Builtin { index_support: [left, right], ..self }
     }
 
     pub const fn non_strict(self) -> Builtin {

@@ -14,14 +14,66 @@ const TIMESTAMP_FIELDS: &[Parameter] =
 const PATH: &[Parameter] =
     &[("target", None), ("path", None), ("vars", Some("{}")), ("silent", Some("false"))];
 
+const STRIPPED: &[Parameter] = &[("target", None), ("strip_in_arrays", Some("false"))];
+const REGEXP: &[Parameter] = &[("string", None), ("pattern", None), ("flags", None)];
 const DOCUMENT: &[Parameter] = &[("from_json", None)];
 const FIELD: &[Parameter] = &[("from_json", None), ("field_name", None)];
 const ELEMENT: &[Parameter] = &[("from_json", None), ("element_index", None)];
 const POPULATED: &[Parameter] = &[("base", None), ("from_json", None), ("use_json_as_text", None)];
 
+const SLOT_CHANGES: &[Parameter] =
+    &[("slot_name", None), ("upto_lsn", None), ("upto_nchanges", None), ("options", None)];
+
 /// The functions whose parameters have names in PostgreSQL.
 static PARAMETERS: &[(&str, &[Parameter])] = &[
     ("uuidv7", &[("shift", None)]),
+    ("random", &[("min", None), ("max", None)]),
+    ("random_normal", &[("mean", Some("0")), ("stddev", Some("1"))]),
+    ("array_sort", &[("array", None), ("descending", None), ("nulls_first", None)]),
+    ("pg_input_error_info", &[("value", None), ("type_name", None)]),
+    ("json_strip_nulls", STRIPPED),
+    ("jsonb_strip_nulls", STRIPPED),
+    ("regexp_like", REGEXP),
+    ("regexp_match", REGEXP),
+    ("regexp_matches", REGEXP),
+    ("regexp_split_to_array", REGEXP),
+    ("regexp_split_to_table", REGEXP),
+    ("regexp_count", &[("string", None), ("pattern", None), ("start", None), ("flags", None)]),
+    (
+        "regexp_instr",
+        &[
+            ("string", None),
+            ("pattern", None),
+            ("start", None),
+            ("N", None),
+            ("endoption", None),
+            ("flags", None),
+            ("subexpr", None),
+        ],
+    ),
+    (
+        "regexp_substr",
+        &[
+            ("string", None),
+            ("pattern", None),
+            ("start", None),
+            ("N", None),
+            ("flags", None),
+            ("subexpr", None),
+        ],
+    ),
+    ("regexp_replace", &[("string", None), ("pattern", None), ("replacement", None), ("flags", None)]),
+    (
+        "regexp_replace",
+        &[
+            ("string", None),
+            ("pattern", None),
+            ("replacement", None),
+            ("start", None),
+            ("N", None),
+            ("flags", None),
+        ],
+    ),
     (
         "make_interval",
         &[
@@ -49,7 +101,26 @@ static PARAMETERS: &[(&str, &[Parameter])] = &[
             ("timezone", None),
         ],
     ),
+    (
+        "pg_logical_emit_message",
+        &[("transactional", None), ("prefix", None), ("message", None), ("flush", Some("false"))],
+    ),
     ("pg_terminate_backend", &[("pid", None), ("timeout", None)]),
+    (
+        "pg_create_logical_replication_slot",
+        &[
+            ("slot_name", None),
+            ("plugin", None),
+            ("temporary", Some("false")),
+            ("twophase", Some("false")),
+            ("failover", Some("false")),
+        ],
+    ),
+    ("pg_replication_slot_advance", &[("slot_name", None), ("upto_lsn", None)]),
+    ("pg_logical_slot_get_changes", SLOT_CHANGES),
+    ("pg_logical_slot_get_binary_changes", SLOT_CHANGES),
+    ("pg_logical_slot_peek_changes", SLOT_CHANGES),
+    ("pg_logical_slot_peek_binary_changes", SLOT_CHANGES),
     ("json_each", DOCUMENT),
     ("json_each_text", DOCUMENT),
     ("jsonb_each", DOCUMENT),
@@ -99,9 +170,15 @@ static PARAMETERS: &[(&str, &[Parameter])] = &[
     ("jsonb_path_query_first_tz", PATH),
 ];
 
-/// Returns the parameters of the functions with this name, or `None` if they are unnamed.
-pub fn parameters(function: &str) -> Option<&'static [Parameter]> {
-    PARAMETERS.iter().find(|(name, _)| *name == function).map(|(_, parameters)| *parameters)
+/// Returns the parameters of the functions with this name, or `None` if they are unnamed. If the
+/// overloads have different lists, returns the first that suits a call with `positional` leading
+/// arguments and the `named` ones.
+pub fn parameters(function: &str, positional: usize, named: &[&str]) -> Option<&'static [Parameter]> {
+    let lists = PARAMETERS.iter().filter(|(name, _)| *name == function).map(|(_, parameters)| *parameters);
+    lists.min_by_key(|parameters| {
+        let rest = parameters.get(positional..).unwrap_or_default();
+        !named.iter().all(|given| rest.iter().any(|(name, _)| name == given))
+    })
 }
 
 /// Implements a call with an explicit `VARIADIC` argument, such as `concat(VARIADIC list)`.

@@ -31,6 +31,10 @@ sends! {
     Bpchar "bpcharsend";
     Citext "citextsend";
     Hstore "hstore_send";
+    Ltree "ltree_send";
+    Lquery "lquery_send";
+    Ltxtquery "ltxtq_send";
+    Cube "cube_send";
     Vector "vector_send";
     HalfVec "halfvec_send";
     SparseVec "sparsevec_send";

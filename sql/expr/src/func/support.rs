@@ -29,9 +29,14 @@ pub const IO_FUNCTIONS: [(&str, &str); 4] =
     [("typinput", "in"), ("typoutput", "out"), ("typreceive", "recv"), ("typsend", "send")];
 
 /// The extension types, each with the prefix of its I/O function names.
-pub const EXTENSION_PREFIXES: [(TypeKind, &str); 5] = [
+pub const EXTENSION_PREFIXES: [(TypeKind, &str); 10] = [
     (TypeKind::Citext, "citext"),
     (TypeKind::Hstore, "hstore_"),
+    (TypeKind::Ltree, "ltree_"),
+    (TypeKind::Lquery, "lquery_"),
+    (TypeKind::Ltxtquery, "ltxtq_"),
+    (TypeKind::QueryInt, "bqarr_"),
+    (TypeKind::Cube, "cube_"),
     (TypeKind::Vector, "vector_"),
     (TypeKind::HalfVec, "halfvec_"),
     (TypeKind::SparseVec, "sparsevec_"),

@@ -10,11 +10,14 @@ use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind, interrupt, ke
 use super::AsyncOp;
 use super::args::*;
 use super::array::{dimensions, string_to_array};
-use super::datetime::timestamp_series;
+use super::datetime::{find_rules, timestamp_series};
 use crate::EvalContext;
 
 /// The lazily produced result rows of a call.
 pub type Rows = Box<dyn Iterator<Item = Result<Vec<Datum>>> + Send>;
+
+/// Takes the rows of a function that the session executes.
+pub type RowSink<'a> = dyn FnMut(Vec<Datum>) -> Result<()> + Send + 'a;
 
 /// One overload of a set-returning function.
 #[derive(Debug)]
@@ -25,7 +28,9 @@ pub struct TableFunction {
     pub columns: &'static [(&'static str, TypeKind)],
     /// If false, a NULL argument yields no rows and the body is not called.
     accepts_null: bool,
-    /// An operation that the executor runs first. The body gets its result as a last argument.
+    /// Whether the last parameter is an array that takes all remaining arguments.
+    pub variadic: bool,
+    /// If set, the session produces the rows, whether or not an argument is NULL.
     pub async_op: Option<AsyncOp>,
     /// See [`super::Builtin::collation`].
     pub collation: Option<CollationDependence>,
@@ -40,16 +45,38 @@ impl TableFunction {
         columns: &'static [(&'static str, TypeKind)],
         body: fn(&EvalContext, &[Datum]) -> Result<Rows>,
     ) -> TableFunction {
-        TableFunction { name, args, columns, accepts_null: false, async_op: None, collation: None, body }
+        TableFunction {
+            name,
+            args,
+            columns,
+            accepts_null: false,
+            variadic: false,
+            async_op: None,
+            collation: None,
+            body,
+        }
     }
 
     pub const fn collated(self, dependence: CollationDependence) -> TableFunction {
         TableFunction { collation: Some(dependence), ..self }
     }
 
-    /// Sets [`TableFunction::async_op`].
-    pub const fn preceded_by(self, op: AsyncOp) -> TableFunction {
-        TableFunction { async_op: Some(op), ..self }
+    /// Creates a function that [the session](crate::SessionView::produce_rows) executes.
+    pub const fn blocking(
+        name: &'static str,
+        args: &'static [TypeKind],
+        columns: &'static [(&'static str, TypeKind)],
+        op: AsyncOp,
+    ) -> TableFunction {
+        let function = TableFunction::new(name, args, columns, |_, _| {
+            Err(SqlError::unsupported("calling a blocking function in this context"))
+        });
+        TableFunction { async_op: Some(op), ..function }
+    }
+
+    /// Sets [`TableFunction::variadic`].
+    pub const fn variadic(self) -> TableFunction {
+        TableFunction { variadic: true, ..self }
     }
 
     /// Makes the function accept NULL arguments.
@@ -99,6 +126,9 @@ pub(super) static FUNCTIONS: &[TableFunction] = &[
     }),
     function!("generate_series", [TimestampTz, TimestampTz, INTERVAL], ["generate_series" TimestampTz], |c, a| {
         timestamp_series(timestamp(&a[0]), timestamp(&a[1]), interval(&a[2]), Some(c.text.time_zone.clone()))
+    }),
+    function!("generate_series", [TimestampTz, TimestampTz, INTERVAL, Text], ["generate_series" TimestampTz], |_, a| {
+        timestamp_series(timestamp(&a[0]), timestamp(&a[1]), interval(&a[2]), Some(find_rules(text(&a[3]))?))
     }),
     function!("generate_subscripts", [AnyArray, Int4], ["generate_subscripts" Int4], |_, a| generate_subscripts(a, AnyArray, false)),
     function!("generate_subscripts", [AnyArray, Int4, Bool], ["generate_subscripts" Int4], |_, a| {
@@ -150,10 +180,6 @@ pub(super) static FUNCTIONS: &[TableFunction] = &[
             let (name, value) = option.split_once('=').map_or((option, Datum::Null), |(n, v)| (n, Datum::text(v)));
             Ok(vec![Datum::text(name), value])
         })))
-    }),
-    // Stub that returns no rows.
-    function!("pg_available_extensions", [], ["name" TypeKind::Name, "default_version" Text, "comment" Text], |_, _| {
-        Ok(Box::new(std::iter::empty()))
     }),
     function!("pg_timezone_names", [], ["name" Text, "abbrev" Text, "utc_offset" INTERVAL, "is_dst" TypeKind::Bool], |c, _| {
         Ok(Box::new(time_zones(c.clock()).map(Ok)))

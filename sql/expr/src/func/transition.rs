@@ -7,7 +7,7 @@
 use crate::func::CollationDependence;
 use cairn_sql_types::builtin::*;
 use cairn_sql_types::numeric::Numeric;
-use cairn_sql_types::{Datum, Interval, Result, SqlError, SqlState, TypeKind, compare};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, compare};
 
 use super::aggregate::{AggregateKind, RegressionSums};
 use super::args::*;
@@ -226,29 +226,6 @@ static COUNTS: &[Builtin] = &[
     ),
 ];
 
-/// Decodes the state `[sum, count]` of an interval average. The count is stored in the microseconds
-/// of the second interval.
-fn decode_interval_state(state: &Datum) -> Result<[Interval; 2]> {
-    let items: Option<Vec<Interval>> = array(state)
-        .items
-        .iter()
-        .map(|item| if let Datum::Interval(value) = item { Some(*value) } else { None })
-        .collect();
-    items
-        .and_then(|items| items.try_into().ok())
-        .ok_or_else(|| bad_state_error("interval_accum", "2-element interval"))
-}
-
-fn interval_accum(a: &[Datum]) -> Result<Datum> {
-    let [sum, count] = decode_interval_state(&a[0])?;
-    let [value, added_count] = match &a[1] {
-        Datum::Interval(value) => [*value, Interval { micros: 1, ..Interval::default() }],
-        other => decode_interval_state(other)?,
-    };
-    let both = [sum.plus(value)?, count.plus(added_count)?];
-    Ok(Datum::array(TypeKind::Interval, both.map(Datum::Interval).to_vec()))
-}
-
 static OTHERS: &[Builtin] = &[
     Builtin::new(
         "booland_statefunc",
@@ -261,30 +238,5 @@ static OTHERS: &[Builtin] = &[
         &[Bool, Bool],
         Bool,
         Body::Plain(|a| Ok(Datum::Bool(boolean(&a[0]) || boolean(&a[1])))),
-    ),
-    Builtin::new(
-        "interval_accum",
-        &[IntervalArray, TypeKind::Interval],
-        IntervalArray,
-        Body::Plain(interval_accum),
-    ),
-    Builtin::new(
-        "interval_combine",
-        &[IntervalArray, IntervalArray],
-        IntervalArray,
-        Body::Plain(interval_accum),
-    ),
-    Builtin::new(
-        "interval_avg",
-        &[IntervalArray],
-        TypeKind::Interval,
-        Body::Plain(|a| {
-            let [sum, count] = decode_interval_state(&a[0])?;
-            if count.micros == 0 {
-                Ok(Datum::Null)
-            } else {
-                sum.divide(count.micros as f64).map(Datum::Interval)
-            }
-        }),
     ),
 ];

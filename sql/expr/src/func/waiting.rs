@@ -43,6 +43,12 @@ pub enum AsyncOp {
     LargeObject(LargeObjectOp),
     /// Reads the current LSN, or accesses a replication slot in a transaction of its own.
     Replication(ReplicationOp),
+    /// `pg_sequence_last_value`: asks the leaseholder for the position of a sequence.
+    SequenceLastValue,
+    /// `pg_get_sequence_data`: does the same, and also returns `is_called`.
+    SequenceData,
+    /// `pg_logical_emit_message`: appends to the change log of this or of a separate transaction.
+    EmitMessage,
     /// Signals a session, which may be on another node.
     Signal {
         /// Terminate the session instead of canceling its current statement.
@@ -50,13 +56,19 @@ pub enum AsyncOp {
     },
 }
 
-/// The functions of logical replication. Those that return something return an LSN.
+/// The functions of logical replication. Those that return one value return an LSN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicationOp {
     CurrentLsn,
     CreateSlot,
     AdvanceSlot,
     DropSlot,
+    /// Returns the changes of a slot as rows.
+    ReadChanges {
+        /// Whether the slot moves past them.
+        consumes: bool,
+        is_binary: bool,
+    },
 }
 
 const fn async_builtin(

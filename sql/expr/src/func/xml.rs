@@ -2,7 +2,8 @@
 
 use cairn_sql_parser::ast::CastContext;
 use cairn_sql_types::builtin::{Bool, Bpchar, Text, Varchar, Xml};
-use cairn_sql_types::{Datum, Result, SqlError, SqlState, xml};
+use cairn_sql_types::text::check_length;
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, interrupt, xml};
 
 use super::args::{boolean, text};
 use super::{Body, Builtin};
@@ -35,12 +36,31 @@ pub(super) static LISTS: &[&[Builtin]] = &[&[
         Body::Context(|c, a| Ok(is_well_formed(a, c.text.xml_document))),
     )
     .stable(),
+    Builtin::new("xmltext", &[Text], Xml, Body::Plain(escape)),
     Builtin::new("xml_is_well_formed_document", &[Text], Bool, Body::Plain(|a| Ok(is_well_formed(a, true)))),
     Builtin::new("xml_is_well_formed_content", &[Text], Bool, Body::Plain(|a| Ok(is_well_formed(a, false)))),
 ]];
 
 fn is_well_formed(args: &[Datum], is_document: bool) -> Datum {
     Datum::Bool(xml::parse(text(&args[0]), is_document).is_ok())
+}
+
+/// Builds a text node.
+fn escape(args: &[Datum]) -> Result<Datum> {
+    let mut out = String::new();
+    for c in text(&args[0]).chars() {
+        match c {
+            '<' => out.push_str("&lt;"),
+            '>' => out.push_str("&gt;"),
+            '&' => out.push_str("&amp;"),
+            '"' => out.push_str("&quot;"),
+            '\r' => out.push_str("&#13;"),
+            c => out.push(c),
+        }
+        interrupt::checkpoint();
+        check_length(out.len())?;
+    }
+    Ok(Datum::text(out))
 }
 
 fn serialize(args: &[Datum]) -> Result<Datum> {

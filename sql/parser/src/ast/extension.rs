@@ -9,6 +9,8 @@ pub struct CreateExtension {
     pub if_not_exists: bool,
     pub schema: Option<Ident>,
     pub version: Option<String>,
+    /// CASCADE: also creates a required extension.
+    pub cascade: bool,
 }
 
 /// ALTER EXTENSION.

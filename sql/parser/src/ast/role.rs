@@ -58,12 +58,20 @@ pub struct GrantRole {
     pub roles: Vec<Ident>,
     /// The roles that gain or lose membership.
     pub members: Vec<RoleName>,
-    /// WITH ADMIN OPTION in a GRANT, or ADMIN OPTION FOR in a REVOKE.
-    pub admin: bool,
-    /// WITH INHERIT.
-    pub inherit: Option<bool>,
+    /// The options after WITH in a GRANT. In a REVOKE, the one before OPTION FOR is false.
+    pub options: MembershipOptions,
     /// GRANTED BY.
     pub grantor: Option<RoleName>,
+    /// CASCADE.
+    pub cascade: bool,
+}
+
+/// Options of a role membership. `None` means not specified.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct MembershipOptions {
+    pub admin: Option<bool>,
+    pub inherit: Option<bool>,
+    pub set: Option<bool>,
 }
 
 /// Options of CREATE ROLE and ALTER ROLE. `None` means not specified.

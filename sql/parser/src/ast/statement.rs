@@ -1,6 +1,7 @@
 //! The [`Statement`] enum, and the AST for DML, table and index DDL, transaction control and
 //! utility statements.
 
+use cairn_sql_types::{SqlError, SqlState};
 use cairn_txn_types::LockStrength;
 use serde::{Deserialize, Serialize};
 
@@ -183,13 +184,24 @@ pub struct Merge {
     pub condition: Expr,
     /// The WHEN clauses, in order.
     pub clauses: Vec<MergeClause>,
+    pub returning: Vec<SelectItem>,
+    pub returning_rows: Option<super::ReturningRows>,
+}
+
+/// The rows of the join of source and target to which a WHEN clause of MERGE applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MergeMatch {
+    Matched,
+    /// Target rows without a source row.
+    NotMatchedBySource,
+    /// Source rows without a target row.
+    NotMatchedByTarget,
 }
 
 /// A WHEN clause of MERGE.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MergeClause {
-    /// True for WHEN MATCHED, false for WHEN NOT MATCHED.
-    pub matched: bool,
+    pub rows: MergeMatch,
     /// AND.
     pub condition: Option<Expr>,
     /// THEN.
@@ -406,14 +418,22 @@ pub struct ColumnDef {
     pub ty: TypeName,
     /// COLLATE.
     pub collation: Option<ObjectName>,
-    pub not_null: bool,
+    pub not_null: Option<NotNull>,
     pub default: Option<Expr>,
     /// GENERATED … AS IDENTITY.
     pub identity: Option<IdentityDef>,
-    /// GENERATED ALWAYS AS (…) STORED.
-    pub generated: Option<Expr>,
+    /// GENERATED ALWAYS AS (…).
+    pub generated: Option<Generation>,
     /// The column constraints, such as PRIMARY KEY, UNIQUE and CHECK.
     pub constraints: Vec<Constraint>,
+}
+
+/// The expression of a generated column.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Generation {
+    pub expr: Expr,
+    /// True unless the column is declared STORED.
+    pub is_virtual: bool,
 }
 
 /// GENERATED … AS IDENTITY.
@@ -431,14 +451,45 @@ pub enum Constraint {
     /// PRIMARY KEY or UNIQUE.
     Key(KeyConstraint),
     Check(CheckConstraint),
-    /// NOT NULL as a table constraint, or with a name.
+    /// NOT NULL as a table constraint.
     NotNull {
-        name: Option<Ident>,
         column: Ident,
+        definition: NotNull,
+        /// NOT VALID.
+        not_valid: bool,
     },
     ForeignKey(ForeignKey),
     /// EXCLUDE.
     Exclusion(Box<ExclusionConstraint>),
+}
+
+/// NOT NULL.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct NotNull {
+    pub name: Option<String>,
+    /// NO INHERIT.
+    pub no_inherit: bool,
+}
+
+impl NotNull {
+    /// Adds this declaration to the earlier one in `declared`, because a column has only one such
+    /// constraint. Fails with 42601 if the two conflict.
+    pub fn merge_into(self, declared: &mut Option<NotNull>, column: &str) -> Result<(), SqlError> {
+        let declared = declared.get_or_insert_with(|| self.clone());
+        let message = match (&declared.name, self.name) {
+            _ if declared.no_inherit != self.no_inherit => {
+                format!("conflicting NO INHERIT declaration for not-null constraint on column \"{column}\"")
+            }
+            (Some(first), Some(second)) if *first != second => {
+                format!("conflicting not-null constraint names \"{first}\" and \"{second}\"")
+            }
+            (_, name) => {
+                declared.name = declared.name.take().or(name);
+                return Ok(());
+            }
+        };
+        Err(SqlError::new(SqlState::SYNTAX_ERROR, message))
+    }
 }
 
 /// CHECK.
@@ -578,6 +629,8 @@ pub struct IndexItem {
     pub collation: Option<ObjectName>,
     /// The operator class.
     pub class: Option<Ident>,
+    /// The parameters of the operator class.
+    pub class_options: StorageOptions,
 }
 
 /// CREATE SEQUENCE.
@@ -710,17 +763,23 @@ pub struct RelocateLease {
     pub node: i64,
 }
 
+/// What ALTER CONSTRAINT changes. `None` keeps a property.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ForeignKeyChange {
+    /// Whether the key is deferrable, and whether it is initially deferred.
+    pub deferral: Option<(bool, bool)>,
+    pub enforced: Option<bool>,
+}
+
 /// An action of ALTER TABLE.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum AlterAction {
     AddConstraint(Constraint),
     ValidateConstraint(Ident),
-    /// Changes the deferrability of a foreign key.
     AlterConstraint {
         name: Ident,
-        deferrable: bool,
-        deferred: bool,
+        change: ForeignKeyChange,
     },
     DropConstraint {
         name: Ident,
@@ -773,6 +832,10 @@ pub enum AlterAction {
     DropIdentity {
         column: Ident,
         if_exists: bool,
+    },
+    SetExpression {
+        column: Ident,
+        expr: Expr,
     },
     DropExpression {
         column: Ident,
@@ -879,14 +942,36 @@ pub struct Set {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Explain {
     pub statement: Statement,
+    pub options: ExplainOptions,
+}
+
+/// The options of EXPLAIN. BUFFERS and WAL are absent, because they add nothing to the output.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ExplainOptions {
     pub analyze: bool,
     pub verbose: bool,
     pub costs: bool,
     pub timing: bool,
     /// SUMMARY: include the elapsed time.
     pub summary: bool,
+    /// SETTINGS: include the modified settings that affect plans.
+    pub settings: bool,
+    /// MEMORY: include the memory that the plan occupies.
+    pub memory: bool,
+    /// GENERIC_PLAN: the statement's parameters get no values.
+    pub generic_plan: bool,
+    /// SERIALIZE: convert the result to this format, and report the cost.
+    pub serialize: Option<SerializeFormat>,
     /// The FORMAT option, or `None` for TEXT.
-    pub format: Option<ExplainFormat>,
+    pub document: Option<ExplainFormat>,
+}
+
+/// The formats of the option SERIALIZE.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum SerializeFormat {
+    Text,
+    Binary,
 }
 
 /// The machine-readable output formats of EXPLAIN.
@@ -927,6 +1012,9 @@ pub struct Vacuum {
     pub skip_locked: bool,
     /// Also removes the history that is within the retention period.
     pub purge_history: bool,
+    /// PROCESS_MAIN FALSE.
+    pub skips_main: bool,
+    pub only_database_stats: bool,
 }
 
 /// COPY.
@@ -972,9 +1060,27 @@ pub struct CopyOptions {
     pub escape: Option<String>,
     /// An empty list stands for `FORCE_QUOTE *`.
     pub force_quote: Option<Vec<Ident>>,
-    pub force_not_null: Vec<Ident>,
-    pub force_null: Vec<Ident>,
+    /// Like `force_quote`.
+    pub force_not_null: Option<Vec<Ident>>,
+    /// Like `force_quote`.
+    pub force_null: Option<Vec<Ident>>,
     pub encoding: Option<String>,
+    /// DEFAULT: the string that stands for a column's default.
+    pub default: Option<String>,
+    /// ON_ERROR IGNORE.
+    pub ignores_errors: bool,
+    pub reject_limit: Option<u64>,
+    pub log_verbosity: CopyVerbosity,
+}
+
+/// LOG_VERBOSITY: how COPY reports the rows that it skips.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyVerbosity {
+    Silent,
+    /// Their number.
+    Default,
+    /// Also each row.
+    Verbose,
 }
 
 /// PREPARE.

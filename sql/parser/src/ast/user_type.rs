@@ -33,8 +33,7 @@ pub struct CreateDomain {
     /// COLLATE.
     pub collation: Option<ObjectName>,
     pub default: Option<Expr>,
-    pub not_null: bool,
-    pub null: bool,
+    pub not_null: Option<super::NotNull>,
     /// The CHECK constraints with their optional names.
     pub checks: Vec<(Option<Ident>, Expr)>,
 }
@@ -69,7 +68,8 @@ pub enum TypeChange {
     /// `None` for DROP DEFAULT. This and the following variants apply only to domains.
     SetDefault(Option<Expr>),
     DropNotNull,
-    SetNotNull,
+    /// SET NOT NULL or ADD NOT NULL, with the name of the constraint.
+    SetNotNull(Option<Ident>),
     AddConstraint {
         name: Option<Ident>,
         condition: Expr,

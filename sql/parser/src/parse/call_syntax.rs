@@ -1,5 +1,5 @@
 //! Parses the SQL/JSON constructors and predicate, and the SQL/XML conversions. Their keywords are
-//! recognized only by position, so they remain usable as names, as in PostgreSQL 15.
+//! recognized only by position, so they remain usable as names.
 
 use cairn_sql_types::error::{Result, SqlError};
 
@@ -120,6 +120,10 @@ impl Parser<'_> {
                 }
             }
             self.json_argument(builder)?;
+            if !is_object && self.is_any(&["union", "intersect", "except"]) {
+                let feature = "JSON_ARRAY of a set operation whose first operand is in parentheses";
+                return Err(SqlError::unsupported(feature).at(self.token.start));
+            }
             has_more = !is_aggregate && self.eat(",")?;
         }
         if is_aggregate && !is_object && self.is_word("order") {

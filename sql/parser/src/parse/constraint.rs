@@ -4,8 +4,8 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 
 use super::Parser;
 use crate::ast::{
-    AlterAction, CheckConstraint, Constraint, CreateIndex, ExclusionConstraint, ExclusionOp, Expr, ExprKind,
-    ForeignKey, Ident, KeyConstraint, ObjectName, ReferentialAction,
+    AlterAction, CheckConstraint, Constraint, CreateIndex, ExclusionConstraint, ExclusionOp, ForeignKey,
+    ForeignKeyChange, Ident, KeyConstraint, NotNull, ObjectName, ReferentialAction,
 };
 
 /// The attributes that may follow a constraint (`ConstraintAttributeSpec` in PostgreSQL's grammar).
@@ -16,6 +16,8 @@ struct ConstraintAttributes {
     not_valid: bool,
     no_inherit: bool,
     enforced: Option<bool>,
+    /// The position of the first attribute.
+    position: usize,
 }
 
 impl ConstraintAttributes {
@@ -26,41 +28,13 @@ impl ConstraintAttributes {
     fn is_deferrable(&self) -> bool {
         self.deferrable == Some(true) || self.deferred == Some(true)
     }
-}
 
-/// Fails if an attribute that this kind of constraint does not allow is set.
-fn reject_attributes(kind: &str, marks: &[(bool, &str)]) -> Result<()> {
-    match marks.iter().find(|(is_marked, _)| *is_marked) {
-        None => Ok(()),
-        Some((_, mark)) => {
-            let message = format!("{kind} constraints cannot be marked {mark}");
-            Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message))
-        }
+    /// Fails if an attribute that this kind of constraint does not allow is set.
+    fn reject(&self, kind: &str, marks: &[(bool, &str)]) -> Result<()> {
+        let Some((_, mark)) = marks.iter().find(|(is_marked, _)| *is_marked) else { return Ok(()) };
+        let message = format!("{kind} constraints cannot be marked {mark}");
+        Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(self.position))
     }
-}
-
-/// Builds a NOT NULL constraint. A column's NOT NULL property holds for all rows and is inherited,
-/// so NOT VALID and NO INHERIT need the equivalent CHECK constraint.
-pub(super) fn not_null(
-    name: Option<Ident>,
-    column: Ident,
-    no_inherit: bool,
-    not_valid: bool,
-    position: usize,
-) -> Constraint {
-    if !no_inherit && !not_valid {
-        return Constraint::NotNull { name, column };
-    }
-    let operand = Box::new(Expr { position: column.position, kind: ExprKind::Column(vec![column]) });
-    let condition = Expr { kind: ExprKind::IsNull { operand, negated: true }, position };
-    Constraint::Check(CheckConstraint {
-        name,
-        condition,
-        no_inherit,
-        not_enforced: false,
-        not_valid,
-        position,
-    })
 }
 
 impl Parser<'_> {
@@ -96,11 +70,12 @@ impl Parser<'_> {
         if self.eat_words(&["not", "null"])? {
             let column = self.ident()?;
             let attributes = self.constraint_attributes(false)?;
-            reject_attributes(
+            attributes.reject(
                 "NOT NULL",
                 &[(attributes.is_deferrable(), "DEFERRABLE"), (attributes.is_unenforced(), "NOT ENFORCED")],
             )?;
-            return Ok(vec![not_null(name, column, attributes.no_inherit, attributes.not_valid, position)]);
+            let definition = NotNull { name: name.map(|name| name.name), no_inherit: attributes.no_inherit };
+            return Ok(vec![Constraint::NotNull { column, definition, not_valid: attributes.not_valid }]);
         }
         if self.eat_word("exclude")? {
             return Ok(vec![self.exclusion(name, table)?]);
@@ -128,7 +103,7 @@ impl Parser<'_> {
             let condition = self.expr()?;
             self.expect(")")?;
             let attributes = self.constraint_attributes(column.is_some())?;
-            reject_attributes("CHECK", &[(attributes.is_deferrable(), "DEFERRABLE")])?;
+            attributes.reject("CHECK", &[(attributes.is_deferrable(), "DEFERRABLE")])?;
             let ConstraintAttributes { no_inherit, not_valid, .. } = attributes;
             let check = CheckConstraint {
                 name,
@@ -179,7 +154,7 @@ impl Parser<'_> {
         }
         let attributes = self.constraint_attributes(column.is_some())?;
         let kind = if primary_key { "PRIMARY KEY" } else { "UNIQUE" };
-        reject_attributes(
+        attributes.reject(
             kind,
             &[
                 (attributes.not_valid, "NOT VALID"),
@@ -232,7 +207,7 @@ impl Parser<'_> {
             (attributes.no_inherit, "NO INHERIT"),
             (attributes.is_unenforced(), "NOT ENFORCED"),
         ];
-        reject_attributes("EXCLUDE", &marks)?;
+        attributes.reject("EXCLUDE", &marks)?;
         let index = CreateIndex {
             name,
             table: table.clone(),
@@ -293,7 +268,7 @@ impl Parser<'_> {
             }
         }
         let attributes = self.constraint_attributes(is_column_constraint)?;
-        reject_attributes("FOREIGN KEY", &[(attributes.no_inherit, "NO INHERIT")])?;
+        attributes.reject("FOREIGN KEY", &[(attributes.no_inherit, "NO INHERIT")])?;
         Ok(Constraint::ForeignKey(ForeignKey {
             name,
             columns,
@@ -336,17 +311,23 @@ impl Parser<'_> {
     pub(super) fn alter_constraint(&mut self) -> Result<AlterAction> {
         let name = self.ident()?;
         let attributes = self.constraint_attributes(false)?;
-        let marks = [(attributes.not_valid, "NOT VALID"), (attributes.no_inherit, "NO INHERIT")];
-        if attributes.enforced.is_some() {
-            return Err(SqlError::unsupported("changing whether a constraint is enforced").at(name.position));
+        if attributes.no_inherit || self.is_word("inherit") {
+            return Err(SqlError::unsupported("changing whether a constraint is inherited").at(name.position));
         }
-        reject_attributes("FOREIGN KEY", &marks)?;
-        let (deferrable, deferred) = (attributes.is_deferrable(), attributes.deferred == Some(true));
-        Ok(AlterAction::AlterConstraint { name, deferrable, deferred })
+        if attributes.not_valid {
+            let message = "constraints cannot be altered to be NOT VALID";
+            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(attributes.position));
+        }
+        let deferral = (attributes.deferrable.is_some() || attributes.deferred.is_some())
+            .then(|| (attributes.is_deferrable(), attributes.deferred == Some(true)));
+        Ok(AlterAction::AlterConstraint {
+            name,
+            change: ForeignKeyChange { deferral, enforced: attributes.enforced },
+        })
     }
 
     fn constraint_attributes(&mut self, is_column_constraint: bool) -> Result<ConstraintAttributes> {
-        let mut found = ConstraintAttributes::default();
+        let mut found = ConstraintAttributes { position: self.token.start, ..Default::default() };
         loop {
             let position = self.token.start;
             let syntax_error =

@@ -2,9 +2,8 @@
 
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 
-use super::unsupported::unsupported_option;
 use super::{Parser, lex};
-use crate::ast::{Copy, CopyFormat, CopyOptions, CopySource, Ident, Statement};
+use crate::ast::{Copy, CopyFormat, CopyOptions, CopySource, CopyVerbosity, Ident, Statement};
 
 impl Parser<'_> {
     pub(super) fn copy(&mut self) -> Result<Statement> {
@@ -19,9 +18,13 @@ impl Parser<'_> {
             quote: None,
             escape: None,
             force_quote: None,
-            force_not_null: Vec::new(),
-            force_null: Vec::new(),
+            force_not_null: None,
+            force_null: None,
             encoding: None,
+            default: None,
+            ignores_errors: false,
+            reject_limit: None,
+            log_verbosity: CopyVerbosity::Default,
         };
         if self.is_word("binary") && !self.peek_is_word(1, "from")? && !self.peek_is_word(1, "to")? {
             self.advance()?;
@@ -60,7 +63,7 @@ impl Parser<'_> {
         self.eat_word("with")?;
         if self.is("(") {
             let mut seen = Vec::new();
-            self.parenthesized(|p| p.copy_option(&mut options, &mut seen))?;
+            self.parenthesized(|p| p.copy_option(&mut options, from, &mut seen))?;
         } else {
             while self.legacy_copy_option(&mut options)? {}
         }
@@ -74,7 +77,7 @@ impl Parser<'_> {
     }
 
     /// Parses one option. `seen` tracks the option names so far, to reject duplicates.
-    fn copy_option(&mut self, options: &mut CopyOptions, seen: &mut Vec<String>) -> Result<()> {
+    fn copy_option(&mut self, options: &mut CopyOptions, from: bool, seen: &mut Vec<String>) -> Result<()> {
         let position = self.token.start;
         let name = self.option_name()?;
         if seen.contains(&name) {
@@ -82,6 +85,10 @@ impl Parser<'_> {
             return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(position));
         }
         seen.push(name.clone());
+        let invalid = |message: String| SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message);
+        let unrecognized = |value: &str| {
+            invalid(format!("COPY {} \"{value}\" not recognized", name.to_uppercase())).at(position)
+        };
         match name.as_str() {
             "format" => {
                 options.format = match self.option_word()?.as_str() {
@@ -109,14 +116,43 @@ impl Parser<'_> {
             }
             "quote" => options.quote = Some(self.option_word()?),
             "escape" => options.escape = Some(self.option_word()?),
-            "force_quote" => {
-                options.force_quote = Some(if self.eat("*")? { Vec::new() } else { self.copy_columns()? });
-            }
+            "force_quote" => options.force_quote = self.copy_columns()?,
             "force_not_null" => options.force_not_null = self.copy_columns()?,
             "force_null" => options.force_null = self.copy_columns()?,
             "encoding" => options.encoding = Some(self.option_word()?),
-            option @ ("default" | "on_error" | "reject_limit" | "log_verbosity") => {
-                return Err(unsupported_option("COPY", option, position));
+            "default" => options.default = Some(self.option_word()?),
+            "on_error" if !from => {
+                return Err(invalid("COPY ON_ERROR cannot be used with COPY TO".into()).at(position));
+            }
+            "on_error" => {
+                let value = self.option_word()?;
+                options.ignores_errors = value.eq_ignore_ascii_case("ignore");
+                if !options.ignores_errors && !value.eq_ignore_ascii_case("stop") {
+                    return Err(unrecognized(&value));
+                }
+            }
+            "reject_limit" => {
+                let limit: i64 = match self.at_string() {
+                    true => self.string().and_then(|text| {
+                        text.trim()
+                            .parse()
+                            .map_err(|_| cairn_sql_types::text::invalid_syntax("bigint", &text))
+                    })?,
+                    false => self.signed_integer()?,
+                };
+                if limit <= 0 {
+                    return Err(invalid(format!("REJECT_LIMIT ({limit}) must be greater than zero")));
+                }
+                options.reject_limit = Some(limit.unsigned_abs());
+            }
+            "log_verbosity" => {
+                let value = self.option_word()?;
+                options.log_verbosity = match value.to_ascii_lowercase().as_str() {
+                    "silent" => CopyVerbosity::Silent,
+                    "default" => CopyVerbosity::Default,
+                    "verbose" => CopyVerbosity::Verbose,
+                    _ => return Err(unrecognized(&value)),
+                };
             }
             _ => {
                 return Err(SqlError::new(
@@ -129,8 +165,14 @@ impl Parser<'_> {
         Ok(())
     }
 
-    fn copy_columns(&mut self) -> Result<Vec<Ident>> {
-        self.parenthesized(Parser::ident)
+    /// Parses a column list, or `*` as an empty one.
+    fn copy_columns(&mut self) -> Result<Option<Vec<Ident>>> {
+        Ok(Some(if self.eat("*")? { Vec::new() } else { self.parenthesized(Parser::ident)? }))
+    }
+
+    /// Like [`Parser::copy_columns`], without parentheses.
+    fn legacy_copy_columns(&mut self) -> Result<Option<Vec<Ident>>> {
+        Ok(Some(if self.eat("*")? { Vec::new() } else { self.comma_separated(Parser::ident)? }))
     }
 
     fn legacy_copy_option(&mut self, options: &mut CopyOptions) -> Result<bool> {
@@ -154,12 +196,11 @@ impl Parser<'_> {
                 _ => options.delimiter = value,
             }
         } else if self.eat_words(&["force", "quote"])? {
-            options.force_quote =
-                Some(if self.eat("*")? { Vec::new() } else { self.comma_separated(Parser::ident)? });
+            options.force_quote = self.legacy_copy_columns()?;
         } else if self.eat_words(&["force", "not", "null"])? {
-            options.force_not_null = self.comma_separated(Parser::ident)?;
+            options.force_not_null = self.legacy_copy_columns()?;
         } else if self.eat_words(&["force", "null"])? {
-            options.force_null = self.comma_separated(Parser::ident)?;
+            options.force_null = self.legacy_copy_columns()?;
         } else {
             return Ok(false);
         }

@@ -5,14 +5,14 @@
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 
 use super::Parser;
-use super::constraint::not_null;
 use super::lex::TokenKind;
 use super::unsupported::unsupported_option;
 use crate::ast::{
-    ABSENT, AlterAction, AlterObjectKind, AlterSequence, AlterTable, ColumnDef, ColumnStorage, CreateIndex,
-    CreateSequence, CreateTable, Drop, DropUnsupported, Expr, ExprKind, Ident, IdentityDef, IndexItem,
-    ObjectName, OnCommit, OrderItem, Reindex, ReindexTarget, ReplicaIdentity, SequenceChange,
-    SequenceOptions, Statement, StorageOptions, TableLikeClause, Truncate, TypeName,
+    ABSENT, AlterAction, AlterObjectKind, AlterSequence, AlterTable, ColumnDef, ColumnStorage, Constraint,
+    CreateIndex, CreateSequence, CreateTable, Drop, DropUnsupported, Expr, ExprKind, Generation, Ident,
+    IdentityDef, IndexItem, NotNull, ObjectName, OnCommit, OrderItem, Reindex, ReindexTarget,
+    ReplicaIdentity, SequenceChange, SequenceOptions, Statement, StorageOptions, TableLikeClause, Truncate,
+    TypeName,
 };
 
 impl Parser<'_> {
@@ -334,7 +334,7 @@ impl Parser<'_> {
             name,
             ty,
             collation: None,
-            not_null: false,
+            not_null: None,
             default: None,
             identity: None,
             generated: None,
@@ -351,16 +351,8 @@ impl Parser<'_> {
             };
             if self.eat_words(&["not", "null"])? {
                 let no_inherit = self.eat_words(&["no", "inherit"])?;
-                column.not_null |= !no_inherit;
-                if no_inherit || constraint_name.is_some() {
-                    column.constraints.push(not_null(
-                        constraint_name,
-                        column.name.clone(),
-                        no_inherit,
-                        false,
-                        position,
-                    ));
-                }
+                let declared = NotNull { name: constraint_name.map(|name| name.name), no_inherit };
+                declared.merge_into(&mut column.not_null, &column.name.name)?;
             } else if self.eat_word("null")? {
                 has_null_clause = true;
             } else if self.eat_word("default")? {
@@ -381,8 +373,14 @@ impl Parser<'_> {
             } else {
                 return Ok(column);
             }
+            let is_primary = column
+                .constraints
+                .iter()
+                .any(|other| matches!(other, Constraint::Key(key) if key.primary_key));
             let conflict = match &column {
-                _ if has_null_clause && (column.not_null || column.identity.is_some()) => {
+                _ if has_null_clause
+                    && (column.not_null.is_some() || column.identity.is_some() || is_primary) =>
+                {
                     "conflicting NULL/NOT NULL declarations"
                 }
                 ColumnDef { default: Some(_), identity: Some(_), .. } => {
@@ -432,11 +430,8 @@ impl Parser<'_> {
         self.expect("(")?;
         let expr = self.expr()?;
         self.expect(")")?;
-        // A virtual column is stored too. Its expression is immutable, so the value is equal.
-        if !self.eat_word("stored")? {
-            self.eat_word("virtual")?;
-        }
-        let is_duplicate = column.generated.replace(expr).is_some();
+        let is_virtual = self.eat_word("virtual")? || !self.eat_word("stored")?;
+        let is_duplicate = column.generated.replace(Generation { expr, is_virtual }).is_some();
         Ok(is_duplicate.then_some("multiple generation clauses specified"))
     }
 
@@ -548,6 +543,8 @@ impl Parser<'_> {
         } else {
             None
         };
+        let class_options =
+            if class.is_some() && self.is("(") { self.storage_parameters()? } else { Vec::new() };
         let descending = if self.eat_word("desc")? {
             true
         } else {
@@ -562,7 +559,7 @@ impl Parser<'_> {
             None
         };
         let order = OrderItem { expr, descending, nulls_first, by_bytes: false };
-        Ok(IndexItem { order, collation, class })
+        Ok(IndexItem { order, collation, class, class_options })
     }
 
     fn create_sequence(&mut self, unlogged: bool, temporary: bool) -> Result<Statement> {
@@ -810,7 +807,10 @@ impl Parser<'_> {
             ReindexTarget::Index
         };
         concurrently |= self.eat_word("concurrently")?;
-        Ok(Statement::Reindex(Reindex { target, name: self.object_name()?, concurrently }))
+        let is_unnamed =
+            matches!(target, ReindexTarget::Database | ReindexTarget::System) && !self.at_ident();
+        let name = if is_unnamed { ObjectName::default() } else { self.object_name()? };
+        Ok(Statement::Reindex(Reindex { target, name, concurrently }))
     }
 
     /// Parses any ALTER statement.
@@ -1104,7 +1104,11 @@ impl Parser<'_> {
             return Ok(AlterAction::SetType { column, ty, collation, using });
         }
         if self.eat_words(&["set", "expression"])? {
-            return Err(SqlError::unsupported("ALTER COLUMN … SET EXPRESSION").at(column.position));
+            self.expect_word("as")?;
+            self.expect("(")?;
+            let expr = self.expr()?;
+            self.expect(")")?;
+            return Ok(AlterAction::SetExpression { column, expr });
         }
         if self.eat_words(&["add", "generated"])? {
             let always = self.generated_when()?;
@@ -1125,7 +1129,7 @@ impl Parser<'_> {
             });
         }
         let storage = if self.eat_words(&["set", "statistics"])? {
-            ColumnStorage::Statistics(self.signed_integer()?)
+            ColumnStorage::Statistics(if self.eat_word("default")? { -1 } else { self.signed_integer()? })
         } else if self.eat_words(&["set", "storage"])? {
             ColumnStorage::Storage(self.ident_if(|_| true)?.name)
         } else if self.eat_words(&["set", "compression"])? {

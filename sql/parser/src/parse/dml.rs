@@ -5,7 +5,8 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 use super::Parser;
 use crate::ast::{
     Alias, Assignment, CommonTableExpr, ConflictTarget, Delete, Expr, ExprKind, Ident, Insert, Merge,
-    MergeAction, MergeClause, OnConflict, Overriding, ReturningRows, SelectItem, Statement, Update,
+    MergeAction, MergeClause, MergeMatch, OnConflict, Overriding, ReturningRows, SelectItem, Statement,
+    Update,
 };
 
 impl Parser<'_> {
@@ -227,34 +228,35 @@ impl Parser<'_> {
         if clauses.is_empty() {
             return Err(self.unexpected());
         }
-        if self.is_word("returning") {
-            return Err(SqlError::unsupported("MERGE with RETURNING").at(self.token.start));
-        }
-        let merge = Merge { with, table, alias, source, condition, clauses };
+        let (returning, returning_rows) = self.returning()?;
+        let merge = Merge { with, table, alias, source, condition, clauses, returning, returning_rows };
         Ok(Statement::Merge(Box::new(merge)))
     }
 
     fn merge_clause(&mut self) -> Result<MergeClause> {
         let position = self.advance()?.start;
-        let matched = !self.eat_word("not")?;
+        let mut rows =
+            if self.eat_word("not")? { MergeMatch::NotMatchedByTarget } else { MergeMatch::Matched };
         self.expect_word("matched")?;
-        if !matched && !self.eat_words(&["by", "target"])? && self.eat_words(&["by", "source"])? {
-            return Err(SqlError::unsupported("WHEN NOT MATCHED BY SOURCE").at(position));
+        if rows != MergeMatch::Matched && self.eat_word("by")? && !self.eat_word("target")? {
+            self.expect_word("source")?;
+            rows = MergeMatch::NotMatchedBySource;
         }
+        let has_target = rows != MergeMatch::NotMatchedByTarget;
         let condition = if self.eat_word("and")? { Some(self.expr()?) } else { None };
         self.expect_word("then")?;
         let action = if self.eat_words(&["do", "nothing"])? {
             MergeAction::Nothing
-        } else if matched && self.eat_word("delete")? {
+        } else if has_target && self.eat_word("delete")? {
             MergeAction::Delete
-        } else if matched {
+        } else if has_target {
             self.expect_words(&["update", "set"])?;
             MergeAction::Update(self.assignments()?)
         } else {
             self.expect_word("insert")?;
             self.merge_insert()?
         };
-        Ok(MergeClause { matched, condition, action, position })
+        Ok(MergeClause { rows, condition, action, position })
     }
 
     fn merge_insert(&mut self) -> Result<MergeAction> {

@@ -142,7 +142,9 @@ impl Parser<'_> {
                             .then_some(Infix::Range)
                     }
                     "operator" if self.peek_is(1, "(")? => Some(Infix::Binary(level::OPERATOR)),
-                    "at" if self.peek_is_word(1, "time")? => Some(Infix::At),
+                    "at" if self.peek_is_word(1, "time")? || self.peek_is_word(1, "local")? => {
+                        Some(Infix::At)
+                    }
                     "collate" => Some(Infix::Collate),
                     _ => None,
                 },
@@ -338,12 +340,15 @@ impl Parser<'_> {
 
     fn at_time_zone(&mut self, mut left: Expr) -> Result<Expr> {
         let mut count = 0;
-        while self.is_word("at") && self.peek_is_word(1, "time")? {
+        while self.is_word("at") && (self.peek_is_word(1, "time")? || self.peek_is_word(1, "local")?) {
             let position = self.token.start;
-            self.expect_words(&["at", "time", "zone"])?;
-            let zone = self.expr_above(level::AT + 1)?;
+            let mut args = vec![left];
+            if !self.eat_words(&["at", "local"])? {
+                self.expect_words(&["at", "time", "zone"])?;
+                args.insert(0, self.expr_above(level::AT + 1)?);
+            }
             self.wrap(position)?;
-            left = self.builtin_call(position, "timezone", vec![zone, left])?;
+            left = self.builtin_call(position, "timezone", args)?;
             count += 1;
             if count > MAX_DEPTH {
                 return Err(too_complex("stack depth limit exceeded", position));

@@ -9,15 +9,22 @@ impl Parser<'_> {
     /// Parses the rest of CREATE EXTENSION.
     pub(super) fn create_extension(&mut self) -> Result<Statement> {
         let if_not_exists = self.eat_words(&["if", "not", "exists"])?;
-        let mut create = CreateExtension { name: self.ident()?, if_not_exists, schema: None, version: None };
+        let mut create = CreateExtension {
+            name: self.ident()?,
+            if_not_exists,
+            schema: None,
+            version: None,
+            cascade: false,
+        };
         self.eat_word("with")?;
         loop {
             if self.eat_word("schema")? {
                 create.schema = Some(self.ident()?);
             } else if self.eat_word("version")? {
                 create.version = Some(self.option_word()?);
-            } else if !self.eat_word("cascade")? {
-                // CASCADE is ignored, because no supported extension requires another.
+            } else if self.eat_word("cascade")? {
+                create.cascade = true;
+            } else {
                 return Ok(Statement::CreateExtension(create));
             }
         }

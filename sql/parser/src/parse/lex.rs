@@ -416,6 +416,7 @@ fn escape_value(sql: &str, token: Token) -> Result<String> {
                     b'n' => out.push(b'\n'),
                     b'r' => out.push(b'\r'),
                     b't' => out.push(b'\t'),
+                    b'v' => out.push(11),
                     b'0'..=b'7' => {
                         let len =
                             count_while(&bytes[i..(i + 2).min(bytes.len())], |b| matches!(b, b'0'..=b'7'));

@@ -101,6 +101,7 @@ impl Parser<'_> {
         if self.is_word("order") {
             query.order_by = self.order_by()?;
         }
+        let mut ties_position = 0;
         loop {
             let at = self.token.start;
             if self.eat_word("limit")? {
@@ -143,12 +144,13 @@ impl Parser<'_> {
                 if !self.eat_word("rows")? {
                     self.expect_word("row")?;
                 }
+                ties_position = self.token.start;
                 query.with_ties = self.eat_words(&["with", "ties"])?;
                 if !query.with_ties {
                     self.expect_word("only")?;
                 } else if query.order_by.is_empty() {
                     let message = "WITH TIES cannot be specified without ORDER BY clause";
-                    return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));
+                    return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(ties_position));
                 }
             } else if self.is_word("for") {
                 if self.peek_is_word(1, "read")? {
@@ -162,6 +164,10 @@ impl Parser<'_> {
             } else {
                 break;
             }
+        }
+        if query.with_ties && query.locking.iter().any(|clause| clause.wait == LockWait::SkipLocked) {
+            let message = "SKIP LOCKED and WITH TIES options cannot be used together";
+            return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(ties_position));
         }
         // AS OF SYSTEM TIME can follow FROM or end the query. Either way it applies to the whole
         // query.

@@ -49,7 +49,9 @@ pub fn is_sensitive(text: &str) -> bool {
 /// Redacts `sql` if it is sensitive. It may have several statements and need not be valid. Truncate
 /// it only afterwards.
 pub fn statement(sql: &str) -> Cow<'_, str> {
-    if is_sensitive(sql) { mask(sql).into() } else { sql.into() }
+    // A single word, such as the BEGIN or COMMIT of every transaction, has nothing to mask.
+    let is_word = sql.bytes().all(|byte| byte.is_ascii_alphabetic());
+    if !is_word && is_sensitive(sql) { mask(sql).into() } else { sql.into() }
 }
 
 /// Redacts and shortens a statement that may not parse. A credential in it may lack its quotes, so

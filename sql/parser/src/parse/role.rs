@@ -5,7 +5,9 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 
 use super::Parser;
 use super::lex::TokenKind;
-use crate::ast::{GrantRole, Ident, Password, RoleName, RoleOptions, RoleStatement, Statement};
+use crate::ast::{
+    GrantRole, Ident, MembershipOptions, Password, RoleName, RoleOptions, RoleStatement, Statement,
+};
 
 impl Parser<'_> {
     /// Returns true if the object after CREATE, ALTER or DROP is a role.
@@ -46,8 +48,8 @@ impl Parser<'_> {
             }
             let RoleName::Named(group) = name else { return Err(self.unexpected()) };
             let members = self.comma_separated(Parser::role_name)?;
-            let members =
-                GrantRole { roles: vec![group], members, admin: false, inherit: None, grantor: None };
+            let options = MembershipOptions::default();
+            let members = GrantRole { roles: vec![group], members, options, grantor: None, cascade: false };
             return Ok(role(RoleStatement::AlterGroup { adds, members }));
         }
         let database = if self.eat_words(&["in", "database"])? { Some(self.ident()?) } else { None };
@@ -84,7 +86,11 @@ impl Parser<'_> {
         if self.at_privileges()? {
             return self.grant_privileges(is_grant);
         }
-        let mut admin = !is_grant && self.eat_words(&["admin", "option", "for"])?;
+        let mut options = MembershipOptions::default();
+        if !is_grant && self.peek_is_word(1, "option")? {
+            *self.membership_option(&mut options)? = Some(false);
+            self.expect_words(&["option", "for"])?;
+        }
         let roles = self.comma_separated(|p| {
             // These reserved words are accepted as role names because they are also privilege
             // names.
@@ -92,37 +98,35 @@ impl Parser<'_> {
         })?;
         self.expect_word(if is_grant { "to" } else { "from" })?;
         let members = self.comma_separated(Parser::role_name)?;
-        let mut inherit = None;
         if is_grant && self.eat_word("with")? {
             self.comma_separated(|p| {
-                if !p.is_any(&["admin", "inherit", "set"]) {
-                    return Err(p.unexpected());
-                }
-                let option = p.label()?;
+                let option = p.membership_option(&mut options)?;
                 let value = p.eat_word("option")? || p.eat_word("true")?;
                 if !value {
                     p.expect_word("false")?;
                 }
-                match (option.name.as_str(), value) {
-                    ("inherit", _) => inherit = Some(value),
-                    (name, true) => admin |= name == "admin",
-                    (name, false) => {
-                        let feature = format!("GRANT … WITH {} FALSE", name.to_uppercase());
-                        return Err(SqlError::unsupported(feature).at(option.position));
-                    }
-                }
+                *option = Some(value);
                 Ok(())
             })?;
         }
         let grantor = if self.eat_words(&["granted", "by"])? { Some(self.role_name()?) } else { None };
-        if !is_grant && self.eat_word("cascade")? {
-            return Err(SqlError::unsupported("REVOKE … CASCADE").at(self.previous_end));
-        }
-        if !is_grant {
-            self.eat_word("restrict")?;
-        }
-        let grant = GrantRole { roles, members, admin, inherit, grantor };
+        let cascade = !is_grant && self.cascade()?;
+        let grant = GrantRole { roles, members, options, grantor, cascade };
         Ok(role(if is_grant { RoleStatement::Grant(grant) } else { RoleStatement::Revoke(grant) }))
+    }
+
+    /// Parses the name of a membership option, and returns its field in `options`.
+    fn membership_option<'o>(&mut self, options: &'o mut MembershipOptions) -> Result<&'o mut Option<bool>> {
+        let option = self.label()?;
+        match option.name.as_str() {
+            "admin" => Ok(&mut options.admin),
+            "inherit" => Ok(&mut options.inherit),
+            "set" => Ok(&mut options.set),
+            name => {
+                let message = format!("unrecognized role option \"{name}\"");
+                Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(option.position))
+            }
+        }
     }
 
     pub(super) fn role_name(&mut self) -> Result<RoleName> {

@@ -8,10 +8,10 @@ use cairn_txn_types::LockStrength;
 
 use super::Parser;
 use super::lex::TokenKind;
-use super::unsupported::unsupported_option;
 use crate::ast::{
-    Analyze, CursorDirection, Declare, DiscardTarget, Execute, Explain, ExplainFormat, Fetch, Isolation,
-    LockTable, Prepare, Set, SetConstraints, Statement, TransactionModes, Vacuum, VacuumRelation,
+    Analyze, CursorDirection, Declare, DiscardTarget, Execute, Explain, ExplainFormat, ExplainOptions, Fetch,
+    Isolation, LockTable, Prepare, SerializeFormat, Set, SetConstraints, Statement, TransactionModes, Vacuum,
+    VacuumRelation,
 };
 
 impl Parser<'_> {
@@ -254,85 +254,73 @@ impl Parser<'_> {
 
     pub(super) fn explain(&mut self) -> Result<Statement> {
         self.advance()?;
-        let mut analyze = false;
-        let mut verbose = false;
-        let mut costs = true;
-        let (mut timing, mut summary, mut document) = (None, None, None);
+        let mut options = ExplainOptions { costs: true, ..ExplainOptions::default() };
+        let (mut timing, mut summary, mut wal) = (None, None, false);
+        let invalid = |message: String| SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message);
         if self.is("(") {
             self.parenthesized(|p| {
                 let position = p.token.start;
                 let option = p.option_name()?;
+                let unrecognized = |value: &str| {
+                    invalid(format!("unrecognized value for EXPLAIN option \"{option}\": \"{value}\""))
+                        .at(position)
+                };
                 match option.as_str() {
-                    "analyze" => analyze = p.option_bool()?,
-                    "verbose" => verbose = p.option_bool()?,
-                    "costs" => costs = p.option_bool()?,
-                    "timing" => timing = Some((p.option_bool()?, position)),
-                    "summary" => summary = Some((p.option_bool()?, position)),
-                    // Cairn does not collect this information, so these options can only be turned
-                    // off.
-                    "buffers" | "wal" | "settings" => {
-                        if p.option_bool()? {
-                            return Err(SqlError::unsupported(format!(
-                                "EXPLAIN option {}",
-                                option.to_ascii_uppercase()
-                            ))
-                            .at(position));
-                        }
+                    "analyze" | "analyse" => options.analyze = p.option_bool()?,
+                    "verbose" => options.verbose = p.option_bool()?,
+                    "costs" => options.costs = p.option_bool()?,
+                    "settings" => options.settings = p.option_bool()?,
+                    "memory" => options.memory = p.option_bool()?,
+                    "generic_plan" => options.generic_plan = p.option_bool()?,
+                    "timing" => timing = Some(p.option_bool()?),
+                    "summary" => summary = Some(p.option_bool()?),
+                    // PostgreSQL omits counters that are zero. A statement uses no shared buffers,
+                    // and only its commit writes to the log.
+                    "buffers" => _ = p.option_bool()?,
+                    "wal" => wal = p.option_bool()?,
+                    "serialize" if p.is(",") || p.is(")") => options.serialize = Some(SerializeFormat::Text),
+                    "serialize" => {
+                        options.serialize = match p.option_word()?.as_str() {
+                            "off" | "none" => None,
+                            "text" => Some(SerializeFormat::Text),
+                            "binary" => Some(SerializeFormat::Binary),
+                            other => return Err(unrecognized(other)),
+                        };
                     }
                     "format" => {
-                        let format = p.option_word()?.to_ascii_lowercase();
-                        document = match format.as_str() {
+                        options.document = match p.option_word()?.to_ascii_lowercase().as_str() {
                             "text" => None,
                             "json" => Some(ExplainFormat::Json),
                             "yaml" => Some(ExplainFormat::Yaml),
                             "xml" => Some(ExplainFormat::Xml),
-                            _ => {
-                                let message =
-                                    format!("unrecognized value for EXPLAIN option \"format\": \"{format}\"");
-                                return Err(
-                                    SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message).at(position)
-                                );
-                            }
+                            other => return Err(unrecognized(other)),
                         };
                     }
-                    option @ ("generic_plan" | "memory" | "serialize") => {
-                        return Err(unsupported_option("EXPLAIN", option, position));
-                    }
                     _ => {
-                        return Err(SqlError::new(
-                            SqlState::SYNTAX_ERROR,
-                            format!("unrecognized EXPLAIN option \"{option}\""),
-                        )
-                        .at(position));
+                        let message = format!("unrecognized EXPLAIN option \"{option}\"");
+                        return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(position));
                     }
                 }
                 Ok(())
             })?;
         } else {
-            analyze = self.eat_word("analyze")? || self.eat_word("analyse")?;
-            verbose = self.eat_word("verbose")?;
+            options.analyze = self.eat_word("analyze")? || self.eat_word("analyse")?;
+            options.verbose = self.eat_word("verbose")?;
         }
-        if let Some((true, position)) = timing.filter(|_| !analyze) {
-            let message = "EXPLAIN option TIMING requires ANALYZE";
-            return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message).at(position));
+        let measuring =
+            [("WAL", wal), ("TIMING", timing == Some(true)), ("SERIALIZE", options.serialize.is_some())];
+        if let Some((option, _)) = measuring.iter().find(|(_, is_on)| *is_on && !options.analyze) {
+            return Err(invalid(format!("EXPLAIN option {option} requires ANALYZE")));
         }
-        if let Some((true, position)) = summary.filter(|_| !analyze) {
-            return Err(SqlError::unsupported("EXPLAIN option SUMMARY without ANALYZE").at(position));
+        if options.analyze && options.generic_plan {
+            return Err(invalid("EXPLAIN options ANALYZE and GENERIC_PLAN cannot be used together".into()));
         }
-        let (timing, summary) = (timing.is_none_or(|t| t.0), summary.is_none_or(|s| s.0));
+        (options.timing, options.summary) =
+            (timing.unwrap_or(options.analyze), summary.unwrap_or(options.analyze));
         if !self.at_query_or_dml() && !self.is_any(&["execute", "create", "declare"]) {
             return Err(self.unexpected());
         }
-        let statement = self.statement()?;
-        Ok(Statement::Explain(Box::new(Explain {
-            statement,
-            analyze,
-            verbose,
-            costs,
-            timing,
-            summary,
-            format: document,
-        })))
+        Ok(Statement::Explain(Box::new(Explain { statement: self.statement()?, options })))
     }
 
     /// Parses the name of an option in a parenthesized list.
@@ -376,9 +364,7 @@ impl Parser<'_> {
                 match p.option_name()?.as_str() {
                     "verbose" => verbose = p.option_bool()?,
                     "skip_locked" => skip_locked = p.option_bool()?,
-                    option @ "buffer_usage_limit" => {
-                        return Err(unsupported_option("ANALYZE", option, position));
-                    }
+                    "buffer_usage_limit" => p.buffer_usage_limit()?,
                     option => {
                         return Err(SqlError::new(
                             SqlState::SYNTAX_ERROR,
@@ -396,12 +382,28 @@ impl Parser<'_> {
         Ok(Statement::Analyze(Analyze { tables, verbose, skip_locked }))
     }
 
+    /// Checks the value of BUFFER_USAGE_LIMIT, which sizes a ring in PostgreSQL's buffer pool and has
+    /// no counterpart here.
+    fn buffer_usage_limit(&mut self) -> Result<()> {
+        let value = self.option_word()?;
+        let (number, unit) =
+            value.split_at(value.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(value.len()));
+        let units = [("", 1.0), ("B", 1.0 / 1024.0), ("kB", 1.0), ("MB", 1024.0), ("GB", 1024.0 * 1024.0)];
+        let factor = units.iter().find(|(name, _)| *name == unit.trim()).map(|(_, factor)| *factor);
+        let kilobytes = number.trim().parse::<f64>().ok().zip(factor).map(|(number, factor)| number * factor);
+        if kilobytes.is_some_and(|size| size == 0.0 || (128.0..=16_777_216.0).contains(&size)) {
+            return Ok(());
+        }
+        let message = "BUFFER_USAGE_LIMIT option must be 0 or between 128 kB and 16777216 kB";
+        Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message))
+    }
+
     fn vacuum_relations(&mut self) -> Result<Vec<VacuumRelation>> {
-        if !self.at_ident() {
+        if !self.at_ident() && !self.is_word("only") {
             return Ok(Vec::new());
         }
         self.comma_separated(|p| {
-            let name = p.object_name()?;
+            let name = p.relation_name()?;
             let columns = if p.is("(") { p.parenthesized(Parser::ident)? } else { Vec::new() };
             Ok(VacuumRelation { name, columns })
         })
@@ -409,7 +411,7 @@ impl Parser<'_> {
 
     pub(super) fn vacuum(&mut self) -> Result<Statement> {
         self.advance()?;
-        let mut vacuum = Vacuum::default();
+        let (mut vacuum, mut limits_buffers) = (Vacuum::default(), false);
         if self.is("(") {
             self.parenthesized(|p| {
                 let position = p.token.start;
@@ -421,18 +423,18 @@ impl Parser<'_> {
                     "skip_locked" => vacuum.skip_locked = p.option_bool()?,
                     "purge_history" => vacuum.purge_history = p.option_bool()?,
                     // Ignored: these options apply only to PostgreSQL's storage.
-                    "disable_page_skipping" | "process_toast" | "truncate" => {
+                    "disable_page_skipping" | "process_toast" | "truncate" | "skip_database_stats" => {
                         p.option_bool()?;
                     }
                     "index_cleanup" | "parallel" => {
                         p.option_word()?;
                     }
-                    option @ ("buffer_usage_limit"
-                    | "process_main"
-                    | "skip_database_stats"
-                    | "only_database_stats") => {
-                        return Err(unsupported_option("VACUUM", option, position));
+                    "buffer_usage_limit" => {
+                        limits_buffers = true;
+                        p.buffer_usage_limit()?;
                     }
+                    "process_main" => vacuum.skips_main = !p.option_bool()?,
+                    "only_database_stats" => vacuum.only_database_stats = p.option_bool()?,
                     option => {
                         return Err(SqlError::new(
                             SqlState::SYNTAX_ERROR,
@@ -450,6 +452,22 @@ impl Parser<'_> {
             vacuum.analyze = self.eat_word("analyze")? || self.eat_word("analyse")?;
         }
         vacuum.tables = self.vacuum_relations()?;
+        let Vacuum { analyze, full, freeze, skip_locked, purge_history, .. } = vacuum;
+        let problem = match vacuum.only_database_stats {
+            true if !vacuum.tables.is_empty() => {
+                "ONLY_DATABASE_STATS cannot be specified with a list of tables"
+            }
+            true if analyze || full || freeze || skip_locked || purge_history => {
+                "ONLY_DATABASE_STATS cannot be specified with other VACUUM options"
+            }
+            _ if limits_buffers && full && !analyze => {
+                "BUFFER_USAGE_LIMIT cannot be specified for VACUUM FULL"
+            }
+            _ => "",
+        };
+        if !problem.is_empty() {
+            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, problem));
+        }
         if !vacuum.analyze && vacuum.tables.iter().any(|table| !table.columns.is_empty()) {
             let message = "ANALYZE option must be specified when a column list is provided";
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));

@@ -16,7 +16,7 @@ impl Parser<'_> {
             "extract" | "substring" | "trim" | "position" | "overlay" | "normalize" if has_paren => {
                 self.keyword_argument_call(word)?
             }
-            "current_date" | "current_user" | "session_user" | "user" | "current_role"
+            "current_date" | "current_user" | "session_user" | "system_user" | "user" | "current_role"
             | "current_catalog" | "localtimestamp" | "current_timestamp" | "current_time" | "localtime" => {
                 self.advance()?;
                 let mut args = Vec::new();

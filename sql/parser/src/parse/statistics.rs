@@ -41,7 +41,7 @@ impl Parser<'_> {
             StatisticsChange::SetSchema(self.ident()?)
         } else {
             self.expect_words(&["set", "statistics"])?;
-            StatisticsChange::SetTarget(self.signed_integer()?)
+            StatisticsChange::SetTarget(if self.eat_word("default")? { -1 } else { self.signed_integer()? })
         };
         Ok(Statement::Statistics(Box::new(StatisticsStatement::Alter { name, if_exists, change })))
     }

@@ -1,5 +1,4 @@
-//! Translates a key with WITHOUT OVERLAPS into constraints that the catalogs of PostgreSQL 15 can
-//! describe.
+//! Translates a key with WITHOUT OVERLAPS into an exclusion constraint and checks.
 
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 
@@ -49,8 +48,9 @@ impl Parser<'_> {
         let exclusion = ExclusionConstraint { index, conflicts, deferrable, deferred };
         let mut constraints = vec![Constraint::Exclusion(Box::new(exclusion)), Constraint::Check(check)];
         if key.primary_key {
-            constraints
-                .extend(key.columns.into_iter().map(|column| Constraint::NotNull { name: None, column }));
+            let not_null =
+                |column| Constraint::NotNull { column, definition: Default::default(), not_valid: false };
+            constraints.extend(key.columns.into_iter().map(not_null));
         }
         Ok(constraints)
     }
@@ -63,5 +63,5 @@ fn column_reference(column: &Ident) -> Expr {
 fn index_column(column: &Ident) -> IndexItem {
     let order =
         OrderItem { expr: column_reference(column), descending: false, nulls_first: None, by_bytes: false };
-    IndexItem { order, collation: None, class: None }
+    IndexItem { order, collation: None, class: None, class_options: Vec::new() }
 }

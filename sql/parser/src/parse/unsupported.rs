@@ -39,18 +39,10 @@ pub fn classify_error(sql: &str, start: usize, error: SqlError) -> SqlError {
 /// Syntax of PostgreSQL 16 to 18: the statement's first keyword if it matters, a word, the tokens
 /// that may follow that word, and the name of the feature.
 const LATER_SYNTAX: &[(&str, &str, &[&str], &str)] = &[
-    ("", "at", &["local"], "AT LOCAL"),
     ("", "storage", &["plain", "external", "extended", "main", "default"], "STORAGE in a column definition"),
-    ("", "analyze", &["only"], "ANALYZE ONLY"),
-    ("vacuum", "vacuum", &["only"], "VACUUM ONLY"),
     ("alter", "add", &["not"], "ADD NOT NULL on a domain"),
     ("alter", "large", &["objects"], "ALTER DEFAULT PRIVILEGES on large objects"),
-    ("alter", "statistics", &["default"], "SET STATISTICS DEFAULT"),
-    ("copy", "force_not_null", &["*"], "FORCE_NOT_NULL *"),
-    ("copy", "force_null", &["*"], "FORCE_NULL *"),
     ("create", "statistics", &["on", "("], "CREATE STATISTICS without a name"),
-    ("reindex", "database", &[";", ""], "REINDEX DATABASE without a name"),
-    ("reindex", "system", &[";", ""], "REINDEX SYSTEM without a name"),
     ("revoke", "inherit", &["option"], "REVOKE INHERIT OPTION"),
     ("revoke", "set", &["option"], "REVOKE SET OPTION"),
 ];

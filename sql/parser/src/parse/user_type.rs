@@ -5,7 +5,7 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 use super::Parser;
 use super::lex::TokenKind;
 use crate::ast::{
-    AlterType, CreateDomain, CreateType, FieldChange, Ident, LabelPosition, Statement, TypeChange,
+    AlterType, CreateDomain, CreateType, FieldChange, Ident, LabelPosition, NotNull, Statement, TypeChange,
     TypeDefinition, TypeName,
 };
 
@@ -81,24 +81,22 @@ impl Parser<'_> {
         let name = self.object_name()?;
         self.eat_word("as")?;
         let base = self.type_name()?;
-        let mut domain = CreateDomain {
-            name,
-            base,
-            collation: None,
-            default: None,
-            not_null: false,
-            null: false,
-            checks: Vec::new(),
-        };
+        let mut domain =
+            CreateDomain { name, base, collation: None, default: None, not_null: None, checks: Vec::new() };
+        let mut has_null_clause = false;
         loop {
             let position = self.token.start;
             let name = if self.eat_word("constraint")? { Some(self.ident()?) } else { None };
             let syntax =
                 |message: &'static str| Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(position));
             if self.eat_words(&["not", "null"])? {
-                domain.not_null = true;
+                let declared = NotNull { name: name.map(|name| name.name), no_inherit: false };
+                if domain.not_null.replace(declared).is_some() {
+                    let message = "redundant NOT NULL constraint definition";
+                    return Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message).at(position));
+                }
             } else if self.eat_word("null")? {
-                domain.null = true;
+                has_null_clause = true;
             } else if self.eat_word("check")? {
                 self.expect("(")?;
                 let condition = self.expr()?;
@@ -118,6 +116,9 @@ impl Parser<'_> {
                 return Err(self.unexpected());
             } else {
                 break;
+            }
+            if has_null_clause && domain.not_null.is_some() {
+                return syntax("conflicting NULL/NOT NULL constraints");
             }
         }
         Ok(Statement::CreateDomain(Box::new(domain)))
@@ -196,14 +197,18 @@ impl Parser<'_> {
         } else if self.eat_words(&["drop", "not", "null"])? {
             TypeChange::DropNotNull
         } else if self.eat_words(&["set", "not", "null"])? {
-            TypeChange::SetNotNull
+            TypeChange::SetNotNull(None)
         } else if self.eat_word("add")? {
             let name = if self.eat_word("constraint")? { Some(self.ident()?) } else { None };
-            self.expect_word("check")?;
-            self.expect("(")?;
-            let condition = self.expr()?;
-            self.expect(")")?;
-            TypeChange::AddConstraint { name, condition, validated: !self.eat_words(&["not", "valid"])? }
+            if self.eat_words(&["not", "null"])? {
+                TypeChange::SetNotNull(name)
+            } else {
+                self.expect_word("check")?;
+                self.expect("(")?;
+                let condition = self.expr()?;
+                self.expect(")")?;
+                TypeChange::AddConstraint { name, condition, validated: !self.eat_words(&["not", "valid"])? }
+            }
         } else if self.eat_words(&["validate", "constraint"])? {
             TypeChange::ValidateConstraint(self.ident()?)
         } else if self.eat_words(&["drop", "constraint"])? {

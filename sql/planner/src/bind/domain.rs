@@ -1,6 +1,7 @@
 //! Binds domain definitions. The planner adds their constraints to each cast to the domain; see
 //! [`crate::lower::cast`].
 
+use cairn_sql_catalog::choose_name;
 use cairn_sql_catalog::tree::{Column, Expr, ROW};
 use cairn_sql_parser::ast::{self, Ident};
 use cairn_sql_types::collation::Derivation;
@@ -15,25 +16,26 @@ use super::{Binder, without_position};
 impl Binder<'_> {
     /// Binds CREATE DOMAIN.
     pub(crate) fn bind_create_domain(&mut self, new: &ast::CreateDomain) -> Result<Domain> {
-        if new.null && new.not_null {
-            let message = "conflicting NULL/NOT NULL constraints";
-            return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));
-        }
         let base = self.resolve_type(&new.base)?;
         if base.domain().is_some() && new.base.array {
             return Err(SqlError::unsupported("a domain over an array of a domain"));
         }
         let base_domain = base.domain().and_then(|oid| self.domain(oid));
-        let base = self.declare_collation(base, new.collation.as_ref()).map_err(without_position)?;
+        let base = self.declare_collation(base, new.collation.as_ref());
+        let base = base.map_err(|error| without_position(error).at(new.base.position))?;
         let column = Ident { name: new.name.name.clone(), position: new.name.position };
         let default = match &new.default {
             Some(default) => self.define_default(&column, base, default)?,
             None => base_domain.and_then(|domain| domain.default),
         };
-        let mut domain = Domain { base, not_null: new.not_null, default, checks: Vec::new() };
+        let mut domain = Domain { base, not_null: None, default, checks: Vec::new() };
         for (name, condition) in &new.checks {
-            let check = self.bind_domain_check(&new.name.name, &domain, name.as_ref(), condition)?;
-            domain.checks.push(check);
+            let check = self.bind_domain_check(&new.name.name, &domain, name.as_ref(), condition);
+            domain.checks.push(check.map_err(without_position)?);
+        }
+        if let Some(ast::NotNull { name, .. }) = &new.not_null {
+            let name = domain_constraint_name(&new.name.name, &domain, name.as_deref(), "not_null")?;
+            domain.not_null = Some(name);
         }
         Ok(domain)
     }
@@ -46,19 +48,7 @@ impl Binder<'_> {
         name: Option<&Ident>,
         condition: &ast::Expr,
     ) -> Result<DomainCheck> {
-        let is_free = |name: &str| domain.checks.iter().all(|check| check.name != name);
-        let name = match name {
-            Some(Ident { name, .. }) if !is_free(name) => {
-                let message = format!("constraint \"{name}\" for domain \"{domain_name}\" already exists");
-                return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
-            }
-            Some(name) => name.name.clone(),
-            None => {
-                let numbers = (0..).map(|n| if n == 0 { String::new() } else { n.to_string() });
-                let mut names = numbers.map(|n| format!("{domain_name}_check{n}"));
-                names.find(|name| is_free(name)).expect("some numeric suffix is unused")
-            }
-        };
+        let name = domain_constraint_name(domain_name, domain, name.map(|name| name.name.as_str()), "check")?;
         let condition = self.define(|binder| binder.bind_domain_condition(condition, domain))?;
         self.planner().over_value(&condition, domain.base)?;
         let condition = self.store_expr(condition)?;
@@ -81,5 +71,23 @@ impl Binder<'_> {
         let condition = self.in_level(level, |binder| binder.bind_condition(expr, "CHECK"))?;
         reject_subqueries(&condition, "check constraint")?;
         Ok(condition)
+    }
+}
+
+/// Returns the name for a new constraint of a domain: `given`, or else one that ends in `suffix`.
+/// Fails with 42710 if `given` is taken.
+pub fn domain_constraint_name(
+    domain_name: &str,
+    domain: &Domain,
+    given: Option<&str>,
+    suffix: &str,
+) -> Result<String> {
+    match given {
+        Some(name) if domain.has_constraint(name) => {
+            let message = format!("constraint \"{name}\" for domain \"{domain_name}\" already exists");
+            Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message))
+        }
+        Some(name) => Ok(name.to_owned()),
+        None => Ok(choose_name(domain_name, &[], suffix, |name| domain.has_constraint(name))),
     }
 }

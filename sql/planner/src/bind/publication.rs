@@ -45,7 +45,8 @@ impl Binder<'_> {
 
     /// Binds a stored row filter over the columns of `table`.
     pub fn bind_row_filter(&self, table: &TableDesc, filter: &RowExpression) -> Result<Scalar> {
-        self.lower_over_row(&filter.text, &table.columns, RowExprKind::RowFilter)
+        let filter = self.lower_over_row(&filter.text, &table.columns, RowExprKind::RowFilter)?;
+        self.expand_virtual(filter, &table.columns)
     }
 }
 

@@ -147,6 +147,8 @@ pub struct QueryLevel {
     pub in_aggregate: bool,
     /// True if set-returning functions are allowed.
     pub allows_srfs: bool,
+    /// True in the RETURNING list of MERGE, where `MERGE_ACTION()` is allowed.
+    pub has_merge_action: bool,
     /// True if nested queries can reference this level. FROM items see preceding items only under
     /// LATERAL.
     pub visible: bool,
@@ -167,6 +169,7 @@ impl QueryLevel {
             clause,
             in_aggregate: false,
             allows_srfs: false,
+            has_merge_action: false,
             visible: true,
             from_start: None,
         }
@@ -268,9 +271,15 @@ impl Binder<'_> {
             },
             [] => unreachable!("a name has parts"),
         };
-        let mut found = columns.iter().filter(|c| c.name == name);
-        let first = found.next();
-        if found.next().is_some() {
+        // In a join, a system column gives way to the column of another relation.
+        let is_system = |column: &ScopeColumn| matches!(column.value.form, Form::Column(_, ..0));
+        let mut found = columns.iter().filter(|c| c.name == name && !is_system(c));
+        let mut system = columns.iter().filter(|c| c.name == name && is_system(c));
+        let (first, second) = match found.next() {
+            None => (system.next(), system.next()),
+            first => (first, found.next()),
+        };
+        if second.is_some() {
             return Err(ambiguous_column(name, position));
         }
         if first.is_none() && parts.len() > 1 {
@@ -328,19 +337,24 @@ impl Binder<'_> {
             return missing.at(position);
         }
         if let [.., table, _] = parts {
-            let hidden = self.levels.iter().any(|l| {
+            let hidden = self.levels.iter().rposition(|l| {
                 (!l.visible || parts.len() > 2) && l.scope.relations.iter().any(|r| r.alias == table.name)
             });
-            if hidden {
-                return SqlError::new(
-                    SqlState::UNDEFINED_TABLE,
-                    format!("invalid reference to FROM-clause entry for table \"{}\"", table.name),
-                )
-                .hint(format!(
-                    "There is an entry for table \"{}\", but it cannot be referenced from this part of the query.",
-                    table.name
-                ))
-                .at(position);
+            if let Some(depth) = hidden {
+                let name = &table.name;
+                let message = format!("invalid reference to FROM-clause entry for table \"{name}\"");
+                let error = SqlError::new(SqlState::UNDEFINED_TABLE, message).at(position).detail(format!(
+                    "There is an entry for table \"{name}\", but it cannot be referenced from this part of the query."
+                ));
+                // As in PostgreSQL, a reference from within another lateral item gets no hint.
+                let (own, inner) = (&self.levels[depth], &self.levels[depth + 1..]);
+                let lacks_lateral = own.from_start.is_some()
+                    && !own.visible
+                    && !inner.iter().any(|level| level.from_start.is_some() && level.visible);
+                return match lacks_lateral {
+                    true => error.hint("To reference that table, you must mark this subquery with LATERAL."),
+                    false => error,
+                };
             }
             let renamed = self.levels.iter().rev().flat_map(|l| &l.scope.relations).find(|r| {
                 r.table.as_ref().is_some_and(|desc| desc.name == table.name && r.alias != table.name)
@@ -360,10 +374,6 @@ impl Binder<'_> {
             .at(position);
         }
         let name = &parts[0].name;
-        // Not a keyword in PostgreSQL 15, so a column with this name takes precedence.
-        if name == "system_user" {
-            return SqlError::unsupported("SYSTEM_USER").at(position);
-        }
         let error = SqlError::new(SqlState::UNDEFINED_COLUMN, format!("column \"{name}\" does not exist"))
             .at(position);
         match self.similar_column_hint(name) {

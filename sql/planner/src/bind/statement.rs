@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cairn_sql_catalog::descriptor::routine::CalledRoutine;
 use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, validate};
 use cairn_sql_catalog::notify::NotifyMessage;
-use cairn_sql_catalog::operator_class::operator_class;
+use cairn_sql_catalog::operator_class::{default_opclass_name, operator_class};
 use cairn_sql_catalog::tree::{self, NO_POSITION};
 use cairn_sql_catalog::{
     ColumnDesc, DescriptorKind, INVERTED_GIST_OPS, Identity, IndexMethod, Inherited, ObjectHeader, TableDesc,
@@ -27,8 +27,7 @@ use super::dml::column_position;
 use super::{Binder, serial_type, without_position};
 use crate::lower::TableChanges;
 use crate::plan::{
-    BoundCopy, CopyTarget, ExplainOptions, NewColumn, NewTable, OutputColumn, PlannedStatement, Utility,
-    plan, plan_for,
+    BoundCopy, CopyTarget, NewColumn, NewTable, OutputColumn, PlannedStatement, Utility, plan, plan_for,
 };
 use crate::rewrite::Rewriter;
 
@@ -84,10 +83,9 @@ impl Binder<'_> {
             },
             Statement::AlterType(alter) => Utility::AlterType((**alter).clone()),
             Statement::DropType(drop) => Utility::DropType(drop.clone()),
-            Statement::CreateDomain(new) => Utility::CreateDomain {
-                name: new.name.clone(),
-                domain: self.bind_create_domain(new).map_err(without_position)?,
-            },
+            Statement::CreateDomain(new) => {
+                Utility::CreateDomain { name: new.name.clone(), domain: self.bind_create_domain(new)? }
+            }
             Statement::DropDomain(drop) => Utility::DropDomain(drop.clone()),
             Statement::CreateRoutine(create) => {
                 Utility::CreateRoutine(Box::new(self.bind_create_routine(create)?))
@@ -175,16 +173,11 @@ impl Binder<'_> {
             Statement::ShowRanges(of_type) => Utility::ShowRanges(of_type.clone()),
             Statement::Reset(name) => Utility::Reset(name.clone()),
             Statement::Explain(explain) => {
-                let options = ExplainOptions {
-                    analyze: explain.analyze,
-                    verbose: explain.verbose,
-                    costs: explain.costs,
-                    timing: explain.timing,
-                    summary: explain.summary,
-                    document: explain.format,
-                };
+                let options = explain.options;
                 let plan = plan(&explain.statement, self.catalog, &self.params, self.settings)?;
-                if let PlannedStatement::Query(query) = &plan {
+                if let PlannedStatement::Query(query) = &plan
+                    && !options.generic_plan
+                {
                     self.params = query.parameter_types.iter().copied().map(Some).collect();
                 }
                 Utility::Explain { plan, options }
@@ -280,6 +273,7 @@ impl Binder<'_> {
             // Restore the type modifiers, which the type names in the definitions lack.
             columns.iter_mut().zip(types).for_each(|(column, ty)| column.ty = *ty);
         }
+        let copied_keys = copied.keys.len();
         constraints.extend(copied.keys.into_iter().map(Constraint::Key));
         let (mut query, mut view, mut uses) = (None, None, Vec::new());
         if let Some(source) = &table.query {
@@ -320,7 +314,7 @@ impl Binder<'_> {
         for constraint in constraints {
             match constraint {
                 Constraint::Key(key) => keys.push(key),
-                Constraint::NotNull { name, column } => {
+                Constraint::NotNull { column, definition, .. } => {
                     let Some(found) = columns.iter_mut().find(|found| found.name == column.name) else {
                         let message = format!(
                             "column \"{}\" of relation \"{}\" does not exist",
@@ -328,8 +322,7 @@ impl Binder<'_> {
                         );
                         return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message));
                     };
-                    found.not_null = true;
-                    found.not_null_name = found.not_null_name.take().or(name.map(|name| name.name));
+                    definition.merge_into(&mut found.not_null, &column.name)?;
                 }
                 Constraint::Check(check) => {
                     checks.push(self.bind_new_check(&check, &table.name.name, &descs)?)
@@ -341,7 +334,9 @@ impl Binder<'_> {
         // A new table is empty, so its constraints are valid.
         checks.iter_mut().for_each(|check| check.validated = !check.not_enforced);
         foreign_keys.iter_mut().for_each(|key| key.not_valid = false);
-        if table.partitioned.is_some() && checks.iter().any(|check| check.no_inherit) {
+        // WITHOUT OVERLAPS adds such a check, but its exclusion constraint gives the better error.
+        if table.partitioned.is_some() && exclusions.is_empty() && checks.iter().any(|check| check.no_inherit)
+        {
             let message =
                 format!("cannot add NO INHERIT constraint to partitioned table \"{}\"", table.name.name);
             return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
@@ -376,7 +371,10 @@ impl Binder<'_> {
                 let column =
                     columns.iter_mut().find(|c| c.name == name.name).expect("key columns were checked above");
                 check_key_type(column.ty)?;
-                column.not_null |= constraint.primary_key;
+                // A partition inherits the key of its parent together with these constraints.
+                if constraint.primary_key && (bound.is_none() || column.inherited_not_null.is_none()) {
+                    ast::NotNull::default().merge_into(&mut column.not_null, &column.name)?;
+                }
             }
         }
         Ok(NewTable {
@@ -387,6 +385,7 @@ impl Binder<'_> {
             if_not_exists: table.if_not_exists,
             columns,
             keys,
+            copied_keys,
             checks,
             foreign_keys,
             exclusions,
@@ -479,11 +478,15 @@ impl Binder<'_> {
             Some(expr) => self.define_default(&column.name, ty, expr)?,
             None => None,
         };
+        let mut not_null = column.not_null.clone();
+        if sequence.is_some() {
+            ast::NotNull::default().merge_into(&mut not_null, &column.name.name)?;
+        }
         Ok(NewColumn {
             name: column.name.name.clone(),
             ty,
-            not_null: column.not_null || sequence.is_some(),
-            not_null_name: None,
+            not_null,
+            inherited_not_null: None,
             default,
             sequence,
             identity: column.identity.as_ref().map(Identity::from),
@@ -576,10 +579,21 @@ impl Binder<'_> {
             let message = format!("cannot copy {direction} view \"{}\"", view.name);
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).hint(hint));
         }
-        let Some(table) = table.filter(|t| t.kind == DescriptorKind::Table) else {
+        let Some(table) =
+            table.filter(|t| matches!(t.kind, DescriptorKind::Table | DescriptorKind::MaterializedView))
+        else {
             return Err(self.undefined_relation(name));
         };
         self.check_schema_usage(name.schema.as_deref(), table.schema, NO_POSITION)?;
+        if table.kind == DescriptorKind::MaterializedView && copy.from {
+            let message = format!("cannot copy to materialized view \"{}\"", table.name);
+            return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
+        }
+        if table.view.as_ref().is_some_and(|view| view.is_unpopulated) {
+            let message = format!("cannot copy from unpopulated materialized view \"{}\"", table.name);
+            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
+                .hint("Use the REFRESH MATERIALIZED VIEW command."));
+        }
         if table.is_partitioned() && !copy.from {
             let message = format!("cannot copy from partitioned table \"{}\"", table.name);
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
@@ -610,7 +624,14 @@ impl Binder<'_> {
             let (mut planner, mut defaults) = (self.planner(), Vec::new());
             for position in 0..table.columns.len() {
                 // The executor assigns the hidden row id.
-                if !columns.contains(&position) && !table.columns[position].hidden {
+                let column = &table.columns[position];
+                let has_default = || {
+                    let of_domain = column.ty.domain().and_then(|oid| self.domain(oid)?.default);
+                    column.default.is_some() || of_domain.is_some()
+                };
+                if !column.hidden
+                    && (!columns.contains(&position) || options.default.is_some() && has_default())
+                {
                     defaults.push((position, planner.default_value(&table, position)?));
                 }
             }
@@ -817,10 +838,12 @@ pub(super) fn default_operator_class(
         }
         IndexMethod::IvfFlat if kind == TypeKind::Vector => check_index_dimensions(ty, method).map(|()| None),
         IndexMethod::Hnsw | IndexMethod::IvfFlat => Err(no_operator_class(kind.into(), method)),
-        IndexMethod::Gist if kind == TypeKind::TsVector => Ok(Some(INVERTED_GIST_OPS[0].to_owned())),
-        IndexMethod::Gist if kind == TypeKind::Hstore => Ok(Some(INVERTED_GIST_OPS[1].to_owned())),
         IndexMethod::Gist | IndexMethod::SpGist if kind.category() == Category::Geometric => {
             Err(SqlError::unsupported(format!("an index of type {} over {ty}", method.name())))
+        }
+        IndexMethod::Gist => {
+            let class = default_opclass_name(method, ty).filter(|class| INVERTED_GIST_OPS.contains(class));
+            Ok(class.map(str::to_owned))
         }
         _ => Ok(None),
     }
@@ -845,12 +868,8 @@ pub(super) fn check_operator_class(class: &Ident, ty: Type, method: IndexMethod)
     if name == "record_image_ops" {
         return Err(SqlError::unsupported(format!("operator class \"{name}\"")).at(class.position));
     }
-    // Extensions add GiST classes. Those for scalar types are named `gist_` followed by the B-tree
-    // class.
-    let of_extension = || match name {
-        "gist__int_ops" | "gist__intbig_ops" => Some((ty.kind == TypeKind::Int4Array, false)),
-        _ => operator_class(IndexMethod::BTree, name.strip_prefix("gist_")?, ty),
-    };
+    // The classes of `btree_gist` are named `gist_` followed by the B-tree class.
+    let of_extension = || operator_class(IndexMethod::BTree, name.strip_prefix("gist_")?, ty);
     let own = operator_class(method, name, ty);
     let found = if method == IndexMethod::Gist { own.or_else(of_extension) } else { own };
     let (accepts, is_default) = found.ok_or_else(|| unknown_class(class, method))?;

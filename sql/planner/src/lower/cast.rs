@@ -210,7 +210,7 @@ impl Planner<'_> {
         let mut args = vec![value.clone(), Scalar::constant(Datum::Oid(oid), TypeKind::Oid)];
         let name = |value| Scalar::constant(value, TypeKind::Text);
         for domain in domains.into_iter().rev() {
-            if domain.not_null {
+            if domain.not_null.is_some() {
                 args.push(Scalar::Not(Box::new(Scalar::IsNull(Box::new(value.clone())))));
                 args.push(name(Datum::Null));
             }

@@ -19,7 +19,6 @@ use cairn_sql_types::{Datum, Result, StoredCode, Type};
 
 use super::Planner;
 use crate::bind::Binder;
-use crate::bind::ddl::row_expression::RowExprKind;
 use crate::optimize::optimize;
 use crate::plan::physical::{AccessPath, Assignment, Node};
 use crate::plan::privileges::RequiredPrivileges;
@@ -142,6 +141,10 @@ impl Planner<'_> {
                     constraints.tables.insert(child.id, own);
                 }
             }
+        }
+        if let Some(catalog) = self.catalog.full_catalog() {
+            let modified = direct.into_keys().chain(done).filter_map(|id| catalog.table(id));
+            constraints.log_topics = modified.map(|table| (table.id, catalog.log_topic(table))).collect();
         }
         let triggers = constraints.tables.values().flat_map(|table| &table.triggers);
         let functions =
@@ -389,10 +392,7 @@ impl Planner<'_> {
     /// Returns the enforced CHECK constraints of a table with their names, in evaluation order.
     pub fn table_checks(&self, table: &TableDesc) -> Result<Vec<(String, Scalar)>> {
         let checks = table.checks.iter().filter(|check| !check.not_enforced).map(|check| {
-            Ok((
-                check.name.clone(),
-                self.binder.lower_over_row(&check.condition, &table.columns, RowExprKind::Check)?,
-            ))
+            Ok((check.name.clone(), self.binder.lower_check(&check.condition, &table.columns)?))
         });
         let mut checks = checks.collect::<Result<Vec<_>>>()?;
         checks.sort_by(|a, b| a.0.cmp(&b.0));
@@ -425,7 +425,8 @@ impl Planner<'_> {
                 Some(text) => {
                     self.settings.text.check_code(StoredCode::TriggerConditions(table.id))?;
                     let condition = self.binder.load_trigger_condition(text, &table.columns)?;
-                    Some(self.binder.planner().over_rows(&condition, &table.columns, 2)?)
+                    let condition = self.binder.planner().over_rows(&condition, &table.columns, 2)?;
+                    Some(self.binder.expand_virtual(condition, &table.columns)?)
                 }
                 None => None,
             };

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::inheritance_tree::TABLE_OID_ATTNUM;
 use cairn_sql_catalog::system::{self, SystemView};
-use cairn_sql_catalog::tree::{Expr, Id, Query, Relation, Source};
+use cairn_sql_catalog::tree::{
+    COMMIT_TIMESTAMP_ATTNUM, Expr, Id, NO_POSITION, Query, Relation, Source, XMIN_ATTNUM,
+};
 use cairn_sql_expr::Scalar;
-use cairn_sql_expr::func::{TABLESAMPLE, lookup_function};
+use cairn_sql_expr::func::{CATALOG_XID, COMMIT_TIMESTAMP, TABLESAMPLE, lookup_function};
 use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::{Datum, Result, TypeKind};
 
@@ -25,7 +27,7 @@ impl Planner<'_> {
             let row = RowBinding::new(id, columns_of(&plan.schema, 0));
             (plan, row)
         };
-        let (plan, row) = match &relation.source {
+        let (plan, mut row) = match &relation.source {
             Source::Table { oid, only, .. } => match system::by_oid(*oid) {
                 Some(view) => system_scan(id, view),
                 None => {
@@ -83,6 +85,17 @@ impl Planner<'_> {
             let args = vec![key.clone(), self.standalone(&sample.percentage)?, seed];
             plan = plan.filter(vec![self.call_internal(&TABLESAMPLE, args)?]);
         }
+        if let Some((_, key)) = &row.table
+            && self.system_columns.commit_timestamps.contains(&id)
+        {
+            let key = Scalar::Column { index: *key, ty: TypeKind::Bytea.into() };
+            let value = self.call_internal(&COMMIT_TIMESTAMP, vec![key])?;
+            row.set(COMMIT_TIMESTAMP_ATTNUM, Scalar::Column { index: plan.schema.len(), ty: value.ty() });
+            let column = output_column(COMMIT_TIMESTAMP.name, value.ty());
+            let schema = plan.schema.iter().cloned().chain([column]).collect();
+            plan =
+                Plan { op: Op::Conditional { input: Box::new(plan), subqueries: Vec::new(), value }, schema };
+        }
         Ok((plan, row))
     }
 
@@ -138,6 +151,8 @@ fn system_scan(id: Id, view: &'static SystemView) -> (Plan, RowBinding) {
     let schema: Vec<_> = columns.collect();
     let mut row = RowBinding::new(id, columns_of(&schema, 0));
     row.set(TABLE_OID_ATTNUM, Scalar::constant(Datum::Oid(view.oid), TypeKind::Oid));
+    let (args, ty) = (columns_of(&schema, 0), TypeKind::Xid.into());
+    row.set(XMIN_ATTNUM, Scalar::Call { function: &CATALOG_XID, args, ty, position: NO_POSITION });
     // The first column of a system view is never NULL.
     row.never_null = row.get(1).cloned();
     (Plan { op: Op::SystemScan { view, columns: (0..schema.len()).collect() }, schema }, row)

@@ -74,7 +74,13 @@ impl Planner<'_> {
             JoinType::Full => JoinKind::Full,
         };
         let left = self.from_item(&join.left)?;
-        self.join(kind, left, |planner| planner.from_item(&join.right), join.on.as_ref())
+        let (plan, mut rows) =
+            self.join(kind, left, |planner| planner.from_item(&join.right), join.on.as_ref())?;
+        // This records whether an enclosing outer join found a row, for whole-row references.
+        if join.alias.is_some() || join.using_alias.is_some() {
+            rows.push(RowBinding::new(join.id, Vec::new()));
+        }
+        Ok((plan, rows))
     }
 
     /// Joins `left` with what `right` lowers.

@@ -16,6 +16,7 @@ mod hoist;
 mod inheritance_tree;
 mod join;
 mod json;
+mod merge;
 mod modify;
 mod query;
 mod routine;
@@ -24,6 +25,7 @@ pub(crate) mod scalar;
 mod set_function;
 mod subquery;
 mod subscript;
+mod system_columns;
 mod window;
 
 use std::sync::Arc;
@@ -38,6 +40,7 @@ use cairn_sql_types::json::too_deep;
 use cairn_sql_types::{Result, Type, TypeKind};
 
 use self::row::RowBinding;
+use self::system_columns::SystemColumnUse;
 use crate::bind::Binder;
 use crate::bind::expr::coerce::arg_types;
 use crate::plan::logical::{LogicalCte, Op, Plan};
@@ -81,6 +84,7 @@ pub struct Planner<'a> {
     pub(crate) row_locators: Vec<RowLocator>,
     /// Current rows of the cursors that WHERE CURRENT OF can reference.
     pub(crate) cursor_rows: Vec<CurrentOf>,
+    system_columns: SystemColumnUse,
 }
 
 /// The input row over which expressions are being lowered.
@@ -155,6 +159,7 @@ impl<'a> Planner<'a> {
             inheritance_trees: Vec::new(),
             row_locators: Vec::new(),
             cursor_rows: Vec::new(),
+            system_columns: SystemColumnUse::default(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Lowers INSERT, UPDATE, DELETE and MERGE, whose target the rewriter has prepared.
+//! Lowers INSERT, UPDATE and DELETE, whose target the rewriter has prepared.
 //!
 //! For WHERE CURRENT OF, a cursor's query returns the primary key of each table's row in hidden
 //! trailing columns ([`RowLocator`]). The session stores that key in slots before the statement
@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::inheritance_tree::TABLE_OID_ATTNUM;
 use cairn_sql_catalog::tree::{
-    Action, Assignment, ConflictTarget, Expr, Form, Id, MergeAction, MergeClause, Modify, NO_POSITION,
-    OnConflict, PRESENT_ATTNUM, RowCheck, Target, XMAX_ATTNUM, XMIN_ATTNUM,
+    Action, Assignment, ConflictTarget, Expr, Form, Id, Modify, NO_POSITION, OnConflict, PRESENT_ATTNUM,
+    RowCheck, Target, XMAX_ATTNUM, XMIN_ATTNUM,
 };
 use cairn_sql_catalog::{IndexColumn, IndexDesc, TableDesc};
 use cairn_sql_expr::Scalar;
@@ -20,10 +20,10 @@ use cairn_sql_expr::func::CURRENT_XID;
 use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::{Datum, Oid, Result, Type, TypeKind};
 
-use super::hoist::{append_value, evaluate_once, has_subqueries, suspends};
+use super::hoist::{append_value, suspends};
 use super::row::RowBinding;
-use super::scalar::{flag, int4, is_not_null, negated_if, only_if};
-use super::{Level, columns_of, output_column, project, stack};
+use super::scalar::{flag, is_not_null, only_if};
+use super::{Level, output_column, stack};
 use crate::bind::Binder;
 use crate::bind::dml::constraint_index;
 use crate::bind::expr::equality_operator;
@@ -119,6 +119,7 @@ impl Planner<'_> {
                 let (mut old, copied) = (rows[0].clone(), input.schema.len());
                 old.map_columns(|index| index + copied);
                 rows[0].set(XMIN_ATTNUM, own_xid);
+                rows[0].remove_unknown_columns(&old);
                 let (versions, assignments) =
                     ([Some(old), Some(rows[0].clone())], assign(&table, list, values));
                 self.returning(modify, rows, versions, |returning| {
@@ -138,7 +139,11 @@ impl Planner<'_> {
     }
 
     /// Scans the rows that a statement can modify: those that the policies and views show.
-    fn target_rows(&mut self, modify: &Modify, target: &Target) -> Result<(Plan, Vec<RowBinding>)> {
+    pub(super) fn target_rows(
+        &mut self,
+        modify: &Modify,
+        target: &Target,
+    ) -> Result<(Plan, Vec<RowBinding>)> {
         let (mut plan, row) = self.relation(&modify.relation)?;
         if target.table.0.is_view() {
             // The rows that triggers modify have an empty key.
@@ -178,7 +183,7 @@ impl Planner<'_> {
 
     /// Lowers RETURNING over `rows` and passes it to `change`, which builds the modifying operator.
     /// `versions` are the old and the new row, where they exist.
-    fn returning(
+    pub(super) fn returning(
         &mut self,
         modify: &Modify,
         mut rows: Vec<RowBinding>,
@@ -332,92 +337,6 @@ impl Planner<'_> {
         Ok((0..table.indexes.len()).filter(|at| is_arbiter(&table.indexes[*at])).collect())
     }
 
-    /// Lowers MERGE as a join of the source with the target, followed by a `Merge` operator. Each
-    /// source row is handled by the first WHEN clause whose conditions it meets.
-    fn merge(
-        &mut self,
-        modify: &Modify,
-        target: &Target,
-        written: &[MergeClause],
-        checks: Range<usize>,
-    ) -> Result<Plan> {
-        let table = target.table.0.clone();
-        let inserts = written.iter().any(|clause| !clause.matched && clause.action != MergeAction::Nothing);
-        // The source is the left input, so that target rows can be found by index lookups. The
-        // operator expects the target's columns first.
-        let source = self.from(&modify.from)?;
-        let (start, kind) = (source.0.schema.len(), if inserts { JoinKind::Left } else { JoinKind::Inner });
-        let (joined, mut rows) =
-            self.join(kind, source, |planner| planner.target_rows(modify, target), modify.filter.as_ref())?;
-        let (mut columns, width) = (columns_of(&joined.schema, 0), joined.schema.len() - start);
-        columns.rotate_left(start);
-        rows.iter_mut().for_each(|row| {
-            row.map_columns(|index| if index < start { index + width } else { index - start })
-        });
-        let mut input = project(joined, columns);
-        let (clauses, _) = self.in_level(Level::of(rows), |planner| {
-            let mut clauses = written
-                .iter()
-                .map(|clause| planner.merge_clause(&table, clause))
-                .collect::<Result<Vec<_>>>()?;
-            if clauses.iter_mut().flat_map(|clause| clause.scalars_mut()).any(|value| has_subqueries(value)) {
-                planner.hoist_merge_clauses(&mut input, &mut clauses, table.columns.len())?;
-            }
-            Ok(clauses)
-        })?;
-        // ONLY limits the rows that can match. New rows still go to their partitions.
-        if table.is_partitioned() {
-            self.use_inheritance_tree(&table)?;
-        }
-        Ok(Plan { op: Op::Merge { table, input: Box::new(input), clauses, checks }, schema: Vec::new() })
-    }
-
-    fn merge_clause(&mut self, table: &TableDesc, clause: &MergeClause) -> Result<physical::MergeClause> {
-        let mut values = |list: &[Assignment]| self.scalars(list.iter().map(|one| &one.value));
-        let action = match &clause.action {
-            MergeAction::Nothing => physical::MergeAction::Nothing,
-            MergeAction::Delete => physical::MergeAction::Delete,
-            MergeAction::Update(list) => physical::MergeAction::Update(assign(table, list, values(list)?)),
-            MergeAction::Insert(insert) => physical::MergeAction::Insert(values(&insert.assignments)?),
-        };
-        Ok(physical::MergeClause {
-            matched: clause.matched,
-            condition: self.scalars(&clause.condition)?.pop(),
-            action,
-        })
-    }
-
-    /// The `Merge` operator calls routines, but runs no subqueries. This chooses each row's clause
-    /// below it, and evaluates the subqueries of that clause alone. `key` is the position of the
-    /// target's key.
-    fn hoist_merge_clauses(
-        &mut self,
-        input: &mut Plan,
-        clauses: &mut [physical::MergeClause],
-        key: usize,
-    ) -> Result<()> {
-        let is_matched = is_not_null(Scalar::Column { index: key, ty: TypeKind::Bytea.into() });
-        let whens = clauses.iter_mut().zip(0..).map(|(clause, number)| {
-            let applies = negated_if(!clause.matched, is_matched.clone());
-            (
-                clause.condition.take().map_or(applies.clone(), |condition| only_if(applies, condition)),
-                int4(number),
-            )
-        });
-        let mut chosen = Scalar::Case { whens: whens.collect(), otherwise: None, ty: TypeKind::Int4.into() };
-        self.hoist(input, [&mut chosen])?;
-        evaluate_once(input, &mut chosen);
-        for (clause, number) in clauses.iter_mut().zip(0..) {
-            let is_chosen = self.operator(chosen.clone(), "=", int4(number))?;
-            let mut values: Vec<_> =
-                clause.scalars_mut().into_iter().filter(|value| has_subqueries(value)).collect();
-            values.iter_mut().for_each(|value| **value = only_if(is_chosen.clone(), value.clone()));
-            self.hoist(input, values)?;
-            clause.condition = Some(is_chosen);
-        }
-        Ok(())
-    }
-
     /// Returns the hidden columns that a cursor's query appends to identify its current row.
     pub(super) fn row_locator_values(&mut self) -> Vec<Scalar> {
         let (mut values, mut locators) = (Vec::new(), Vec::new());
@@ -471,7 +390,11 @@ impl Planner<'_> {
 }
 
 /// Pairs assignments with their lowered values.
-fn assign(table: &TableDesc, list: &[Assignment], values: Vec<Scalar>) -> Vec<physical::Assignment> {
+pub(super) fn assign(
+    table: &TableDesc,
+    list: &[Assignment],
+    values: Vec<Scalar>,
+) -> Vec<physical::Assignment> {
     let columns =
         list.iter().map(|one| table.position_of(one.attnum()).expect("the rewriter has found the column"));
     columns.zip(values).map(|(column, value)| physical::Assignment { column, value }).collect()

@@ -2,17 +2,20 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::inheritance_tree::{InheritanceTree, TABLE_OID_ATTNUM};
-use cairn_sql_catalog::tree::{CTID_ATTNUM, Id, NO_POSITION, PRESENT_ATTNUM, XMIN_ATTNUM};
+use cairn_sql_catalog::ctid::{CtidExpr, ctid_key};
+use cairn_sql_catalog::inheritance_tree::{InheritanceTree, TABLE_OID_ATTNUM, TreeMember};
+use cairn_sql_catalog::tree::{
+    COMMIT_TIMESTAMP_ATTNUM, CTID_ATTNUM, Id, NO_POSITION, PRESENT_ATTNUM, XMIN_ATTNUM,
+};
 use cairn_sql_catalog::{ColumnDesc, TableDesc};
 use cairn_sql_expr::Scalar;
-use cairn_sql_expr::func::{KEY_TO_TID, NAMED_ROW};
+use cairn_sql_expr::func::NAMED_ROW;
 use cairn_sql_types::error::SqlError;
 use cairn_sql_types::{Datum, Result, Type, TypeKind};
 
 use super::scalar::{flag, is_not_null, only_if};
 use super::{Planner, output_column};
-use crate::bind::expr::system_column::{ctid_source, system_column};
+use crate::bind::expr::system_column::system_column;
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Op, Plan};
 
@@ -59,13 +62,16 @@ impl RowBinding {
     /// Like [`RowBinding::of_columns`], with `tableoid` and `ctid`, for a row that always exists.
     pub fn of_table(id: Id, table: &TableDesc, offset: usize) -> RowBinding {
         let mut row = RowBinding::of_columns(id, &table.columns, offset);
+        for (own, column) in
+            row.columns.iter_mut().zip(&table.columns).filter(|(_, column)| column.is_virtual())
+        {
+            let value = column.generated.as_ref().and_then(|expression| expression.to_scalar(table));
+            own.value = value.expect("the table's expressions are bound").shifted(offset).retyped(column.ty);
+        }
         row.set(TABLE_OID_ATTNUM, Scalar::constant(Datum::Oid(table.id), TypeKind::Oid));
-        if let Some(position) = ctid_source(table) {
-            let args = vec![row.columns[position].value.clone()];
-            row.set(
-                CTID_ATTNUM,
-                Scalar::Call { function: &KEY_TO_TID, args, ty: TypeKind::Tid.into(), position: NO_POSITION },
-            );
+        if table.has_rows() && !table.indexes.is_empty() {
+            let ctid = CtidExpr::build(table, |position| row.columns[position].value.clone());
+            row.set(CTID_ATTNUM, ctid);
         }
         row
     }
@@ -78,6 +84,15 @@ impl RowBinding {
     pub fn set(&mut self, number: i16, value: Scalar) {
         self.columns.retain(|column| column.number != number);
         self.columns.push(RowColumn { number, value, is_in_row: false });
+    }
+
+    /// Removes the system columns that the statement cannot know for the version that it writes in
+    /// place of the row `old`.
+    pub fn remove_unknown_columns(&mut self, old: &RowBinding) {
+        let is_scanned = matches!(old.get(CTID_ATTNUM), Some(Scalar::Column { .. }));
+        self.columns.retain(|own| {
+            own.number != COMMIT_TIMESTAMP_ATTNUM && !(is_scanned && own.number == CTID_ATTNUM)
+        });
     }
 
     /// Replaces each position in the row.
@@ -103,7 +118,8 @@ impl RowBinding {
 }
 
 /// Builds the scan of a table, or of an inheritance tree whose root it is. It returns all columns,
-/// the encoded key, for a tree `tableoid`, and `xmin`.
+/// the encoded key, for a tree `tableoid`, `xmin`, and `ctid` if the root's columns do not
+/// determine it.
 pub(super) fn scan(id: Id, table: &Arc<TableDesc>, tree: Option<Arc<InheritanceTree>>) -> (Plan, RowBinding) {
     let own =
         |name: &str, ty: Type, attnum| OutputColumn { source: (table.id, attnum), ..output_column(name, ty) };
@@ -111,7 +127,8 @@ pub(super) fn scan(id: Id, table: &Arc<TableDesc>, tree: Option<Arc<InheritanceT
         table.columns.iter().map(|column| own(&column.name, column.ty, column.attnum)).collect();
     let (mut row, width) = (RowBinding::of_table(id, table, 0), schema.len());
     schema.push(output_column("", TypeKind::Bytea));
-    for attnum in tree.as_ref().map(|_| TABLE_OID_ATTNUM).into_iter().chain([XMIN_ATTNUM]) {
+    let ctid = tree.as_ref().filter(|tree| !has_one_key(tree)).map(|_| CTID_ATTNUM);
+    for attnum in tree.as_ref().map(|_| TABLE_OID_ATTNUM).into_iter().chain([XMIN_ATTNUM]).chain(ctid) {
         let (name, kind) = system_column(attnum);
         row.set(attnum, Scalar::Column { index: schema.len(), ty: kind.into() });
         schema.push(own(name, kind.into(), attnum));
@@ -124,6 +141,16 @@ pub(super) fn scan(id: Id, table: &Arc<TableDesc>, tree: Option<Arc<InheritanceT
         None => Op::Scan { table: table.clone(), columns },
     };
     (Plan { op, schema }, row)
+}
+
+/// Returns true if all members of a tree derive `ctid` from the same columns as the root.
+fn has_one_key(tree: &InheritanceTree) -> bool {
+    let (scope, positions) = ctid_key(&tree.table);
+    let is_same = |member: &TreeMember| {
+        let (own_scope, own) = ctid_key(&member.table);
+        own_scope == scope && own.into_iter().map(Some).eq(positions.iter().map(|at| member.columns[*at]))
+    };
+    tree.members.iter().all(is_same)
 }
 
 impl Planner<'_> {
@@ -148,14 +175,20 @@ impl Planner<'_> {
     /// Lowers a whole-row reference of the type `ty`.
     pub(super) fn whole_row(&mut self, id: Id, ty: Type) -> Result<Scalar> {
         let (depth, row) = self.binding(id)?;
-        let marker = row.get(PRESENT_ATTNUM).cloned();
         let values: Vec<_> =
             row.columns.iter().filter(|column| column.is_in_row).map(|column| column.value.clone()).collect();
         let values = values.into_iter().map(|value| self.capture(depth, value)).collect();
+        self.row_if_present(id, values, ty)
+    }
+
+    /// Builds the row of the FROM item `id` from its `values`. On the nullable side of an outer join,
+    /// a missing row is NULL, not a row of NULLs.
+    pub(super) fn row_if_present(&mut self, id: Id, values: Vec<Scalar>, ty: Type) -> Result<Scalar> {
+        let marker =
+            self.binding(id).ok().and_then(|(depth, row)| Some((depth, row.get(PRESENT_ATTNUM)?.clone())));
         let row = self.named_row(values, ty)?;
-        // On the nullable side of an outer join, a missing row is NULL, not a row of NULLs.
         Ok(match marker {
-            Some(marker) => only_if(is_not_null(self.capture(depth, marker)), row),
+            Some((depth, marker)) => only_if(is_not_null(self.capture(depth, marker)), row),
             None => row,
         })
     }

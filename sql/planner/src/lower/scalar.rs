@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::tree::{Call, Expr, Form, Function, NO_POSITION};
+use cairn_sql_catalog::tree::{Call, Expr, Form, Function, NO_POSITION, SubqueryKind};
 use cairn_sql_expr::func::{
     self, Builtin, BuiltinRoutine, CALL_VARIADIC, FIELD_SELECT, IDENTITY_NEXTVAL, MAKE_MULTIRANGE,
     MAKE_RANGE, ROW as ROW_FUNCTION, ROW_IS_NOT_NULL, ROW_IS_NULL, Volatility, function_by_oid,
@@ -17,6 +17,8 @@ use cairn_sql_types::{Datum, Field, Oid, Repr, Result, Type, TypeKind, interrupt
 use super::Planner;
 use super::collation::with_collation;
 use super::hoist::suspends;
+use super::merge::MERGE_ROW;
+use super::system_columns::is_ctid;
 
 /// Collects the values of a [`Scalar::Let`], which an expression uses more than once.
 #[derive(Default)]
@@ -64,8 +66,12 @@ impl Planner<'_> {
             }
             Form::Param(index) => Scalar::Param { index: *index, ty },
             Form::Column(id, number) => self.column(*id, *number)?,
+            Form::MergeAction => self.column(MERGE_ROW, 1)?,
             Form::WholeRow(id) => self.whole_row(*id, ty)?,
-            Form::JoinRow(..) => self.scalars(args).and_then(|values| self.named_row(values, ty))?,
+            Form::JoinRow(id, _) => {
+                let values = self.scalars(args)?;
+                self.row_if_present(*id, values, ty)?
+            }
             Form::Operand(index) => {
                 self.operands.last().expect("a construct supplies its operands")[*index].clone()
             }
@@ -158,6 +164,9 @@ impl Planner<'_> {
         if let func::Body::Async(_) = function.body {
             return self.blocking_call(function, expr);
         }
+        if self.orders_ctids(function, expr) {
+            return self.ctid_ordering(function, expr);
+        }
         let mut args = self.arguments(&expr.args)?;
         if call.variadic {
             args.insert(
@@ -242,6 +251,18 @@ impl Planner<'_> {
     }
 
     fn any_array(&mut self, operator: &'static Builtin, all: bool, expr: &Expr) -> Result<Scalar> {
+        // `ctid = ANY (ARRAY(query))` means `ctid IN (query)`, which can look up all columns of a
+        // key. An array yields only the first, and each row found would have to search it again.
+        if let Form::Subquery(rows) = &expr.args[1].form
+            && (rows.kind, operator.symbol, all) == (SubqueryKind::Array, "=", false)
+            && is_ctid(&expr.args[0])
+            && matches!(&rows.query.columns[..], [column] if column.ty.kind == TypeKind::Tid)
+            && self.computed(&expr.args[1]).is_none()
+        {
+            let left = self.scalar(&expr.args[0])?;
+            let (plan, slots) = self.nested_plan(|planner| planner.query(&rows.query))?;
+            return Ok(self.compare_with_rows(left, operator, false, plan, slots));
+        }
         let (mut left, mut array) = (self.scalar(&expr.args[0])?, self.scalar(&expr.args[1])?);
         let collation = self.binder.input_collation(&expr.args)?;
         let equals = match (operator.symbol, all) {

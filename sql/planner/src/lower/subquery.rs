@@ -146,7 +146,7 @@ impl Planner<'_> {
         ))
     }
 
-    fn compare_with_rows(
+    pub(super) fn compare_with_rows(
         &mut self,
         left: Scalar,
         operator: &'static Builtin,

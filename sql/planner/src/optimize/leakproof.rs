@@ -4,6 +4,7 @@
 //! Other predicates could disclose values through an error or a message. They may therefore be
 //! evaluated only on rows that have passed row security policies and security barrier views.
 
+use cairn_sql_catalog::ctid::CtidExpr;
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::{CastMethod, cast};
 use cairn_sql_types::{Repr, TypeKind};
@@ -96,6 +97,7 @@ fn cannot_leak(scalar: &Scalar) -> bool {
             operator.comparison().is_some() && cannot_leak(left) && cannot_leak(array)
         }
         Scalar::Call { function, args, .. } if function.comparison().is_some() => all(args),
+        Scalar::Call { args, .. } if CtidExpr::of(scalar).is_some() => all(args),
         _ => comparison_column(scalar).is_some_and(|column| {
             // These casts can fail with an out-of-range error.
             !matches!(

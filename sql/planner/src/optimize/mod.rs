@@ -32,7 +32,7 @@ pub use access::implication::implies;
 pub(crate) use access::implication::implies_with;
 pub use access::index_conditions::filter_without_recheck;
 pub use cost::{has_outgrown, refresh_table_estimate, table_rows};
-pub use explain::document::{Measurements, explain_document};
+pub use explain::document::{DocumentValue, Fields, Measurements, explain_document};
 pub use explain::explain;
 pub use join::hash::filters_build_side;
 pub use leakproof::is_safe_to_speculate;

@@ -235,7 +235,9 @@ pub fn for_each_own_scalar<C>(plan: &Plan<C>, visit: &mut impl FnMut(&Scalar)) {
             assignments.iter().map(|a| &a.value).chain(returning.iter().flatten()).for_each(&mut *visit);
         }
         Op::Delete { returning, .. } => returning.iter().flatten().for_each(&mut *visit),
-        Op::Merge { clauses, .. } => clauses.iter().flat_map(|c| c.scalars()).for_each(&mut *visit),
+        Op::Merge { clauses, returning, .. } => {
+            clauses.iter().flat_map(|c| c.scalars()).chain(returning.iter().flatten()).for_each(&mut *visit);
+        }
         Op::Scan { .. }
         | Op::TreeScan { .. }
         | Op::SystemScan { .. }

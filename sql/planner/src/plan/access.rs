@@ -11,6 +11,7 @@ use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermSearch};
 use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout, put_term};
 use cairn_sql_catalog::rowenc::row::KeyColumn;
 use cairn_sql_catalog::rowenc::{DATA, key};
+use cairn_sql_expr::func::index_support::Candidates;
 use cairn_sql_expr::func::{Comparison, like_prefix};
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_types::neighbors::{Neighbors, is_key_compatible, local_time_bounds, neighbors};
@@ -324,10 +325,7 @@ impl CompiledKeyCondition {
             CompiledKeyCondition::Null(n, negated) => (*n, null_test_ranges(&columns[*n], *negated)),
             CompiledKeyCondition::Matches(n, program, pattern) => {
                 let value = program.eval_row_ref(eval, row)?;
-                (
-                    *n,
-                    value.as_str().map_or_else(KeyRanges::new, |p| pattern_ranges(&columns[*n], p, *pattern)),
-                )
+                (*n, pattern_ranges(&columns[*n], &value, *pattern))
             }
             CompiledKeyCondition::Terms(n, program, search) => {
                 let value = program.eval_row_ref(eval, row)?;
@@ -442,11 +440,15 @@ fn comparison_ranges(
 
 /// Returns an encoded range that contains every value matching the pattern, based on the pattern's
 /// fixed prefix.
-fn pattern_ranges(column: &KeyColumn, value: &str, pattern: Pattern) -> KeyRanges {
-    let prefix = match pattern {
-        Pattern::Like => like_prefix(value),
-        Pattern::Regex => regex_prefix(value),
-        Pattern::Prefix => value.to_owned(),
+fn pattern_ranges(column: &KeyColumn, value: &Datum, pattern: Pattern) -> KeyRanges {
+    let prefix = match (pattern, value) {
+        (Pattern::Supported(support), _) if !value.is_null() => {
+            return candidate_ranges(column, (support.candidates)(value));
+        }
+        (Pattern::Like, Datum::Text(value)) => like_prefix(value),
+        (Pattern::Regex, Datum::Text(value)) => regex_prefix(value),
+        (Pattern::Prefix, Datum::Text(value)) => value.to_string(),
+        _ => return KeyRanges::new(),
     };
     // `char(n)` keys are stored without trailing spaces.
     let prefix = if column.kind == TypeKind::Bpchar { prefix.trim_end_matches(' ') } else { &prefix };
@@ -458,4 +460,16 @@ fn pattern_ranges(column: &KeyColumn, value: &str, pattern: Pattern) -> KeyRange
     start.truncate(start.len() - encoding::BYTES_TERMINATOR_LEN);
     let end = encoding::prefix_end(&start);
     vec![(start, end)]
+}
+
+/// Returns the encoded ranges of the candidates that an operator has named.
+fn candidate_ranges(column: &KeyColumn, candidates: Candidates) -> KeyRanges {
+    let Candidates::Keys(ranges) = candidates else { return null_test_ranges(column, true) };
+    let encode = |key: &String| encode_element(column, &Datum::text(key.as_str()), TypeKind::Text);
+    let encoded = ranges.iter().map(|range| {
+        let (first, last) = (encode(range.start()), encode(range.end()));
+        let (first, last) = if column.descending { (last, first) } else { (first, last) };
+        (first, encoding::prefix_end(&last))
+    });
+    spans::union(encoded.collect())
 }

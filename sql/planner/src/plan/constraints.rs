@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_sql_catalog::change_log::LogTopic;
 use cairn_sql_catalog::descriptor::routine::RoutineDesc;
 use cairn_sql_catalog::inheritance_tree::InheritanceTree;
 use cairn_sql_catalog::tree::PolicyEvent;
-use cairn_sql_catalog::{ForeignKeyDesc, TableDesc, TriggerDesc};
+use cairn_sql_catalog::{Catalog, ForeignKeyDesc, TableDesc, TriggerDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_types::Oid;
 
@@ -32,6 +33,8 @@ pub struct WriteConstraints {
     /// The user-defined functions of the row triggers in `tables`, by OID. The statement runs these
     /// definitions even if they are replaced meanwhile, because it loads only what they use.
     pub trigger_functions: BTreeMap<Oid, Arc<RoutineDesc>>,
+    /// For every table that may be modified, the topic of the change log if its changes are logged.
+    pub log_topics: BTreeMap<Oid, Option<LogTopic>>,
 }
 
 /// A check of written rows: the condition of one restrictive policy, the OR of the permissive ones,
@@ -108,6 +111,18 @@ pub struct IncomingForeignKey {
 }
 
 impl WriteConstraints {
+    /// Returns the topic under which the changes of `table` are logged, if they are.
+    pub fn log_topic(&self, table: Oid) -> Option<LogTopic> {
+        *self.log_topics.get(&table)?
+    }
+
+    /// Returns whether `catalog` asks for the same tables to be logged. Slots and publications
+    /// change that without changing the tables.
+    pub fn is_logging_current(&self, catalog: &Catalog) -> bool {
+        let current = |id: Oid| catalog.log_topic(catalog.table(id)?);
+        self.log_topics.iter().all(|(id, topic)| *topic == current(*id))
+    }
+
     /// Returns true if row-level security applies to the rows that are written to `table`.
     pub fn has_policies_on(&self, table: Oid) -> bool {
         self.policies.iter().any(|check| check.table == table && check.event != PolicyEvent::ViewCheck)

@@ -82,7 +82,7 @@ pub enum Op<C = OutputColumn> {
         columns: Vec<usize>,
     },
     /// Scans an inheritance tree. Returns the root's columns, then the row's key (which also
-    /// identifies its table), the table's OID and `xmin`.
+    /// identifies its table), the table's OID, `xmin` and `ctid`.
     TreeScan {
         tree: Arc<InheritanceTree>,
         columns: Vec<usize>,
@@ -208,6 +208,7 @@ pub enum Op<C = OutputColumn> {
         table: Arc<TableDesc>,
         input: Box<Plan<C>>,
         clauses: Vec<MergeClause>,
+        returning: Option<Vec<Scalar>>,
         checks: Range<usize>,
     },
     LockRows {

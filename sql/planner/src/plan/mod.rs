@@ -49,8 +49,7 @@ pub use constraints::{
     IncomingForeignKey, OutgoingForeignKey, PolicyCheck, TableConstraints, WriteConstraints,
 };
 pub use utility::{
-    BoundCopy, CopyTarget, ExplainOptions, NewCheck, NewColumn, NewRoutine, NewRule, NewTable, NewTrigger,
-    NewView, Utility,
+    BoundCopy, CopyTarget, NewCheck, NewColumn, NewRoutine, NewRule, NewTable, NewTrigger, NewView, Utility,
 };
 pub use variables::Variables;
 
@@ -350,6 +349,7 @@ pub fn plan_view(
         let mut rewriter = Rewriter::new(&mut binder);
         let (query, uses) = (rewriter.view_query(view, &[])?, rewriter.uses);
         let mut planner = Planner::new(binder);
+        planner.find_system_columns(tree::Node::Query(&query))?;
         let plan = planner.view(view, &query)?;
         finish_plan(Lowered { planner, plan, uses }, QueryKind::Select, false)
     })
@@ -370,6 +370,7 @@ pub(crate) fn rewrite_and_lower(
     let mut rewriter = Rewriter::new(&mut binder);
     rewriter.statement(&mut statement)?;
     let (uses, mut planner) = (rewriter.uses, Planner::new(binder));
+    planner.find_system_columns(tree::Node::Statement(&statement))?;
     Ok(Lowered { plan: planner.statement(&statement)?, planner, uses })
 }
 
@@ -492,10 +493,10 @@ fn finish_plan(
 /// Returns true if a plan with this root operator produces rows for the client.
 pub fn returns_rows(op: &Op) -> bool {
     match op {
-        Op::Insert { returning, .. } | Op::Update { returning, .. } | Op::Delete { returning, .. } => {
-            returning.is_some()
-        }
-        Op::Merge { .. } => false,
+        Op::Insert { returning, .. }
+        | Op::Update { returning, .. }
+        | Op::Delete { returning, .. }
+        | Op::Merge { returning, .. } => returning.is_some(),
         Op::With { input, .. } => returns_rows(&input.op),
         _ => true,
     }

@@ -12,6 +12,7 @@ use cairn_sql_catalog::inheritance_tree::InheritanceTree;
 use cairn_sql_catalog::rowenc::bucket::BucketRule;
 use cairn_sql_catalog::rowenc::inverted::SearchStrategy;
 use cairn_sql_expr::func::Comparison;
+use cairn_sql_expr::func::index_support::IndexSupport;
 use cairn_sql_expr::{ResolvedRoutine, Scalar};
 use cairn_sql_parser::ast::{Frame, LockWait, RowLock};
 use cairn_sql_types::Type;
@@ -122,6 +123,8 @@ pub enum Pattern {
     Regex,
     /// `^@`
     Prefix,
+    /// An operator that names the keys to visit itself.
+    Supported(&'static IndexSupport),
 }
 
 /// Kind of a join.
@@ -187,9 +190,9 @@ impl WindowCall {
 /// A WHEN clause of MERGE. Its expressions are over the input row.
 #[derive(Clone, Debug)]
 pub struct MergeClause {
-    /// True for WHEN MATCHED, false for WHEN NOT MATCHED.
-    pub matched: bool,
-    /// The AND condition.
+    /// Whether it applies to the rows that have a target row, or to the others.
+    pub has_target: bool,
+    /// The AND condition, and the test for a source row if some rows lack one.
     pub condition: Option<Scalar>,
     pub action: MergeAction,
 }
@@ -579,6 +582,9 @@ pub enum Op {
         input: Box<Node>,
         /// The WHEN clauses, in order.
         clauses: Vec<MergeClause>,
+        /// Columns of the input row. If set, the operator returns for each change the new row, its
+        /// table's OID (NULL after a deletion), the command's name, and these columns.
+        returning: Option<Vec<Scalar>>,
         /// As for `Update`.
         checks: Range<usize>,
     },

@@ -131,7 +131,7 @@ pub enum Utility {
     Reset(Option<String>),
     Explain {
         plan: PlannedStatement,
-        options: ExplainOptions,
+        options: ast::ExplainOptions,
     },
     Analyze(ast::Analyze),
     Vacuum(ast::Vacuum),
@@ -208,19 +208,6 @@ pub struct NewRule {
     pub uses: Vec<(Oid, u64)>,
 }
 
-/// Options of EXPLAIN.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub struct ExplainOptions {
-    pub analyze: bool,
-    pub verbose: bool,
-    pub costs: bool,
-    pub timing: bool,
-    pub summary: bool,
-    /// The FORMAT option, or `None` for TEXT.
-    pub document: Option<ast::ExplainFormat>,
-}
-
 /// A table to create.
 #[derive(Clone, Debug, Default)]
 pub struct NewTable {
@@ -238,6 +225,8 @@ pub struct NewTable {
     /// PRIMARY KEY and UNIQUE constraints, including column constraints. At most one is a primary
     /// key.
     pub keys: Vec<KeyConstraint>,
+    /// How many of `keys`, at its end, come from LIKE clauses.
+    pub copied_keys: usize,
     /// CHECK constraints, including column constraints.
     pub checks: Vec<NewCheck>,
     /// Foreign keys, including column constraints.
@@ -294,9 +283,9 @@ pub struct NewColumn {
     pub name: String,
     pub ty: Type,
     /// NOT NULL, explicit or implied by SERIAL or PRIMARY KEY.
-    pub not_null: bool,
-    /// The name of the NOT NULL constraint, if one was given.
-    pub not_null_name: Option<String>,
+    pub not_null: Option<ast::NotNull>,
+    /// The name of a parent's NOT NULL constraint that the column inherits.
+    pub inherited_not_null: Option<String>,
     /// The default, as stored text.
     pub default: Option<String>,
     /// For SERIAL and identity columns: the options of the sequence to create. It is owned by the
@@ -305,7 +294,7 @@ pub struct NewColumn {
     pub sequence: Option<ast::SequenceOptions>,
     /// GENERATED … AS IDENTITY.
     pub identity: Option<Identity>,
-    /// GENERATED ALWAYS AS (…) STORED.
+    /// GENERATED ALWAYS AS (…).
     pub generated: Option<RowExpression>,
     /// Whether the column is inherited, and from how many parents.
     pub inherited: Inherited,
@@ -317,8 +306,8 @@ impl NewColumn {
         NewColumn {
             name,
             ty,
-            not_null: false,
-            not_null_name: None,
+            not_null: None,
+            inherited_not_null: None,
             default: None,
             sequence: None,
             identity: None,

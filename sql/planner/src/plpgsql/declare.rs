@@ -6,6 +6,7 @@ use cairn_sql_types::{Result, SqlError, SqlState, TypeKind};
 
 use super::parse::Compiler;
 use super::{BoundCursor, Slot, Step};
+use crate::bind::expr::polymorphic::array_of;
 
 impl Compiler<'_, '_, '_> {
     /// Compiles the declarations up to BEGIN.
@@ -155,6 +156,21 @@ impl Compiler<'_, '_, '_> {
             let ty = binder.resolve_type(&named).map_err(|error| self.relocate_error(error, text))?;
             return Ok(Slot { fields: binder.fields_of_type(ty), ..Slot::new(name, ty) });
         };
+        let (of, suffix) = of.split_at(of.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(of.len()));
+        let slot = self.copied_type(name, path, of, position)?;
+        if suffix.is_empty() {
+            return Ok(slot);
+        }
+        // The suffix is valid if it turns any other type name into that of an array.
+        if !parse_type_name(&format!("text{suffix}")).is_ok_and(|named| named.array) {
+            return Err(self.reader.unexpected());
+        }
+        // Prefer the type that keeps the modifier.
+        Ok(Slot::new(name, slot.ty.array().map_or_else(|| array_of(slot.ty, position), Ok)?))
+    }
+
+    /// Returns a variable of the type `path%of`.
+    fn copied_type(&mut self, name: &str, path: &str, of: &str, position: usize) -> Result<Slot> {
         let mut reader = super::reader::TokenReader::new(path)?;
         let parts = reader.path()?;
         if of == "type" {

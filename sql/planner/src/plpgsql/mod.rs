@@ -288,6 +288,7 @@ pub enum FetchDirection {
 #[allow(missing_docs)]
 pub enum Diagnostic {
     RowCount,
+    RoutineOid,
     Context,
     State,
     Column,
@@ -589,6 +590,8 @@ pub fn trigger_variables(table: Option<&TableDesc>) -> Vec<Slot> {
         name("tg_table_schema"),
         Slot::new("tg_nargs", TypeKind::Int4),
         Slot::new("tg_argv", TypeKind::TextArray),
+        Slot::new("new.xmin", TypeKind::Xid),
+        Slot::new("old.xmin", TypeKind::Xid),
     ]
 }
 
@@ -692,7 +695,7 @@ impl Fragment {
         let what = match (self.is_statement, &self.assignment) {
             (true, _) => "SQL statement",
             (_, Some(_)) => "PL/pgSQL assignment",
-            _ => "SQL expression",
+            _ => "PL/pgSQL expression",
         };
         error.context(format!("{what} \"{whole}\""))
     }

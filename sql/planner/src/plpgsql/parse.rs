@@ -1259,6 +1259,7 @@ const STATEMENTS: &[(&str, &str)] = &[
 /// The items of GET DIAGNOSTICS, and whether each requires STACKED.
 const DIAGNOSTICS: &[(&str, Diagnostic, bool)] = &[
     ("row_count", Diagnostic::RowCount, false),
+    ("pg_routine_oid", Diagnostic::RoutineOid, false),
     ("pg_context", Diagnostic::Context, false),
     ("pg_exception_context", Diagnostic::Context, true),
     ("returned_sqlstate", Diagnostic::State, true),

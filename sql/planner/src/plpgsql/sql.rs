@@ -84,7 +84,7 @@ fn compile_statements(
     if has_result && !has_rows {
         let message = "return type mismatch in function declared to return ";
         let shown = context.binder.display_type(context.result.expect("the function has a result type"));
-        let detail = "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.";
+        let detail = "Function's final statement must be SELECT or INSERT/UPDATE/DELETE/MERGE RETURNING.";
         return Err(SqlError::new(SqlState(*b"42P13"), format!("{message}{shown}")).detail(detail));
     }
     code.steps.push(Step::End);
@@ -125,6 +125,7 @@ fn returns_rows(statement: &Statement) -> bool {
         Statement::Insert(insert) => !insert.returning.is_empty(),
         Statement::Update(update) => !update.returning.is_empty(),
         Statement::Delete(delete) => !delete.returning.is_empty(),
+        Statement::Merge(merge) => !merge.returning.is_empty(),
         _ => false,
     }
 }

@@ -172,6 +172,12 @@ impl<'a> Printer<'a> {
                 self.push(")");
                 return true;
             }
+            ("timezone", [time]) => {
+                self.push("(");
+                self.syntax_operand(time);
+                self.push(" AT LOCAL)");
+                return true;
+            }
             ("timezone", [zone, time]) => {
                 self.push("(");
                 self.syntax_operand(time);

@@ -21,9 +21,7 @@ impl Binder<'_> {
         let columns: Vec<String> =
             view.columns.iter().filter(|column| !column.hidden).map(|column| column.name.clone()).collect();
         let mut printer = Printer::new(self, layout);
-        // In PostgreSQL, a view is a rule, whose range table also contains OLD and NEW.
-        printer.declare_rule_rows(&[]);
-        printer.query(&query, Some(&columns), true);
+        printer.view_query(&query, &columns);
         Ok(printer.out + ";")
     }
 

@@ -143,6 +143,7 @@ impl<'a> Printer<'a> {
             Form::Call(_) if let Some(symbol) = self.operator_of(expr) => self.apply_operator(&symbol, args),
             Form::Call(call) | Form::SetFunction(call) | Form::Aggregate { call, .. } | Form::Window { call, .. } => self.call(call, expr),
             Form::Grouping(_) => self.form("GROUPING", args),
+            Form::MergeAction => self.push("MERGE_ACTION()"),
             Form::Named(name, _) => {
                 self.out += &format!("{} => ", quote_identifier(name));
                 self.expr(&args[0]);

@@ -63,8 +63,11 @@ struct Printer<'a> {
     ctes: Vec<&'a Cte>,
     /// The windows of the current SELECT.
     windows: &'a [Window],
-    /// The row whose columns are printed without its name, outside of any query.
+    /// The row whose columns are printed without its name. Subqueries qualify all columns.
     unqualified: Option<Id>,
+    /// Names of output columns that differ from the column of `unqualified` with the same name. A
+    /// sort key must qualify such a column.
+    shadowing: Vec<String>,
     /// True for the constraint of a domain, whose only column is the keyword VALUE.
     is_domain_check: bool,
     /// The routine whose argument names replace `$n`.
@@ -85,6 +88,7 @@ impl<'a> Printer<'a> {
             ctes: Vec::new(),
             windows: &[],
             unqualified: None,
+            shadowing: Vec::new(),
             is_domain_check: false,
             routine: None,
             is_one_line: false,

@@ -1,7 +1,8 @@
 //! Prints queries: SELECT, VALUES, set operations and their clauses.
 
 use cairn_sql_catalog::tree::{
-    Body, CallStyle, Column, Constant, Cte, Cycle, Expr, Form, GroupItem, Query, Search, Select, SetLink,
+    Body, CallStyle, Column, Constant, Cte, Cycle, Expr, Form, FromItem, GroupItem, Query, Search, Select,
+    SetLink,
 };
 use cairn_sql_parser::ast::{LockWait, SetOperator};
 use cairn_sql_types::keyword::quote_identifier;
@@ -16,37 +17,62 @@ impl<'a> Printer<'a> {
     /// names matter.
     pub(super) fn query(&mut self, query: &'a Query, names: Option<&[String]>, visible: bool) {
         self.in_scope(|printer| {
-            let select = query.select();
-            printer.ctes.extend(&query.with);
-            printer.assign_names(select.map_or(&[], |select| &select.from));
-            printer.with(&query.with);
-            match &query.body {
-                Body::Select(select) => printer.select(select, &query.columns, names, visible),
-                Body::Values(rows) => printer.values_body(rows, names),
-                Body::Set(first, links) => printer.set_operation(first, links, names, visible),
-                Body::Nested(inner) => {
-                    printer.parenthesized(query.has_clauses(), |printer| printer.query(inner, names, visible))
-                }
+            printer.declare_names(query);
+            printer.clauses(query, names, visible);
+        });
+    }
+
+    /// Prints the query of a view. If it has a single FROM item, that item's columns are not
+    /// qualified.
+    pub(super) fn view_query(&mut self, query: &'a Query, names: &[String]) {
+        self.declare_names(query);
+        if let Some(select) = query.select()
+            && let [FromItem::Relation(relation)] = select.from.as_slice()
+        {
+            self.unqualified = Some(relation.id);
+            let is_other = |(item, name): &(&Expr, &String)| {
+                self.column_name(item).is_none_or(|(_, own)| own != name.as_str())
+            };
+            self.shadowing =
+                select.items.iter().zip(names).filter(is_other).map(|(_, name)| name.clone()).collect();
+        }
+        self.clauses(query, Some(names), true);
+    }
+
+    fn declare_names(&mut self, query: &'a Query) {
+        self.ctes.extend(&query.with);
+        self.assign_names(query.select().map_or(&[], |select| &select.from));
+    }
+
+    fn clauses(&mut self, query: &'a Query, names: Option<&[String]>, visible: bool) {
+        let select = query.select();
+        self.with(&query.with);
+        match &query.body {
+            Body::Select(select) => self.select(select, &query.columns, names, visible),
+            Body::Values(rows) => self.values_body(rows, names),
+            Body::Set(first, links) => self.set_operation(first, links, names, visible),
+            Body::Nested(inner) => {
+                self.parenthesized(query.has_clauses(), |printer| printer.query(inner, names, visible))
             }
-            if !query.order.is_empty() {
-                printer.line(" ORDER BY ", -INDENT_STEP, INDENT_STEP, 1);
-                printer.list(&query.order, ", ", |printer, key| {
-                    printer.sort_key(key, select.map_or(&[], |select| &select.items))
+        }
+        if !query.order.is_empty() {
+            self.line(" ORDER BY ", -INDENT_STEP, INDENT_STEP, 1);
+            self.list(&query.order, ", ", |printer, key| {
+                printer.sort_key(key, select.map_or(&[], |select| &select.items))
+            });
+        }
+        self.limit(query);
+        for clause in &query.locking {
+            for id in &clause.relations {
+                let name = quote_identifier(self.names_of(*id).map_or("", |names| &names.name));
+                self.line(&format!(" {} OF {name}", clause.keywords()), -INDENT_STEP, INDENT_STEP, 0);
+                self.push(match clause.wait {
+                    LockWait::Block => "",
+                    LockWait::NoWait => " NOWAIT",
+                    LockWait::SkipLocked => " SKIP LOCKED",
                 });
             }
-            printer.limit(query);
-            for clause in &query.locking {
-                for id in &clause.relations {
-                    let name = quote_identifier(printer.names_of(*id).map_or("", |names| &names.name));
-                    printer.line(&format!(" {} OF {name}", clause.keywords()), -INDENT_STEP, INDENT_STEP, 0);
-                    printer.push(match clause.wait {
-                        LockWait::Block => "",
-                        LockWait::NoWait => " NOWAIT",
-                        LockWait::SkipLocked => " SKIP LOCKED",
-                    });
-                }
-            }
-        });
+        }
     }
 
     fn limit(&mut self, query: &'a Query) {
@@ -206,7 +232,10 @@ impl<'a> Printer<'a> {
         if !select.group_by.is_empty() {
             self.line(" GROUP BY ", -INDENT_STEP, INDENT_STEP, 1);
             self.push(if select.group_distinct { "DISTINCT " } else { "" });
+            // GROUP BY prefers input columns.
+            let shadowing = std::mem::take(&mut self.shadowing);
             self.list(&select.group_by, ", ", |printer, item| printer.group_item(item, &select.keys, false));
+            self.shadowing = shadowing;
         }
         if let Some(having) = &select.having {
             self.line(" HAVING ", -INDENT_STEP, INDENT_STEP, 0);
@@ -307,7 +336,16 @@ impl<'a> Printer<'a> {
         let is_call = match &key.form {
             // A bare number would be read as the number of an output column.
             Form::Const(_) => return self.constant(key, true),
-            Form::Column(..) | Form::JoinColumn(..) | Form::WholeRow(_) => return self.expr(key),
+            Form::Column(..) | Form::JoinColumn(..) | Form::WholeRow(_) => {
+                let is_shadowed = self
+                    .column_name(key)
+                    .is_some_and(|(_, own)| self.shadowing.iter().any(|name| name == own));
+                let unqualified = self.unqualified;
+                self.unqualified = unqualified.filter(|_| !is_shadowed);
+                self.expr(key);
+                self.unqualified = unqualified;
+                return;
+            }
             form => {
                 form.call()
                     .is_some_and(|call| matches!(call.style, CallStyle::Function | CallStyle::Keywords))

@@ -4,7 +4,7 @@ use cairn_sql_catalog::tree::{
     Action, Assignment, Body, Call, CallStyle, ConflictTarget, Expr, Form, FromItem, Id, Insert, MergeAction,
     MergeClause, Modify, OnConflict, Source, Statement, SubqueryKind,
 };
-use cairn_sql_parser::ast::Overriding;
+use cairn_sql_parser::ast::{MergeMatch, Overriding};
 use cairn_sql_types::Datum;
 use cairn_sql_types::keyword::quote_identifier;
 
@@ -80,9 +80,9 @@ impl<'a> Printer<'a> {
                 self.from(" FROM ", &modify.from);
             }
             Action::Delete => self.from(" USING ", &modify.from),
-            Action::Merge(clauses) => return self.merge(modify, clauses),
+            Action::Merge(clauses) => self.merge(modify, clauses),
         }
-        self.where_clause(modify.filter.as_ref());
+        self.where_clause(modify.filter.as_ref().filter(|_| !matches!(modify.action, Action::Merge(_))));
         if let Some(cursor) = &modify.current_of {
             self.line(" WHERE CURRENT OF ", -INDENT_STEP, INDENT_STEP, 1);
             let argument = |index: usize| Some(self.routine?.definition.inputs().nth(index)?.name.clone());
@@ -216,13 +216,15 @@ impl<'a> Printer<'a> {
         self.from(" USING ", &modify.from);
         self.line(" ON ", -INDENT_STEP, INDENT_STEP, 2);
         modify.filter.iter().for_each(|condition| self.expr_uncast(condition));
+        let has_by_source = clauses.iter().any(|clause| clause.rows == MergeMatch::NotMatchedBySource);
         for clause in clauses {
-            self.line(
-                if clause.matched { " WHEN MATCHED" } else { " WHEN NOT MATCHED" },
-                -INDENT_STEP,
-                INDENT_STEP,
-                2,
-            );
+            self.line(" WHEN ", -INDENT_STEP, INDENT_STEP, 2);
+            self.push(match clause.rows {
+                MergeMatch::Matched => "MATCHED",
+                MergeMatch::NotMatchedBySource => "NOT MATCHED BY SOURCE",
+                MergeMatch::NotMatchedByTarget if has_by_source => "NOT MATCHED BY TARGET",
+                MergeMatch::NotMatchedByTarget => "NOT MATCHED",
+            });
             if let Some(condition) = &clause.condition {
                 self.line(" AND ", -INDENT_STEP, INDENT_STEP, 3);
                 self.expr_uncast(condition);

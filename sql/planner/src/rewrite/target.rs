@@ -19,7 +19,7 @@ use cairn_sql_types::{Datum, Result, TypeKind};
 
 use super::assignments::assignment_lists;
 use super::{Rewriter, substitute, view_role};
-use crate::bind::dml::constraint_index;
+use crate::bind::dml::{cannot_merge, constraint_index};
 use crate::bind::query::set_function::returns_set;
 use crate::bind::{Binder, MAX_OPERATORS};
 
@@ -39,6 +39,18 @@ pub(super) fn event_of(action: &Action) -> Option<RuleEvent> {
     }
 }
 
+/// Returns the commands that an action executes, apart from ON CONFLICT.
+fn commands_of(action: &Action) -> Vec<RuleEvent> {
+    let Action::Merge(clauses) = action else { return event_of(action).into_iter().collect() };
+    let commands = clauses.iter().filter_map(|clause| match clause.action {
+        MergeAction::Insert(_) => Some(RuleEvent::Insert),
+        MergeAction::Update(_) => Some(RuleEvent::Update),
+        MergeAction::Delete => Some(RuleEvent::Delete),
+        MergeAction::Nothing => None,
+    });
+    commands.collect()
+}
+
 /// Returns the words for a command in messages about views, as in "insert into" and "inserting
 /// into".
 fn phrases(event: RuleEvent) -> (&'static str, &'static str) {
@@ -49,11 +61,20 @@ fn phrases(event: RuleEvent) -> (&'static str, &'static str) {
     }
 }
 
-fn not_updatable(event: RuleEvent, view: &TableDesc, reason: &str) -> SqlError {
+/// Builds the error for a view on which `action` cannot execute the command `event`.
+fn not_updatable(action: &Action, event: RuleEvent, view: &TableDesc, reason: &str) -> SqlError {
     let ((verb, doing), event) = (phrases(event), event.keyword());
-    SqlError::new(SqlState::OBJECT_NOT_IN_STATE, format!("cannot {verb} view \"{}\"", view.name)).detail(reason).hint(format!(
-        "To enable {doing} the view, provide an INSTEAD OF {event} trigger or an unconditional ON {event} DO INSTEAD rule."
-    ))
+    let hint = match action {
+        Action::Merge(_) => {
+            format!("To enable {doing} the view using MERGE, provide an INSTEAD OF {event} trigger.")
+        }
+        _ => format!(
+            "To enable {doing} the view, provide an INSTEAD OF {event} trigger or an unconditional ON {event} DO INSTEAD rule."
+        ),
+    };
+    SqlError::new(SqlState::OBJECT_NOT_IN_STATE, format!("cannot {verb} view \"{}\"", view.name))
+        .detail(reason)
+        .hint(hint)
 }
 
 /// Returns the SELECT of an automatically updatable view and its base relation, or the reason why
@@ -159,43 +180,42 @@ impl Rewriter<'_, '_> {
             checks: Vec::new(),
         });
         self.require_write_privileges(&mut modify, &table);
-        let Some(event) = event_of(&modify.action) else {
-            if table.is_view() || !table.rules.is_empty() {
-                let detail = if table.is_view() {
-                    "This operation is not supported for views."
-                } else {
-                    "MERGE is not supported for relations with rules."
-                };
-                let message = format!("cannot execute MERGE on relation \"{}\"", table.name);
-                return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).detail(detail));
-            }
-            self.apply_defaults(&mut modify, &table, true)?;
-            return self.finish_target(modify, table, reads);
-        };
         let is_replica = self.binder.settings.is_replica;
-        let has_trigger = table.triggers.iter().any(|trigger| {
-            let is_for = match event {
-                RuleEvent::Insert => trigger.on_insert,
-                RuleEvent::Update => trigger.on_update,
-                _ => trigger.on_delete,
-            };
-            is_for && trigger.timing == TriggerTiming::InsteadOf && trigger.enabled.fires(is_replica)
-        });
-        let is_final = !table.is_view() || has_trigger;
-        self.apply_defaults(&mut modify, &table, is_final)?;
-        let rules: Vec<_> = table.rules.iter().filter(|rule| rule.event == event && !is_replica).collect();
+        let has_trigger = |event: &RuleEvent| {
+            table.triggers.iter().any(|trigger| {
+                let is_for = match event {
+                    RuleEvent::Insert => trigger.on_insert,
+                    RuleEvent::Update => trigger.on_update,
+                    _ => trigger.on_delete,
+                };
+                is_for && trigger.timing == TriggerTiming::InsteadOf && trigger.enabled.fires(is_replica)
+            })
+        };
+        let (triggered, others): (Vec<_>, Vec<_>) =
+            commands_of(&modify.action).into_iter().partition(has_trigger);
+        // The first command that needs the view to be automatically updatable.
+        let automatic = others.first().copied().filter(|_| table.is_view());
+        let own_event = event_of(&modify.action);
+        if own_event.is_none() && !table.rules.is_empty() {
+            return Err(cannot_merge(&table, "MERGE is not supported for relations with rules."));
+        }
+        self.apply_defaults(&mut modify, &table, automatic.is_none())?;
+        let rules: Vec<_> =
+            table.rules.iter().filter(|rule| Some(rule.event) == own_event && !is_replica).collect();
         self.apply_rules(modify, &table, &rules, reads, |rewriter, modify| {
-            if is_final {
-                return rewriter.finish_target(modify, table.clone(), reads);
-            }
+            let Some(event) = automatic else { return rewriter.finish_target(modify, table.clone(), reads) };
             if rules.iter().any(|rule| rule.is_instead) {
-                return Err(not_updatable(
-                    event,
-                    &table,
-                    "Views with conditional DO INSTEAD rules are not automatically updatable.",
-                ));
+                let reason = "Views with conditional DO INSTEAD rules are not automatically updatable.";
+                return Err(not_updatable(&modify.action, event, &table, reason));
             }
-            rewriter.descend(modify, &table, event, reads)
+            let rewritten = rewriter.descend(modify, &table, event, reads)?;
+            if !triggered.is_empty() {
+                let message = format!("cannot merge into view \"{}\"", table.name);
+                return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
+                    .detail("MERGE is not supported for views with INSTEAD OF triggers for some actions but not all.")
+                    .hint("To enable merging into the view, either provide a full set of INSTEAD OF triggers or drop the existing INSTEAD OF triggers."));
+            }
+            Ok(rewritten)
         })
     }
 
@@ -257,19 +277,19 @@ impl Rewriter<'_, '_> {
         }
         let (query, depth) = self.load_view(view)?;
         let (select, base) = as_simple_view(self.binder.catalog, &query)
-            .map_err(|reason| not_updatable(event, view, reason))?;
+            .map_err(|reason| not_updatable(&modify.action, event, view, reason))?;
         let (mut items, mut filter) = (select.items.clone(), select.filter.clone());
-        if event != RuleEvent::Delete && items.iter().all(|item| base_column(item).is_err()) {
-            return Err(not_updatable(event, view, NO_UPDATABLE_COLUMNS));
+        let writes_rows = commands_of(&modify.action).iter().any(|command| *command != RuleEvent::Delete);
+        if writes_rows && items.iter().all(|item| base_column(item).is_err()) {
+            return Err(not_updatable(&modify.action, event, view, NO_UPDATABLE_COLUMNS));
         }
+        let verb = if matches!(modify.action, Action::Merge(_)) { "merge into" } else { phrases(event).0 };
         for one in assignment_lists(&mut modify.action).into_iter().flat_map(|list| list.assignments) {
             let index = one.attnum() as usize - 1;
             base_column(&items[index]).map_err(|reason| {
                 let message = format!(
-                    "cannot {} column \"{}\" of view \"{}\"",
-                    phrases(event).0,
-                    view.columns[index].name,
-                    view.name
+                    "cannot {verb} column \"{}\" of view \"{}\"",
+                    view.columns[index].name, view.name
                 );
                 SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).detail(reason)
             })?;
@@ -322,9 +342,8 @@ impl Rewriter<'_, '_> {
             filter.map(|filter| over(&filter, id)),
             target.filters.first().is_some_and(|outer| outer.cascades),
         );
-        if let Some(condition) = condition
-            .clone()
-            .filter(|_| event != RuleEvent::Delete && (inherits_check || desc.check().is_some()))
+        if let Some(condition) =
+            condition.clone().filter(|_| writes_rows && (inherits_check || desc.check().is_some()))
         {
             target.checks.insert(
                 0,
@@ -359,13 +378,16 @@ impl Rewriter<'_, '_> {
             Action::Insert(..) => with_select(PolicyEvent::Insert, Insert).collect(),
             Action::Update(_) => with_select(PolicyEvent::Update, Update).collect(),
             Action::Delete => Vec::new(),
-            Action::Merge(_) => vec![
+            Action::Merge(_) => [
                 (PolicyEvent::MergeUpdate, Update),
                 (PolicyEvent::Update, Update),
                 (PolicyEvent::Update, Select),
                 (PolicyEvent::MergeDelete, Delete),
                 (PolicyEvent::Insert, Insert),
-            ],
+            ]
+            .into_iter()
+            .chain((reads && !modify.returning.is_empty()).then_some((PolicyEvent::Insert, Select)))
+            .collect(),
         };
         if !matches!(modify.action, Action::Insert(..)) {
             self.expand(&mut modify.relation, &scan_commands(&modify.action, reads), &[])?;

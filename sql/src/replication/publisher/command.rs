@@ -5,14 +5,15 @@
 
 use cairn_sql_types::text::{parse_bool, truncate_name};
 
+use super::slot::NewSlot;
 use crate::replication::pgoutput::Lsn;
 use crate::{Result, SqlError, SqlState};
 
 pub enum Command {
     IdentifySystem,
-    CreateSlot { name: String, plugin: String, is_temporary: bool, snapshot: SnapshotAction },
+    CreateSlot { slot: NewSlot, snapshot: SnapshotAction },
     DropSlot { name: String, waits: bool },
-    Start { slot: String, lsn: Lsn, options: OutputOptions },
+    Start { slot: String, lsn: Lsn, options: Vec<(String, String)> },
 }
 
 /// What CREATE_REPLICATION_SLOT does with the snapshot at which the slot starts.
@@ -21,13 +22,6 @@ pub enum SnapshotAction {
     Export,
     Use,
     Nothing,
-}
-
-/// The options of `pgoutput` that affect the output.
-#[derive(Default)]
-pub struct OutputOptions {
-    pub publications: Vec<String>,
-    pub is_binary: bool,
 }
 
 /// Parses a query string. Returns `None` if it is not a replication command, and so is SQL.
@@ -47,6 +41,11 @@ pub fn parse(text: &str) -> Result<Option<Command>> {
     };
     scanner.eat(';');
     scanner.expect_end().map(|()| Some(command))
+}
+
+/// Parses a list of identifiers with commas.
+pub fn parse_names(text: &str) -> Result<Vec<String>> {
+    Scanner(text).names()
 }
 
 /// The unread part of a command.
@@ -69,15 +68,15 @@ impl<'a> Scanner<'a> {
             };
             options.push((option.to_owned(), value.to_owned()));
         }
-        let mut snapshot = SnapshotAction::Export;
+        let (mut snapshot, mut failover) = (SnapshotAction::Export, false);
         for (option, value) in &options {
             match (option.as_str(), value.as_str(), parse_bool(value)) {
                 ("snapshot", "export", _) => snapshot = SnapshotAction::Export,
                 ("snapshot", "use", _) => snapshot = SnapshotAction::Use,
                 ("snapshot", "nothing", _) => snapshot = SnapshotAction::Nothing,
                 ("two_phase", _, Some(true)) => return Err(two_phase_unsupported()),
-                // Every slot survives a failover.
-                ("two_phase" | "failover", _, Some(_)) => {}
+                ("two_phase", _, Some(false)) => {}
+                ("failover", _, Some(is_on)) => failover = is_on,
                 _ => {
                     return Err(invalid(format!(
                         "unrecognized CREATE_REPLICATION_SLOT option: {option} '{value}'"
@@ -85,34 +84,14 @@ impl<'a> Scanner<'a> {
                 }
             }
         }
-        Ok(Command::CreateSlot { name, plugin, is_temporary, snapshot })
+        Ok(Command::CreateSlot { slot: NewSlot { name, plugin, is_temporary, failover }, snapshot })
     }
 
     fn start_replication(&mut self) -> Result<Command> {
         let slot = if self.eat_word("SLOT") { self.name()? } else { String::new() };
         self.expect_logical()?;
         let lsn = self.word().parse::<Lsn>().map_err(|_| syntax_error())?;
-        let (mut options, mut has_version) = (OutputOptions::default(), false);
-        for (option, value) in &self.options()? {
-            match (option.as_str(), value.as_str(), parse_bool(value)) {
-                // Later versions only add messages for transactions that have not committed.
-                ("proto_version", "1" | "2" | "3" | "4", _) => has_version = true,
-                ("publication_names", names, _) => options.publications = Scanner(names).names()?,
-                ("binary", _, Some(is_binary)) => options.is_binary = is_binary,
-                ("two_phase", _, Some(true)) => return Err(two_phase_unsupported()),
-                ("origin", "none", _) => return Err(SqlError::unsupported("filtering changes by origin")),
-                // These permit messages that the publisher need not send.
-                ("messages" | "streaming" | "two_phase", _, Some(_))
-                | ("streaming", "parallel", _)
-                | ("origin", "any", _) => {}
-                _ => return Err(invalid(format!("unrecognized pgoutput option: {option} '{value}'"))),
-            }
-        }
-        if !has_version || options.publications.is_empty() {
-            let missing = if has_version { "publication_names" } else { "proto_version" };
-            return Err(invalid(format!("{missing} parameter missing")));
-        }
-        Ok(Command::Start { slot, lsn, options })
+        Ok(Command::Start { slot, lsn, options: self.options()? })
     }
 
     fn expect_logical(&mut self) -> Result<()> {

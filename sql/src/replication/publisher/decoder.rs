@@ -1,127 +1,156 @@
-//! Polls the change feed, and turns each interval of time into whole transactions.
+//! Turns the change logs of an interval of time into whole transactions.
+//!
+//! The records of a log are output in their order (invariant `publish-in-write-order`), each with
+//! the definitions that its transaction saw at that point.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
-use cairn_kv::changes::ChangeQuery;
 use cairn_kv::{Timestamp, boxed};
-use cairn_sql_catalog::rowenc::bucket::IndexStorage;
-use cairn_sql_catalog::rowenc::large_value::is_chunk_key;
-use cairn_sql_types::Oid;
-use cairn_txn::unless_canceled;
-use tokio::sync::mpsc;
+use cairn_sql_catalog::Catalog;
+use cairn_sql_catalog::change_log::{LogRecordKind, LoggedMessage, LoggedRow, LoggedTruncate, decode_row};
+use cairn_sql_catalog::replication_slot::{change_lsn, commit_lsn, end_lsn};
+use cairn_sql_exec::MemoryAccount;
+use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
+use cairn_sql_types::{Oid, TextContext};
+use cairn_txn::CancelToken;
 
 use super::catalog::CatalogHistory;
-use super::stream::{Event, StreamContext};
-use super::table::decode_row;
-use super::transactions::{ChangeSet, TransactionWriter};
+use super::event::{Event, EventKind, Transaction};
+use super::transactions::{CommittedRecord, CommittedRecords};
 use crate::Result;
-use crate::backup::archive::take_change;
-use crate::jobs::env;
+use crate::session::SqlNode;
 
-const POLL_INTERVAL_MICROS: u64 = 100_000;
+/// Transaction ids below this one have special meanings in PostgreSQL.
+const FIRST_NORMAL_XID: u32 = 3;
 
-/// The longest interval. A consumer that is far behind costs one scan of the published tables per
-/// interval, and temporary files for the changes of one interval.
-const MAX_INTERVAL_MICROS: u64 = 600_000_000;
+/// The tables whose changes a decoder outputs.
+#[derive(Clone)]
+pub enum TableSelection {
+    /// Those of these publications, with their actions, column lists and row filters.
+    Publications(Vec<String>),
+    /// Every permanent table of the database.
+    All,
+}
 
-/// Maximum number of key spans that are read for the tables that were published before an interval.
-const MAX_SPANS: usize = 8;
+/// What a decoder takes from its session.
+pub struct DecoderOptions {
+    pub node: Arc<SqlNode>,
+    pub database: Oid,
+    pub tables: TableSelection,
+    /// Whether to output the results of `pg_logical_emit_message`.
+    pub wants_messages: bool,
+    /// Returns the session's output formats, with the names and types of a past catalog.
+    pub text_context: Arc<dyn Fn(Arc<Catalog>) -> TextContext + Send + Sync>,
+    /// The limits for the sort of an interval.
+    pub memory: MemoryAccount,
+    /// Ends all waits with an error.
+    pub stop: CancelToken,
+}
 
-/// Sends the transactions that committed after `after`, until an error or the end of the stream.
-#[boxed]
-pub async fn run(cx: Arc<StreamContext>, after: Timestamp, sender: mpsc::Sender<Result<Vec<Event>>>) {
-    if let Err(error) = decode(&cx, after, TransactionWriter::new(sender.clone())).await {
-        // The stream may have ended.
-        let _ = sender.send(Err(error)).await;
+/// Decodes one interval after another. It must not be used again after an error.
+pub struct Decoder {
+    options: Arc<DecoderOptions>,
+    catalog: CatalogHistory,
+    /// The end of the current interval.
+    upto: Timestamp,
+    /// The records of that interval that have not been decoded.
+    records: Option<CommittedRecords>,
+    /// The transaction whose Begin has been queued, but not its Commit.
+    open: Option<Transaction>,
+    queued: VecDeque<Event>,
+}
+
+impl Decoder {
+    /// Creates a decoder for the commits after `after`, which a slot must protect. Fails with 55000
+    /// if the selected tables were not logged at that time.
+    #[boxed]
+    pub async fn open(options: DecoderOptions, after: Timestamp) -> Result<Decoder> {
+        let options = Arc::new(options);
+        let catalog = CatalogHistory::open(options.clone(), after).await?;
+        Ok(Decoder { options, catalog, upto: after, records: None, open: None, queued: VecDeque::new() })
+    }
+
+    /// Reads the next interval, after [`Decoder::next`] has returned `None`. `upto` must be the
+    /// last timestamp of a microsecond, and not ahead of this node's clock.
+    ///
+    /// Fails with 42704 if one of the publications does not exist.
+    #[boxed]
+    pub async fn read_until(&mut self, upto: Timestamp) -> Result<()> {
+        assert!(self.records.is_none() && self.queued.is_empty(), "the previous interval has been output");
+        let after = self.upto;
+        self.upto = upto.max(after);
+        self.catalog.advance(after, upto).await?;
+        self.records = CommittedRecords::read(&self.options, after, upto).await?;
+        Ok(())
+    }
+
+    /// Returns the next event of the interval, or `None` at its end.
+    pub async fn next(&mut self) -> Result<Option<Event>> {
+        while self.queued.is_empty()
+            && let Some(records) = &mut self.records
+        {
+            match records.next().await? {
+                Some(record) => self.queue_events(record)?,
+                None => self.records = None,
+            }
+        }
+        Ok(self.queued.pop_front())
+    }
+
+    fn queue_events(&mut self, record: CommittedRecord) -> Result<()> {
+        let CommittedRecord { ts, starts_log, is_transactional, following, kind } = record;
+        if starts_log {
+            self.catalog.begin_transaction(ts);
+        }
+        if let Some(kind) = self.decode(kind, is_transactional)? {
+            // Confirming a message must not confirm the transactions of the same microsecond.
+            let lsn = if is_transactional || following > 0 { change_lsn(ts, following) } else { end_lsn(ts) };
+            if is_transactional && self.open.is_none() {
+                let transaction = *self.open.insert(transaction_at(ts));
+                self.queued.push_back(Event { lsn, kind: EventKind::Begin(transaction) });
+            }
+            self.queued.push_back(Event { lsn, kind });
+        }
+        if let Some(transaction) = self.open.take_if(|_| following == 0) {
+            self.queued.push_back(Event { lsn: transaction.end_lsn, kind: EventKind::Commit(transaction) });
+        }
+        Ok(())
+    }
+
+    /// Returns the event for a record, unless the consumer does not get it.
+    fn decode(&mut self, record: LogRecordKind, is_transactional: bool) -> Result<Option<EventKind>> {
+        Ok(match record {
+            LogRecordKind::Row(LoggedRow { table, old, new }) => {
+                let Some(table) = self.catalog.table(table)? else { return Ok(None) };
+                let decode = |row: Option<Vec<u8>>| row.map(|row| decode_row(&table.desc, &row)).transpose();
+                let change = table.published_change(decode(old)?, decode(new)?)?;
+                change.map(|change| EventKind::Row { table, text: self.catalog.text(), change })
+            }
+            LogRecordKind::Truncate(LoggedTruncate { tables: ids, cascade, restart_identity }) => {
+                let mut tables = Vec::new();
+                for id in ids {
+                    tables.extend(self.catalog.table(id)?.filter(|table| table.publishes_truncate()));
+                }
+                (!tables.is_empty()).then_some(EventKind::Truncate { tables, cascade, restart_identity })
+            }
+            LogRecordKind::Message(LoggedMessage { prefix, content }) => {
+                let message = EventKind::Message { is_transactional, prefix, content: content.into() };
+                self.options.wants_messages.then_some(message)
+            }
+            LogRecordKind::Descriptor(change) => {
+                self.catalog.apply_uncommitted(&change)?;
+                None
+            }
+        })
     }
 }
 
-async fn decode(cx: &StreamContext, mut after: Timestamp, mut writer: TransactionWriter) -> Result<()> {
-    let mut upto = next_interval_end(cx, after).await?;
-    let mut history = CatalogHistory::open(cx, after).await?;
-    loop {
-        let mut changes = ChangeSet::new(cx);
-        let reloads = history.advance(after, upto).await?;
-        // A new index has its own query. The feed lacks its loaded rows, so the old values must be
-        // read at the commit that published them.
-        for (start, indexes) in history.indexes_by_start() {
-            let (bucketed, plain): (Vec<Oid>, Vec<Oid>) =
-                indexes.iter().partition(|index| history.is_bucketed(**index));
-            // One query covers all buckets.
-            for span in
-                split_at_gaps(&plain).into_iter().chain([&bucketed[..]]).filter(|span| !span.is_empty())
-            {
-                read_rows(cx, &history, span, (start, upto), &mut changes).await?;
-            }
-        }
-        for reload in reloads {
-            reload.read(cx, &mut changes).await?;
-        }
-        writer.write(changes, upto).await?;
-        (after, upto) = (upto, next_interval_end(cx, upto).await?);
+fn transaction_at(ts: Timestamp) -> Transaction {
+    Transaction {
+        xid: (ts.micros() as u32).max(FIRST_NORMAL_XID),
+        commit_lsn: commit_lsn(ts),
+        end_lsn: end_lsn(ts),
+        commit_time: ts.micros() as i64 - EPOCH_UNIX_MICROS,
     }
-}
-
-/// Waits until the next poll is due. The result is the last timestamp of a microsecond.
-async fn next_interval_end(cx: &StreamContext, after: Timestamp) -> Result<Timestamp> {
-    let mut min_micros = POLL_INTERVAL_MICROS;
-    loop {
-        let available =
-            cx.node.db().next_resolved_timestamp().await?.micros().saturating_sub(after.micros() + 1);
-        if available >= min_micros {
-            return Ok(after.add_micros(available.min(MAX_INTERVAL_MICROS)));
-        }
-        let pause = Duration::from_micros(POLL_INTERVAL_MICROS - available);
-        unless_canceled(&cx.stop, env(&cx.node).runtime.sleep(pause)).await?;
-        min_micros = 1;
-    }
-}
-
-/// Splits ascending indexes at the widest gaps. Each part costs a request per poll, and includes
-/// the changes of all unpublished indexes within it.
-fn split_at_gaps(indexes: &[Oid]) -> Vec<&[Oid]> {
-    let mut cuts: Vec<usize> = (1..indexes.len()).collect();
-    cuts.sort_by_key(|cut| std::cmp::Reverse(indexes[*cut] - indexes[cut - 1]));
-    cuts.truncate(MAX_SPANS - 1);
-    cuts.extend([0, indexes.len()]);
-    cuts.sort_unstable();
-    cuts.windows(2).map(|ends| &indexes[ends[0]..ends[1]]).collect()
-}
-
-async fn read_rows(
-    cx: &StreamContext,
-    history: &CatalogHistory<'_>,
-    indexes: &[Oid],
-    (after, upto): (Timestamp, Timestamp),
-    changes: &mut ChangeSet<'_>,
-) -> Result<()> {
-    let bounds = |id: Oid| IndexStorage { id, is_bucketed: history.is_bucketed(id) }.bounds();
-    let ((start, _), (_, end)) = (bounds(indexes[0]), bounds(indexes[indexes.len() - 1]));
-    let query = ChangeQuery { start, end, after, upto, with_old_values: true, ..ChangeQuery::default() };
-    let mut reader = cx.node.db().read_changes(query);
-    // Each change is followed by the version that it replaced, possibly on the next page.
-    let mut newer: Option<(Timestamp, Option<Bytes>)> = None;
-    while let Some(page) = reader.next_page(&cx.stop).await? {
-        let mut rest = &page[..];
-        while let Some((index, older)) = take_change(&mut rest)? {
-            // A change of a large value also changes its row.
-            if indexes.binary_search(&index).is_err() || is_chunk_key(older.key) {
-                continue;
-            }
-            let next = (older.ts > after).then(|| (older.ts, older.value.map(|value| page.slice_ref(value))));
-            let Some((ts, value)) = std::mem::replace(&mut newer, next) else { continue };
-            let Some(table) = history.table_at(index, ts) else { continue };
-            let (layout, mut old, mut new) = (&table.layout.row, None, None);
-            if let Some(value) = older.value {
-                old = Some(decode_row(cx, layout, older.key, value, ts.prev()).await?);
-            }
-            if let Some(value) = value {
-                new = Some(decode_row(cx, layout, older.key, &value, ts).await?);
-            }
-            changes.add_row(table, history.text_at(ts), ts, old.as_deref(), new.as_deref())?;
-        }
-    }
-    Ok(())
 }

@@ -8,16 +8,18 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cairn_kv::engine::Cf;
 use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::counter::{self, counters};
 use cairn_sql_catalog::replication_slot::{
-    ReplicationSlot, SenderProgress, SlotOwner, end_lsn, timestamp_before,
+    ReplicationSlot, SenderProgress, SlotLag, SlotOwner, end_lsn, timestamp_before,
 };
 use cairn_sql_catalog::rowenc::ids::{HISTORY_PINS, REPLICATION_SLOTS};
 use cairn_sql_catalog::store::system_key;
 use cairn_sql_types::Oid;
 use cairn_txn::{CancelToken, history_pin, unless_canceled};
 
+use super::{log_level, plugin};
 use crate::backup::snapshot::Snapshot;
 use crate::jobs::pin_limits::exceeded_limit;
 use crate::jobs::{env, store};
@@ -37,6 +39,62 @@ pub struct SlotUser {
     pub database: Oid,
 }
 
+/// The arguments for creating a slot.
+pub struct NewSlot {
+    pub name: String,
+    pub plugin: String,
+    pub is_temporary: bool,
+    /// Only shown, because every slot survives a failover.
+    pub failover: bool,
+}
+
+/// The slots that the running statement has moved. A retry discards what the statement did with
+/// their changes, so it must read them again. That fails if the GC threshold has followed.
+#[derive(Clone, Debug, Default)]
+pub struct SlotMoves(Vec<SlotMove>);
+
+#[derive(Clone, Debug)]
+struct SlotMove {
+    slot: u64,
+    /// The start position before the statement.
+    first_lsn: u64,
+    /// The position that the current attempt has reached.
+    current_lsn: u64,
+    /// The highest position of all attempts. The slot has it, unless another session has moved it.
+    stored_lsn: u64,
+}
+
+impl SlotMoves {
+    /// Returns the position from which the statement reads `slot`.
+    pub fn start_lsn(&self, slot: &ReplicationSlot) -> u64 {
+        let own = self.0.iter().find(|own| (own.slot, own.stored_lsn) == (slot.id, slot.confirmed_lsn));
+        own.filter(|own| own.current_lsn < own.stored_lsn).map_or(slot.start_lsn(), |own| own.current_lsn)
+    }
+
+    /// Records that the statement has moved a slot, as it was `seen`, to `lsn`.
+    pub fn record(&mut self, seen: &ReplicationSlot, lsn: u64) {
+        let first_lsn = match self.0.iter().position(|own| own.slot == seen.id).map(|at| self.0.remove(at)) {
+            Some(own) if own.stored_lsn == seen.confirmed_lsn => own.first_lsn,
+            _ => seen.start_lsn(),
+        };
+        let stored_lsn = seen.confirmed_lsn.max(lsn);
+        self.0.push(SlotMove { slot: seen.id, first_lsn, current_lsn: lsn, stored_lsn });
+    }
+
+    /// Returns to the positions of an `earlier` copy, for a retry from there.
+    pub fn rewind(&mut self, earlier: &SlotMoves) {
+        for own in &mut self.0 {
+            let before = earlier.0.iter().find(|before| before.slot == own.slot);
+            own.current_lsn = before.map_or(0, |before| before.current_lsn).max(own.first_lsn);
+        }
+    }
+
+    /// Forgets the moves of the previous statement.
+    pub fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
 /// Returns a position above every acknowledged commit, and below this node's later commits.
 pub async fn current_lsn(node: &SqlNode) -> Result<u64> {
     let lsn = end_lsn(Timestamp(store::retry_conflicts(node, || Snapshot::acquire_timestamp(node)).await?));
@@ -51,23 +109,41 @@ pub async fn list(node: &SqlNode) -> Result<Vec<ReplicationSlot>> {
     Ok(slots)
 }
 
+/// Returns how far each of all `slots` is behind, or `None` for one that keeps no history.
+///
+/// History is not stored in order of time. The bytes are therefore an estimate: the slot's share of
+/// this node's history, if that was written at an even rate.
+pub fn lags(node: &SqlNode, slots: &[ReplicationSlot]) -> Vec<Option<SlotLag>> {
+    let (db, now) = (node.db(), env(node).clock.wall_micros());
+    let age = |slot: &ReplicationSlot| {
+        (slot.restart_lsn() > 0).then(|| now.saturating_sub(timestamp_before(slot.start_lsn()).micros()))
+    };
+    let history_micros =
+        slots.iter().filter_map(age).fold(db.history_retention().as_micros() as u64, u64::max);
+    let history_bytes = db.store().engine().approximate_size(Cf::History, &[], &[]).unwrap_or(0);
+    let lag = |micros: u64| {
+        let share = u128::from(history_bytes) * u128::from(micros) / u128::from(history_micros.max(1));
+        SlotLag { micros, retained_bytes: share as u64 }
+    };
+    slots.iter().map(|slot| age(slot).map(lag)).collect()
+}
+
 /// Creates a slot and returns its position. Its pin protects the snapshot before that position.
-pub async fn create(
-    node: &SqlNode,
-    user: SlotUser,
-    name: &str,
-    plugin: &str,
-    is_temporary: bool,
-) -> Result<u64> {
-    check_name(name)?;
-    if plugin != "pgoutput" {
-        return Err(SqlError::unsupported(format!("output plugin \"{plugin}\"")).hint("Use pgoutput."));
+/// Waits for the open transactions that may have written, until `cancel` is canceled.
+pub async fn create(node: &SqlNode, user: SlotUser, new: &NewSlot, cancel: &CancelToken) -> Result<u64> {
+    let is_temporary = new.is_temporary;
+    check_name(&new.name)?;
+    plugin::check_name(&new.plugin)?;
+    if new.failover && is_temporary {
+        let message = "cannot enable failover for a temporary replication slot";
+        return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
     }
     remove_orphans(node).await?;
     node.db().buffer_changes().await;
     // A pin protects only the snapshots that contain it, so the position is chosen afterwards.
-    let slot = store::retry_conflicts(node, || insert(node, user, name)).await?;
+    let slot = store::retry_conflicts(node, || insert(node, user, new)).await?;
     let started = async {
+        log_level::start_logging(node, user, cancel).await?;
         let lsn = current_lsn(node).await?;
         // This second round carries the clock to every leaseholder. One whose clock is behind could
         // otherwise commit a later transaction below the slot's position.
@@ -86,15 +162,20 @@ pub async fn create(
     started
 }
 
-/// Makes `user` the owner of a slot. Fails with 55006 if another session uses it, and with 55000 if
-/// it has been invalidated or belongs to another database.
-pub async fn acquire(node: &SqlNode, user: SlotUser, name: &str) -> Result<ReplicationSlot> {
+/// Returns the stored row of a slot that `user` can read. Fails with 55006 if another session uses
+/// it, and with 55000 if it has been invalidated or belongs to another database.
+pub async fn find_usable(node: &SqlNode, user: SlotUser, name: &str) -> Result<ReplicationSlot> {
     let slot = find_unused(node, user, name).await?;
+    check_usable(&slot, user.database).map(|()| slot)
+}
+
+/// Makes `user` the owner of a result of [`find_usable`], with the same errors.
+pub async fn acquire(node: &SqlNode, user: SlotUser, slot: &ReplicationSlot) -> Result<ReplicationSlot> {
     let take = |old: ReplicationSlot| {
         check_usable(&old, user.database)?;
         Ok(Some(ReplicationSlot { owner: Some(user.session), sender: None, ..old }))
     };
-    Ok(update(node, &slot, &take).await?.expect("the slot was kept"))
+    Ok(update(node, slot, &take).await?.expect("the slot was kept"))
 }
 
 /// Saves the confirmed position of an acquired slot. Without `sender`, also releases the slot.
@@ -114,8 +195,36 @@ pub async fn save(
     update(node, slot, &change).await.map(drop)
 }
 
+/// Confirms the changes that a session has read without acquiring the slot. Fails with 55006 if
+/// another session has moved or acquired the slot since it was `seen`.
+pub async fn consume(node: &SqlNode, seen: &ReplicationSlot, lsn: u64) -> Result<()> {
+    let change = |old: ReplicationSlot| {
+        if old.confirmed_lsn != seen.confirmed_lsn {
+            let message = format!("replication slot \"{}\" was advanced by another session", old.name);
+            return Err(SqlError::new(SqlState::OBJECT_IN_USE, message));
+        }
+        Ok(Some(ReplicationSlot { confirmed_lsn: old.confirmed_lsn.max(lsn), ..old }))
+    };
+    update(node, seen, &change).await.map(drop)
+}
+
+/// Records that the slot has no change between its start, as it was `seen`, and `lsn`.
+pub async fn skip_idle(node: &SqlNode, seen: &ReplicationSlot, lsn: u64) -> Result<()> {
+    let change = |old: ReplicationSlot| Ok(Some(ReplicationSlot { idle_lsn: old.idle_lsn.max(lsn), ..old }));
+    update(node, seen, &change).await.map(drop)
+}
+
 /// Implements `pg_replication_slot_advance`. Returns the new position.
-pub async fn advance(node: &SqlNode, user: SlotUser, name: &str, lsn: u64) -> Result<u64> {
+pub async fn advance(
+    node: &SqlNode,
+    user: SlotUser,
+    name: &str,
+    lsn: u64,
+    moves: &mut SlotMoves,
+) -> Result<u64> {
+    if lsn == 0 {
+        return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, "invalid target WAL LSN"));
+    }
     let (slot, lsn) = (find_unused(node, user, name).await?, lsn.min(current_lsn(node).await?));
     let change = |old: ReplicationSlot| {
         check_usable(&old, user.database)?;
@@ -126,7 +235,9 @@ pub async fn advance(node: &SqlNode, user: SlotUser, name: &str, lsn: u64) -> Re
         }
         Ok(Some(ReplicationSlot { confirmed_lsn: lsn, ..old }))
     };
-    update(node, &slot, &change).await.map(|_| lsn)
+    update(node, &slot, &change).await?;
+    moves.record(&slot, lsn);
+    Ok(lsn)
 }
 
 /// Drops a slot. If another session uses it, waits until `wait` is canceled, or fails with 55006.
@@ -137,9 +248,15 @@ pub async fn remove(node: &SqlNode, user: SlotUser, name: &str, wait: Option<&Ca
             (Err(error), Some(cancel)) if error.state() == SqlState::OBJECT_IN_USE => {
                 unless_canceled(cancel, env(node).runtime.sleep(DROP_POLL_INTERVAL)).await?;
             }
-            (outcome, _) => return outcome.map(drop),
+            (Err(error), _) => return Err(error),
+            (Ok(_), _) => break,
         }
     }
+    // After an error, the scheduler does this.
+    if let Ok(slots) = scan(node).await {
+        log_level::stop_unneeded_logging(node, &slots).await;
+    }
+    Ok(())
 }
 
 /// Drops the temporary slots of ended sessions, and the slots of dropped databases. Returns the
@@ -163,14 +280,18 @@ pub async fn remove_orphans(node: &SqlNode) -> Result<Vec<ReplicationSlot>> {
             return Err(error);
         }
     }
+    log_level::stop_unneeded_logging(node, &kept).await;
     Ok(kept)
 }
 
-/// Removes orphans, and invalidates the oldest slot if it exceeds a limit on history pins.
+/// Removes orphans, updates the metrics, and invalidates the oldest slot if it exceeds a limit on
+/// history pins.
 pub async fn enforce_limits(node: &SqlNode) -> Result<()> {
-    let slots = remove_orphans(node).await?.into_iter().filter(|slot| slot.restart_lsn() > 0);
-    let Some(slot) = slots.min_by_key(|slot| slot.confirmed_lsn) else { return Ok(()) };
-    let age = env(node).clock.wall_micros().saturating_sub(timestamp_before(slot.confirmed_lsn).micros());
+    let slots = remove_orphans(node).await?;
+    let lags = lags(node, &slots);
+    node.metrics().slots.set(slots.iter().zip(lags.iter().copied()));
+    let ages = slots.into_iter().zip(lags).filter_map(|(slot, lag)| Some((slot, lag?.micros)));
+    let Some((slot, age)) = ages.max_by_key(|(_, age)| *age) else { return Ok(()) };
     let is_short_of_space = node.is_disk_low.load(Ordering::Relaxed) || node.db().is_refusing_writes();
     let disk_reason = is_short_of_space.then_some("a disk was nearly full");
     let Some(reason) = exceeded_limit(node, disk_reason, age)? else { return Ok(()) };
@@ -213,7 +334,8 @@ async fn find_unused(node: &SqlNode, user: SlotUser, name: &str) -> Result<Repli
     }
 }
 
-async fn insert(node: &SqlNode, user: SlotUser, name: &str) -> Result<ReplicationSlot> {
+async fn insert(node: &SqlNode, user: SlotUser, new: &NewSlot) -> Result<ReplicationSlot> {
+    let (name, plugin, failover) = (new.name.as_str(), new.plugin.clone(), new.failover);
     let mut txn = store::begin(node).await?;
     let id = counter::advance(&mut txn, counters::JOBS, 0, 1).await? + 1;
     // The counter's lock excludes other insertions. Reading in `txn` would conflict with every
@@ -229,7 +351,16 @@ async fn insert(node: &SqlNode, user: SlotUser, name: &str) -> Result<Replicatio
         return Err(SqlError::new(SqlState::CONFIGURATION_LIMIT, "all replication slots are in use"));
     }
     let (name, database, owner) = (name.to_owned(), user.database, Some(user.session));
-    let slot = ReplicationSlot { id, name, database, owner, is_temporary: true, ..Default::default() };
+    let slot = ReplicationSlot {
+        id,
+        name,
+        plugin,
+        failover,
+        database,
+        owner,
+        is_temporary: true,
+        ..Default::default()
+    };
     history_pin::create(&mut txn, system_key(HISTORY_PINS, id)).await?;
     store::put(&mut txn, REPLICATION_SLOTS, id, &slot).await?;
     txn.commit().await?;
@@ -263,7 +394,7 @@ async fn update(
                 history_pin::advance(
                     &mut txn,
                     system_key(HISTORY_PINS, id),
-                    timestamp_before(slot.confirmed_lsn),
+                    timestamp_before(slot.start_lsn()),
                 )
                 .await?;
             }

@@ -9,48 +9,48 @@ use cairn_sql_types::batch::{BATCH_BYTES, BATCH_ROWS, Batch, Column};
 use cairn_sql_types::{Datum, TypeKind};
 use cairn_txn::{Isolation, Txn, TxnOptions};
 
-use super::stream::StreamContext;
+use super::decoder::DecoderOptions;
 use crate::Result;
 
-/// The sort key, and two other fields.
-pub type Record = [Arc<[u8]>; 3];
+/// The sort key and a value.
+pub type Record = [Arc<[u8]>; 2];
 
-const KINDS: [TypeKind; 3] = [TypeKind::Bytea; 3];
+const KINDS: [TypeKind; 2] = [TypeKind::Bytea; 2];
 
 /// The input side of a stable sort.
-pub struct Sorter<'a> {
-    executor: ExecutorState<'a>,
+pub struct Sorter {
+    executor: ExecutorState,
     buffer: RowBuffer,
     /// The records that are not in `buffer` yet, with their count and size.
-    pending: ([Column; 3], usize, usize),
+    pending: ([Column; 2], usize, usize),
 }
 
 /// The output side.
-pub struct SortedRecords<'a> {
-    executor: ExecutorState<'a>,
+pub struct SortedRecords {
+    executor: ExecutorState,
     operator: Box<dyn Operator>,
     batch: Batch,
     next_row: usize,
 }
 
 /// What operators need in order to run. The sort neither reads data nor evaluates expressions.
-struct ExecutorState<'a> {
-    cx: &'a StreamContext,
+struct ExecutorState {
+    options: Arc<DecoderOptions>,
     txn: Txn,
     eval: EvalContext,
 }
 
-impl<'a> Sorter<'a> {
-    pub fn new(cx: &'a StreamContext) -> Sorter<'a> {
+impl Sorter {
+    pub fn new(options: Arc<DecoderOptions>) -> Sorter {
         let executor = ExecutorState {
-            cx,
-            txn: cx.node.db().begin(TxnOptions::default()),
+            txn: options.node.db().begin(TxnOptions::default()),
+            options,
             eval: EvalContext::constant(),
         };
         Sorter { executor, buffer: RowBuffer::new(KINDS.into()), pending: (empty_columns(), 0, 0) }
     }
 
-    pub fn push(&mut self, record: [&[u8]; 3]) -> Result<()> {
+    pub fn push(&mut self, record: [&[u8]; 2]) -> Result<()> {
         let (columns, rows, bytes) = &mut self.pending;
         for (column, field) in columns.iter_mut().zip(record) {
             column.push(&Datum::Bytea(field.into()));
@@ -60,7 +60,7 @@ impl<'a> Sorter<'a> {
         if *rows >= BATCH_ROWS || *bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
     }
 
-    pub fn finish(mut self) -> Result<SortedRecords<'a>> {
+    pub fn finish(mut self) -> Result<SortedRecords> {
         self.flush()?;
         let order = [SortColumn { index: 0, descending: false, nulls_first: false }];
         let operator = sort_operator(Box::new(BufferScan::new(self.buffer)), KINDS.into(), order.into());
@@ -77,7 +77,7 @@ impl<'a> Sorter<'a> {
     }
 }
 
-impl SortedRecords<'_> {
+impl SortedRecords {
     /// Returns the next record. Must not be called again after it returns `None`.
     pub async fn next(&mut self) -> Result<Option<Record>> {
         while self.next_row == self.batch.rows {
@@ -94,22 +94,22 @@ impl SortedRecords<'_> {
     }
 }
 
-impl ExecutorState<'_> {
+impl ExecutorState {
     fn context(&mut self) -> Context<'_> {
-        let ExecutorState { cx, txn, eval } = self;
+        let ExecutorState { options, txn, eval } = self;
         let isolation = Isolation::ReadCommitted;
         Context {
             txn,
-            node: cx.node.env(),
+            node: options.node.env(),
             eval,
-            memory: &cx.memory,
+            memory: &options.memory,
             isolation,
-            cancel: &cx.stop,
+            cancel: &options.stop,
             session: None,
         }
     }
 }
 
-fn empty_columns() -> [Column; 3] {
+fn empty_columns() -> [Column; 2] {
     KINDS.map(|kind| Column::new(kind, 0))
 }

@@ -6,21 +6,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::Catalog;
-use cairn_sql_catalog::replication_slot::{ReplicationSlot, SenderProgress, is_change_lsn, timestamp_before};
+use cairn_sql_catalog::replication_slot::{
+    ReplicationSlot, SenderProgress, end_lsn, is_change_lsn, timestamp_before,
+};
 use cairn_sql_exec::MemoryAccount;
 use cairn_sql_types::TextContext;
 use cairn_sql_types::datetime::{EPOCH_UNIX_MICROS, check_timestamp};
 use cairn_sql_types::encoding::Encoding;
-use cairn_txn::CancelToken;
+use cairn_txn::{CancelToken, TxnError};
 use tokio::sync::mpsc;
 
-use super::command::OutputOptions;
-use super::decoder;
+use super::decoder::{Decoder, DecoderOptions, TableSelection};
+use super::plugin::{self, Output, OutputPlugin, PluginOptions};
+use super::poll::PollSchedule;
 use super::slot::{self, SlotUser};
 use crate::jobs::{env, job_env};
 use crate::replication::pgoutput::{Frame, Lsn};
-use crate::session::{ResultSink, SqlNode};
+use crate::session::{ResultSink, Severity, SqlNode};
 use crate::{Result, SqlError, SqlState};
 
 /// The longest wait of a step. The connection reads the consumer's messages between steps.
@@ -28,6 +32,10 @@ const STEP_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// A PostgreSQL subscriber needs keepalives to finish the initial copy of an idle table.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The interval for the other plugins once a stream has had no output for half as long. Meltano's
+/// tap ends a run only when its connection has been silent for 1 s.
+const QUIET_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -37,40 +45,71 @@ const MAX_UNCONFIRMED: usize = 1 << 16;
 /// How far a start position may be ahead, because it can come from another node's clock.
 const MAX_AHEAD_MICROS: u64 = 10_000_000;
 
-/// What a stream takes from its session.
-pub struct StreamContext {
+/// Size at which the decoding thread passes output to the stream.
+const BATCH_BYTES: usize = 64 << 10;
+
+/// What a reader of a slot takes from its session.
+pub struct DecodingContext {
     pub node: Arc<SqlNode>,
     pub user: SlotUser,
-    pub options: OutputOptions,
     pub encoding: Encoding,
     /// Returns the session's output formats, with the names and types of a past catalog.
-    pub text_context: Box<dyn Fn(Arc<Catalog>) -> TextContext + Send + Sync>,
-    /// The limits for each sort.
-    pub memory: MemoryAccount,
-    /// `wal_sender_timeout`.
-    pub timeout: Option<Duration>,
+    pub text_context: Arc<dyn Fn(Arc<Catalog>) -> TextContext + Send + Sync>,
+    /// Returns the limits for a decoder's sorts.
+    pub memory: Box<dyn Fn() -> MemoryAccount + Send + Sync>,
     /// Stops the decoder.
     pub stop: CancelToken,
 }
 
-/// An element of the decoder's output.
-pub(super) enum Event {
-    /// An encoded `pgoutput` message and its position.
-    Message(u64, Bytes),
-    /// All transactions below this position have been output.
-    Resolved(u64),
+impl DecodingContext {
+    pub(super) fn open_plugin(
+        &self,
+        slot: &ReplicationSlot,
+        options: &PluginOptions,
+    ) -> Result<Box<dyn OutputPlugin>> {
+        let text = (self.text_context)(self.node.catalog_of(slot.database));
+        let (name, plugin) = (&slot.name, slot.plugin_name());
+        plugin::open(plugin, options, self.encoding, &text).map_err(|error| {
+            error.context(format!("slot \"{name}\", output plugin \"{plugin}\", in the startup callback"))
+        })
+    }
+
+    pub(super) fn decoder_options(&self, tables: TableSelection, wants_messages: bool) -> DecoderOptions {
+        DecoderOptions {
+            node: self.node.clone(),
+            database: self.user.database,
+            tables,
+            wants_messages,
+            text_context: self.text_context.clone(),
+            memory: (self.memory)(),
+            stop: self.stop.clone(),
+        }
+    }
+}
+
+/// Output of the decoding thread.
+#[derive(Default)]
+struct Batch {
+    /// Each with the position of its event.
+    outputs: Vec<(u64, Output)>,
+    bytes: usize,
+    /// All transactions below this position are in this batch or an earlier one. It may be 0.
+    resolved_lsn: u64,
 }
 
 pub struct Stream {
-    cx: Arc<StreamContext>,
+    cx: Arc<DecodingContext>,
+    /// `wal_sender_timeout`.
+    timeout: Option<Duration>,
     slot: ReplicationSlot,
-    events: mpsc::Receiver<Result<Vec<Event>>>,
+    batches: mpsc::Receiver<Result<Batch>>,
     progress: SenderProgress,
     confirmed_lsn: u64,
     /// The end positions of the transactions that were sent after `confirmed_lsn`.
     unconfirmed: VecDeque<u64>,
     /// This and the following fields are readings of the monotonic clock.
     last_reply: Duration,
+    last_output: Duration,
     next_keepalive: Duration,
     next_save: Duration,
 }
@@ -78,15 +117,23 @@ pub struct Stream {
 impl Stream {
     /// Acquires a slot, and starts decoding at `lsn` or at the confirmed position if that is
     /// higher. The caller must end the stream with [`Stream::finish`].
-    pub async fn start(cx: StreamContext, slot: &str, lsn: Lsn) -> Result<Stream> {
+    pub async fn start(
+        cx: DecodingContext,
+        slot: &str,
+        lsn: Lsn,
+        options: &PluginOptions,
+        timeout: Option<Duration>,
+    ) -> Result<Stream> {
         let (node, cx) = (cx.node.clone(), Arc::new(cx));
         if timestamp_before(lsn.0) > node.db().now().await?.add_micros(MAX_AHEAD_MICROS) {
             let message = format!("requested starting point {lsn} is ahead of the current position");
             return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
         }
-        let (job_env, slot) = (job_env(&node)?, slot::acquire(&node, cx.user, slot).await?);
-        let (sent_lsn, (sender, events)) = (lsn.0.max(slot.confirmed_lsn), mpsc::channel(2));
-        let decoding = decoder::run(cx.clone(), timestamp_before(sent_lsn), sender.clone());
+        let (job_env, slot) = (job_env(&node)?, slot::find_usable(&node, cx.user, slot).await?);
+        let plugin = cx.open_plugin(&slot, options)?;
+        let slot = slot::acquire(&node, cx.user, &slot).await?;
+        let (sent_lsn, (sender, batches)) = (lsn.0.max(slot.start_lsn()), mpsc::channel(2));
+        let decoding = run_decoder(cx.clone(), plugin, timestamp_before(sent_lsn), sender.clone());
         let decoding = job_env.run_session(cx.stop.clone(), decoding);
         let supervisor = async move {
             if let Err(error) = decoding.await {
@@ -100,10 +147,12 @@ impl Stream {
             cx,
             confirmed_lsn: slot.confirmed_lsn,
             slot,
-            events,
+            timeout,
+            batches,
             progress: SenderProgress { sent_lsn, ..SenderProgress::default() },
             unconfirmed: VecDeque::new(),
             last_reply: now,
+            last_output: now,
             next_keepalive: now,
             next_save: now,
         })
@@ -113,7 +162,7 @@ impl Stream {
     pub async fn step(&mut self, sink: &mut dyn ResultSink) -> Result<()> {
         let node = self.cx.node.clone();
         let now = monotonic_now(&node);
-        let (silence, timeout) = (now - self.last_reply, self.cx.timeout.unwrap_or(Duration::MAX));
+        let (silence, timeout) = (now - self.last_reply, self.timeout.unwrap_or(Duration::MAX));
         if silence > timeout {
             let message = "terminating walsender process due to replication timeout";
             return Err(SqlError::new(SqlState::ADMIN_SHUTDOWN, message));
@@ -127,38 +176,46 @@ impl Stream {
         if sink.is_full() {
             return Ok(());
         }
-        let events = tokio::select! {
+        let batch = tokio::select! {
             biased;
-            events = self.events.recv() => {
-                events.ok_or_else(|| SqlError::new(SqlState::INTERNAL, "logical decoding stopped"))??
+            batch = self.batches.recv() => {
+                batch.ok_or_else(|| SqlError::new(SqlState::INTERNAL, "logical decoding stopped"))??
             }
-            () = env(&node).runtime.sleep(STEP_TIMEOUT) => Vec::new(),
+            () = env(&node).runtime.sleep(STEP_TIMEOUT) => Batch::default(),
         };
         let (time, mut buffer) = (env(&node).clock.wall_micros() as i64 - EPOCH_UNIX_MICROS, Vec::new());
-        let mut send = |frame: Frame| {
+        let mut send = |sink: &mut dyn ResultSink, frame: Frame| {
             buffer.clear();
             frame.encode(&mut buffer);
             sink.copy_data(&buffer);
             sink.check_rows()
         };
-        for event in events {
-            match event {
-                Event::Message(lsn, data) => {
-                    send(Frame::XLogData { start: Lsn(lsn), end: Lsn(lsn), time, data })?;
-                    if !is_change_lsn(lsn) && self.unconfirmed.len() < MAX_UNCONFIRMED {
-                        self.unconfirmed.push_back(lsn);
-                    }
+        if !batch.outputs.is_empty() {
+            self.last_output = now;
+            self.next_keepalive = self.next_keepalive.min(now + KEEPALIVE_INTERVAL);
+        }
+        for (lsn, output) in batch.outputs {
+            let (lsn, data) = match output {
+                Output::Data(data) => (lsn, data),
+                Output::Description(data) => (0, data),
+                Output::Warning(warning) => {
+                    sink.notice(Severity::Warning, &warning);
+                    continue;
                 }
-                Event::Resolved(lsn) => self.progress.sent_lsn = lsn,
+            };
+            send(sink, Frame::XLogData { start: Lsn(lsn), end: Lsn(lsn), time, data: data.into() })?;
+            if !is_change_lsn(lsn) && self.unconfirmed.len() < MAX_UNCONFIRMED {
+                self.unconfirmed.push_back(lsn);
             }
         }
+        self.progress.sent_lsn = self.progress.sent_lsn.max(batch.resolved_lsn);
         if now >= self.next_keepalive {
-            self.next_keepalive = now + KEEPALIVE_INTERVAL;
-            send(Frame::Keepalive {
-                end: Lsn(self.progress.sent_lsn),
-                time,
-                reply_requested: silence > timeout / 2,
-            })?;
+            let is_quiet = now - self.last_output > QUIET_KEEPALIVE_INTERVAL / 2
+                && timeout > QUIET_KEEPALIVE_INTERVAL * 4
+                && self.slot.plugin_name() != "pgoutput";
+            self.next_keepalive = now + if is_quiet { QUIET_KEEPALIVE_INTERVAL } else { KEEPALIVE_INTERVAL };
+            let (end, reply_requested) = (Lsn(self.progress.sent_lsn), silence > timeout / 2);
+            send(sink, Frame::Keepalive { end, time, reply_requested })?;
         }
         Ok(())
     }
@@ -178,10 +235,12 @@ impl Stream {
         let reply_time = check_timestamp(i128::from(time)).unwrap_or(0);
         self.progress = SenderProgress { written_lsn, flushed_lsn, applied_lsn, reply_time, ..self.progress };
         // A position inside a transaction confirms only the transactions before it. Debezium does
-        // not resume from a slot that has passed its last commit.
+        // not resume from a slot that has passed its last commit. The consumers of other plugins may
+        // receive no commits, and confirm the last change of their previous stream.
         let count = self.unconfirmed.partition_point(|end| *end <= flushed_lsn);
         let last_end = self.unconfirmed.drain(..count).next_back().unwrap_or(0);
-        let lsn = if is_change_lsn(flushed_lsn) { last_end } else { flushed_lsn.min(self.progress.sent_lsn) };
+        let needs_commit = is_change_lsn(flushed_lsn) && self.slot.plugin_name() == "pgoutput";
+        let lsn = if needs_commit { last_end } else { flushed_lsn.min(self.progress.sent_lsn) };
         self.confirmed_lsn = self.confirmed_lsn.max(lsn);
         Ok(())
     }
@@ -196,6 +255,56 @@ impl Stream {
 impl Drop for Stream {
     fn drop(&mut self) {
         self.cx.stop.cancel();
+    }
+}
+
+/// Sends the output for the commits after `after`, until an error or the end of the stream.
+#[boxed]
+async fn run_decoder(
+    cx: Arc<DecodingContext>,
+    plugin: Box<dyn OutputPlugin>,
+    after: Timestamp,
+    sender: mpsc::Sender<Result<Batch>>,
+) {
+    if let Err(error) = decode(&cx, plugin, after, &sender).await {
+        // The stream may have ended.
+        let _ = sender.send(Err(error)).await;
+    }
+}
+
+async fn decode(
+    cx: &DecodingContext,
+    mut plugin: Box<dyn OutputPlugin>,
+    after: Timestamp,
+    sender: &mpsc::Sender<Result<Batch>>,
+) -> Result<()> {
+    let (mut schedule, mut outputs) = (PollSchedule::default(), Vec::new());
+    // The start can be ahead of this node's clock until the first interval is due.
+    let mut upto = schedule.next(&cx.node, after, &cx.stop).await?;
+    let mut decoder =
+        Decoder::open(cx.decoder_options(plugin.tables(), plugin.wants_messages()), after).await?;
+    loop {
+        let mut batch = Batch::default();
+        decoder.read_until(upto).await?;
+        while let Some(event) = decoder.next().await? {
+            schedule.note_output(upto);
+            plugin.format(&event, &mut outputs)?;
+            for output in outputs.drain(..) {
+                if let Output::Data(data) = &output {
+                    batch.bytes += data.len();
+                }
+                batch.outputs.push((event.lsn, output));
+            }
+            if !is_change_lsn(event.lsn) {
+                batch.resolved_lsn = event.lsn;
+            }
+            if batch.bytes >= BATCH_BYTES {
+                sender.send(Ok(std::mem::take(&mut batch))).await.map_err(|_| TxnError::Canceled)?;
+            }
+        }
+        batch.resolved_lsn = end_lsn(upto);
+        sender.send(Ok(batch)).await.map_err(|_| TxnError::Canceled)?;
+        upto = schedule.next(&cx.node, upto, &cx.stop).await?;
     }
 }
 

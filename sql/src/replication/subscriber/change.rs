@@ -137,7 +137,7 @@ impl SubscriptionChange {
         }
         // This restricts only owners that are not superusers.
         options.flag("password_required")?;
-        // An error would break the restore of any dump that pg_dump 16 or later has made of Cairn.
+        // An error would break the restore of a dump of PostgreSQL 15, to which pg_dump adds this.
         if options.flag("run_as_owner")? == Some(true) {
             self.warnings.push("run_as_owner is ignored: changes are applied as the owner of each table");
         }

@@ -13,9 +13,8 @@ pub(super) async fn checkpoint(cx: &mut CommandContext<'_>) -> Result<String> {
     let view = cx.view().clone();
     let current = &view.acting.current;
     if !current.is_superuser && !cx.current_catalog().roles.inherits(current.id, oids::CHECKPOINT) {
-        return Err(permission_denied(
-            "must be superuser or have privileges of pg_checkpoint to do CHECKPOINT",
-        ));
+        return Err(permission_denied("permission denied to execute CHECKPOINT command")
+            .detail("Only roles with privileges of the \"pg_checkpoint\" role may execute this command."));
     }
     if cx.node().offline_notice().is_some() {
         return Err(read_only_error("CHECKPOINT"));

@@ -179,8 +179,8 @@ async fn fire_deferred(session: &mut Session, catalog: &Catalog, events: &[Defer
         };
         if let Some((table, trigger)) = find_trigger(catalog, pending) {
             let (old, new) = (pending.old.clone(), pending.new.clone());
-            let (event, tables) = (pending.event, Vec::new());
-            let firing = TriggerCall { table, trigger, function: None, event, old, new, tables };
+            let (event, old_xmin, tables) = (pending.event, pending.old_xmin, Vec::new());
+            let firing = TriggerCall { table, trigger, function: None, event, old, new, old_xmin, tables };
             let caller = (session.current_role() != pending.role).then(|| session.switch_role(pending.role));
             let fired = session.fire_isolated(firing, pending.role).await;
             if let Some(caller) = caller {
@@ -208,6 +208,7 @@ fn build_foreign_key_checks(
                 .planner()
                 .write_constraints([(table.clone(), TableChanges::all(table))])?;
             rules.tables.extend(own.tables);
+            rules.log_topics.extend(own.log_topics);
             rules.inheritance_trees.extend(own.inheritance_trees);
         }
     }

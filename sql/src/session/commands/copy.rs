@@ -17,7 +17,7 @@ use super::ranges::can_bulk_load;
 use crate::session::prepared::plan_cache::{Compiled, Executable};
 use crate::session::prepared::portal::utility_of;
 use crate::session::run::read_only_error;
-use crate::session::{Outcome, ResultSink, Session, StatementToRun};
+use crate::session::{Outcome, ResultSink, Session, Severity, StatementToRun};
 use crate::{Result, SqlError, SqlState};
 
 /// Starts COPY FROM, or runs COPY TO.
@@ -83,6 +83,9 @@ async fn try_copy(
                 if !lock_for_copy(session, table).await? {
                     return Ok(None);
                 }
+            }
+            if !constraints.is_logging_current(&session.catalog_view().catalog) {
+                return Ok(None);
             }
             let eval = session.eval_context(Arc::new([]), 0);
             let isolation = session.txn.as_ref().expect("just opened").options.isolation;
@@ -207,7 +210,19 @@ pub(crate) async fn copy_chunk(session: &mut Session, data: &[u8]) -> Result<()>
     let (Some(copy), Some(txn)) = (session.copy.as_deref_mut(), session.txn.as_deref_mut()) else {
         return Err(SqlError::new(SqlState::PROTOCOL_VIOLATION, "COPY data without COPY"));
     };
-    copy.push(session.node.env(), &mut txn.txn, data).await
+    let outcome = copy.push(session.node.env(), &mut txn.txn, data).await;
+    queue_notices(session);
+    outcome
+}
+
+/// Queues the notices about skipped rows for the client.
+fn queue_notices(session: &mut Session) {
+    let Some(copy) = session.copy.as_deref_mut().filter(|copy| !copy.notices.is_empty()) else { return };
+    for notice in std::mem::take(&mut copy.notices) {
+        if session.wants_notice(Severity::Notice) {
+            session.routines.notices.push(Severity::Notice, notice);
+        }
+    }
 }
 
 /// Processes a chunk of COPY FROM data, or the end if `data` is `None`, when the rows invoke
@@ -217,8 +232,12 @@ async fn copy_with_routines(session: &mut Session, data: Option<&[u8]>) -> Resul
     let mut copy = session.copy.take().expect("a COPY is in progress");
     let (mut eval, memory) = (copy.context(), session.memory());
     let mut step = CopyChunkOperator { copy: &mut copy, data };
+    session.routines.retries_nested =
+        session.txn.as_ref().is_some_and(|txn| txn.options.isolation == Isolation::ReadCommitted);
     let done = session.next_batch_with_routines(&mut step, &mut eval, &memory).await;
+    session.routines.retries_nested = false;
     session.copy = Some(copy);
+    queue_notices(session);
     done.map(|_| ())
 }
 
@@ -231,13 +250,16 @@ pub(crate) async fn copy_finish(session: &mut Session, sink: &mut dyn ResultSink
     let (Some(copy), Some(txn)) = (session.copy.as_deref_mut(), session.txn.as_deref_mut()) else {
         return Err(SqlError::new(SqlState::PROTOCOL_VIOLATION, "COPY end without COPY"));
     };
-    if !calls {
-        copy.finish(session.node.env(), &mut txn.txn).await?;
-    }
+    let finished = if calls { Ok(()) } else { copy.finish(session.node.env(), &mut txn.txn).await };
+    let summary = copy.skipped_rows_notice().filter(|_| finished.is_ok());
+    copy.notices.extend(summary);
     let (rows, last) = (copy.rows(), copy.is_last_statement);
     txn.statements += 1;
+    queue_notices(session);
+    finished?;
     session.copy = None;
     session.apply_effects().await?;
+    session.flush_notices(sink);
     if last && !session.txn.as_ref().is_some_and(|t| t.explicit) {
         session.commit().await?;
     }

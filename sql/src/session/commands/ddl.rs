@@ -27,7 +27,6 @@ use super::event_trigger_data::{catalog_for_event_triggers, fire_ddl_end_trigger
 use super::fill::{QueryInputs, fill_table, fill_view, lock_sources};
 use super::reindex::reindex_all;
 use super::schema::create_schema;
-use crate::replication::publisher::ddl_check::check_writes_stay_published;
 use crate::replication::subscriber;
 use crate::session::catalog_source::SessionCatalogSource;
 use crate::session::context::SessionContext;
@@ -382,9 +381,6 @@ async fn try_schema_change(
         check_indexed_functions(&session.binding_context(before), &session.binding_context(after), &changed)
     });
     let txn = session.txn.as_deref_mut().expect("the statement ran in a transaction");
-    let outcome = outcome.and_then(|()| {
-        check_writes_stay_published(&node.catalog_of(ddl_env.database), &saved, &txn.changes, &txn.locked)
-    });
     if let Err(error) = outcome {
         // Discard the descriptor changes of the failed statement.
         let building = std::mem::take(&mut txn.changes.building);
@@ -449,8 +445,16 @@ async fn fire_truncate(session: &mut Session, truncate: &Truncate, timing: Trigg
             let txn = session.txn.as_deref_mut().expect("the caller opened one");
             txn.txn.begin_substatement();
             let (event, tables) = (TriggerOp::Truncate, Vec::new());
-            let call =
-                TriggerCall { table: &table, trigger, function: None, event, old: None, new: None, tables };
+            let call = TriggerCall {
+                table: &table,
+                trigger,
+                function: None,
+                event,
+                old: None,
+                new: None,
+                old_xmin: 0,
+                tables,
+            };
             session.fire_isolated(call, table.owner).await?;
         }
     }

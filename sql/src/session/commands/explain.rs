@@ -6,12 +6,14 @@ use cairn_kv::boxed;
 use cairn_sql_exec::{ExecState, NodeStats};
 use cairn_sql_expr::deparse::deparse;
 use cairn_sql_expr::readable::readable;
-use cairn_sql_parser::ast::ExplainFormat;
+use cairn_sql_parser::ast::{ExplainFormat, ExplainOptions, SerializeFormat};
 use cairn_sql_parser::parse;
-use cairn_sql_planner::optimize::{self, Measurements};
+use cairn_sql_planner::optimize::{self, DocumentValue, Fields, Measurements};
 use cairn_sql_planner::plan::physical::{Node, Op, children};
-use cairn_sql_planner::plan::{ExplainOptions, PlannedStatement, QueryPlan, Utility};
-use cairn_sql_types::{Datum, interrupt};
+use cairn_sql_planner::plan::{PlannedStatement, QueryPlan, Utility};
+use cairn_sql_types::batch::Batch;
+use cairn_sql_types::memory::thread_balance;
+use cairn_sql_types::{Datum, TextContext, interrupt, write_binary, write_text};
 
 use super::execute::{execute_arguments, resolve_execute};
 use crate::session::prepared::describe::plan_column;
@@ -19,6 +21,13 @@ use crate::session::prepared::plan_cache::{Compiled, Executable};
 use crate::session::prepared::portal::utility_of;
 use crate::session::{ResultSink, Session, StatementToRun};
 use crate::{Result, SqlError};
+
+/// The part of the output that follows the plan, in both forms.
+#[derive(Default)]
+struct Summary {
+    lines: Vec<String>,
+    fields: Fields,
+}
 
 /// Executes EXPLAIN.
 pub(super) async fn explain(
@@ -32,12 +41,16 @@ pub(super) async fn explain(
         let Some(Utility::Explain { plan, .. }) = utility_of(&compiled) else {
             unreachable!("the statement is EXPLAIN")
         };
-        let lines = match differing_cached_plan(session, plan, work).await? {
-            Some((cached, params)) => {
-                explain_lines(session, &cached.planned, cached.version, options, &params).await?
-            }
-            None => explain_lines(session, plan, compiled.version, options, &work.params).await?,
+        let summary = summarize_planning(session, &compiled, options, work)?;
+        let cached = match options.generic_plan {
+            true => None,
+            false => differing_cached_plan(session, plan, work).await?,
         };
+        let (plan, version, params) = match &cached {
+            Some((cached, params)) => (&cached.planned, cached.version, params),
+            None => (plan, compiled.version, &work.params),
+        };
+        let lines = explain_lines(session, plan, version, options, params, summary).await?;
         match lines {
             Some(lines) => break lines,
             None => compiled = super::replan(session, &compiled, work).await?,
@@ -53,6 +66,51 @@ pub(super) async fn explain(
         sink.row(&[Datum::text(readable(&line, &context))], &columns, &[]);
     }
     Ok("EXPLAIN".into())
+}
+
+/// Reports the settings, and the time and memory of planning, as far as the options ask for them.
+fn summarize_planning(
+    session: &mut Session,
+    compiled: &Compiled,
+    options: ExplainOptions,
+    work: &StatementToRun,
+) -> Result<Summary> {
+    let mut summary = Summary::default();
+    if options.settings {
+        let (listed, fields): (Vec<_>, Fields) = session
+            .settings
+            .modified_for_planning()
+            .map(|(name, value)| {
+                (format!("{name} = '{value}'"), (name, DocumentValue::Text(value.to_owned())))
+            })
+            .unzip();
+        summary.lines.extend((!listed.is_empty()).then(|| format!("Settings: {}", listed.join(", "))));
+        summary.fields.push(("Settings", DocumentValue::Object(fields)));
+    }
+    if !options.summary && !options.memory {
+        return Ok(summary);
+    }
+    // The plan may come from a cache, so the statement is planned again for the measurement.
+    let types: Vec<_> = compiled.parameter_types().iter().copied().map(Some).collect();
+    let (start, balance) = (session.monotonic_nanos(), thread_balance());
+    let planned = interrupt::catch(|| session.plan_with_params(&work.statement, &types, &work.params, None));
+    let (nanos, bytes) = (session.monotonic_nanos() - start, thread_balance() - balance);
+    if let Err(error) = planned {
+        // The variables of a routine are not in scope here.
+        return if session.routines.is_nested() { Ok(summary) } else { Err(error) };
+    }
+    if options.memory {
+        let kilobytes = bytes.max(0).cast_unsigned().div_ceil(1024);
+        summary.lines.push("Planning:".into());
+        summary.lines.push(format!("  Memory: used={kilobytes}kB  allocated={kilobytes}kB"));
+        let fields = ["Memory Used", "Memory Allocated"]
+            .map(|key| (key, DocumentValue::Number(kilobytes.to_string())));
+        summary.fields.push(("Planning", DocumentValue::Object(fields.into())));
+    }
+    if options.summary {
+        summary.add_time("Planning Time", nanos);
+    }
+    Ok(summary)
 }
 
 /// Returns the plan and the parameters with which the explained statement would run if the client
@@ -101,6 +159,7 @@ async fn explain_lines(
     mut version: u64,
     options: ExplainOptions,
     params: &Arc<[Datum]>,
+    mut summary: Summary,
 ) -> Result<Option<Vec<String>>> {
     let executed;
     let (plan, params) = match planned {
@@ -129,12 +188,7 @@ async fn explain_lines(
         return Err(SqlError::unsupported("EXPLAIN of a write that reads AS OF SYSTEM TIME"));
     }
     if !options.analyze {
-        return Ok(Some(match options.document {
-            Some(format) => {
-                vec![interrupt::catch(|| Ok(explain_document(plan, format, options, None, None)))?]
-            }
-            None => interrupt::catch(|| Ok(explain_text(plan, options, None)))?,
-        }));
+        return format_plan(plan, options, None, summary).map(Some);
     }
     let clock = session.node.db().store().env().clock.clone();
     let start = clock.monotonic_nanos();
@@ -150,20 +204,76 @@ async fn explain_lines(
     let mut operator = executable.root.open(&meters);
     let txn = session.txn.as_deref_mut().expect("just opened");
     txn.txn.begin_statement().await?;
-    while session.next_batch(&executable, &mut *operator, &mut eval, &memory).await?.is_some() {}
+    let context = session.derived().text.clone();
+    let (mut output_bytes, mut output_nanos) = (0, 0);
+    while let Some(batch) = session.next_batch(&executable, &mut *operator, &mut eval, &memory).await? {
+        if let Some(format) = options.serialize.filter(|_| plan.returns_rows) {
+            let before = clock.monotonic_nanos();
+            output_bytes += interrupt::catch(|| Ok(serialize(&batch, plan, format, &context)))?;
+            output_nanos += clock.monotonic_nanos() - before;
+        }
+    }
     session.txn.as_deref_mut().expect("the statement ran in a transaction").statements += 1;
-    let millis = (clock.monotonic_nanos() - start) as f64 / 1e6;
-    if let Some(format) = options.document {
-        let millis = options.summary.then_some(millis);
-        return Ok(Some(vec![interrupt::catch(|| {
-            Ok(explain_document(plan, format, options, Some(&meters.node_stats()), millis))
-        })?]));
+    if let Some(format) = options.serialize {
+        summary.add_serialization(format, output_bytes, options.timing.then_some(output_nanos));
     }
-    let mut lines = interrupt::catch(|| Ok(explain_text(plan, options, Some(&meters.node_stats()))))?;
     if options.summary {
-        lines.push(format!("Execution Time: {millis:.3} ms"));
+        summary.add_time("Execution Time", clock.monotonic_nanos() - start);
     }
-    Ok(Some(lines))
+    format_plan(plan, options, Some(&meters.node_stats()), summary).map(Some)
+}
+
+/// Converts rows as for the client, and returns the bytes in the bodies of their DataRow messages.
+fn serialize(batch: &Batch, plan: &QueryPlan, format: SerializeFormat, context: &TextContext) -> usize {
+    let (mut bytes, mut encoded) = (batch.len() * (2 + 4 * plan.columns.len()), Vec::new());
+    for row in 0..batch.len() {
+        for (value, column) in batch.row(row).iter().zip(&plan.columns).filter(|(value, _)| !value.is_null())
+        {
+            encoded.clear();
+            match format {
+                SerializeFormat::Text => write_text(value, column.ty, context, &mut encoded),
+                SerializeFormat::Binary => write_binary(value, column.ty, context, &mut encoded),
+            }
+            bytes += encoded.len();
+        }
+    }
+    bytes
+}
+
+impl Summary {
+    fn add_time(&mut self, key: &'static str, nanos: u64) {
+        let millis = format!("{:.3}", nanos as f64 / 1e6);
+        self.lines.push(format!("{key}: {millis} ms"));
+        self.fields.push((key, DocumentValue::Number(millis)));
+    }
+
+    fn add_serialization(&mut self, format: SerializeFormat, bytes: usize, nanos: Option<u64>) {
+        let format = if format == SerializeFormat::Text { "text" } else { "binary" };
+        let kilobytes = bytes.div_ceil(1024);
+        let millis = nanos.map(|nanos| format!("{:.3}", nanos as f64 / 1e6));
+        let time = millis.as_ref().map_or_else(String::new, |millis| format!("time={millis} ms  "));
+        self.lines.push(format!("Serialization: {time}output={kilobytes}kB  format={format}"));
+        let mut fields: Fields =
+            millis.map(|millis| ("Time", DocumentValue::Number(millis))).into_iter().collect();
+        fields.push(("Output Volume", DocumentValue::Number(kilobytes.to_string())));
+        fields.push(("Format", DocumentValue::Text(format.into())));
+        self.fields.push(("Serialization", DocumentValue::Object(fields)));
+    }
+}
+
+/// Returns the rows of the output.
+fn format_plan(
+    plan: &QueryPlan,
+    options: ExplainOptions,
+    meters: Option<&[NodeStats]>,
+    summary: Summary,
+) -> Result<Vec<String>> {
+    interrupt::catch(|| {
+        Ok(match options.document {
+            Some(format) => vec![explain_document(plan, format, options, meters, summary.fields)],
+            None => [explain_text(plan, options, meters), summary.lines].concat(),
+        })
+    })
 }
 
 /// Formats a plan as text lines. `meters` is indexed in the order in which [`optimize::explain`]
@@ -180,13 +290,13 @@ fn explain_text(plan: &QueryPlan, options: ExplainOptions, meters: Option<&[Node
     lines
 }
 
-/// Formats a plan as a structured document. `millis` is the total execution time.
+/// Formats a plan as a structured document.
 fn explain_document(
     plan: &QueryPlan,
     format: ExplainFormat,
     options: ExplainOptions,
     meters: Option<&[NodeStats]>,
-    millis: Option<f64>,
+    summary: Fields,
 ) -> String {
     let measured = |number: usize| -> Measurements {
         let Some(meters) = meters else { return Vec::new() };
@@ -203,8 +313,7 @@ fn explain_document(
         measured.extend((m.fragments > 0).then(|| ("Fragments", m.fragments.to_string())));
         measured
     };
-    let last = millis.map(|millis| ("Execution Time", format!("{millis:.3}"))).into_iter().collect();
-    optimize::explain_document(&plan.root, format, options.costs, options.verbose, &measured, last)
+    optimize::explain_document(&plan.root, format, options.costs, options.verbose, &measured, summary)
 }
 
 fn format_meter(meter: Option<NodeStats>, timing: bool) -> String {

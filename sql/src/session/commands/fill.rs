@@ -51,7 +51,9 @@ pub(crate) async fn fill_table(
     let executable = Executable::new(query)?;
     let mut eval = session.eval_context(inputs.params.clone(), query.slots);
     let memory = session.memory();
-    let writer = TableWriter::new(table.clone(), &WriteConstraints::default())?;
+    let log_topics = [(table.id, session.catalog_view().catalog.log_topic(table))].into();
+    let writer =
+        TableWriter::new(table.clone(), &WriteConstraints { log_topics, ..WriteConstraints::default() })?;
     let (mut bulk, mut state) = (InsertBuffer::default(), WriteState::new(false));
     // As for COPY, bulk loading requires that no portal or cursor is open.
     let no_open_portals = session.portals.is_empty() && session.cursors.read_points().next().is_none();
@@ -68,6 +70,7 @@ pub(crate) async fn fill_table(
     let mut count = 0;
     while let Some(batch) = session.next_batch(&executable, &mut *operator, &mut eval, &memory).await? {
         let mut row_id = session.node.new_row_ids(batch.len() as u64).await?;
+        let txn = session.txn.as_deref_mut().expect("the caller opened one");
         for i in 0..batch.len() {
             let mut row = batch.row(i);
             let hidden =
@@ -75,10 +78,9 @@ pub(crate) async fn fill_table(
             row.extend(hidden.map(Datum::Int8));
             row_id += 1;
             count += 1;
-            bulk.add(&writer, &mut state, &row, &eval, count)?;
+            bulk.add(&mut txn.txn, &writer, &mut state, &row, &eval, count)?;
         }
         if bulk.is_full() {
-            let txn = session.txn.as_deref_mut().expect("the caller opened one");
             bulk.flush(&mut txn.txn, &writer, &eval.text).await.map_err(|(_, error)| error)?;
         }
     }
@@ -92,14 +94,17 @@ pub(crate) async fn fill_table(
 
 /// Fills a materialized view from `query`, if it was just created, or else from its stored
 /// query. Functions in the query run as the view's owner, and their changes to settings are
-/// undone afterwards.
+/// undone afterwards. The search path is fixed, or a role with MAINTAIN could make them call its own
+/// functions.
 #[boxed]
 pub(super) async fn fill_view(
     session: &mut Session,
     view: &Arc<TableDesc>,
     query: Option<Arc<QueryPlan>>,
 ) -> Result<u64> {
-    let (saved, caller) = (session.settings.save(), session.switch_role(view.owner));
+    let saved = session.settings.save();
+    session.settings.set("search_path", Some("pg_catalog, pg_temp"), true)?;
+    let caller = session.switch_role(view.owner);
     let was_restricted = std::mem::replace(&mut session.effects.lock().is_restricted, true);
     let filled = match query {
         Some(query) => fill_table(session, view, &query, &QueryInputs::default()).await,

@@ -64,7 +64,11 @@ pub(crate) async fn vacuum(
             return Err(SqlError::unsupported("PURGE_HISTORY with a table list"));
         }
     }
-    run_maintenance(cx, MaintenanceCommand::Vacuum(vacuum), MAX_RETRIES, sink).await?;
+    // The database's statistics are PostgreSQL's oldest unfrozen transaction IDs, which do not exist
+    // here.
+    if !vacuum.only_database_stats {
+        run_maintenance(cx, MaintenanceCommand::Vacuum(vacuum), MAX_RETRIES, sink).await?;
+    }
     Ok("VACUUM".into())
 }
 
@@ -96,6 +100,11 @@ async fn try_vacuum(cx: &mut CommandContext<'_>, vacuum: &Vacuum, sink: &mut dyn
         MaintenanceOptions { command: "vacuum", skips_locked: vacuum.skip_locked, verbose: vacuum.verbose };
     cx.refresh_catalog().await?;
     let mut tables = maintenance_targets(cx, &vacuum.tables, opts, sink)?;
+    // Large values are stored in their table, so PROCESS_MAIN FALSE leaves nothing to vacuum.
+    if vacuum.skips_main {
+        tables.retain(|_| vacuum.analyze);
+        return analyze_tables(cx, tables, MaintenanceOptions { command: "analyze", ..opts }, sink).await;
+    }
     // End the transaction, so that its snapshot does not hold back garbage collection.
     cx.rollback().await;
     for target in &tables {
@@ -272,7 +281,11 @@ fn maintenance_targets(
             cx.send_notice(Severity::Warning, &SqlError::new(SqlState::WARNING, message), sink);
             continue;
         }
-        let partitions = if table.is_partitioned() { view.catalog.descendants(table.id) } else { Vec::new() };
+        if name.only && table.is_partitioned() && opts.command == "vacuum" {
+            let message = format!("VACUUM ONLY of partitioned table \"{}\" has no effect", table.name);
+            cx.send_notice(Severity::Warning, &SqlError::new(SqlState::WARNING, message), sink);
+        }
+        let partitions = if name.only { Vec::new() } else { view.catalog.descendants(table.id) };
         found.push(MaintenanceTarget { table, columns: columns.clone(), is_named: true });
         let partitions = partitions.into_iter().filter_map(|id| view.catalog.table(id).cloned());
         found.extend(partitions.map(|table| MaintenanceTarget {
@@ -297,7 +310,7 @@ fn check_can_maintain(
     let allowed = catalog.can_maintain(role, table) || catalog.has_privs_of_role(role, database_owner);
     if !allowed {
         let (name, what) = (&table.name, opts.command);
-        let message = format!("skipping \"{name}\" --- only table or database owner can {what} it");
+        let message = format!("permission denied to {what} \"{name}\", skipping it");
         cx.send_notice(Severity::Warning, &SqlError::new(SqlState::WARNING, message), sink);
     }
     allowed

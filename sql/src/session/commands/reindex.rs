@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::role::permission_denied;
+use cairn_sql_catalog::{TableDesc, oids};
 use cairn_sql_parser::ast::{ObjectName, Reindex, ReindexTarget};
 use cairn_sql_planner::plan::Utility;
 use cairn_sql_types::Oid;
@@ -18,7 +18,8 @@ pub(super) async fn reindex_all(
     reindex: &Reindex,
     sink: &mut dyn ResultSink,
 ) -> Result<String> {
-    let named = &reindex.name.name;
+    let named =
+        &if reindex.name.name.is_empty() { &session.database.name } else { &reindex.name.name }.clone();
     let unsupported = |message: &str| Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message.to_owned()));
     let (word, is_schema) = match reindex.target {
         ReindexTarget::Schema => ("SCHEMA", true),
@@ -42,7 +43,9 @@ pub(super) async fn reindex_all(
         }
         false => catalog.database,
     };
-    if catalog.get(container).is_some_and(|container| !catalog.has_privs_of_role(role, container.owner)) {
+    let is_owner =
+        catalog.get(container).is_none_or(|container| catalog.has_privs_of_role(role, container.owner));
+    if !is_owner && !catalog.has_privs_of_role(role, oids::MAINTAIN) {
         let kind = if is_schema { "schema" } else { "database" };
         return Err(permission_denied(format!("must be owner of {kind} {named}")));
     }

@@ -112,7 +112,8 @@ pub(crate) async fn change_setting(
 ) -> Result<()> {
     cx.ensure_transaction();
     if name.eq_ignore_ascii_case("seed") {
-        return value.map_or(Ok(()), |value| set_seed(cx, value));
+        let refused = || SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, "parameter \"seed\" cannot be reset");
+        return set_seed(cx, value.ok_or_else(refused)?);
     }
     match cx.settings().parse_mode(name, value)? {
         Some(modes) => cx.set_modes(&modes).await,

@@ -104,7 +104,8 @@ fn check(
             return Ok(None);
         }
         SubscriptionAction::Create { .. } if !is_superuser => {
-            return Err(permission_denied("must be superuser to create subscriptions"));
+            return Err(permission_denied("must be superuser to create subscriptions")
+                .detail("Membership in \"pg_create_subscription\" is not sufficient."));
         }
         SubscriptionAction::Create { .. } => {}
         _ if exists && !is_superuser => {

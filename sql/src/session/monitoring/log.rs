@@ -140,7 +140,7 @@ impl Session {
                 _ if copy.from => StatementClass::Mod,
                 _ => StatementClass::All,
             },
-            Explain(explain) if explain.analyze => self.classify(&explain.statement),
+            Explain(explain) if explain.options.analyze => self.classify(&explain.statement),
             Prepare(prepare) => self.classify(&prepare.statement),
             Execute(execute) => {
                 let prepared = self.statements.get(&execute.name.name);

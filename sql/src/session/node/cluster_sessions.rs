@@ -107,7 +107,12 @@ impl SessionProto {
         });
         let ends = self.client.zip(self.server);
         let connection = ends.map(|(client, server)| {
-            Arc::new(ConnectionInfo { client: client.into(), server: server.into(), encryption })
+            Arc::new(ConnectionInfo {
+                client: client.into(),
+                server: server.into(),
+                encryption,
+                system_user: None,
+            })
         });
         SessionEntry {
             user: self.user,

@@ -129,6 +129,7 @@ impl Session {
                 statements: self.statements.clone(),
                 environment: environment.clone(),
                 listener: self.notifications.listener().clone(),
+                temp_space: self.temp_space.clone(),
                 cancel: self.cancel.clone(),
             });
             text.names = Some(view.names());

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::settings::Settings;
 use cairn_sql_exec::copy::Format;
-use cairn_sql_planner::plan::{ExplainOptions, OutputColumn, PlannedStatement, Utility};
+use cairn_sql_parser::ast::{ExplainFormat, ExplainOptions};
+use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, Utility};
 use cairn_sql_types::{Type, TypeKind};
 
 use super::plan_cache::Compiled;
@@ -20,8 +21,8 @@ pub fn text_column(name: &str) -> OutputColumn {
 /// Builds the output column of EXPLAIN.
 pub fn plan_column(options: ExplainOptions) -> OutputColumn {
     let kind = match options.document {
-        Some(cairn_sql_parser::ast::ExplainFormat::Json) => TypeKind::Json,
-        Some(cairn_sql_parser::ast::ExplainFormat::Xml) => TypeKind::Xml,
+        Some(ExplainFormat::Json) => TypeKind::Json,
+        Some(ExplainFormat::Xml) => TypeKind::Xml,
         _ => TypeKind::Text,
     };
     OutputColumn { ty: Type::new(kind), ..text_column("QUERY PLAN") }

@@ -172,6 +172,7 @@ impl Executable {
     pub fn is_current(&self, catalog: &Catalog) -> bool {
         let has_roles = self.plan.roles.as_ref().is_none_or(|roles| roles.same_as(&catalog.roles));
         has_roles
+            && self.plan.constraints.is_logging_current(catalog)
             && self.tables.iter().all(|t| catalog.table(t.id).is_some_and(|now| now.version == t.version))
     }
 }
@@ -281,6 +282,7 @@ impl Compiled {
         match &self.planned {
             PlannedStatement::Query(plan) => &plan.parameter_types,
             PlannedStatement::Utility(utility) => match &**utility {
+                Utility::Explain { options, .. } if options.generic_plan => &[],
                 Utility::Explain { .. } | Utility::Declare { .. } | Utility::CreateTable(_) => {
                     self.planned.query().map_or(&[][..], |plan| &plan.parameter_types[..])
                 }

@@ -84,6 +84,7 @@ impl PreparedStatements {
                 statement: crate::redact::statement(&origin.text).into_owned(),
                 prepared: origin.prepared_at,
                 parameters: prepared.types.iter().map(|ty| ty.oid()).collect(),
+                results: prepared.columns.as_ref().map(|all| all.iter().map(|own| own.ty.oid()).collect()),
                 from_sql: origin.from_sql,
                 generic_plans: origin.generic.load(Ordering::Relaxed),
                 custom_plans: origin.custom.load(Ordering::Relaxed),

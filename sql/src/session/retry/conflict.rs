@@ -205,7 +205,7 @@ impl ConflictReport {
         let change = node.find_last_write(session, table).await;
         let roles = &catalog.roles;
         let may_see = |user: &str| {
-            current.is_superuser || roles.find(user).is_some_and(|role| roles.is_member(current.id, role.id))
+            current.is_superuser || roles.find(user).is_some_and(|role| roles.inherits(current.id, role.id))
         };
         match change.filter(|change| may_see(&change.user)) {
             None => format!("{subject} by session {session}."),

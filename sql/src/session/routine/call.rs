@@ -345,7 +345,7 @@ impl Session {
     /// Fires a trigger. Returns the row that the trigger function returned, or NULL.
     pub(crate) fn fire_trigger<'a>(&'a mut self, firing: TriggerCall<'a>) -> BoxFuture<'a, Result<Datum>> {
         Box::pin(async move {
-            let TriggerCall { table, trigger, function, event, old, new, tables } = firing;
+            let TriggerCall { table, trigger, function, event, old, new, old_xmin, tables } = firing;
             if trigger.function == TSVECTOR_UPDATE_TRIGGER.1 {
                 let visible = table.columns.iter().filter(|column| !column.hidden);
                 let columns: Vec<&str> = visible.map(|column| column.name.as_str()).collect();
@@ -367,6 +367,7 @@ impl Session {
             let argv: Vec<Datum> = trigger.arguments.iter().map(|arg| Datum::text(arg.as_str())).collect();
             let text = |value: &str| Datum::text(value);
             let schema = text(self.derived().view.catalog.schema_name(table.schema));
+            let new_xmin = if new.is_some() { Datum::Oid(frame.eval.xid()) } else { Datum::Null };
             let values = [
                 new.unwrap_or(Datum::Null),
                 old.unwrap_or(Datum::Null),
@@ -380,6 +381,8 @@ impl Session {
                 schema,
                 Datum::Int4(argv.len() as i32),
                 Datum::array(TypeKind::Text, argv),
+                new_xmin,
+                if old_xmin == 0 { Datum::Null } else { Datum::Oid(old_xmin) },
             ];
             for (slot, value) in values.into_iter().enumerate() {
                 frame.put(slot, value);

@@ -6,8 +6,9 @@
 //! transaction for each call.
 //!
 //! Nested statements are part of the outermost statement: if one loses a conflict, the outermost
-//! statement is retried as a whole ([`cairn_txn::Txn::enter_statement`]). Each nested statement
-//! locks its own tables, because the outer plan does not know them.
+//! statement is retried as a whole ([`cairn_txn::Txn::enter_statement`]). The exception is COPY,
+//! whose input is gone ([`RoutineState::retries_nested`]). Each nested statement locks its own
+//! tables, because the outer plan does not know them.
 
 mod call;
 mod cursors;
@@ -65,6 +66,9 @@ pub struct RoutineState {
     pub notices: NoticeQueue,
     /// Size of the queued notices. Valid only if the queue is not empty.
     notice_bytes: usize,
+    /// True during a COPY under READ COMMITTED. It cannot run again, because its input is gone, so
+    /// a nested statement that loses a conflict is retried on its own.
+    pub retries_nested: bool,
     /// The tables of enclosing data-modifying statements.
     pub in_use: Vec<Arc<TableDesc>>,
     /// The read points of the queries that routines have open.

@@ -790,6 +790,11 @@ fn diagnostic(frame: &Frame, stacked: bool, item: Diagnostic) -> Result<TypedVal
         let runtime_type = RuntimeType { ty: Type::new(TypeKind::Int8), fields: None };
         return Ok(TypedValue { value: Datum::Int8(frame.row_count as i64), runtime_type });
     }
+    if item == Diagnostic::RoutineOid {
+        let runtime_type = RuntimeType { ty: Type::new(TypeKind::Oid), fields: None };
+        let oid = frame.routine.desc.as_ref().map_or(0, |desc| desc.header.id);
+        return Ok(TypedValue { value: Datum::Oid(oid), runtime_type });
+    }
     if !stacked {
         let (line, what) = frame.routine.code.lines[frame.pc];
         return Ok(text(&format!("{} line {line} at {what}", frame.routine.context_name)));
@@ -810,7 +815,7 @@ fn diagnostic(frame: &Frame, stacked: bool, item: Diagnostic) -> Result<TypedVal
         Diagnostic::Schema => &fields.schema,
         Diagnostic::Detail => &fields.detail,
         Diagnostic::Hint => &fields.hint,
-        Diagnostic::RowCount => unreachable!("handled above"),
+        Diagnostic::RowCount | Diagnostic::RoutineOid => unreachable!("handled above"),
     };
     Ok(text(value.as_deref().unwrap_or("")))
 }

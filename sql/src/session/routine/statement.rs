@@ -25,7 +25,7 @@ use crate::session::commands::fill::{QueryInputs, lock_sources};
 use crate::session::commands::run_utility;
 use crate::session::prepared::plan_cache::Compiled;
 use crate::session::prepared::portal::{RunningQuery, utility_of};
-use crate::session::run::read_only_error;
+use crate::session::run::{MAX_RETRIES, read_only_error};
 use crate::session::{ResultSink, Session, Severity, StatementToRun};
 use crate::{Result, SqlError, SqlState};
 
@@ -48,7 +48,67 @@ impl Session {
         prepared_fragment: &PreparedFragment,
         params: Arc<[Datum]>,
     ) -> Result<(NestedRows, u64)> {
+        let can_conflict = || {
+            let compiled = prepared_fragment.statement.as_ref().map(|(_, compiled)| compiled.lock().clone());
+            compiled.is_some_and(|own| {
+                own.query.as_ref().is_some_and(|own| own.plan.changes_rows || own.plan.locks_rows)
+            })
+        };
+        if self.routines.retries_nested && can_conflict() {
+            return self.run_with_retries(frame, scope, prepared_fragment, params).await;
+        }
         self.open_statement(frame, scope, prepared_fragment, params, false).await
+    }
+
+    /// Runs a nested statement to completion, and again at a new snapshot after each conflict.
+    #[boxed]
+    async fn run_with_retries(
+        &mut self,
+        frame: &mut Frame,
+        scope: usize,
+        prepared_fragment: &PreparedFragment,
+        params: Arc<[Datum]>,
+    ) -> Result<(NestedRows, u64)> {
+        // Queue earlier notifications before the savepoint, so that a retry does not discard them.
+        self.apply_effects().await?;
+        self.prune_read_points(None);
+        let (savepoint, mut tries) = (self.push_savepoint(""), 0);
+        let slot_moves = self.effects.lock().slot_moves.clone();
+        let outcome = loop {
+            let attempt = async {
+                let (mut rows, count) =
+                    self.open_statement(frame, scope, prepared_fragment, params.clone(), false).await?;
+                let mut all = VecDeque::new();
+                while let Some(row) = self.next_row(&mut rows).await? {
+                    all.push_back(row);
+                }
+                rows.ready = all;
+                Ok::<_, SqlError>((rows, count))
+            };
+            let error = match attempt.await {
+                Ok(finished) => break Ok(finished),
+                Err(error) => error,
+            };
+            let can_succeed =
+                error.fields().conflict.is_some() || !self.effects.lock().missing_sequences.is_empty();
+            if !error.fields().retryable
+                || !can_succeed
+                || self.routines.is_unrepeatable()
+                || tries == MAX_RETRIES
+            {
+                break Err(error);
+            }
+            tries += 1;
+            self.node.metrics().statement_retries.inc();
+            self.reserve_missing_sequences(tries).await?;
+            self.discard_effects().await;
+            self.effects.lock().slot_moves.rewind(&slot_moves);
+            // The locks prevent the same conflict in the next attempt.
+            self.undo_to_position(savepoint, true).await?;
+            self.refresh_frame(frame);
+        };
+        self.release_savepoints_from(savepoint);
+        outcome
     }
 
     /// Like [`Session::open_rows`]. With `is_cursor`, the rows are fetched later, if at all.

@@ -113,7 +113,11 @@ impl Writes {
         let (transaction, removed) = (CommandTxn::from_effects(effects)?, removed_intents(effects)?);
         let is_selected = |key: &[u8]| self.spans.iter().any(|(start, end)| in_span(key, start, end));
         for write in effects.writes.iter().filter(|write| is_selected(&write.key)) {
-            let operation = if write.value.is_some() { "write" } else { "delete" };
+            let operation = match (&write.value, &write.log_entry) {
+                (Some(_), _) => "write",
+                (None, Some(_)) => "change log",
+                (None, None) => "delete",
+            };
             let outcome = (Timestamp(write.ts), state(entry.status));
             rows.push(self.row(
                 entry,
@@ -140,6 +144,7 @@ impl Writes {
                 let last: Option<ProvisionalValue> = values.pop();
                 let operation = match (&last, strength) {
                     (Some(last), _) if last.value.is_some() => "intent to write",
+                    (Some(last), _) if last.log_entry.is_some() => "change log",
                     (Some(_), _) => "intent to delete",
                     (None, Strength::Intent) => "intent removed",
                     (None, _) => "lock",

@@ -59,6 +59,10 @@ static TABLES: &[(&SystemView, &str)] = &[
         &crate::pg_catalog::pg_subscription::STATUS,
         "Subscriptions of the cluster, with the error that stops each.",
     ),
+    (
+        &crate::pg_catalog::pg_replication_slots::LAGS,
+        "Replication slots of the cluster, with their lag and the history that each retains.",
+    ),
     (&tables::VIEW, "The views in this schema."),
 ];
 

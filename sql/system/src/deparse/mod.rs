@@ -22,6 +22,7 @@ use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::PlanSettings;
 use cairn_sql_planner::print::{DisplayedExpr, Layout};
 use cairn_sql_types::domain::Domain;
+use cairn_sql_types::domain::NOT_NULL_NUMBER;
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{Oid, Result, TextContext};
 
@@ -109,13 +110,24 @@ fn collate_clause(source: &dyn CatalogSource, part: &IndexColumn) -> String {
     name.map_or_else(String::new, |name| format!(" COLLATE {name}"))
 }
 
-fn column(source: &dyn CatalogSource, table: &TableDesc, column: &IndexColumn, pretty: bool) -> String {
+fn column(
+    source: &dyn CatalogSource,
+    table: &TableDesc,
+    index: &IndexDesc,
+    column: &IndexColumn,
+    pretty: bool,
+) -> String {
     let mut text = key_definition(source, table, column, pretty);
     text += &collate_clause(source, column);
-    if let Some(class) = column.explicit_opclass() {
+    let has_options = !column.class_options.is_empty();
+    let default = || cairn_sql_catalog::operator_class::default_opclass_name(index.method, column.ty(table));
+    if let Some(class) = column.explicit_opclass().or_else(|| has_options.then(default).flatten()) {
         let shown = cairn_sql_catalog::operator_class::extension_of_class(class)
             .and_then(|extension| source.reader()?.display_extension_member(extension, class));
         text += &format!(" {}", shown.as_deref().unwrap_or(class));
+    }
+    if has_options {
+        text += &format!(" ({})", options(&column.class_options));
     }
     text + match (column.descending, column.nulls_first) {
         (false, false) => "",
@@ -127,7 +139,8 @@ fn column(source: &dyn CatalogSource, table: &TableDesc, column: &IndexColumn, p
 
 /// Returns the CREATE INDEX statement for an index.
 pub fn index(source: &dyn CatalogSource, table: &TableDesc, index: &IndexDesc, pretty: bool) -> String {
-    let columns: Vec<String> = index.columns.iter().map(|c| column(source, table, c, pretty)).collect();
+    let columns: Vec<String> =
+        index.columns.iter().map(|c| column(source, table, index, c, pretty)).collect();
     let on = match pretty {
         true => relation_name(source, table.id),
         false => None,
@@ -247,10 +260,18 @@ pub fn constraint(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<
         if let Some(found) = table.foreign_keys.iter().find(|key| key.id == oid) {
             return foreign_key(source, table, found);
         }
+        if let Some((column, found)) = table.not_null_constraints().find(|(_, own)| own.id == oid) {
+            let no_inherit = if found.no_inherit { " NO INHERIT" } else { "" };
+            let (name, validity) = (column_list(table, &[column.attnum]), validity(column.not_null, false));
+            return Some(format!("NOT NULL {name}{no_inherit}{validity}"));
+        }
     }
     for ty in source.types() {
         let Some(domain) = ty.domain() else { continue };
-        let mut checks = domain.checks.iter().enumerate();
+        if domain.not_null.is_some() && domain_constraint_oid(ty.id, NOT_NULL_NUMBER) == oid {
+            return Some("NOT NULL".to_owned());
+        }
+        let mut checks = (1..).zip(&domain.checks);
         if let Some((_, check)) = checks.find(|(place, _)| domain_constraint_oid(ty.id, *place) == oid) {
             let condition = domain_condition(source, &check.condition, domain, pretty);
             let valid = if check.validated { "" } else { " NOT VALID" };
@@ -274,7 +295,7 @@ pub fn constraint(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<
             let schema = extension.and_then(|extension| source.reader()?.extension_qualifier(extension));
             let operator =
                 schema.map_or_else(|| symbol.into(), |schema| format!("OPERATOR({schema}.{symbol})"));
-            format!("{} WITH {operator}", column(source, &table, part, pretty))
+            format!("{} WITH {operator}", column(source, &table, index, part, pretty))
         };
         let parts: Vec<String> = index.columns.iter().map(with).collect();
         format!("EXCLUDE USING {} ({})", index.method.name(), parts.join(", "))

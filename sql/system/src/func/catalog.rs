@@ -101,6 +101,16 @@ fn pg_get_expr(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::text(items.collect::<Vec<_>>().join(", ")))
 }
 
+/// `pg_basetype`: the type under any domains, or NULL if the type does not exist.
+fn base_type(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let id = oid(&args[0]);
+    Ok(match c.text.type_of(id) {
+        Some(ty) if ty.domain().is_some() && ty.named_oid() == (id, false) => Datum::Oid(ty.base().oid()),
+        None if !SIGNATURE_TYPES.contains(&id) => Datum::Null,
+        _ => Datum::Oid(id),
+    })
+}
+
 /// `format_type(oid, typmod)`, which shows unknown types as `???`.
 fn format_type(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
     if args[0].is_null() {
@@ -396,6 +406,7 @@ fn column_is_updatable(c: &EvalContext, relation: u32, attnum: i16) -> Result<Da
 }
 
 static DEFINITIONS: &[Builtin] = &[
+    Builtin::new("pg_basetype", &[TypeKind::Regtype], TypeKind::Regtype, Body::Context(base_type)).stable(),
     Builtin::new(
         "pg_column_is_updatable",
         &[TypeKind::Regclass, Int2, Bool],

@@ -3,6 +3,7 @@
 mod catalog;
 mod citus;
 mod collation;
+mod identify;
 mod index_property;
 mod information_schema;
 mod privileges;
@@ -10,11 +11,13 @@ mod replication;
 mod session;
 mod table_activity;
 mod temp_files;
+mod types;
 
 use cairn_sql_expr::func::RoutineList;
 
 pub(crate) static ROUTINES: &[RoutineList] = &[
     RoutineList::Scalar(session::LISTS),
+    RoutineList::Table(&[session::SETS, identify::SETS]),
     RoutineList::Scalar(catalog::LISTS),
     RoutineList::Scalar(citus::LISTS),
     RoutineList::Scalar(collation::LISTS),
@@ -24,6 +27,8 @@ pub(crate) static ROUTINES: &[RoutineList] = &[
     RoutineList::Scalar(index_property::LISTS),
     RoutineList::Scalar(table_activity::LISTS),
     RoutineList::Scalar(information_schema::LISTS),
+    RoutineList::Scalar(types::LISTS),
+    RoutineList::Table(&[types::SETS]),
     RoutineList::Table(&[catalog::SETS, privileges::SETS, temp_files::SETS]),
 ];
 

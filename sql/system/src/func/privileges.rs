@@ -63,7 +63,10 @@ fn has_role(c: &EvalContext, member: Option<&Datum>, role: &Datum, requested: &s
         is_granted |= match privilege.to_ascii_uppercase().as_str() {
             "MEMBER" => roles.is_member(member, role),
             "USAGE" => roles.inherits(member, role),
-            "MEMBER WITH ADMIN OPTION"
+            "SET" => roles.can_set(member, role),
+            "SET WITH ADMIN OPTION"
+            | "SET WITH GRANT OPTION"
+            | "MEMBER WITH ADMIN OPTION"
             | "MEMBER WITH GRANT OPTION"
             | "USAGE WITH ADMIN OPTION"
             | "USAGE WITH GRANT OPTION" => roles.is_admin(member, role),
@@ -148,8 +151,6 @@ fn has_any_privilege(
         return Ok(Datum::Null);
     };
     let mut is_granted = false;
-    // An owner may maintain its table without an ACL entry. It holds every grant option.
-    let privileges = privileges.union(grantable.intersection(Privileges::MAINTAIN));
     for requested in requested.split(',') {
         interrupt::checkpoint();
         let upper = requested.trim().to_uppercase();
@@ -250,7 +251,7 @@ macro_rules! has {
 }
 
 static ON_TABLES: [Builtin; 6] =
-    has!("has_table_privilege" resolve_relation check_object Privileges::valid_for(DescriptorKind::Table));
+    has!("has_table_privilege" resolve_relation check_object Privileges::all_for(DescriptorKind::Table));
 static ON_ANY_COLUMNS: [Builtin; 6] =
     has!("has_any_column_privilege" resolve_relation check_any_column Privileges::ALL_ON_COLUMN);
 static ON_SEQUENCES: [Builtin; 6] = has!("has_sequence_privilege" resolve_relation check_object Privileges::all_for(DescriptorKind::Sequence));

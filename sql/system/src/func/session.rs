@@ -1,10 +1,11 @@
 //! Session and server information functions, configuration functions, sequence functions and the
 //! `to_reg*` lookups.
 
+use cairn_sql_catalog::descriptor::extension::{AVAILABLE, BUILT_IN, Extension};
 use cairn_sql_catalog::session::CatalogSession;
 use cairn_sql_catalog::settings;
 use cairn_sql_expr::func::args::*;
-use cairn_sql_expr::func::{Body, Builtin};
+use cairn_sql_expr::func::{AsyncOp, Body, Builtin, TableFunction};
 use cairn_sql_expr::{ConnectionInfo, EvalContext};
 use cairn_sql_types::builtin::{
     Bool, Float8, Inet, Int4, Int8, Name, NameArray, PgLsn, Text, TimestampTz, Void, Xid8,
@@ -12,9 +13,12 @@ use cairn_sql_types::builtin::{
 use cairn_sql_types::packed64::from_unsigned;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, Type, TypeKind, parse_text};
 
-/// The result of `version()`. It starts like that of PostgreSQL 15, because clients parse the
+use super::catalog::catalog_source;
+use crate::pg_catalog::pg_settings;
+
+/// The result of `version()`. It starts like that of PostgreSQL 18, because clients parse the
 /// prefix.
-pub const VERSION: &str = concat!("PostgreSQL 15.0 (Cairn ", env!("CARGO_PKG_VERSION"), ")");
+pub const VERSION: &str = concat!("PostgreSQL 18.0 (Cairn ", env!("CARGO_PKG_VERSION"), ")");
 
 fn current_schemas(c: &EvalContext, implicit: bool) -> Datum {
     let mut names = c.session.search_path();
@@ -44,6 +48,15 @@ fn is_in_recovery(c: &EvalContext) -> bool {
     c.session.setting("in_hot_standby").as_deref() == Some("on")
 }
 
+/// Returns `value` if the node is read-only. Such a node has applied its whole log.
+fn during_recovery(c: &EvalContext, value: Datum) -> Result<Datum> {
+    if is_in_recovery(c) {
+        return Ok(value);
+    }
+    Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, "recovery is not in progress")
+        .hint("Recovery control functions can only be executed during recovery."))
+}
+
 fn current_setting(c: &EvalContext, name: &str, missing_ok: bool) -> Result<Datum> {
     match c.session.setting(name) {
         Some(value) => Ok(Datum::text(value)),
@@ -52,10 +65,11 @@ fn current_setting(c: &EvalContext, name: &str, missing_ok: bool) -> Result<Datu
     }
 }
 
-/// Implements `to_regclass` and related functions. Returns NULL if the name is unknown or
-/// ambiguous.
+/// Implements `to_regclass` and related functions. Returns NULL if the name is unknown,
+/// ambiguous or malformed.
 fn lookup_object(c: &EvalContext, name: &str, kind: TypeKind) -> Result<Datum> {
-    const MISSING: [SqlState; 5] = [
+    const MISSING: [SqlState; 6] = [
+        SqlState::INVALID_NAME,
         SqlState::UNDEFINED_TABLE,
         SqlState::UNDEFINED_OBJECT,
         SqlState::UNDEFINED_FUNCTION,
@@ -98,6 +112,18 @@ static FUNCTIONS: &[Builtin] = &[
         .of_session(),
     Builtin::new("session_user", &[], Name, Body::Context(|c, _| Ok(Datum::text(c.session.session_user()))))
         .of_session(),
+    Builtin::new(
+        "system_user",
+        &[],
+        Text,
+        Body::Context(|c, _| {
+            Ok(c.session
+                .connection()
+                .and_then(|own| own.system_user.clone())
+                .map_or(Datum::Null, Datum::text))
+        }),
+    )
+    .of_session(),
     Builtin::new("current_database", &[], Name, Body::Context(|c, _| Ok(Datum::text(c.session.database()))))
         .stable(),
     Builtin::new("current_catalog", &[], Name, Body::Context(|c, _| Ok(Datum::text(c.session.database()))))
@@ -223,6 +249,27 @@ static FUNCTIONS: &[Builtin] = &[
     Builtin::new("pg_stat_clear_snapshot", &[], Void, Body::Plain(|_| Ok(Datum::text("")))).volatile(),
     Builtin::new("pg_is_in_recovery", &[], Bool, Body::Context(|c, _| Ok(Datum::Bool(is_in_recovery(c)))))
         .stable(),
+    Builtin::new(
+        "pg_is_wal_replay_paused",
+        &[],
+        Bool,
+        Body::Context(|c, _| during_recovery(c, Datum::Bool(false))),
+    )
+    .volatile(),
+    Builtin::new(
+        "pg_get_wal_replay_pause_state",
+        &[],
+        Text,
+        Body::Context(|c, _| during_recovery(c, Datum::text("not paused"))),
+    )
+    .volatile(),
+    Builtin::new(
+        "pg_sequence_last_value",
+        &[TypeKind::Regclass],
+        Int8,
+        Body::Async(AsyncOp::SequenceLastValue),
+    )
+    .volatile(),
     // No node is a standby that replays another node's WAL.
     Builtin::new("pg_last_wal_receive_lsn", &[], PgLsn, Body::Plain(|_| Ok(Datum::Null))).volatile(),
     Builtin::new("pg_last_wal_replay_lsn", &[], PgLsn, Body::Plain(|_| Ok(Datum::Null))).volatile(),
@@ -276,3 +323,24 @@ fn reset_statements(c: &EvalContext, a: &[Datum]) -> Result<Datum> {
 }
 
 pub(super) static LISTS: &[&[Builtin]] = &[FUNCTIONS, RESETS];
+
+pub(super) static SETS: &[TableFunction] = &[
+    TableFunction::new(
+        "pg_available_extensions",
+        &[],
+        &[("name", Name), ("default_version", Text), ("comment", Text)],
+        |_, _| {
+            let row = |own: &Extension| Ok([own.name, own.version, own.comment].map(Datum::text).to_vec());
+            Ok(Box::new([&BUILT_IN].into_iter().chain(&AVAILABLE).map(row)))
+        },
+    ),
+    TableFunction::new("pg_show_all_settings", &[], pg_settings::VIEW.columns, |c, _| {
+        Ok(Box::new(pg_settings::rows(&*catalog_source(c)?).into_iter().map(Ok)))
+    }),
+    TableFunction::blocking(
+        "pg_get_sequence_data",
+        &[TypeKind::Regclass],
+        &[("last_value", Int8), ("is_called", Bool)],
+        AsyncOp::SequenceData,
+    ),
+];

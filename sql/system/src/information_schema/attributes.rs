@@ -35,7 +35,7 @@ fn attribute(
 ) -> Row {
     let database = source.database();
     let domain = types.iter().find(|ty| ty.id == field.ty.oid());
-    let is_required = domain.and_then(|ty| ty.domain()).is_some_and(|domain| domain.not_null);
+    let is_required = domain.and_then(|ty| ty.domain()).is_some_and(|domain| domain.not_null.is_some());
     let udt = declared_type(source, types, field.ty);
     let mut row = VIEW.row(&[
         ("udt_catalog", name(&database)),

@@ -16,8 +16,11 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         for constraint in constraints::of_table(&table) {
             let TableConstraintKind::Check(check) = &constraint.kind else { continue };
             let clause = match check {
-                Some(check) => deparse::check(source, &table, check, false).replacen("CHECK ", "", 1),
-                None => format!("{} IS NOT NULL", deparse::column_list(&table, &constraint.columns)),
+                Some(check) => deparse::expression(source, &check.condition, &table.columns, false).text,
+                None => {
+                    let column = table.not_null_column(&constraint.name).map_or("", |column| &column.name);
+                    format!("{column} IS NOT NULL")
+                }
             };
             rows.push(VIEW.row(&[
                 ("constraint_catalog", name(&database)),
@@ -29,13 +32,16 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     }
     for ty in source.types() {
         let Some(domain) = ty.domain().filter(|_| source.has_privs_of_role(ty.owner)) else { continue };
-        for check in &domain.checks {
-            let condition = deparse::domain_condition(source, &check.condition, domain, false);
+        let checks = domain.checks.iter();
+        let checks = checks
+            .map(|check| (&check.name, deparse::domain_condition(source, &check.condition, domain, false)));
+        let not_null = domain.not_null.iter().map(|constraint| (constraint, "VALUE IS NOT NULL".to_owned()));
+        for (constraint, condition) in checks.chain(not_null) {
             rows.push(VIEW.row(&[
                 ("constraint_catalog", name(&database)),
                 ("constraint_schema", name(&crate::schema_name(source, ty.schema))),
-                ("constraint_name", name(&check.name)),
-                ("check_clause", text(&format!("({condition})"))),
+                ("constraint_name", name(constraint)),
+                ("check_clause", text(&condition)),
             ]));
         }
     }

@@ -17,12 +17,6 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     for table in crate::tables(source) {
         for constraint in constraints::of_table(&table) {
             let (used, columns) = match &constraint.kind {
-                // NOT NULL is not listed here.
-                TableConstraintKind::Check(_)
-                    if table.checks.iter().all(|check| check.name != constraint.name) =>
-                {
-                    continue;
-                }
                 TableConstraintKind::ForeignKey(key) => match source.relation(key.table) {
                     Some(parent) => (parent, &key.referenced),
                     None => continue,

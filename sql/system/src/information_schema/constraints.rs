@@ -56,8 +56,8 @@ pub fn of_table(table: &TableDesc) -> Vec<TableConstraint<'_>> {
         columns: check.columns.clone(),
         kind: TableConstraintKind::Check(Some(check)),
     });
-    let not_null = table.columns.iter().filter(|c| c.not_null && !c.hidden).map(|column| TableConstraint {
-        name: format!("{}_{}_{}_not_null", table.schema, table.id, table.client_attnum(column.attnum)),
+    let not_null = table.not_null_constraints().map(|(column, constraint)| TableConstraint {
+        name: constraint.name.clone(),
         columns: vec![column.attnum],
         kind: TableConstraintKind::Check(None),
     });

@@ -77,13 +77,13 @@ fn domains(source: &dyn CatalogSource) -> Vec<Row> {
 fn constraints(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, types) = (source.database(), source.types());
     let checks = usable_domains(source, &types)
-        .flat_map(|(ty, domain)| domain.checks.iter().map(move |check| (ty, check)));
-    let row = |(ty, check): (&Arc<TypeDesc>, &cairn_sql_types::domain::DomainCheck)| {
+        .flat_map(|(ty, domain)| domain.constraints().map(move |(_, constraint)| (ty, constraint)));
+    let row = |(ty, constraint): (&Arc<TypeDesc>, &str)| {
         let schema = crate::schema_name(source, ty.schema);
         CONSTRAINTS.row(&[
             ("constraint_catalog", name(&database)),
             ("constraint_schema", name(&schema)),
-            ("constraint_name", name(&check.name)),
+            ("constraint_name", name(constraint)),
             ("domain_catalog", name(&database)),
             ("domain_schema", name(&schema)),
             ("domain_name", name(&ty.name)),

@@ -34,9 +34,10 @@ fn members(source: &dyn CatalogSource, filter: fn(bool) -> bool) -> Vec<Row> {
     let owner = databases.iter().find(|found| found.name == database).map(|found| found.owner);
     let mut rows = Vec::new();
     for member in roles.iter().filter(|role| source.has_privs_of_role(role.id)) {
-        let granted = member.member_of.iter().map(|(role, membership)| (*role, membership.is_admin));
+        let granted = member.member_of.iter().map(|membership| (membership.role, membership.is_admin));
         let database_owner = (owner == Some(member.id)).then_some((oids::DATABASE_OWNER, false));
-        for (role, is_admin) in granted.chain(database_owner).filter(|(_, is_admin)| filter(*is_admin)) {
+        let distinct: std::collections::BTreeSet<_> = granted.chain(database_owner).collect();
+        for (role, is_admin) in distinct.into_iter().filter(|(_, is_admin)| filter(*is_admin)) {
             let Some(role) = roles.get(role) else { continue };
             rows.push(vec![name(&member.name), name(&role.name), yes_or_no(is_admin)]);
         }

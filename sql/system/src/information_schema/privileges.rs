@@ -97,7 +97,8 @@ impl PrivilegeViews<'_> {
     /// the session may not see.
     fn expand_acl(&self, owner: u32, acl: &[AclItem], mask: Privileges) -> Vec<PrivilegeRow<'_>> {
         let role_name = |role: u32| self.roles.get(role).map_or("PUBLIC", |role| role.name.as_str());
-        let mut all = Vec::new();
+        // The SQL standard lacks MAINTAIN.
+        let (mask, mut all) = (mask.without(Privileges::MAINTAIN), Vec::new());
         for item in acl {
             let to_public = item.grantee == 0;
             let is_own = self.source.has_privs_of_role(item.grantor)

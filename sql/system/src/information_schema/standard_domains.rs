@@ -15,7 +15,7 @@ use crate::cell::OWNER;
 pub static STANDARD_DOMAINS: LazyLock<[TypeDesc; 5]> = LazyLock::new(|| {
     let over = |kind, modifier| Domain {
         base: Type::with_modifier(kind, modifier).with_collation(Derivation::implicit(collation::C)),
-        not_null: false,
+        not_null: None,
         default: None,
         checks: Vec::new(),
     };

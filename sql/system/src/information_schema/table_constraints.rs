@@ -40,7 +40,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("constraint_type", text(kind)),
                 ("is_deferrable", yes_or_no(deferrable)),
                 ("initially_deferred", yes_or_no(deferred)),
-                ("enforced", text("YES")),
+                ("enforced", yes_or_no(table.unenforced_constraints().all(|own| own != constraint.name))),
                 ("nulls_distinct", nulls_distinct),
             ]));
         }

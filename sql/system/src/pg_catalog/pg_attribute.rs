@@ -9,7 +9,7 @@ use crate::relation::{Relation, RelationColumn, relations};
 use crate::{CatalogSource, Row};
 
 view! {
-    PG_CATALOG "pg_attribute" 1249 { "attrelid" Oid, "attname" Name, "atttypid" Oid, "attstattarget" Int4, "attlen" Int2, "attnum" Int2, "attndims" Int4, "attcacheoff" Int4, "atttypmod" Int4, "attbyval" Bool, "attalign" InternalChar, "attstorage" InternalChar, "attcompression" InternalChar, "attnotnull" Bool, "atthasdef" Bool, "atthasmissing" Bool, "attidentity" InternalChar, "attgenerated" InternalChar, "attisdropped" Bool, "attislocal" Bool, "attinhcount" Int4, "attcollation" Oid, "attacl" AclitemArray, "attoptions" TextArray, "attfdwoptions" TextArray, "attmissingval" TextArray }
+    PG_CATALOG "pg_attribute" 1249 { "attrelid" Oid, "attname" Name, "atttypid" Oid, "attlen" Int2, "attnum" Int2, "atttypmod" Int4, "attndims" Int2, "attbyval" Bool, "attalign" InternalChar, "attstorage" InternalChar, "attcompression" InternalChar, "attnotnull" Bool, "atthasdef" Bool, "atthasmissing" Bool, "attidentity" InternalChar, "attgenerated" InternalChar, "attisdropped" Bool, "attislocal" Bool, "attinhcount" Int2, "attcollation" Oid, "attstattarget" Int2, "attacl" AclitemArray, "attoptions" TextArray, "attfdwoptions" TextArray, "attmissingval" TextArray }
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
@@ -38,11 +38,9 @@ fn dropped(relation: u32, number: i16) -> Row {
         ("attrelid", oid(relation)),
         ("attname", name(&format!("........pg.dropped.{number}........"))),
         ("atttypid", oid(0)),
-        ("attstattarget", int4(0)),
         ("attlen", Datum::Int2(-1)),
         ("attnum", Datum::Int2(number)),
-        ("attndims", int4(0)),
-        ("attcacheoff", int4(-1)),
+        ("attndims", int2(0)),
         ("atttypmod", int4(-1)),
         ("attbyval", flag(false)),
         ("attalign", letter(b'i')),
@@ -55,7 +53,7 @@ fn dropped(relation: u32, number: i16) -> Row {
         ("attgenerated", letter(0)),
         ("attisdropped", flag(true)),
         ("attislocal", flag(true)),
-        ("attinhcount", int4(0)),
+        ("attinhcount", int2(0)),
         ("attcollation", oid(0)),
     ])
 }
@@ -66,11 +64,9 @@ fn row(relation: u32, column: &RelationColumn, grants: Datum) -> Row {
         ("attrelid", oid(relation)),
         ("attname", name(&column.name)),
         ("atttypid", oid(column.ty.oid())),
-        ("attstattarget", int4(column.storage.statistics.unwrap_or(-1))),
         ("attlen", Datum::Int2(info.length)),
         ("attnum", Datum::Int2(column.ordinal)),
-        ("attndims", int4(i32::from(column.ty.kind.is_array()))),
-        ("attcacheoff", int4(-1)),
+        ("attndims", int2(column.ty.kind.is_array().into())),
         ("atttypmod", int4(if column.ty.domain().is_some() { -1 } else { column.ty.modifier })),
         ("attbyval", flag(by_value(column.ty.kind))),
         ("attalign", letter(alignment(column.ty.kind))),
@@ -87,11 +83,21 @@ fn row(relation: u32, column: &RelationColumn, grants: Datum) -> Row {
                 Some(Identity::ByDefault) => b'd',
             }),
         ),
-        ("attgenerated", letter(if column.is_generated { b's' } else { 0 })),
+        (
+            "attgenerated",
+            letter(if column.is_virtual {
+                b'v'
+            } else if column.is_generated {
+                b's'
+            } else {
+                0
+            }),
+        ),
         ("attisdropped", flag(false)),
         ("attislocal", flag(!column.inherited.inherited_only)),
-        ("attinhcount", int4(column.inherited.parents.into())),
+        ("attinhcount", int2(column.inherited.parents.into())),
         ("attcollation", oid(collation_of(column.ty))),
+        ("attstattarget", column.storage.statistics.map_or(Datum::Null, |target| int2(target as usize))),
         ("attacl", grants),
         ("attoptions", options(&column.storage.options)),
     ])

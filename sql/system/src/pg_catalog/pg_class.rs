@@ -13,7 +13,7 @@ use crate::relation::{Relation, relations};
 use crate::{CatalogSource, Row};
 
 view! {
-    PG_CATALOG "pg_class" 1259 { "oid" Oid, "relname" Name, "relnamespace" Oid, "reltype" Oid, "reloftype" Oid, "relowner" Oid, "relam" Oid, "relfilenode" Oid, "reltablespace" Oid, "relpages" Int4, "reltuples" Float4, "relallvisible" Int4, "reltoastrelid" Oid, "relhasindex" Bool, "relisshared" Bool, "relpersistence" InternalChar, "relkind" InternalChar, "relnatts" Int2, "relchecks" Int2, "relhasrules" Bool, "relhastriggers" Bool, "relhassubclass" Bool, "relrowsecurity" Bool, "relforcerowsecurity" Bool, "relispopulated" Bool, "relreplident" InternalChar, "relispartition" Bool, "relrewrite" Oid, "relfrozenxid" Xid, "relminmxid" Xid, "relacl" AclitemArray, "reloptions" TextArray, "relpartbound" PgNodeTree }
+    PG_CATALOG "pg_class" 1259 { "oid" Oid, "relname" Name, "relnamespace" Oid, "reltype" Oid, "reloftype" Oid, "relowner" Oid, "relam" Oid, "relfilenode" Oid, "reltablespace" Oid, "relpages" Int4, "reltuples" Float4, "relallvisible" Int4, "relallfrozen" Int4, "reltoastrelid" Oid, "relhasindex" Bool, "relisshared" Bool, "relpersistence" InternalChar, "relkind" InternalChar, "relnatts" Int2, "relchecks" Int2, "relhasrules" Bool, "relhastriggers" Bool, "relhassubclass" Bool, "relrowsecurity" Bool, "relforcerowsecurity" Bool, "relispopulated" Bool, "relreplident" InternalChar, "relispartition" Bool, "relrewrite" Oid, "relfrozenxid" Xid, "relminmxid" Xid, "relacl" AclitemArray, "reloptions" TextArray, "relpartbound" PgNodeTree }
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
@@ -156,6 +156,7 @@ fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, has_child
         ("relpages", int4(pages as i32)),
         ("reltuples", float4(tuples)),
         ("relallvisible", int4(0)),
+        ("relallfrozen", int4(0)),
         ("reltoastrelid", oid(0)),
         ("relhasindex", flag(has_index)),
         ("relisshared", flag(false)),

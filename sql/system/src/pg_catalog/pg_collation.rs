@@ -6,7 +6,7 @@ use crate::cell::*;
 use crate::{CatalogSource, Row};
 
 view! {
-    PG_CATALOG "pg_collation" 3456 { "oid" Oid, "collname" Name, "collnamespace" Oid, "collowner" Oid, "collprovider" InternalChar, "collisdeterministic" Bool, "collencoding" Int4, "collcollate" Text, "collctype" Text, "colliculocale" Text, "collversion" Text }
+    PG_CATALOG "pg_collation" 3456 { "oid" Oid, "collname" Name, "collnamespace" Oid, "collowner" Oid, "collprovider" InternalChar, "collisdeterministic" Bool, "collencoding" Int4, "collcollate" Text, "collctype" Text, "colllocale" Text, "collicurules" Text, "collversion" Text }
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
@@ -25,9 +25,14 @@ pub(crate) fn names(source: &dyn CatalogSource) -> Vec<(String, String, u32)> {
 }
 
 fn row(id: u32, own_name: &str, schema: u32, owner: u32, locale: &Locale) -> Row {
-    let provider = if id == collation::DEFAULT { b'd' } else { locale.provider() };
+    let (provider, own_locale) = match id {
+        collation::DEFAULT => (b'd', None),
+        _ if collation::OF_BUILTIN_PROVIDER.contains(&id) => (b'b', Some(locale.ctype.as_str())),
+        _ => (locale.provider(), locale.provider_locale()),
+    };
     let of_libc = |value: &str| if provider == b'c' { text(value) } else { Datum::Null };
-    let has_encoding = provider == b'c' && !matches!(collation::stored_name(id), Some("C" | "POSIX"));
+    let has_encoding =
+        matches!(provider, b'b' | b'c') && !matches!(collation::stored_name(id), Some("C" | "POSIX"));
     VIEW.row(&[
         ("oid", oid(id)),
         ("collname", name(own_name)),
@@ -38,7 +43,7 @@ fn row(id: u32, own_name: &str, schema: u32, owner: u32, locale: &Locale) -> Row
         ("collencoding", int4(if has_encoding { UTF8 } else { -1 })),
         ("collcollate", of_libc(&locale.collate)),
         ("collctype", of_libc(&locale.ctype)),
-        ("colliculocale", locale.icu.as_deref().map_or(Datum::Null, text)),
+        ("colllocale", own_locale.map_or(Datum::Null, text)),
         ("collversion", locale.version().map_or(Datum::Null, Datum::text)),
     ])
 }

@@ -1,13 +1,38 @@
-//! `pg_constraint`: keys, CHECK constraints and foreign keys.
+//! `pg_constraint`: keys, NOT NULL and CHECK constraints, and foreign keys.
 
 use cairn_sql_catalog::{ObjectHeader, ReferentialAction};
+use cairn_sql_expr::func::operator_oid;
+use cairn_sql_types::Category;
 
 use crate::cell::*;
 use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
-    PG_CATALOG "pg_constraint" 2606 { "oid" Oid, "conname" Name, "connamespace" Oid, "contype" InternalChar, "condeferrable" Bool, "condeferred" Bool, "convalidated" Bool, "conrelid" Oid, "contypid" Oid, "conindid" Oid, "conparentid" Oid, "confrelid" Oid, "confupdtype" InternalChar, "confdeltype" InternalChar, "confmatchtype" InternalChar, "conislocal" Bool, "coninhcount" Int4, "connoinherit" Bool, "conkey" Int2Array, "confkey" Int2Array, "conpfeqop" OidArray, "conppeqop" OidArray, "conffeqop" OidArray, "confdelsetcols" Int2Array, "conexclop" OidArray, "conbin" PgNodeTree }
+    PG_CATALOG "pg_constraint" 2606 { "oid" Oid, "conname" Name, "connamespace" Oid, "contype" InternalChar, "condeferrable" Bool, "condeferred" Bool, "conenforced" Bool, "convalidated" Bool, "conrelid" Oid, "contypid" Oid, "conindid" Oid, "conparentid" Oid, "confrelid" Oid, "confupdtype" InternalChar, "confdeltype" InternalChar, "confmatchtype" InternalChar, "conislocal" Bool, "coninhcount" Int2, "connoinherit" Bool, "conperiod" Bool, "conkey" Int2Array, "confkey" Int2Array, "conpfeqop" OidArray, "conppeqop" OidArray, "conffeqop" OidArray, "confdelsetcols" Int2Array, "conexclop" OidArray, "conbin" PgNodeTree }
+}
+
+/// Returns the operators of an exclusion constraint, or NULL for another key.
+fn exclusion_operators(table: &TableDesc, index: &IndexDesc) -> Datum {
+    if !index.deferred_key.is_some_and(|key| key.exclusion) {
+        return Datum::Null;
+    }
+    let operator = |part: &IndexColumn| {
+        let kind = part.ty(table).kind;
+        // The type whose operators this one uses if it has none of its own.
+        let shared = match kind.category() {
+            Category::Range if kind.repr() == Repr::Multirange => AnyMultirange,
+            Category::Range => AnyRange,
+            Category::Array => AnyArray,
+            Category::Enum => AnyEnum,
+            Category::Network => Inet,
+            Category::Composite => Record,
+            _ => Text,
+        };
+        let find = |kind: TypeKind| operator_oid(part.exclusion_op.symbol(), &[kind, kind]);
+        oid(find(kind).or_else(|| find(shared)).unwrap_or(0))
+    };
+    Datum::array(Oid, index.columns.iter().map(operator).collect())
 }
 
 /// Builds a row with the columns common to all constraint types. `more` adds or overrides columns.
@@ -26,6 +51,7 @@ fn object_row(
         ("contype", letter(kind)),
         ("condeferrable", flag(false)),
         ("condeferred", flag(false)),
+        ("conenforced", flag(true)),
         ("convalidated", flag(true)),
         ("conrelid", oid(object.id)),
         ("contypid", oid(0)),
@@ -36,8 +62,9 @@ fn object_row(
         ("confdeltype", letter(b' ')),
         ("confmatchtype", letter(b' ')),
         ("conislocal", flag(true)),
-        ("coninhcount", int4(0)),
+        ("coninhcount", int2(0)),
         ("connoinherit", flag(true)),
+        ("conperiod", flag(false)),
         ("conkey", key),
     ];
     cells.extend_from_slice(more);
@@ -72,7 +99,7 @@ fn action(action: ReferentialAction) -> Datum {
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let filter = KeyFilter::of(source, &VIEW);
-    let mut rows = Vec::new();
+    let (catalog, mut rows) = (source.objects(), Vec::new());
     for table in filter.relations(source) {
         for index in table.indexes.iter().filter(|i| i.primary_key || i.constraint) {
             let keys: Vec<i16> = index.positions().map(|position| table.columns[position].attnum).collect();
@@ -90,16 +117,28 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("condeferred", flag(index.deferred_key.is_some_and(|deferred_key| deferred_key.deferred))),
                 ("conparentid", oid(index.parent.map_or(0, constraint_oid))),
                 ("conislocal", flag(index.parent.is_none())),
-                ("coninhcount", int4(index.parent.is_some().into())),
+                ("coninhcount", int2(index.parent.is_some().into())),
                 ("connoinherit", flag(index.parent.is_none())),
+                ("conexclop", exclusion_operators(&table, index)),
             ];
             rows.push(row(&table, constraint_oid(index.id), &index.name, kind, &keys, &more));
         }
+        for (column, constraint) in table.not_null_constraints() {
+            let inherited = catalog.not_null_status(&table, column).unwrap_or_default();
+            let more = [
+                ("convalidated", flag(column.not_null)),
+                ("conislocal", flag(!inherited.inherited_only)),
+                ("coninhcount", int2(inherited.parents.into())),
+                ("connoinherit", flag(constraint.no_inherit)),
+            ];
+            rows.push(row(&table, constraint.id, &constraint.name, b'n', &[column.attnum], &more));
+        }
         for check in &table.checks {
             let more = [
+                ("conenforced", flag(!check.not_enforced)),
                 ("convalidated", flag(check.validated)),
                 ("conislocal", flag(!check.inherited.inherited_only)),
-                ("coninhcount", int4(check.inherited.parents.into())),
+                ("coninhcount", int2(check.inherited.parents.into())),
                 ("connoinherit", flag(check.no_inherit)),
                 ("conbin", text(&check.condition)),
             ];
@@ -112,11 +151,12 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             let mut more = vec![
                 ("condeferrable", flag(key.deferrable)),
                 ("condeferred", flag(key.deferred)),
+                ("conenforced", flag(!key.not_enforced)),
                 ("convalidated", flag(key.validated)),
                 ("conindid", oid(index.unwrap_or(0))),
                 ("conparentid", oid(key.parent.unwrap_or(0))),
                 ("conislocal", flag(key.parent.is_none())),
-                ("coninhcount", int4(key.parent.is_some().into())),
+                ("coninhcount", int2(key.parent.is_some().into())),
                 ("connoinherit", flag(!table.is_partitioned())),
                 ("confrelid", oid(key.table)),
                 ("confupdtype", action(key.on_update)),
@@ -137,22 +177,19 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     }
     // The constraints of domains belong to no relation.
     for ty in if filter.accepts_oid(0) { source.types() } else { Vec::new() } {
-        for (place, check) in ty.domain().into_iter().flat_map(|domain| &domain.checks).enumerate() {
+        let Some(domain) = ty.domain() else { continue };
+        for (number, constraint) in domain.constraints() {
+            let check = domain.checks.iter().find(|check| check.name == constraint);
             let more = [
                 ("conrelid", oid(0)),
-                ("convalidated", flag(check.validated)),
+                ("convalidated", flag(check.is_none_or(|check| check.validated))),
                 ("contypid", oid(ty.id)),
                 ("connoinherit", flag(false)),
-                ("conbin", text(&check.condition)),
+                ("conbin", check.map_or(Datum::Null, |check| text(&check.condition))),
             ];
-            rows.push(object_row(
-                &ty,
-                domain_constraint_oid(ty.id, place),
-                &check.name,
-                b'c',
-                Datum::Null,
-                &more,
-            ));
+            let (id, kind) =
+                (domain_constraint_oid(ty.id, number), if check.is_some() { b'c' } else { b'n' });
+            rows.push(object_row(&ty, id, constraint, kind, Datum::Null, &more));
         }
     }
     rows

@@ -6,7 +6,7 @@ use crate::cell::*;
 use crate::{CatalogSource, Row};
 
 view! {
-    PG_CATALOG "pg_database" 1262 { "oid" Oid, "datname" Name, "datdba" Oid, "encoding" Int4, "datlocprovider" InternalChar, "datistemplate" Bool, "datallowconn" Bool, "datconnlimit" Int4, "datfrozenxid" Xid, "datminmxid" Xid, "dattablespace" Oid, "datcollate" Text, "datctype" Text, "daticulocale" Text, "datcollversion" Text, "datacl" AclitemArray }
+    PG_CATALOG "pg_database" 1262 { "oid" Oid, "datname" Name, "datdba" Oid, "encoding" Int4, "datlocprovider" InternalChar, "datistemplate" Bool, "datallowconn" Bool, "dathasloginevt" Bool, "datconnlimit" Int4, "datfrozenxid" Xid, "datminmxid" Xid, "dattablespace" Oid, "datcollate" Text, "datctype" Text, "datlocale" Text, "daticurules" Text, "datcollversion" Text, "datacl" AclitemArray }
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
@@ -22,13 +22,14 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("datlocprovider", letter(database.locale.provider())),
                 ("datistemplate", flag(database.is_template)),
                 ("datallowconn", flag(database.allows_connections)),
+                ("dathasloginevt", flag(false)),
                 ("datconnlimit", int4(database.connection_limit)),
                 ("datfrozenxid", oid(0)),
                 ("datminmxid", oid(0)),
                 ("dattablespace", oid(DEFAULT_TABLESPACE)),
                 ("datcollate", text(&database.locale.collate)),
                 ("datctype", text(&database.locale.ctype)),
-                ("daticulocale", database.locale.icu.as_deref().map_or(Datum::Null, text)),
+                ("datlocale", database.locale.provider_locale().map_or(Datum::Null, text)),
                 ("datcollversion", database.locale.version().map_or(Datum::Null, Datum::text)),
                 ("datacl", crate::acl_cell(&roles, database, Part::Whole)),
             ])

@@ -1,18 +1,23 @@
 //! `pg_depend`: the dependencies that pg_dump and other tools need in order to restore objects in a
 //! valid order. Cairn's own DROP does not read this view. It uses the descriptors
 //! (`sql/catalog/src/dependency.rs`).
+//!
+//! Each row belongs to the descriptor that holds its dependent object. A lookup by `objid` or
+//! `refobjid` builds the rows of only those descriptors that can have a match.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::{Dependency, DependencyType, Part};
+use cairn_sql_catalog::descriptor::extension::Extension;
+use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_catalog::tree::objects_in;
-use cairn_sql_catalog::{Descriptor, DescriptorKind, TypeForm};
+use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind, TypeForm};
 use cairn_sql_types::Type;
 use cairn_sql_types::builtin::TYPES;
 use cairn_sql_types::domain::array_oid;
 
-use super::pg_attrdef::defaults;
+use super::pg_attrdef::{defaults, possible_owners};
 use crate::cell::*;
 use crate::{CatalogSource, Row};
 
@@ -33,6 +38,7 @@ const COLLATIONS: u32 = 3456;
 const OPERATORS: u32 = 2617;
 const CASTS: u32 = 2605;
 const TRIGGERS: u32 = 2620;
+const EVENT_TRIGGERS: u32 = 3466;
 const POLICIES: u32 = 3256;
 const STATISTICS: u32 = 3381;
 
@@ -65,25 +71,69 @@ fn user_type_address(ty: Type) -> Option<(u32, u32)> {
     TypeKind::from_oid(ty.named_oid().0).is_none().then(|| (TYPE_CATALOG, ty.oid()))
 }
 
-/// Maps the OID of each user-defined object to the OID of its system catalog.
-type ObjectClasses = BTreeMap<u32, u32>;
+/// Returns the OID of the system catalog that lists a user-defined object.
+fn class_of(catalog: &Catalog, id: u32) -> Option<u32> {
+    Some(match catalog.get(id)? {
+        Descriptor::Relation(_) => RELATIONS,
+        Descriptor::Type(_) => TYPE_CATALOG,
+        Descriptor::Routine(_) => FUNCTIONS,
+        Descriptor::Operator(_) => OPERATORS,
+        Descriptor::Collation(_) => COLLATIONS,
+        other => other.search_kind()?.catalog_oid(),
+    })
+}
+
+/// Returns, in OID order, a superset of the descriptors that have rows which the scan needs.
+fn candidates<'a>(source: &dyn CatalogSource, catalog: &'a Catalog) -> Vec<&'a Descriptor> {
+    let ids: BTreeSet<u32> = if let Some(Datum::Oid(id)) = source.required_value("objid") {
+        holders(catalog, id)
+    } else if let Some(Datum::Oid(id)) = source.required_value("refobjid") {
+        let mut ids = holders(catalog, id);
+        for holder in ids.clone() {
+            ids.extend(catalog.possible_dependents(holder));
+            for key in [ObjectKey::Container(holder), ObjectKey::IndirectUser(holder)] {
+                ids.extend(catalog.objects_with(key).map(|object| object.id));
+            }
+        }
+        ids
+    } else {
+        return catalog.all().collect();
+    };
+    ids.into_iter().filter_map(|id| catalog.get(id)).collect()
+}
+
+/// Returns the OIDs of the descriptors that may hold the object with this OID, in any class.
+fn holders(catalog: &Catalog, id: u32) -> BTreeSet<u32> {
+    let bases = [id, index_of_constraint(id), TypeKind::row_type_table(id), id & !RULE_OIDS];
+    let mut ids = BTreeSet::from(bases);
+    for base in bases {
+        ids.extend(catalog.objects_with(ObjectKey::Part(base)).map(|object| object.id));
+    }
+    ids.extend(catalog.user_type(id).map(|ty| ty.id));
+    ids.extend(possible_owners(catalog, id).map(|table| table.id));
+    if is_domain_constraint(id) {
+        // Such an OID does not determine its domain.
+        ids.extend(catalog.types().filter(|ty| ty.domain().is_some()).map(|ty| ty.id));
+    }
+    ids
+}
 
 /// Builds rows for the dependencies of `object` on the objects that a stored definition uses.
 fn text_dep_rows<'a>(
     object: (u32, u32),
     text: &str,
-    classes: &'a ObjectClasses,
+    catalog: &'a Catalog,
 ) -> impl Iterator<Item = Row> + use<'a> {
     let used: BTreeSet<u32> = objects_in(text).into_iter().map(|used| used.object).collect();
-    used.into_iter().filter_map(move |id| Some(dep_row(object, (*classes.get(&id)?, id), 0, b'n')))
+    used.into_iter().filter_map(move |id| Some(dep_row(object, (class_of(catalog, id)?, id), 0, b'n')))
 }
 
-/// Adds the classes and dependencies of text search objects.
-fn add_text_search_rows(source: &dyn CatalogSource, classes: &mut ObjectClasses, rows: &mut Vec<Row>) {
+/// Adds the dependencies of text search objects.
+fn add_text_search_rows(objects: &[&Descriptor], rows: &mut Vec<Row>) {
     let (dictionaries, templates) = (super::pg_ts::DICT.oid, super::pg_ts::TEMPLATE.oid);
-    for (kind, found) in super::pg_ts::user_objects(source) {
+    for found in objects {
+        let Some(kind) = found.search_kind() else { continue };
         let (class, id) = (kind.catalog_oid(), found.id);
-        classes.insert(id, class);
         rows.push(dep_row((class, id), (SCHEMAS, found.schema), 0, b'n'));
         let Some(desc) = found.as_text_search() else {
             rows.extend(
@@ -98,8 +148,8 @@ fn add_text_search_rows(source: &dyn CatalogSource, classes: &mut ObjectClasses,
 }
 
 /// Adds the dependencies of types and routines, including those on their schemas.
-fn add_type_and_routine_rows(source: &dyn CatalogSource, classes: &ObjectClasses, rows: &mut Vec<Row>) {
-    for ty in source.types() {
+fn add_type_and_routine_rows(objects: &[&Descriptor], catalog: &Catalog, rows: &mut Vec<Row>) {
+    for ty in objects.iter().filter_map(|object| object.as_type()) {
         let object = (TYPE_CATALOG, ty.id);
         rows.push(dep_row(object, (SCHEMAS, ty.schema), 0, b'n'));
         match &ty.form {
@@ -114,11 +164,13 @@ fn add_type_and_routine_rows(source: &dyn CatalogSource, classes: &ObjectClasses
             TypeForm::Domain(domain) => {
                 let array = domain.base.kind.array().map(|_| (TYPE_CATALOG, array_oid(ty.id)));
                 rows.extend(array.map(|array| dep_row(array, object, 0, b'i')));
+                let checks = domain.constraints().map(|(number, _)| domain_constraint_oid(ty.id, number));
+                rows.extend(checks.map(|check| dep_row((CONSTRAINTS, check), object, 0, b'a')));
                 let base = user_type_address(domain.base);
                 rows.extend(base.map(|base| dep_row(object, base, 0, b'n')));
-                rows.extend(domain.default.iter().flat_map(|text| text_dep_rows(object, text, classes)));
+                rows.extend(domain.default.iter().flat_map(|text| text_dep_rows(object, text, catalog)));
                 rows.extend(
-                    domain.checks.iter().flat_map(|check| text_dep_rows(object, &check.condition, classes)),
+                    domain.checks.iter().flat_map(|check| text_dep_rows(object, &check.condition, catalog)),
                 );
             }
             TypeForm::Range { subtype, .. } => {
@@ -130,52 +182,40 @@ fn add_type_and_routine_rows(source: &dyn CatalogSource, classes: &ObjectClasses
             TypeForm::Enum(_) => {}
         }
     }
-    for found in source.routines() {
+    for found in objects.iter().filter_map(|object| object.as_routine()) {
         let (object, routine) = ((FUNCTIONS, found.id), &found.definition);
         rows.push(dep_row(object, (SCHEMAS, found.schema), 0, b'n'));
-        if routine.sql_body.is_some()
-            && let Some(all) = query_dep_rows(source, object, &Descriptor::from(&found), classes)
-        {
-            rows.extend(all);
+        if routine.sql_body.is_some() {
+            rows.extend(query_dep_rows(object, &Descriptor::from(found), catalog));
             continue;
         }
         let types = routine.args.iter().map(|arg| arg.ty).chain([routine.result.ty]);
         let needed: BTreeSet<_> = types.filter_map(user_type_address).collect();
         rows.extend(needed.into_iter().map(|needed| dep_row(object, needed, 0, b'n')));
         let texts = routine.args.iter().filter_map(|arg| arg.default.as_ref());
-        rows.extend(texts.flat_map(|text| text_dep_rows(object, text, classes)));
+        rows.extend(texts.flat_map(|text| text_dep_rows(object, text, catalog)));
     }
 }
 
 /// Returns the dependencies of the body of a routine or the query of a view, whose address is
 /// `object`. Those on the schema are omitted.
-fn query_dep_rows(
-    source: &dyn CatalogSource,
-    object: (u32, u32),
-    desc: &Descriptor,
-    classes: &ObjectClasses,
-) -> Option<Vec<Row>> {
-    let mut all = source.reader()?.catalog.dependencies_of(desc);
+fn query_dep_rows(object: (u32, u32), desc: &Descriptor, catalog: &Catalog) -> Vec<Row> {
+    let mut all = catalog.dependencies_of(desc);
     all.retain(|(dependent, _)| dependent.part == Part::Whole);
     let all: BTreeSet<_> = all.into_iter().map(|(_, needed)| needed.referenced).collect();
     let uses_column = |id: u32| all.iter().any(|on| on.object == id && matches!(on.part, Part::Column(_)));
 
-    let rows = all.iter().filter_map(|on| match (on.part, *classes.get(&on.object)?) {
+    let rows = all.iter().filter_map(|on| match (on.part, class_of(catalog, on.object)?) {
         (Part::Column(attnum), _) => Some(relation_dep_row(object, on.object, attnum, b'n')),
         (Part::Constraint(index), _) => Some(dep_row(object, (CONSTRAINTS, constraint_oid(index)), 0, b'n')),
         (_, RELATIONS) if uses_column(on.object) => None,
         (_, class) => Some(dep_row(object, (class, on.object), 0, b'n')),
     });
-    Some(rows.collect())
+    rows.collect()
 }
 
 /// Adds the dependencies of a table's constraints and indexes.
-fn add_constraint_rows(
-    source: &dyn CatalogSource,
-    table: &TableDesc,
-    classes: &ObjectClasses,
-    rows: &mut Vec<Row>,
-) {
+fn add_constraint_rows(table: &TableDesc, catalog: &Catalog, rows: &mut Vec<Row>) {
     for index in table.indexes.iter().filter(|index| is_index_visible(table, index)) {
         let plain = index.positions().map(|position| table.columns[position].attnum);
         let expr_columns = index.expressions().flat_map(|expression| expression.columns.iter().copied());
@@ -193,20 +233,23 @@ fn add_constraint_rows(
         rows.extend(
             columns.iter().map(|column| relation_dep_row((CONSTRAINTS, check.id), table.id, *column, b'a')),
         );
-        rows.extend(text_dep_rows((CONSTRAINTS, check.id), &check.condition, classes));
+        rows.extend(text_dep_rows((CONSTRAINTS, check.id), &check.condition, catalog));
+    }
+    for (column, constraint) in table.not_null_constraints() {
+        rows.push(relation_dep_row((CONSTRAINTS, constraint.id), table.id, column.attnum, b'a'));
     }
     for key in &table.foreign_keys {
         let object = (CONSTRAINTS, key.id);
         rows.extend(key.columns.iter().map(|column| relation_dep_row(object, table.id, *column, b'a')));
         rows.extend(key.referenced.iter().map(|column| relation_dep_row(object, key.table, *column, b'n')));
-        let parent = source.relation(key.table);
-        let index = parent.and_then(|parent| Some(parent.indexes[key.referenced_index(&parent)?].id));
+        let parent = catalog.table(key.table);
+        let index = parent.and_then(|parent| Some(parent.indexes[key.referenced_index(parent)?].id));
         rows.extend(index.map(|index| relation_dep_row(object, index, 0, b'n')));
     }
 }
 
 /// Adds the dependencies of a relation's triggers, policies, rules and statistics objects.
-fn add_member_rows(relation: &Arc<TableDesc>, classes: &ObjectClasses, rows: &mut Vec<Row>) {
+fn add_member_rows(relation: &Arc<TableDesc>, catalog: &Catalog, rows: &mut Vec<Row>) {
     for object in &relation.statistics_objects {
         let on_column =
             |attnum: &i16| dep_row((STATISTICS, object.id), (RELATIONS, relation.id), *attnum, b'a');
@@ -225,30 +268,34 @@ fn add_member_rows(relation: &Arc<TableDesc>, classes: &ObjectClasses, rows: &mu
             Part::Rule(id) => (RULES, id),
             _ => continue,
         };
-        let Some(class) = classes.get(&referenced.object) else { continue };
+        let Some(class) = class_of(catalog, referenced.object) else { continue };
         // A dependency on a column implies one on its relation, so that row is omitted.
         let is_column = |other: &Dependency| {
             (other.dependent, other.referenced.object) == (*dependent, referenced.object)
                 && matches!(other.referenced.part, Part::Column(_))
         };
         found.insert(match (referenced.part, strength) {
-            (Part::Column(attnum), _) => (object, (*class, referenced.object), attnum, b'n'),
+            (Part::Column(attnum), _) => (object, (class, referenced.object), attnum, b'n'),
             (Part::Trigger(whole), _) => (object, (TRIGGERS, whole), 0, b'P'),
-            (_, DependencyType::Auto) => (object, (*class, referenced.object), 0, b'a'),
+            (_, DependencyType::Auto) => (object, (class, referenced.object), 0, b'a'),
             _ if all.iter().any(is_column) => continue,
-            _ => (object, (*class, referenced.object), 0, b'n'),
+            _ => (object, (class, referenced.object), 0, b'n'),
         });
     }
     rows.extend(found.into_iter().map(|(object, other, column, kind)| dep_row(object, other, column, kind)));
 }
 
-/// Adds the user-defined collations to `classes`, and the dependencies from and on them to `rows`.
-fn add_collation_rows(source: &dyn CatalogSource, classes: &mut ObjectClasses, rows: &mut Vec<Row>) {
-    for collation in source.collations() {
-        classes.insert(collation.id, COLLATIONS);
+/// Adds the dependencies of and on user-defined collations.
+fn add_collation_rows(objects: &[&Descriptor], rows: &mut Vec<Row>) {
+    for collation in objects.iter().filter_map(|object| object.as_collation()) {
         rows.push(dep_row((COLLATIONS, collation.id), (SCHEMAS, collation.schema), 0, b'n'));
     }
-    for object in [crate::descriptors(source.relations()), crate::descriptors(source.types())].concat() {
+    for object in objects {
+        let class = match object {
+            Descriptor::Relation(_) => RELATIONS,
+            Descriptor::Type(_) => TYPE_CATALOG,
+            _ => continue,
+        };
         for (part, id) in object.declared_collations() {
             let collation = (COLLATIONS, id);
             rows.push(match part {
@@ -256,41 +303,42 @@ fn add_collation_rows(source: &dyn CatalogSource, classes: &mut ObjectClasses, r
                 Part::Index(index) | Part::Constraint(index) => {
                     dep_row((RELATIONS, index), collation, 0, b'n')
                 }
-                _ => dep_row((classes[&object.id], object.id), collation, 0, b'n'),
+                _ => dep_row((class, object.id), collation, 0, b'n'),
             });
         }
     }
 }
 
 /// Adds the dependencies of aggregates, operators and casts.
-fn add_define_rows(source: &dyn CatalogSource, classes: &ObjectClasses, rows: &mut Vec<Row>) {
-    let aggregates = source.routines().into_iter().filter(|desc| desc.definition.aggregate.is_some());
-    let aggregates = aggregates.map(|desc| (FUNCTIONS, Descriptor::from(desc)));
-    let operators = source.operators().into_iter().map(|desc| (OPERATORS, Descriptor::from(desc)));
-    let casts = source.casts().into_iter().map(|desc| (CASTS, Descriptor::from(desc)));
-    for (class, desc) in aggregates.chain(operators).chain(casts) {
+fn add_define_rows(objects: &[&Descriptor], catalog: &Catalog, rows: &mut Vec<Row>) {
+    for desc in objects {
+        let class = match desc {
+            Descriptor::Routine(routine) if routine.definition.aggregate.is_some() => FUNCTIONS,
+            Descriptor::Operator(_) => OPERATORS,
+            Descriptor::Cast(_) => CASTS,
+            _ => continue,
+        };
         if class == OPERATORS {
             rows.push(dep_row((class, desc.id), (SCHEMAS, desc.schema), 0, b'n'));
         }
         let used: BTreeSet<u32> = desc.dependencies().iter().map(|needed| needed.referenced.object).collect();
-        let used = used.into_iter().filter_map(|id| Some((*classes.get(&id)?, id)));
+        let used = used.into_iter().filter_map(|id| Some((class_of(catalog, id)?, id)));
         rows.extend(used.map(|used| dep_row((class, desc.id), used, 0, b'n')));
     }
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
-    let relations = source.relations();
-    let mut classes: ObjectClasses = relations.iter().map(|found| (found.id, RELATIONS)).collect();
-    classes.extend(source.types().iter().map(|found| (found.id, TYPE_CATALOG)));
-    classes.extend(source.routines().iter().map(|found| (found.id, FUNCTIONS)));
-    classes.extend(source.operators().iter().map(|found| (found.id, OPERATORS)));
-    add_text_search_rows(source, &mut classes, &mut rows);
-    add_collation_rows(source, &mut classes, &mut rows);
-    add_type_and_routine_rows(source, &classes, &mut rows);
+    let catalog = source.objects();
+    let objects = candidates(source, &catalog);
+    let relations: Vec<Arc<TableDesc>> =
+        objects.iter().filter_map(|object| object.as_table()).cloned().collect();
+    add_text_search_rows(&objects, &mut rows);
+    add_collation_rows(&objects, &mut rows);
+    add_type_and_routine_rows(&objects, &catalog, &mut rows);
     for relation in &relations {
-        add_constraint_rows(source, relation, &classes, &mut rows);
-        add_member_rows(relation, &classes, &mut rows);
+        add_constraint_rows(relation, &catalog, &mut rows);
+        add_member_rows(relation, &catalog, &mut rows);
         let object = (RELATIONS, relation.id);
         rows.push(dep_row(object, (SCHEMAS, relation.schema), 0, b'n'));
         if relation.kind != DescriptorKind::Sequence {
@@ -308,7 +356,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         let parents = relation.parents.iter();
         rows.extend(parents.map(|parent| relation_dep_row((RELATIONS, relation.id), *parent, 0, kind)));
         if let Some((table, attnum)) = relation.sequence.as_ref().and_then(|sequence| sequence.owned_by) {
-            let owner = relations.iter().find(|owner| owner.id == table);
+            let owner = catalog.table(table);
             let column = owner.and_then(|owner| owner.columns.iter().find(|column| column.attnum == attnum));
             let is_identity = column.is_some_and(|column| column.identity.is_some());
             let kind = if is_identity { b'i' } else { b'a' };
@@ -317,22 +365,35 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         if relation.view.is_some() {
             let rule = (RULES, RULE_OIDS + relation.id);
             rows.push(relation_dep_row(rule, relation.id, 0, b'i'));
-            rows.extend(
-                query_dep_rows(source, rule, &Descriptor::from(relation), &classes).into_iter().flatten(),
-            );
+            rows.extend(query_dep_rows(rule, &Descriptor::from(relation), &catalog));
         }
     }
-    for (id, table, attnum, default) in defaults(source.relations()) {
+    for (id, table, attnum, default) in defaults(&catalog, &relations) {
         rows.push(relation_dep_row((DEFAULTS, id), table.id, attnum, b'a'));
-        rows.extend(text_dep_rows((DEFAULTS, id), &default, &classes));
+        rows.extend(text_dep_rows((DEFAULTS, id), &default, &catalog));
     }
-    add_define_rows(source, &classes, &mut rows);
+    add_define_rows(&objects, &catalog, &mut rows);
+    for database in source.databases().iter().filter(|database| database.name == source.database()) {
+        let triggers = database.event_triggers.iter();
+        rows.extend(
+            triggers
+                .map(|trigger| dep_row((EVENT_TRIGGERS, trigger.id), (FUNCTIONS, trigger.function), 0, b'n')),
+        );
+    }
     // Mark extension members, so that pg_dump does not dump them separately.
     let types = TYPES.iter().filter(|info| !info.kind.is_array());
     rows.extend(types.filter_map(|info| {
         let extension = crate::extension_of(source, info.kind)?;
         Some(dep_row((TYPE_CATALOG, info.kind.oid()), (EXTENSIONS, extension.id), 0, b'e'))
     }));
+    let (catalog, extensions) = (source.objects(), source.extensions());
+    for extension in &extensions {
+        let (address, domain) = ((EXTENSIONS, extension.id), catalog.extension_domain(&extension.name));
+        rows.extend(domain.map(|domain| dep_row((TYPE_CATALOG, domain.id), address, 0, b'e')));
+        let required = Extension::named(&extension.name).and_then(Extension::requires);
+        let required = extensions.iter().find(|other| Some(other.name.as_str()) == required);
+        rows.extend(required.map(|other| dep_row(address, (EXTENSIONS, other.id), 0, b'n')));
+    }
     rows.iter_mut().for_each(|row| use_client_attnums(source, row));
     rows
 }

@@ -100,7 +100,7 @@ fn local_comments(source: &dyn CatalogSource, only: Option<u32>) -> Vec<CommentE
                 }
                 Part::Index(id) => (*id, 1259, 0),
                 Part::Constraint(position) if object.kind == DescriptorKind::Type => {
-                    (domain_constraint_oid(object.id, *position as usize - 1), 2606, 0)
+                    (domain_constraint_oid(object.id, *position), 2606, 0)
                 }
                 Part::Constraint(id) => {
                     let is_index =

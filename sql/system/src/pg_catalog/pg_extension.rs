@@ -88,7 +88,7 @@ fn versions(source: &dyn CatalogSource) -> Vec<Row> {
             flag(true),
             flag(!is_built_in),
             if is_built_in { name(PG_CATALOG) } else { Datum::Null },
-            Datum::Null,
+            extension.requires().map_or(Datum::Null, |required| Datum::array(Name, vec![name(required)])),
             text(extension.comment),
         ]
     })

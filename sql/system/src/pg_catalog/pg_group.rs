@@ -13,8 +13,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         .iter()
         .filter(|r| !r.can_login)
         .map(|r| {
-            let members = roles.iter().filter(|member| member.member_of.contains_key(&r.id));
-            let members = members.map(|member| oid(member.id)).collect();
+            let members = roles.memberships().filter(|(_, membership)| membership.role == r.id);
+            let members = members.map(|(member, _)| oid(member)).collect();
             VIEW.row(&[
                 ("groname", name(&r.name)),
                 ("grosysid", oid(r.id)),

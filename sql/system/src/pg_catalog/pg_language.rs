@@ -7,6 +7,9 @@ view! {
     PG_CATALOG "pg_language" 2612 { "oid" Oid, "lanname" Name, "lanowner" Oid, "lanispl" Bool, "lanpltrusted" Bool, "lanplcallfoid" Oid, "laninline" Oid, "lanvalidator" Oid, "lanacl" AclitemArray }
 }
 
+/// OID of `plpgsql_call_handler`. Clients list only the languages that have a handler in `pg_proc`.
+pub(super) const PLPGSQL_HANDLER: u32 = 13_802;
+
 fn rows(_: &dyn CatalogSource) -> Vec<Row> {
     [(12, "internal", false), (14, "sql", true), (13_800, "plpgsql", true)]
         .into_iter()
@@ -17,9 +20,7 @@ fn rows(_: &dyn CatalogSource) -> Vec<Row> {
                 ("lanowner", oid(OWNER)),
                 ("lanispl", flag(language == "plpgsql")),
                 ("lanpltrusted", flag(trusted)),
-                // Clients treat a language with a nonzero call handler as procedural. The value is
-                // not the OID of a real function.
-                ("lanplcallfoid", oid(if language == "plpgsql" { id } else { 0 })),
+                ("lanplcallfoid", oid(if language == "plpgsql" { PLPGSQL_HANDLER } else { 0 })),
                 ("laninline", oid(0)),
                 ("lanvalidator", oid(0)),
             ])

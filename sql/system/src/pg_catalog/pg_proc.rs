@@ -7,6 +7,7 @@ use cairn_sql_catalog::dependency::Part;
 use cairn_sql_expr::func::{BuiltinRoutine, Volatility, all_routines};
 use cairn_sql_parser::ast::ArgMode;
 
+use super::pg_language::PLPGSQL_HANDLER;
 use crate::bootstrap_filter::{self, needs_own_row};
 use crate::cell::*;
 use crate::key_filter::KeyFilter;
@@ -57,9 +58,19 @@ fn bootstrap_rows() -> impl Iterator<Item = Row> {
 
 /// Returns the rows for extension functions and for functions that only Cairn has.
 fn cairn_rows() -> impl Iterator<Item = Row> {
+    let handler = ProcRow {
+        name: "plpgsql_call_handler",
+        kind: b'f',
+        args: Vec::new(),
+        result: bootstrap_filter::LANGUAGE_HANDLER,
+        strict: false,
+        volatility: b'v',
+        variadic: 0,
+    };
     all_routines()
         .filter(|(_, routine)| needs_own_row(*routine))
         .map(|(id, routine)| builtin_row(id, routine))
+        .chain([handler.row(PLPGSQL_HANDLER)])
 }
 
 /// Builds the row for a built-in routine that PostgreSQL's bootstrap data lacks.
@@ -118,6 +129,10 @@ fn routine_row(desc: &RoutineDesc) -> Row {
             ("prosrc", text(&routine.source)),
         ],
     );
+    let defaults: Vec<&str> = inputs.iter().filter_map(|arg| arg.default.as_deref()).collect();
+    if !defaults.is_empty() {
+        VIEW.set(&mut row, &[("proargdefaults", text(&defaults.join(crate::deparse::LIST_SEPARATOR)))]);
+    }
     if let Some(body) = &routine.sql_body {
         VIEW.set(&mut row, &[("prosqlbody", text(body))]);
     }

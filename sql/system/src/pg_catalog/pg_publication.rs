@@ -7,7 +7,7 @@ use crate::cell::*;
 use crate::{CatalogSource, Row, deparse};
 
 views! { PG_CATALOG {
-    PG_PUBLICATION "pg_publication" 6104 publications { "oid" Oid, "pubname" Name, "pubowner" Oid, "puballtables" Bool, "pubinsert" Bool, "pubupdate" Bool, "pubdelete" Bool, "pubtruncate" Bool, "pubviaroot" Bool }
+    PG_PUBLICATION "pg_publication" 6104 publications { "oid" Oid, "pubname" Name, "pubowner" Oid, "puballtables" Bool, "pubinsert" Bool, "pubupdate" Bool, "pubdelete" Bool, "pubtruncate" Bool, "pubviaroot" Bool, "pubgencols" InternalChar }
     PG_PUBLICATION_REL "pg_publication_rel" 6106 member_tables { "oid" Oid, "prpubid" Oid, "prrelid" Oid, "prqual" PgNodeTree, "prattrs" Int2Vector }
     PG_PUBLICATION_NAMESPACE "pg_publication_namespace" 6237 member_schemas { "oid" Oid, "pnpubid" Oid, "pnnspid" Oid }
     PG_PUBLICATION_TABLES "pg_publication_tables" 12068 published_tables { "pubname" Name, "schemaname" Name, "tablename" Name, "attnames" NameArray, "rowfilter" Text }
@@ -32,9 +32,22 @@ fn publications(source: &dyn CatalogSource) -> Vec<Row> {
             [oid(publication.id), name(&publication.name), oid(publication.owner)]
                 .into_iter()
                 .chain(flags.map(flag))
+                .chain([letter(b'n')])
                 .collect(),
         );
     })
+}
+
+/// Returns the columns that a publication with this column list publishes.
+pub(crate) fn published_columns<'a>(
+    table: &'a TableDesc,
+    listed: &'a [i16],
+) -> impl Iterator<Item = &'a cairn_sql_catalog::ColumnDesc> {
+    let is_listed = move |attnum| listed.is_empty() || listed.contains(&attnum);
+    table
+        .columns
+        .iter()
+        .filter(move |column| !column.hidden && column.generated.is_none() && is_listed(column.attnum))
 }
 
 fn member_tables(source: &dyn CatalogSource) -> Vec<Row> {
@@ -58,8 +71,7 @@ fn published_tables(source: &dyn CatalogSource) -> Vec<Row> {
     collect_rows(source, |catalog, publication, rows| {
         for found in publication.targets(catalog) {
             let table = found.target;
-            let is_listed = |attnum| found.columns.is_empty() || found.columns.contains(&attnum);
-            let columns = table.columns.iter().filter(|column| !column.hidden && is_listed(column.attnum));
+            let columns = published_columns(table, found.columns);
             let filter =
                 found.filter.map(|filter| deparse::expression(source, &filter.text, &table.columns, false));
             rows.push(vec![

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::RuleDesc;
 use cairn_sql_catalog::object_index::ObjectKey;
+use cairn_sql_catalog::system;
+use cairn_sql_planner::print::Layout;
 use cairn_sql_types::Oid;
 use cairn_sql_types::keyword::quote_identifier;
 
 use crate::cell::*;
-use crate::deparse::{relation_name, with_binder};
+use crate::deparse::{self, relation_name, with_binder};
 use crate::{CatalogSource, Row, schema_name};
 
 view! {
@@ -52,10 +54,31 @@ fn deparse_rule(source: &dyn CatalogSource, table: &Arc<TableDesc>, rule: &RuleD
 /// Implements `pg_get_ruledef`. With `pretty`, the relation's name is qualified only if the search
 /// path requires it.
 pub fn definition(source: &dyn CatalogSource, id: Oid, pretty: bool) -> Option<String> {
+    if id & RULE_OIDS == RULE_OIDS {
+        return view_rule(source, id & !RULE_OIDS, pretty);
+    }
     let catalog = source.objects();
     let mut rules = catalog
         .tables_with(ObjectKey::Part(id))
         .flat_map(|table| table.rules.iter().map(move |rule| (table, rule)));
     let (table, rule) = rules.find(|(_, rule)| rule.id == id)?;
     Some(deparse_rule(source, table, rule, pretty))
+}
+
+/// Deparses the `_RETURN` rule of a view. A system view has no query, and selects from itself.
+fn view_rule(source: &dyn CatalogSource, id: Oid, pretty: bool) -> Option<String> {
+    let qualified = |view: &TableDesc| {
+        format!("{}.{}", quote_identifier(&schema_name(source, view.schema)), quote_identifier(&view.name))
+    };
+    let (name, query) = match source.relation(id).filter(|relation| relation.view.is_some()) {
+        Some(view) => {
+            (qualified(&view), deparse::view(source, &view, &source.text(), Layout { pretty, wrap: 0 })?)
+        }
+        None => {
+            let name = qualified(system::descriptor(id)?);
+            (name.clone(), format!(" SELECT * FROM {name};"))
+        }
+    };
+    let name = relation_name(source, id).filter(|_| pretty).unwrap_or(name);
+    Some(format!("CREATE RULE \"_RETURN\" AS\n    ON SELECT TO {name} DO INSTEAD {query}"))
 }

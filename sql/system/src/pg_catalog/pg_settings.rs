@@ -7,7 +7,7 @@ view! {
     PG_CATALOG "pg_settings" 12104 { "name" Text, "setting" Text, "unit" Text, "category" Text, "short_desc" Text, "extra_desc" Text, "context" Text, "vartype" Text, "source" Text, "min_val" Text, "max_val" Text, "enumvals" TextArray, "boot_val" Text, "reset_val" Text, "sourcefile" Text, "sourceline" Int4, "pending_restart" Bool }
 }
 
-fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+pub(crate) fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let settings = source.settings();
     settings
         .iter()

@@ -8,7 +8,7 @@ use crate::cell::*;
 use crate::{CatalogSource, Row, Rows};
 
 view! {
-    PG_CATALOG "pg_stat_database" 12266 { "datid" Oid, "datname" Name, "numbackends" Int4, "xact_commit" Int8, "xact_rollback" Int8, "blks_read" Int8, "blks_hit" Int8, "tup_returned" Int8, "tup_fetched" Int8, "tup_inserted" Int8, "tup_updated" Int8, "tup_deleted" Int8, "conflicts" Int8, "temp_files" Int8, "temp_bytes" Int8, "deadlocks" Int8, "checksum_failures" Int8, "checksum_last_failure" TimestampTz, "blk_read_time" Float8, "blk_write_time" Float8, "session_time" Float8, "active_time" Float8, "idle_in_transaction_time" Float8, "sessions" Int8, "sessions_abandoned" Int8, "sessions_fatal" Int8, "sessions_killed" Int8, "stats_reset" TimestampTz }
+    PG_CATALOG "pg_stat_database" 12266 { "datid" Oid, "datname" Name, "numbackends" Int4, "xact_commit" Int8, "xact_rollback" Int8, "blks_read" Int8, "blks_hit" Int8, "tup_returned" Int8, "tup_fetched" Int8, "tup_inserted" Int8, "tup_updated" Int8, "tup_deleted" Int8, "conflicts" Int8, "temp_files" Int8, "temp_bytes" Int8, "deadlocks" Int8, "checksum_failures" Int8, "checksum_last_failure" TimestampTz, "blk_read_time" Float8, "blk_write_time" Float8, "session_time" Float8, "active_time" Float8, "idle_in_transaction_time" Float8, "sessions" Int8, "sessions_abandoned" Int8, "sessions_fatal" Int8, "sessions_killed" Int8, "parallel_workers_to_launch" Int8, "parallel_workers_launched" Int8, "stats_reset" TimestampTz }
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
@@ -62,6 +62,7 @@ pub(crate) static CONFLICTS: SystemView = SystemView {
         ("confl_snapshot", TypeKind::Int8),
         ("confl_bufferpin", TypeKind::Int8),
         ("confl_deadlock", TypeKind::Int8),
+        ("confl_active_logicalslot", TypeKind::Int8),
     ],
     rows: Rows::Catalog(conflicts),
 };

@@ -12,7 +12,7 @@ use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
-    PG_CATALOG "pg_statistic_ext" 3381 { "oid" Oid, "stxrelid" Oid, "stxname" Name, "stxnamespace" Oid, "stxowner" Oid, "stxstattarget" Int4, "stxkeys" Int2Vector, "stxkind" CharArray, "stxexprs" PgNodeTree }
+    PG_CATALOG "pg_statistic_ext" 3381 { "oid" Oid, "stxrelid" Oid, "stxname" Name, "stxnamespace" Oid, "stxowner" Oid, "stxkeys" Int2Vector, "stxstattarget" Int2, "stxkind" CharArray, "stxexprs" PgNodeTree }
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
@@ -26,7 +26,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("stxname", name(&object.name)),
                 ("stxnamespace", oid(object.schema)),
                 ("stxowner", oid(table.owner)),
-                ("stxstattarget", int4(object.target.map_or(-1, u32::cast_signed))),
+                ("stxstattarget", object.target.map_or(Datum::Null, |target| int2(target as usize))),
                 ("stxkeys", Datum::array(TypeKind::Int2, keys.collect())),
                 (
                     "stxkind",

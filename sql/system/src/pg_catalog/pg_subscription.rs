@@ -9,10 +9,10 @@ use crate::{CatalogSource, Row};
 
 views! {
     PG_CATALOG {
-        DEFINITIONS "pg_subscription" 6100 definitions { "oid" Oid, "subdbid" Oid, "subskiplsn" PgLsn, "subname" Name, "subowner" Oid, "subenabled" Bool, "subbinary" Bool, "substream" Bool, "subtwophasestate" InternalChar, "subdisableonerr" Bool, "subconninfo" Text, "subslotname" Name, "subsynccommit" Text, "subpublications" TextArray }
+        DEFINITIONS "pg_subscription" 6100 definitions { "oid" Oid, "subdbid" Oid, "subskiplsn" PgLsn, "subname" Name, "subowner" Oid, "subenabled" Bool, "subbinary" Bool, "substream" InternalChar, "subtwophasestate" InternalChar, "subdisableonerr" Bool, "subpasswordrequired" Bool, "subrunasowner" Bool, "subfailover" Bool, "subconninfo" Text, "subslotname" Name, "subsynccommit" Text, "subpublications" TextArray, "suborigin" Text }
         TABLES "pg_subscription_rel" 6102 tables { "srsubid" Oid, "srrelid" Oid, "srsubstate" InternalChar, "srsublsn" PgLsn }
-        WORKERS "pg_stat_subscription" 12244 workers { "subid" Oid, "subname" Name, "pid" Int4, "relid" Oid, "received_lsn" PgLsn, "last_msg_send_time" TimestampTz, "last_msg_receipt_time" TimestampTz, "latest_end_lsn" PgLsn, "latest_end_time" TimestampTz }
-        ERROR_COUNTS "pg_stat_subscription_stats" 12336 error_counts { "subid" Oid, "subname" Name, "apply_error_count" Int8, "sync_error_count" Int8, "stats_reset" TimestampTz }
+        WORKERS "pg_stat_subscription" 12244 workers { "subid" Oid, "subname" Name, "worker_type" Text, "pid" Int4, "leader_pid" Int4, "relid" Oid, "received_lsn" PgLsn, "last_msg_send_time" TimestampTz, "last_msg_receipt_time" TimestampTz, "latest_end_lsn" PgLsn, "latest_end_time" TimestampTz }
+        ERROR_COUNTS "pg_stat_subscription_stats" 12336 error_counts { "subid" Oid, "subname" Name, "apply_error_count" Int8, "sync_error_count" Int8, "confl_insert_exists" Int8, "confl_update_origin_differs" Int8, "confl_update_exists" Int8, "confl_update_missing" Int8, "confl_delete_origin_differs" Int8, "confl_delete_missing" Int8, "confl_multiple_unique_conflicts" Int8, "stats_reset" TimestampTz }
     }
 }
 
@@ -33,13 +33,17 @@ fn definitions(source: &dyn CatalogSource) -> Vec<Row> {
             ("subowner", oid(desc.owner)),
             ("subenabled", flag(entry.is_enabled)),
             ("subbinary", flag(desc.binary)),
-            ("substream", flag(desc.streaming)),
+            ("substream", letter(if desc.streaming { b't' } else { b'f' })),
             ("subtwophasestate", letter(b'd')),
             ("subdisableonerr", flag(desc.disable_on_error)),
+            ("subpasswordrequired", flag(true)),
+            ("subrunasowner", flag(false)),
+            ("subfailover", flag(false)),
             ("subconninfo", if source.is_superuser() { text(&entry.connection) } else { Datum::Null }),
             ("subslotname", desc.slot.as_deref().map_or(Datum::Null, name)),
             ("subsynccommit", text(&desc.synchronous_commit)),
             ("subpublications", texts(&desc.publications)),
+            ("suborigin", text("any")),
         ])
     };
     source.subscriptions().iter().map(row).collect()
@@ -67,6 +71,10 @@ fn workers(source: &dyn CatalogSource) -> Vec<Row> {
         let mut row = WORKERS.row(&[("subid", oid(desc.id)), ("subname", name(&desc.name))]);
         if *is_enabled && state.pid != 0 {
             let cells = [
+                (
+                    "worker_type",
+                    text(if state.copying_table == 0 { "apply" } else { "table synchronization" }),
+                ),
                 ("pid", int4(state.pid as i32)),
                 ("relid", if state.copying_table == 0 { Datum::Null } else { oid(state.copying_table) }),
                 ("received_lsn", lsn(state.applied_lsn)),

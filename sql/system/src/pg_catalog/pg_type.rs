@@ -107,7 +107,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                         ("typelem", oid(0)),
                         ("typarray", oid(kind.array().map_or(0, |_| array_oid(ty.id)))),
                         ("typcollation", oid(collation_of(domain.base))),
-                        ("typnotnull", flag(domain.not_null)),
+                        ("typnotnull", flag(domain.not_null.is_some())),
                         ("typbasetype", oid(domain.base.oid())),
                         (
                             "typtypmod",

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Fills in the expected results of the scripts in this folder from a PostgreSQL 15.
+"""Fills in the expected results of the scripts in this folder from a PostgreSQL 18.
 
 Usage: PGHOST=… PGPORT=… PGUSER=… ./regenerate.py [script …]
 

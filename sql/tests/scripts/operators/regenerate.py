@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes `binary.txt`: PostgreSQL 15's result for every binary operator and pair of types.
+"""Writes `binary.txt`: PostgreSQL 18's result for every binary operator and pair of types.
 
 Usage: PGHOST=… PGPORT=… PGUSER=… ./regenerate.py
 

@@ -24,7 +24,7 @@ const CHECK_SHOP: &str = "
     SELECT p::text, body = repeat('large', 60000) FROM files => (1,glad)|t
     INSERT INTO log VALUES ('new'); SELECT line FROM log ORDER BY 1 => new,old
     SELECT encode(lo_get(77), 'escape'), lomowner::regrole::text FROM pg_largeobject_metadata => blob|ann
-    SELECT relacl::text FROM pg_class WHERE relname = 'moods' => {ann=arwdDxt/ann,staff=r/ann}";
+    SELECT relacl::text FROM pg_class WHERE relname = 'moods' => {ann=arwdDxtm/ann,staff=r/ann}";
 
 /// Returns storage with a backup of a whole cluster in `all`, and of its database `shop` in `one`.
 fn back_up_shop() -> MemoryStorage {

@@ -1,4 +1,4 @@
-//! Catalog bootstrap data: PostgreSQL 15's rows for its built-in functions, operators, casts,
+//! Catalog bootstrap data: PostgreSQL 18's rows for its built-in functions, operators, casts,
 //! aggregates and types.
 //!
 //! Clients hard-code many of these OIDs, so Cairn must report the same ones.

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Regenerates the tables in this directory from the catalog of a PostgreSQL 15 server.
+"""Regenerates the tables in this directory from the catalog of a PostgreSQL 18 server.
 
 `mod.rs` describes the format.
 

@@ -35,6 +35,15 @@ impl Collator {
         interruptible::to_string(CaseMapper::new().uppercase(text, &self.language()))
     }
 
+    /// Applies full case folding, for caseless matching.
+    pub fn fold_case(self, text: &str) -> String {
+        interrupt::reserve(3 * text.len());
+        match self.language() == langid!("tr") {
+            true => interruptible::to_string(CaseMapper::new().fold_turkic(text)),
+            false => interruptible::to_string(CaseMapper::new().fold(text)),
+        }
+    }
+
     /// Converts each word to title case.
     pub fn initcap(self, text: &str) -> String {
         interrupt::reserve(3 * text.len());

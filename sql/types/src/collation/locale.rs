@@ -79,9 +79,18 @@ impl Locale {
         Ok(Locale { icu: Some(name.to_owned()), collator, ..Locale::default() })
     }
 
-    /// Returns `collprovider`.
+    /// Returns `collprovider`. A locale that both `builtin` and `libc` have appears under `libc`.
     pub fn provider(&self) -> u8 {
-        if self.icu.is_some() { b'i' } else { b'c' }
+        match self.icu {
+            Some(_) => b'i',
+            None if self.ctype == "PG_UNICODE_FAST" => b'b',
+            None => b'c',
+        }
+    }
+
+    /// Returns `colllocale`, which the provider `libc` lacks.
+    pub fn provider_locale(&self) -> Option<&str> {
+        self.icu.as_deref().or((self.provider() == b'b').then_some(self.ctype.as_str()))
     }
 
     /// Returns `collversion`, or `None` if the locale does not use ICU4X.

@@ -26,12 +26,14 @@ use crate::Oid;
 pub const DEFAULT: Oid = 100;
 /// OID of "C", which is the collation of the type `name`.
 pub const C: Oid = 950;
+/// OIDs of `pg_c_utf8`, `ucs_basic` and `pg_unicode_fast`, whose provider is `builtin`.
+pub const OF_BUILTIN_PROVIDER: [Oid; 3] = [811, 962, 6411];
 /// A pseudo-schema by which stored SQL text refers to a collation by OID.
 pub const COLLATIONS_BY_OID: &str = "pg_collation";
 
 /// The collations that descriptors and stored text identify by name. All binaries know them.
 const STORED_BY_NAME: [(Oid, &str); 5] =
-    [(DEFAULT, "default"), (C, "C"), (951, "POSIX"), (12_340, "ucs_basic"), (12_341, "C.utf8")];
+    [(DEFAULT, "default"), (C, "C"), (951, "POSIX"), (962, "ucs_basic"), (12_341, "C.utf8")];
 
 /// OID of the first collation from `locales.txt`. The OIDs up to 15999 are reserved for them.
 const FIRST_LOCALE_OID: Oid = 14_400;

@@ -45,7 +45,7 @@ impl DateTimeError {
             ),
             DateTimeError::MonthDayOverflow => DateTimeError::FieldOverflow
                 .into_sql_error(type_name, input)
-                .hint("Perhaps you need a different \"datestyle\" setting."),
+                .hint("Perhaps you need a different \"DateStyle\" setting."),
             DateTimeError::UnknownZone(name) => SqlError::new(
                 SqlState::INVALID_PARAMETER_VALUE,
                 format!("time zone \"{name}\" not recognized"),

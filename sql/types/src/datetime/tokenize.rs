@@ -188,7 +188,7 @@ impl DateKeyword {
         use DateKeyword::*;
         Some(match &word[..word.len().min(MAX_KEYWORD_LEN)] {
             "-infinity" => Special(self::SpecialValue::NegInfinity),
-            "infinity" => Special(self::SpecialValue::Infinity),
+            "infinity" | "+infinity" => Special(self::SpecialValue::Infinity),
             "epoch" => Special(self::SpecialValue::Epoch),
             "now" => Special(self::SpecialValue::Now),
             "today" => Special(self::SpecialValue::Day(0)),

@@ -28,6 +28,9 @@ pub mod field {
 /// Appends the text form, in the session's style.
 pub fn write(interval: &Interval, context: &TextContext, out: &mut Vec<u8>) {
     match context.interval_style {
+        _ if !interval.is_finite() => {
+            out.extend_from_slice(if interval.months > 0 { "infinity" } else { "-infinity" }.as_bytes());
+        }
         IntervalStyle::Postgres => format::write_text(interval, out),
         IntervalStyle::Verbose => format::write_verbose(interval, out),
         IntervalStyle::Iso => format::write_iso(interval, out),
@@ -40,6 +43,23 @@ fn out_of_range() -> SqlError {
 }
 
 impl Interval {
+    /// Returns `infinity` or `-infinity`, in which every field has its greatest or its least value.
+    pub const fn infinite(is_positive: bool) -> Interval {
+        match is_positive {
+            true => Interval { months: i32::MAX, days: i32::MAX, micros: i64::MAX },
+            false => Interval { months: i32::MIN, days: i32::MIN, micros: i64::MIN },
+        }
+    }
+
+    pub fn is_finite(&self) -> bool {
+        *self != Interval::infinite(self.months > 0)
+    }
+
+    /// Fails if arithmetic on finite intervals has reached the representation of an infinite one.
+    fn check_finite(self) -> Result<Interval> {
+        if self.is_finite() { Ok(self) } else { Err(out_of_range()) }
+    }
+
     /// Returns the length in microseconds by which intervals are compared. A month counts as 30
     /// days and a day as 24 hours.
     pub fn span(&self) -> i128 {
@@ -48,19 +68,28 @@ impl Interval {
     }
 
     pub fn negate(self) -> Result<Interval> {
+        if !self.is_finite() {
+            return Ok(Interval::infinite(self.months < 0));
+        }
         let fields = (self.months.checked_neg(), self.days.checked_neg(), self.micros.checked_neg());
         let (Some(months), Some(days), Some(micros)) = fields else { return Err(out_of_range()) };
         Ok(Interval { months, days, micros })
     }
 
     pub fn plus(self, other: Interval) -> Result<Interval> {
+        match (self.is_finite(), other.is_finite()) {
+            (true, true) => {}
+            (false, false) if self != other => return Err(out_of_range()),
+            (false, _) => return Ok(self),
+            (true, false) => return Ok(other),
+        }
         let fields = (
             self.months.checked_add(other.months),
             self.days.checked_add(other.days),
             self.micros.checked_add(other.micros),
         );
         let (Some(months), Some(days), Some(micros)) = fields else { return Err(out_of_range()) };
-        Ok(Interval { months, days, micros })
+        Interval { months, days, micros }.check_finite()
     }
 
     /// Multiplies by `factor`. Fractional months and days carry into the smaller units.
@@ -69,6 +98,12 @@ impl Interval {
     }
 
     fn scale(self, scaled: impl Fn(f64) -> f64) -> Result<Interval> {
+        if !self.is_finite() || scaled(1.0).is_infinite() && scaled(0.0).is_nan() {
+            // Floating-point arithmetic has the same rules for infinite operands.
+            let sign = self.span().signum() as f64;
+            let result = scaled(if self.is_finite() { sign } else { sign * f64::INFINITY });
+            return if result.is_nan() { Err(out_of_range()) } else { Ok(Interval::infinite(result > 0.0)) };
+        }
         let whole = |v: f64| -> Result<i32> {
             if v.is_nan() || v > f64::from(i32::MAX) || v < f64::from(i32::MIN) {
                 return Err(out_of_range());
@@ -105,6 +140,9 @@ impl Interval {
     /// Implements `justify_hours` (`hours`), `justify_days` (`days`) and `justify_interval` (both):
     /// carries 24-hour periods into days and 30-day periods into months.
     pub fn justify(self, hours: bool, days: bool) -> Result<Interval> {
+        if !self.is_finite() {
+            return Ok(self);
+        }
         let mut i = self;
         if hours {
             let carry = i.micros / MICROS_PER_DAY;
@@ -141,8 +179,15 @@ fn round_micro(v: f64) -> f64 {
 }
 
 /// Adds an interval to a local timestamp. Adding months clamps the day to the end of the resulting
-/// month.
+/// month. Either operand may be infinite.
 pub fn add_to_timestamp(local: i64, interval: Interval) -> Result<i64> {
+    let is_infinite = local == i64::MAX || local == i64::MIN;
+    match interval.is_finite() {
+        true if is_infinite => return Ok(local),
+        true => {}
+        false if is_infinite && local != interval.micros => return Err(datetime::timestamp_out_of_range()),
+        false => return Ok(interval.micros),
+    }
     let shifted = add_months_days(local, interval)?;
     check_timestamp(i128::from(shifted) + i128::from(interval.micros))
 }

@@ -180,6 +180,10 @@ impl IntervalBuilder {
 /// Parses an interval. `range` is the field mask of the typmod, which determines the unit of a bare
 /// number.
 pub fn parse(input: &str, range: i32, context: &TextContext) -> Result<Interval> {
+    let word = input.trim();
+    if word.strip_prefix(['+', '-']).unwrap_or(word).eq_ignore_ascii_case("infinity") {
+        return Ok(Interval::infinite(!word.starts_with('-')));
+    }
     let sum = match tokenize(input).and_then(|tokens| decode_interval(&tokens, range, context)) {
         Err(DateTimeError::Syntax) => decode_iso8601(input),
         found => found,
@@ -237,6 +241,9 @@ fn decode_interval(tokens: &[DateToken], range: i32, context: &TextContext) -> P
                 current_unit.field_mask(fraction != 0.0)
             }
             DateTokenKind::Word if text == "ago" => {
+                if !tokens.last().is_some_and(|last| std::ptr::eq(last, token)) {
+                    return Err(DateTimeError::Syntax);
+                }
                 is_ago = true;
                 0
             }

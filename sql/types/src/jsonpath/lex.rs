@@ -3,6 +3,7 @@
 use std::iter::Peekable;
 use std::str::CharIndices;
 
+use crate::numeric::literal::{split_radix, to_plain_decimal};
 use crate::numeric::{self, Numeric};
 use crate::{Result, SqlError, SqlState, interrupt};
 
@@ -123,14 +124,22 @@ impl<'a> Lexer<'a> {
     fn number(&mut self) -> Result<Option<Token>> {
         let rest = self.rest();
         let bytes = rest.as_bytes();
-        let digits = |from: usize| bytes[from..].iter().take_while(|b| b.is_ascii_digit()).count();
-        let whole = if bytes[0] == b'0' { 1 } else { digits(0) };
+        // Counts the digits and the underscores between them.
+        let digits_in = |radix: u32, from: usize| {
+            let is_digit = |at: usize| bytes.get(at).is_some_and(|byte| char::from(*byte).is_digit(radix));
+            (from..bytes.len())
+                .take_while(|at| is_digit(*at) || *at > from && bytes[*at] == b'_' && is_digit(at + 1))
+                .count()
+        };
+        let digits = |from: usize| digits_in(10, from);
+        let prefixed = split_radix(rest).map(|(radix, _)| 2 + digits_in(radix, 2)).filter(|end| *end > 2);
+        let whole = prefixed.unwrap_or_else(|| if bytes[0] == b'0' { 1 } else { digits(0) });
         let mut end = whole;
-        if bytes.get(end) == Some(&b'.') {
+        if prefixed.is_none() && bytes.get(end) == Some(&b'.') {
             end += 1 + digits(end + 1);
         }
         let mut has_bad_exponent = false;
-        if matches!(bytes.get(end), Some(b'e' | b'E')) {
+        if prefixed.is_none() && matches!(bytes.get(end), Some(b'e' | b'E')) {
             let sign = usize::from(matches!(bytes.get(end + 1), Some(b'+' | b'-')));
             match digits(end + 1 + sign) {
                 0 if sign > 0 => {
@@ -155,7 +164,7 @@ impl<'a> Lexer<'a> {
             return Err(self.error("trailing junk after numeric literal"));
         }
         self.pos += end;
-        let text = rest[..end].to_owned();
+        let text = to_plain_decimal(&rest[..end])?.unwrap_or_else(|| rest[..end].to_owned());
         Ok(Some(if end == whole { Token::Integer(text) } else { Token::Number(text) }))
     }
 

@@ -164,13 +164,13 @@ pub enum PathStep {
     },
     /// `?(condition)`
     Filter(PathExpr),
-    /// `.method()`
-    Method(PathMethod),
+    /// `.method(arguments)`. The arguments are a precision and a scale, where the method has them.
+    Method(PathMethod, Vec<i64>),
     /// `.datetime(template)`
     DateTime(Option<String>),
 }
 
-/// An item method without arguments.
+/// An item method other than `.datetime()`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "named as in PostgreSQL's documentation")]
 pub enum PathMethod {
@@ -181,10 +181,21 @@ pub enum PathMethod {
     Floor,
     Abs,
     KeyValue,
+    BigInt,
+    Boolean,
+    Date,
+    Decimal,
+    Integer,
+    Number,
+    String,
+    Time,
+    TimeTz,
+    Timestamp,
+    TimestampTz,
 }
 
 impl PathMethod {
-    const ALL: [PathMethod; 7] = [
+    const ALL: [PathMethod; 18] = [
         PathMethod::Type,
         PathMethod::Size,
         PathMethod::Double,
@@ -192,6 +203,17 @@ impl PathMethod {
         PathMethod::Floor,
         PathMethod::Abs,
         PathMethod::KeyValue,
+        PathMethod::BigInt,
+        PathMethod::Boolean,
+        PathMethod::Date,
+        PathMethod::Decimal,
+        PathMethod::Integer,
+        PathMethod::Number,
+        PathMethod::String,
+        PathMethod::Time,
+        PathMethod::TimeTz,
+        PathMethod::Timestamp,
+        PathMethod::TimestampTz,
     ];
 
     pub fn name(self) -> &'static str {
@@ -203,7 +225,24 @@ impl PathMethod {
             PathMethod::Floor => "floor",
             PathMethod::Abs => "abs",
             PathMethod::KeyValue => "keyvalue",
+            PathMethod::BigInt => "bigint",
+            PathMethod::Boolean => "boolean",
+            PathMethod::Date => "date",
+            PathMethod::Decimal => "decimal",
+            PathMethod::Integer => "integer",
+            PathMethod::Number => "number",
+            PathMethod::String => "string",
+            PathMethod::Time => "time",
+            PathMethod::TimeTz => "time_tz",
+            PathMethod::Timestamp => "timestamp",
+            PathMethod::TimestampTz => "timestamp_tz",
         }
+    }
+
+    /// Returns true if the method parses a string as a date or a time.
+    pub fn is_datetime(self) -> bool {
+        use PathMethod::{Date, Time, TimeTz, Timestamp, TimestampTz};
+        matches!(self, Date | Time | TimeTz | Timestamp | TimestampTz)
     }
 }
 
@@ -345,7 +384,10 @@ impl PathStep {
                 condition.write(false, out);
                 out.push(b')');
             }
-            PathStep::Method(method) => out.extend_from_slice(format!(".{}()", method.name()).as_bytes()),
+            PathStep::Method(method, args) => {
+                let args: Vec<String> = args.iter().map(i64::to_string).collect();
+                out.extend_from_slice(format!(".{}({})", method.name(), args.join(",")).as_bytes());
+            }
             PathStep::DateTime(template) => {
                 out.extend_from_slice(b".datetime(");
                 if let Some(template) = template {

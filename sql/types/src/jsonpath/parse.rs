@@ -414,25 +414,6 @@ impl Parser<'_> {
         };
         self.advance()?;
         let method = PathMethod::ALL.into_iter().find(|method| method.name().eq_ignore_ascii_case(&name));
-        let conversions = [
-            "bigint",
-            "boolean",
-            "date",
-            "decimal",
-            "integer",
-            "number",
-            "string",
-            "time",
-            "time_tz",
-            "timestamp",
-            "timestamp_tz",
-        ];
-        if !is_quoted
-            && self.is_symbol("(")
-            && conversions.iter().any(|other| other.eq_ignore_ascii_case(&name))
-        {
-            return Err(SqlError::unsupported(format!("jsonpath item method .{name}()")));
-        }
         let is_datetime = name.eq_ignore_ascii_case("datetime");
         if is_quoted || !self.is_symbol("(") || method.is_none() && !is_datetime {
             return Ok(PathStep::Key(name));
@@ -443,8 +424,33 @@ impl Parser<'_> {
             template = Some(text.clone());
             self.advance()?;
         }
+        let step = match method {
+            Some(method) => PathStep::Method(method, self.method_arguments(method)?),
+            None => PathStep::DateTime(template),
+        };
         self.expect(")")?;
-        Ok(method.map_or(PathStep::DateTime(template), PathStep::Method))
+        Ok(step)
+    }
+
+    /// Parses the optional precision of a method, and the scale of `.decimal()`.
+    fn method_arguments(&mut self, method: PathMethod) -> Result<Vec<i64>> {
+        let (is_decimal, mut args) = (method == PathMethod::Decimal, Vec::new());
+        if self.is_symbol(")") || !is_decimal && (!method.is_datetime() || method == PathMethod::Date) {
+            return Ok(args);
+        }
+        while args.is_empty() || is_decimal && self.eat(",")? {
+            let is_negative = is_decimal && !self.eat("+")? && self.eat("-")?;
+            let Token::Integer(digits) = &self.token else { return Err(self.unexpected()) };
+            // The evaluator rejects a value that is out of range.
+            let value = digits.parse().unwrap_or(i64::MAX);
+            args.push(if is_negative { -value } else { value });
+            self.advance()?;
+        }
+        if args.len() > 2 {
+            return Err(SqlError::new(SqlState::SYNTAX_ERROR, "invalid input syntax for type jsonpath")
+                .detail(".decimal() can only have an optional precision[,scale]."));
+        }
+        Ok(args)
     }
 
     fn levels(&mut self) -> Result<PathStep> {

@@ -5,6 +5,7 @@ use num_traits::{Signed, Zero};
 
 use super::super::text::BLANKS;
 use super::Numeric::{self, Finite, Infinity, NaN, NegInfinity};
+use super::literal::to_plain_decimal;
 use super::{MAX_SCALE, MAX_WHOLE_DIGITS, overflow, pow10};
 use crate::{Result, SqlError, SqlState};
 
@@ -16,6 +17,13 @@ const SIGN_NEG_INFINITY: u16 = 0xf000;
 /// Parses the text form. Returns `None` for invalid syntax, and an error on overflow.
 pub fn parse(input: &str) -> Result<Option<Numeric>> {
     let text = input.trim_matches(BLANKS);
+    match parse_plain(text)? {
+        None => to_plain_decimal(text)?.map_or(Ok(None), |plain| parse_plain(&plain)),
+        value => Ok(value),
+    }
+}
+
+fn parse_plain(text: &str) -> Result<Option<Numeric>> {
     let (negative, unsigned) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
         Some(b'+') => (false, &text[1..]),

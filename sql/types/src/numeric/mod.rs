@@ -6,6 +6,7 @@
 
 mod arithmetic;
 mod format;
+pub(crate) mod literal;
 mod transcendental;
 
 use std::cmp::Ordering;

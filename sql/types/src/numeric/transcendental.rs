@@ -239,7 +239,7 @@ impl Numeric {
             && let Ok(n) = exponent.to_i64("integer")
             && let Ok(n) = i32::try_from(n)
         {
-            return power_integer(&b, bs, n, result_scale(0, &[bs]));
+            return power_integer(&b, bs, n, bs.max(es));
         }
         if b.is_zero() {
             return Numeric::new(BigInt::zero(), result_scale(0, &[bs, es]));
@@ -308,12 +308,10 @@ fn exp_at(digits: &BigInt, scale: i64, weight: i64, to: i64) -> Result<Numeric> 
     Numeric::new(drop_digits(&exp_fixed(&x, w), w - to), to)
 }
 
-fn power_integer(base: &BigInt, scale: i64, exponent: i32, to: i64) -> Result<Numeric> {
-    if exponent == 0 {
-        return Numeric::new(pow10(to), to);
-    }
-    if base.is_zero() {
-        return Numeric::new(BigInt::zero(), to);
+fn power_integer(base: &BigInt, scale: i64, exponent: i32, min_scale: i64) -> Result<Numeric> {
+    if exponent == 0 || base.is_zero() {
+        let to = result_scale(0, &[min_scale]);
+        return Numeric::new(if exponent == 0 { pow10(to) } else { BigInt::zero() }, to);
     }
     let n = exponent.unsigned_abs();
     let magnitude = (digit_count(base) - scale) as f64;
@@ -326,6 +324,7 @@ fn power_integer(base: &BigInt, scale: i64, exponent: i32, to: i64) -> Result<Nu
     if weight > 131_072.0 + magnitude.abs() {
         return Err(overflow());
     }
+    let to = result_scale(weight as i64, &[min_scale]);
     if weight + 1.0 < -(to as f64) {
         return Numeric::new(BigInt::zero(), to);
     }

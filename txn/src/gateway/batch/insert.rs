@@ -40,10 +40,12 @@ impl Txn {
     /// Tries to leave the deferred locks to the commit. If this returns true, the caller must check
     /// for schema changes by this node, and commit before it reports any result.
     pub async fn defer_locks_to_commit(&mut self) -> Result<bool, TxnError> {
+        self.buffer_log(true);
         let Some(shard_id) = self.buffer.iter().next().map(|(key, _)| self.shard_of(key)) else {
             return Ok(false);
         };
         if self.intents.is_some()
+            || self.is_buffer_filled_by_log()
             || self.deferred_items().next().is_some()
             || self.buffer.iter().any(|(key, _)| self.shard_of(key) != shard_id)
         {

@@ -124,20 +124,17 @@ impl LocalParticipant {
     ) -> Result<PointResult, TxnError> {
         self.leaseholder.check_key(key)?;
         self.leaseholder.record_read(self.requester.node, key);
+        let (commit_ts, slot_version) = (Timestamp::ZERO, SlotVersion(0));
         if let Some(exists) = self.own_intent(ctx, key, out)? {
-            return Ok(PointResult { exists, slot_version: SlotVersion(0), is_own: true, read_ts: at });
+            return Ok(PointResult { exists, commit_ts, slot_version, is_own: true, read_ts: at });
         }
         if ctx.is_skip_locked_scan && self.leaseholder.is_skipped(key, hash, at) {
-            return Ok(PointResult {
-                exists: false,
-                slot_version: SlotVersion(0),
-                is_own: false,
-                read_ts: at,
-            });
+            return Ok(PointResult { exists: false, commit_ts, slot_version, is_own: false, read_ts: at });
         }
         let cancel = &ctx.options.cancel;
         let found = self.leaseholder.read_point(key, hash, at, self.own(), cancel, out).await?;
-        Ok(PointResult { exists: found.exists, slot_version: found.slot_version, is_own: false, read_ts: at })
+        let (exists, commit_ts, slot_version) = (found.exists, found.commit_ts, found.slot_version);
+        Ok(PointResult { exists, commit_ts, slot_version, is_own: false, read_ts: at })
     }
 
     /// Records the whole span in the timestamp cache, even if the scan stops early, so that further

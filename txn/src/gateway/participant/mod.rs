@@ -115,6 +115,8 @@ impl Txn {
 #[derive(Clone, Copy)]
 pub(crate) struct PointResult {
     pub(crate) exists: bool,
+    /// The commit timestamp of the value. Zero if no committed value was read.
+    pub(crate) commit_ts: Timestamp,
     /// The slot version to record in the read set.
     pub(crate) slot_version: SlotVersion,
     /// Whether the result is the transaction's own intent.

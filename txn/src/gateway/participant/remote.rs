@@ -368,7 +368,13 @@ impl RemoteParticipant {
         out.clear();
         out.extend_from_slice(found.value.as_deref().unwrap_or_default());
         let (exists, slot_version) = (found.value.is_some(), SlotVersion(found.slot_version));
-        Ok(PointResult { exists, slot_version, is_own: found.is_own, read_ts })
+        Ok(PointResult {
+            exists,
+            commit_ts: Timestamp(found.commit_ts),
+            slot_version,
+            is_own: found.is_own,
+            read_ts,
+        })
     }
 
     /// Reads a prefix of `keys` that is not empty. Also returns the snapshot used.
@@ -892,7 +898,11 @@ impl RemoteParticipant {
     ) -> Result<bool, TxnError> {
         let write = |(key, value): &BlockRow| Write {
             key: key.clone(),
-            values: vec![ProvisionalValue { seq: conditions.write_seq, value: value.clone() }],
+            values: vec![ProvisionalValue {
+                seq: conditions.write_seq,
+                value: value.clone(),
+                log_entry: None,
+            }],
             is_new: false,
         };
         let writes = rows.iter().map(write).collect();

@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cairn_kv::Timestamp;
+use cairn_kv::version::in_span;
 use cairn_raft::store::FIRST_SHARD;
 
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::lease::keys::coverage_of;
+use crate::proto::{ListedLock, LockList};
 use crate::rpc::{NodeId, NodeRequest, NodeResponse};
-use crate::{CancelToken, LockEntry, TxnError};
+use crate::{CancelToken, LockEntry, LockStrength, TxnError};
 
 impl Leaseholder {
     /// Executes a request of `gateway` on behalf of all leaseholders on this node.
@@ -39,6 +41,17 @@ impl Leaseholder {
                 conflicting_shards.push(other.shard_id);
             }
         }
+        let (mut locks, mut lease_checksum) = (None, 0);
+        if let Some(span) = &request.listed_locks {
+            let is_listed = |lock: &LockEntry| {
+                lock.granted
+                    && lock.strength >= LockStrength::RowExclusive
+                    && in_span(&lock.key, &span.start, &span.end)
+            };
+            let listed = all.iter().flat_map(|other| other.locks.list()).filter(is_listed);
+            locks = Some(LockList { locks: listed.map(ListedLock::from).collect() });
+            lease_checksum = all.iter().map(|other| other.lease.start.0).fold(0, u64::wrapping_add);
+        }
         let ts = self.get_timestamp().await?;
         self.confirm_read(ts, cancel).await?;
         let is_valid = |other: &&Arc<Leaseholder>| self.store.can_serve(other.shard_id, other.lease, ts);
@@ -47,7 +60,8 @@ impl Leaseholder {
             spans => coverage_of(&other.owned_parts(spans)),
         };
         let coverage = all.iter().filter(is_valid).map(coverage_at).fold(0, u64::wrapping_add);
-        Ok(NodeResponse { node: self.store.identity().store, ts: ts.0, coverage, conflicting_shards })
+        let node = self.store.identity().store;
+        Ok(NodeResponse { node, ts: ts.0, coverage, conflicting_shards, locks, lease_checksum })
     }
 
     /// Raises the mark if this shard has keys that a partial change guards, and recalls the read

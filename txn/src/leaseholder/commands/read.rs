@@ -197,8 +197,17 @@ impl LoadedIntents {
 #[derive(Clone, Copy, Debug)]
 pub struct PointLookup {
     pub exists: bool,
+    /// The commit timestamp of the value. Zero if there is none.
+    pub commit_ts: Timestamp,
     /// While the slot has this version, the key has no version that the read missed.
     pub slot_version: SlotVersion,
+}
+
+impl PointLookup {
+    #[inline]
+    fn new(exists: bool, ts: Timestamp, slot_version: SlotVersion) -> PointLookup {
+        PointLookup { exists, commit_ts: if exists { ts } else { Timestamp::ZERO }, slot_version }
+    }
 }
 
 /// The result of reading a locked key. The value is in the caller's buffer.
@@ -240,29 +249,33 @@ impl Leaseholder {
                 Err(blocker) => Box::pin(self.wait_for(blocker, ts, cancel)).await?,
             }
         };
-        if let Some(written) = self.unresolved_value(key, ts)? {
+        if let Some((written, commit_ts)) = self.unresolved_value(key, ts)? {
             out.clear();
             out.extend_from_slice(written.value().map_or(&[], |value| &value[..]));
             self.confirm_read(ts, cancel).await?;
-            return Ok(PointLookup { exists: written.value().is_some(), slot_version });
+            return Ok(PointLookup::new(written.value().is_some(), commit_ts, slot_version));
         }
         let found = mvcc::get(self.engine(), key, ts, out)?;
         self.check_not_collected(ts)?;
         self.confirm_read(ts, cancel).await?;
         let slot_version = if found.newer { slot_version.before_last_write() } else { slot_version };
-        Ok(PointLookup { exists: found.exists, slot_version })
+        Ok(PointLookup::new(found.exists, found.ts, slot_version))
     }
 
-    /// Returns the committed but unresolved write of `key` that an admitted read at `ts` sees. Call
-    /// this before reading versions.
+    /// Returns the committed but unresolved write of `key` that an admitted read at `ts` sees, and
+    /// its commit timestamp. Call this before reading versions.
     #[inline]
-    fn unresolved_value(&self, key: &[u8], ts: Timestamp) -> Result<Option<BufferedValue>, TxnError> {
+    fn unresolved_value(
+        &self,
+        key: &[u8],
+        ts: Timestamp,
+    ) -> Result<Option<(BufferedValue, Timestamp)>, TxnError> {
         if self.intent_holders.is_empty() || injected!(self.faults, ignore_unresolved_intents) {
             return Ok(None);
         }
-        for holder in self.intent_holders.committed(key, &next_key(key), ts).iter().rev() {
+        for (commit_ts, holder) in self.intent_holders.commits(key, &next_key(key), ts).iter().rev() {
             if let Some(written) = self.visible_intent(holder.as_versions(), key)? {
-                return Ok(Some(written));
+                return Ok(Some((written, *commit_ts)));
             }
         }
         Ok(None)

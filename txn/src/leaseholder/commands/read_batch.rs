@@ -60,6 +60,11 @@ impl SpanPrefix {
         self.rows.is_empty()
     }
 
+    /// Returns the size of the remaining rows in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.rows.len()
+    }
+
     /// Removes rows and passes their keys and values to `row`, until that returns false. Returns
     /// false in that case.
     pub fn drain(&mut self, mut row: impl FnMut(&[u8], &[u8]) -> bool) -> bool {
@@ -108,10 +113,12 @@ impl Leaseholder {
 
     /// Reads the leading rows of the leading `spans` at `ts`, with one iterator. The spans must be
     /// bounded, ascending and disjoint, belong to this shard and contain no writes of the reader.
-    /// It must confirm the lease afterwards ([`Leaseholder::confirm_read`]).
+    /// It must confirm the lease afterwards ([`Leaseholder::confirm_read`]). At most `max_keys`
+    /// keys of each span are visited.
     pub fn scan_prefixes(
         &self,
         spans: &[(&Bytes, &Bytes)],
+        max_keys: usize,
         ts: Timestamp,
         own: OwnWrites<'_>,
     ) -> Result<Vec<SpanPrefix>, TxnError> {
@@ -130,10 +137,11 @@ impl Leaseholder {
         // The iterator must be opened after admission, to see the writes that preceded it.
         let mut scanner = Scanner::new(self.engine(), start, end, ts, false)?;
         self.check_not_collected(ts)?;
+        let max_keys = max_keys.min(MAX_SPAN_KEYS);
         let (mut rows, mut parts) = (Vec::new(), Vec::with_capacity(count));
         for (start, end) in spans {
             let first = rows.len();
-            let resume = scanner.for_each_in((start, end), MAX_SPAN_KEYS, &mut |key, value, _| {
+            let resume = scanner.for_each_in((start, end), max_keys, &mut |key, value, _| {
                 rows.extend_from_slice(&(key.len() as u32).to_ne_bytes());
                 rows.extend_from_slice(&(value.len() as u32).to_ne_bytes());
                 rows.extend_from_slice(key);

@@ -17,7 +17,7 @@ impl Leaseholder {
         &self,
         request: ReadChangesRequest,
     ) -> Result<ReadChangesResponse, TxnError> {
-        let ReadChangesRequest { start, end, after, upto, resume_ts, with_old_values } = request;
+        let ReadChangesRequest { start, end, after, upto, resume_ts, selects_logs } = request;
         let [after, upto, resume_ts] = [after, upto, resume_ts].map(Timestamp);
         // The clock must be above a closed timestamp, or the next commit would fall below it.
         if after.is_zero() || upto > self.get_timestamp().await? {
@@ -25,7 +25,7 @@ impl Leaseholder {
         }
         self.check_span(&start, &end)?;
         stop_commits_until(self, upto).await?;
-        let query = ChangeQuery { start, end, after, upto, resume_ts, with_old_values };
+        let query = ChangeQuery { start, end, after, upto, resume_ts, selects_logs };
         let store = Arc::clone(&self.store);
         let read = move || read_page(&**store.engine(), store.change_buffer(), &query);
         let page = env::blocking(&*self.store.env().runtime, "change feed", read).await?;

@@ -9,7 +9,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite};
 use cairn_kv::engine::{AscendingReader, Cf};
 use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, SeqNum, Strength};
@@ -64,7 +63,7 @@ const INTENT_OVERHEAD: usize = 112;
 
 /// Returns the approximate size of an intent in a command, without the anchor.
 pub fn intent_bytes(key: &[u8], values: &Values) -> usize {
-    let values = values.iter().map(|(_, value)| 16 + value.value().map_or(0, Bytes::len));
+    let values = values.iter().map(|(_, value)| 16 + value.stored_bytes());
     key.len() + INTENT_OVERHEAD + values.sum::<usize>()
 }
 
@@ -143,7 +142,7 @@ impl Leaseholder {
                 return Err(TxnError::Exists { key: write.key.clone() });
             }
             for (seq, value) in &write.values {
-                let value = ProvisionalValue { seq: *seq, value: value.value().cloned() };
+                let value = value.to_provisional(*seq);
                 match intent.values.last_mut() {
                     Some(last) if last.seq == *seq => *last = value,
                     _ => intent.values.push(value),

@@ -33,7 +33,7 @@ pub(crate) fn intent_commands(
             start_ts,
             write_ts: write.ts,
             seen_ts: 0,
-            values: vec![ProvisionalValue { seq: 1, value: write.value }],
+            values: vec![ProvisionalValue { seq: 1, value: write.value, log_entry: write.log_entry }],
             fresh: write.fresh,
             block: None,
         };

@@ -457,10 +457,12 @@ impl Leaseholder {
                 "a commit must be above the version that it supersedes (write-above-latest)"
             );
             let seen = write.observed.filter(|_| trusted);
+            let last = write.values.last().expect("an entry has a value").1.to_provisional(0);
             VersionWrite {
                 key: write.key,
                 ts: commit_ts.0,
-                value: write.values.last().expect("an entry has a value").1.value().cloned(),
+                value: last.value,
+                log_entry: last.log_entry,
                 fresh: seen.as_ref().map_or(write.is_new && trusted, |seen| seen.ts.is_zero()),
                 supersedes: seen.and_then(|seen| seen.version),
             }

@@ -713,6 +713,11 @@ impl IntentHolders {
     /// Returns the transactions that committed at or below `ts` and may have intents in
     /// `[start, end)`, in commit order.
     pub fn committed(&self, start: &[u8], end: &[u8], ts: Timestamp) -> Vec<Arc<IntentHolder>> {
+        self.commits(start, end, ts).into_iter().map(|(_, holder)| holder).collect()
+    }
+
+    /// Like `committed`, with the commit timestamp of each.
+    pub fn commits(&self, start: &[u8], end: &[u8], ts: Timestamp) -> Vec<(Timestamp, Arc<IntentHolder>)> {
         if self.is_empty() {
             return Vec::new();
         }
@@ -721,7 +726,7 @@ impl IntentHolders {
         let committed = overlapping.filter_map(|holder| Some((holder.committed()?, Arc::clone(holder))));
         let mut committed: Vec<_> = committed.filter(|(commit_ts, _)| *commit_ts <= ts).collect();
         committed.sort_by_key(|(commit_ts, _)| *commit_ts);
-        committed.into_iter().map(|(_, holder)| holder).collect()
+        committed
     }
 
     /// Finds a transaction that has committed, or may yet commit, below `ts` and may have intents

@@ -1,8 +1,8 @@
 //! Aggregates that fold their input with a binary function (bit string operations,
-//! `sum(add_money)`, `range_intersect_agg`), and `range_agg`.
+//! `sum(money)`, `range_intersect_agg`), and `range_agg`.
 
 use cairn_sql_types::batch::Column;
-use cairn_sql_types::{Datum, Result, TypeKind};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
 
 use super::{Accumulator, ArrayAgg};
 use crate::EvalContext;
@@ -28,10 +28,11 @@ impl Fold {
     pub(super) const OR: CombineFn = or;
     pub(super) const XOR: CombineFn = xor;
 
-    /// Adds two `add_money` values. Wraps on overflow, as PostgreSQL 15 does.
+    /// Adds two `money` values. Fails with 22003 on overflow.
     pub(super) fn add_money(a: &Datum, b: &Datum) -> Result<Datum> {
         let cents = |value: &Datum| value.as_i64().unwrap_or(0);
-        Ok(Datum::Int8(cents(a).wrapping_add(cents(b))))
+        let overflow = || SqlError::new(SqlState(*b"22003"), "money out of range");
+        cents(a).checked_add(cents(b)).map(Datum::Int8).ok_or_else(overflow)
     }
 
     /// Intersects two ranges or two multiranges.

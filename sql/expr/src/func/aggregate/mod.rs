@@ -219,6 +219,8 @@ aggregates! {
     "min"(Xid8) -> Xid8 Min;
     "min"(AnyArray) -> AnyArray Min;
     "min"(AnyEnum) -> AnyEnum Min;
+    "min"(Bytea) -> Bytea Min;
+    "min"(Record) -> Record Min;
     "max"(Int2) -> Int2 Max;
     "max"(Int4) -> Int4 Max;
     "max"(Int8) -> Int8 Max;
@@ -242,6 +244,8 @@ aggregates! {
     "max"(Xid8) -> Xid8 Max;
     "max"(AnyArray) -> AnyArray Max;
     "max"(AnyEnum) -> AnyEnum Max;
+    "max"(Bytea) -> Bytea Max;
+    "max"(Record) -> Record Max;
     "bool_and"(Bool) -> Bool BoolAnd;
     "every"(Bool) -> Bool BoolAnd;
     "bool_or"(Bool) -> Bool BoolOr;

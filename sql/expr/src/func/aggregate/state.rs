@@ -334,6 +334,9 @@ impl Accumulator for IntervalSum {
     fn remove_rows(&mut self, args: &[&Column], rows: Range<usize>) -> Result<bool> {
         for i in rows {
             if let Datum::Interval(value) = args[0].get(i) {
+                if !value.is_finite() {
+                    return Ok(false);
+                }
                 let state = &mut self.states[0];
                 state.0 = state.0.plus(value.negate()?)?;
                 state.1 -= 1;

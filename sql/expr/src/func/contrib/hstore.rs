@@ -104,8 +104,7 @@ fn hs_concat(a: &[Datum]) -> Result<Datum> {
 }
 
 fn contains(whole: &Datum, part: &Datum) -> Result<Datum> {
-    let (whole, part) = (parse_hstore(whole)?, parse_hstore(part)?);
-    Ok(Datum::Bool(part.pairs.iter().all(|pair| whole.get(&pair.0) == Some(pair))))
+    Ok(Datum::Bool(Pairs::contains_canonical(text(whole), text(part))))
 }
 
 fn null_key_error() -> SqlError {

@@ -244,11 +244,18 @@ fn extract_timetz(name: &str, value: &Datum) -> Result<Option<ExtractedValue>> {
 
 fn extract_interval(name: &str, span: Interval) -> Result<Option<ExtractedValue>> {
     let unit = parse_unit(name).ok_or_else(|| unknown_unit(name, "interval"))?;
+    if !span.is_finite() {
+        // Only the fields that grow with the interval are infinite.
+        extract_interval(name, Interval::default())?;
+        let unit = if matches!(unit, DateUnit::Hour | DateUnit::Day) { DateUnit::Year } else { unit };
+        return infinite_field(unit, span.months > 0).map_err(|()| unsupported_unit(name, "interval"));
+    }
     let years = span.months / 12;
     let field = match unit {
         DateUnit::Day => ExactField::integer(span.days),
         DateUnit::Month => ExactField::integer(span.months % 12),
-        DateUnit::Quarter => ExactField::integer(span.months % 12 / 3 + 1),
+        DateUnit::Week => ExactField::integer(span.days / 7),
+        DateUnit::Quarter => ExactField::integer(span.months % 12 / 3 + if span.months < 0 { -1 } else { 1 }),
         DateUnit::Year => ExactField::integer(years),
         DateUnit::Decade => ExactField::integer(years / 10),
         DateUnit::Century => ExactField::integer(years / 100),
@@ -381,6 +388,9 @@ pub(super) fn truncate_zoned(name: &str, instant: i64, zone: &ZoneSpec) -> Resul
 /// `date_trunc` of an interval.
 pub(super) fn truncate_interval(name: &str, span: Interval) -> Result<Interval> {
     let unit = truncation_unit(name, "interval")?;
+    if !span.is_finite() {
+        return truncate_interval(name, Interval::default()).map(|_| span);
+    }
     let months = |n: i32| Interval { months: span.months / n * n, ..Interval::default() };
     Ok(match unit {
         DateUnit::Day => Interval { micros: 0, ..span },

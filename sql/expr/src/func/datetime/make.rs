@@ -72,6 +72,9 @@ fn date_bin(stride: Span, at: i64, origin: i64) -> Result<Datum> {
     if !is_finite(origin) {
         return Err(invalid("origin out of range"));
     }
+    if !stride.is_finite() {
+        return Err(invalid("timestamps cannot be binned into infinite intervals"));
+    }
     if stride.months != 0 {
         let message = "timestamps cannot be binned into intervals containing months or years";
         return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
@@ -153,8 +156,8 @@ fn overlap([a, b]: [&Datum; 2], [c, d]: [&Datum; 2]) -> Datum {
 fn period_end(start: &Datum, length: &Datum) -> Result<Datum> {
     let Datum::Interval(span) = length else { return Ok(Datum::Null) };
     match start {
-        Datum::Timestamp(at) if is_finite(*at) => add_to_timestamp(*at, *span).map(Datum::Timestamp),
-        Datum::Time(at) => Ok(Datum::Time((at + span.micros % MICROS_PER_DAY).rem_euclid(MICROS_PER_DAY))),
+        Datum::Timestamp(at) => add_to_timestamp(*at, *span).map(Datum::Timestamp),
+        Datum::Time(at) => Ok(super::add_to_time(*at, super::time_shift(length, false)?)),
         other => Ok(other.clone()),
     }
 }

@@ -9,7 +9,7 @@ mod make;
 pub(super) mod template;
 mod time_zone;
 
-pub(super) use time_zone::CASTS;
+pub(super) use time_zone::{CASTS, find_rules};
 
 use cairn_sql_types::builtin::{Bool, Date, Float8, Int4, Text, Time, Timestamp, TimestampTz};
 use cairn_sql_types::datetime::{
@@ -30,6 +30,17 @@ const INTERVAL: TypeKind = TypeKind::Interval;
 
 fn is_finite(micros: i64) -> bool {
     micros != i64::MAX && micros != i64::MIN
+}
+
+/// Returns the microseconds by which adding or subtracting an interval moves a time of day.
+fn time_shift(span: &Datum, subtracts: bool) -> Result<i64> {
+    let span = interval(span);
+    if !span.is_finite() {
+        let (verb, preposition) = if subtracts { ("subtract", "from") } else { ("add", "to") };
+        let message = format!("cannot {verb} infinite interval {preposition} time");
+        return Err(SqlError::new(SqlState::DATETIME_OVERFLOW, message));
+    }
+    Ok(span.micros % MICROS_PER_DAY * if subtracts { -1 } else { 1 })
 }
 
 /// Adds microseconds to a time of day, wrapping around midnight.
@@ -62,17 +73,14 @@ fn add_days(days: i32, n: i64) -> Result<Datum> {
 }
 
 fn timestamp_add(local: i64, span: Span) -> Result<Datum> {
-    if !is_finite(local) {
-        return Ok(Datum::Timestamp(local));
-    }
     add_to_timestamp(local, span).map(Datum::Timestamp)
 }
 
 /// Adds an interval to a `timestamptz`. Months and days are added in local time, and the time part
 /// in UTC.
 pub(super) fn timestamptz_add(instant: i64, span: Span, zone: &TimeZone) -> Result<i64> {
-    if !is_finite(instant) {
-        return Ok(instant);
+    if !is_finite(instant) || !span.is_finite() {
+        return add_to_timestamp(instant, span);
     }
     let shifted = if span.months == 0 && span.days == 0 {
         instant
@@ -84,11 +92,19 @@ pub(super) fn timestamptz_add(instant: i64, span: Span, zone: &TimeZone) -> Resu
 
 fn timestamp_diff(a: i64, b: i64) -> Result<Datum> {
     if !is_finite(a) || !is_finite(b) {
-        return Err(SqlError::new(SqlState::DATETIME_OVERFLOW, "cannot subtract infinite timestamps"));
+        return infinite_difference(a, b).map(Datum::Interval);
     }
     let micros = a.checked_sub(b).ok_or_else(timestamp_out_of_range)?;
     // Convert multiples of 24 hours to days, as PostgreSQL does for this operator.
     Ok(Datum::Interval(Span { micros, ..Span::default() }.justify(true, false)?))
+}
+
+/// Subtracts timestamps of which at least one is infinite.
+fn infinite_difference(a: i64, b: i64) -> Result<Span> {
+    if a == b {
+        return Err(SqlError::new(SqlState::DATETIME_OVERFLOW, "interval out of range"));
+    }
+    Ok(Span::infinite(a > b))
 }
 
 fn make_date(year: i32, month: i32, day: i32) -> Result<i64> {
@@ -427,21 +443,21 @@ static OPERATORS: &[Builtin] = &[
         "time_pl_interval",
         &[Time, INTERVAL],
         Time,
-        Body::Plain(|a| Ok(add_to_time(time(&a[0]), interval(&a[1]).micros))),
+        Body::Plain(|a| Ok(add_to_time(time(&a[0]), time_shift(&a[1], false)?))),
     )
     .operator("+"),
     Builtin::new(
         "interval_pl_time",
         &[INTERVAL, Time],
         Time,
-        Body::Plain(|a| Ok(add_to_time(time(&a[1]), interval(&a[0]).micros))),
+        Body::Plain(|a| Ok(add_to_time(time(&a[1]), time_shift(&a[0], false)?))),
     )
     .operator("+"),
     Builtin::new(
         "time_mi_interval",
         &[Time, INTERVAL],
         Time,
-        Body::Plain(|a| Ok(add_to_time(time(&a[0]), -(interval(&a[1]).micros % MICROS_PER_DAY)))),
+        Body::Plain(|a| Ok(add_to_time(time(&a[0]), time_shift(&a[1], true)?))),
     )
     .operator("-"),
     Builtin::new(
@@ -453,15 +469,49 @@ static OPERATORS: &[Builtin] = &[
     .operator("-"),
 ];
 
-/// Computes `age(a, b)`. As in PostgreSQL, `-infinity` is out of range.
+/// Computes `age(a, b)`.
 fn checked_age(a: i64, b: i64) -> Result<Span> {
-    if a == i64::MIN || b == i64::MIN {
-        return Err(timestamp_out_of_range());
-    }
-    Ok(age(a, b))
+    if is_finite(a) && is_finite(b) { Ok(age(a, b)) } else { infinite_difference(a, b) }
 }
 
 static FUNCTIONS: &[Builtin] = &[
+    Builtin::new(
+        "date_add",
+        &[TimestampTz, INTERVAL],
+        TimestampTz,
+        Body::Context(|c, a| {
+            timestamptz_add(timestamp(&a[0]), interval(&a[1]), &c.text.time_zone).map(Datum::Timestamp)
+        }),
+    )
+    .stable(),
+    Builtin::new(
+        "date_add",
+        &[TimestampTz, INTERVAL, Text],
+        TimestampTz,
+        Body::Plain(|a| {
+            timestamptz_add(timestamp(&a[0]), interval(&a[1]), &find_rules(text(&a[2]))?)
+                .map(Datum::Timestamp)
+        }),
+    ),
+    Builtin::new(
+        "date_subtract",
+        &[TimestampTz, INTERVAL],
+        TimestampTz,
+        Body::Context(|c, a| {
+            timestamptz_add(timestamp(&a[0]), interval(&a[1]).negate()?, &c.text.time_zone)
+                .map(Datum::Timestamp)
+        }),
+    )
+    .stable(),
+    Builtin::new(
+        "date_subtract",
+        &[TimestampTz, INTERVAL, Text],
+        TimestampTz,
+        Body::Plain(|a| {
+            timestamptz_add(timestamp(&a[0]), interval(&a[1]).negate()?, &find_rules(text(&a[2]))?)
+                .map(Datum::Timestamp)
+        }),
+    ),
     Builtin::new(
         "age",
         &[Timestamp, Timestamp],
@@ -518,7 +568,12 @@ static FUNCTIONS: &[Builtin] = &[
         Bool,
         Body::Plain(|a| Ok(Datum::Bool(is_finite(timestamp(&a[0]))))),
     ),
-    Builtin::new("isfinite", &[INTERVAL], Bool, Body::Plain(|_| Ok(Datum::Bool(true)))),
+    Builtin::new(
+        "isfinite",
+        &[INTERVAL],
+        Bool,
+        Body::Plain(|a| Ok(Datum::Bool(interval(&a[0]).is_finite()))),
+    ),
     Builtin::new(
         "justify_hours",
         &[INTERVAL],
@@ -624,6 +679,9 @@ pub(super) fn timestamp_series(
     let ascending = step.span() > 0;
     if step.span() == 0 {
         return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, "step size cannot equal zero"));
+    }
+    if !step.is_finite() {
+        return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, "step size cannot be infinite"));
     }
     let mut next = Some(start);
     Ok(Box::new(std::iter::from_fn(move || {

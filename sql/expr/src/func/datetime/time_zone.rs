@@ -11,7 +11,7 @@ use cairn_sql_types::{Datum, Interval as Span, Result, SqlError, SqlState, Type,
 use super::super::args::*;
 use super::super::cast::date_to_timestamp;
 use super::super::{Body, Builtin};
-use super::{INTERVAL, is_finite, round_to_precision};
+use super::{INTERVAL, is_finite, round_to_precision, time_shift};
 use crate::EvalContext;
 
 /// Resolves a time zone argument: a name, an abbreviation or a POSIX specification.
@@ -21,12 +21,26 @@ pub(super) fn find_zone(name: &str) -> Result<ZoneSpec> {
     })
 }
 
+fn session_zone(c: &EvalContext) -> ZoneSpec {
+    ZoneSpec::Rules(c.text.time_zone.clone())
+}
+
+/// Resolves a time zone argument to its rules.
+pub(in crate::func) fn find_rules(name: &str) -> Result<jiff::tz::TimeZone> {
+    match find_zone(name)? {
+        ZoneSpec::Rules(rules) | ZoneSpec::Abbreviation(_, rules) => Ok(rules),
+        other => cairn_sql_types::timezone::fixed(other.offset_at(0))
+            .ok_or_else(|| SqlError::unsupported(format!("time zone \"{name}\" here"))),
+    }
+}
+
 /// Returns the zone with a fixed UTC offset given as an interval.
 fn zone_from_interval(span: Span) -> Result<ZoneSpec> {
     if span.months != 0 || span.days != 0 {
         let formatted =
             text_of(&Datum::Interval(span), Type::new(INTERVAL), &Default::default()).unwrap_or_default();
-        let message = format!("interval time zone \"{formatted}\" must not include months or days");
+        let rule = if span.is_finite() { "not include months or days" } else { "be finite" };
+        let message = format!("interval time zone \"{formatted}\" must {rule}");
         return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
     }
     Ok(ZoneSpec::Fixed((span.micros / MICROS_PER_SECOND) as i32))
@@ -92,7 +106,7 @@ fn date_plus_local_time(c: &EvalContext, days: i32, time: i64) -> Result<Datum> 
     if !is_finite(midnight) {
         return Ok(Datum::Timestamp(midnight));
     }
-    timestamp_at_zone(midnight + time, &ZoneSpec::Rules(c.text.time_zone.clone()))
+    timestamp_at_zone(midnight + time, &session_zone(c))
 }
 
 fn current_time(c: &EvalContext) -> Datum {
@@ -157,21 +171,21 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
         "timetz_pl_interval",
         &[TimeTz, INTERVAL],
         TimeTz,
-        Body::Plain(|a| Ok(timetz_add(&a[0], interval(&a[1]).micros))),
+        Body::Plain(|a| Ok(timetz_add(&a[0], time_shift(&a[1], false)?))),
     )
     .operator("+"),
     Builtin::new(
         "interval_pl_timetz",
         &[INTERVAL, TimeTz],
         TimeTz,
-        Body::Plain(|a| Ok(timetz_add(&a[1], interval(&a[0]).micros))),
+        Body::Plain(|a| Ok(timetz_add(&a[1], time_shift(&a[0], false)?))),
     )
     .operator("+"),
     Builtin::new(
         "timetz_mi_interval",
         &[TimeTz, INTERVAL],
         TimeTz,
-        Body::Plain(|a| Ok(timetz_add(&a[0], -(interval(&a[1]).micros % MICROS_PER_DAY)))),
+        Body::Plain(|a| Ok(timetz_add(&a[0], time_shift(&a[1], true)?))),
     )
     .operator("-"),
     Builtin::new(
@@ -212,8 +226,29 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
     ),
 ];
 
-/// The `timezone` functions, which implement `AT TIME ZONE`.
+/// The `timezone` functions, which implement `AT TIME ZONE` and `AT LOCAL`.
 pub(super) static ZONES: &[Builtin] = &[
+    Builtin::new(
+        "timezone",
+        &[TimestampTz],
+        Timestamp,
+        Body::Context(|c, a| timestamptz_at_zone(timestamp(&a[0]), &session_zone(c))),
+    )
+    .stable(),
+    Builtin::new(
+        "timezone",
+        &[Timestamp],
+        TimestampTz,
+        Body::Context(|c, a| timestamp_at_zone(timestamp(&a[0]), &session_zone(c))),
+    )
+    .stable(),
+    Builtin::new(
+        "timezone",
+        &[TimeTz],
+        TimeTz,
+        Body::Context(|c, a| Ok(timetz_at_zone(c, &a[0], &session_zone(c)))),
+    )
+    .stable(),
     Builtin::new(
         "timezone",
         &[Text, TimestampTz],

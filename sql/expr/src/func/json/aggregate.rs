@@ -71,8 +71,12 @@ impl Accumulator for JsonAgg {
             let mut parts = Vec::with_capacity(2);
             if self.is_object {
                 let Some(key) = to_object_key(&args[0].get(i), types[0], context)? else {
-                    let message = "field name must not be null";
-                    return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
+                    return Err(match self.is_jsonb {
+                        true => {
+                            SqlError::new(SqlState::INVALID_PARAMETER_VALUE, "field name must not be null")
+                        }
+                        false => SqlError::new(SqlState(*b"22004"), "null value not allowed for object key"),
+                    });
                 };
                 parts.push(Datum::Text(key));
             }

@@ -193,10 +193,7 @@ pub(super) fn json_build_object(context: &EvalContext, types: &[Type], args: &[D
     for i in (0..args.len()).step_by(2) {
         out.extend_from_slice(if i > 0 { b", " } else { b"" });
         let Some(key) = to_object_key(&args[i], types[i], context)? else {
-            let message = format!("argument {} cannot be null", i + 1);
-            return Err(
-                SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message).hint("Object keys should be text.")
-            );
+            return Err(SqlError::new(SqlState(*b"22004"), "null value not allowed for object key"));
         };
         write_string(&key, &mut out);
         out.extend_from_slice(b" : ");

@@ -14,6 +14,7 @@ use crate::func::{CastMethod, cast};
 fn cast_scalar(context: &EvalContext, value: &Datum, to: TypeKind) -> Result<Datum> {
     let Datum::Jsonb(value) = value else { unreachable!("the argument is jsonb") };
     let kind = match (value.root().value(), to) {
+        (JsonbValue::Null, _) => return Ok(Datum::Null),
         (JsonbValue::Bool(value), TypeKind::Bool) => return Ok(Datum::Bool(value)),
         (JsonbValue::Number(number), TypeKind::Numeric) => return Ok(Datum::numeric(number.to_numeric())),
         (JsonbValue::Number(number), to) if to != Bool => {

@@ -11,7 +11,6 @@ use cairn_sql_types::{Datum, Result, SqlError, SqlState, Type};
 use super::build::{
     json_build_array, json_build_object, jsonb_build_array, jsonb_build_object, to_json, to_object_key,
 };
-use super::sql_query::is_data_error;
 use super::{Body, Builtin};
 use crate::EvalContext;
 use crate::func::args::{boolean, bytea, text};
@@ -90,7 +89,7 @@ fn is_json(args: &[Datum]) -> Result<Datum> {
         let check = if boolean(&args[2]) { check_unique } else { json::validate };
         match check(input) {
             Ok(()) => RawJson::new(input).type_name(),
-            Err(error) if is_data_error(&error) => return Ok(Datum::Bool(false)),
+            Err(error) if error.is_input_error() => return Ok(Datum::Bool(false)),
             Err(error) => return Err(error),
         }
     };

@@ -5,12 +5,14 @@ use std::cmp::Ordering;
 use std::fmt;
 
 use cairn_sql_types::datetime::{
-    MICROS_PER_DAY, MICROS_PER_SECOND, days_from_civil, days_in_month, from_local, write_date, write_time,
-    write_timestamp,
+    MICROS_PER_DAY, MICROS_PER_SECOND, check_timestamp, days_from_civil, days_in_month, from_local,
+    write_date, write_time, write_timestamp,
 };
-use cairn_sql_types::timezone::offset_at;
+use cairn_sql_types::jsonpath::PathMethod;
+use cairn_sql_types::timezone::{offset_at, offset_of_local};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TextContext, TypeKind, text_of};
 
+use crate::EvalContext;
 use crate::func::datetime::template;
 
 /// `invalid_argument_for_sql_json_datetime_function`
@@ -55,6 +57,65 @@ impl JsonDateTime {
         }
     }
 
+    /// Parses ISO 8601 text for `.date()`, `.time()` or a similar method, and rounds it to
+    /// `precision` fractional digits. The inner error is one that a path can suppress. Fails if the
+    /// conversion needs the session's time zone and `use_tz` is false.
+    pub fn convert(
+        text: &str,
+        method: PathMethod,
+        precision: Option<i64>,
+        context: &EvalContext,
+        use_tz: bool,
+    ) -> Result<Result<JsonDateTime>> {
+        use JsonDateTime::{Date, Time, TimeTz, Timestamp, TimestampTz};
+        use PathMethod as To;
+        let name = method.name();
+        let invalid = |message: String| Ok(Err(SqlError::new(INVALID_DATETIME_ARG, message)));
+        let unrecognized = || invalid(format!("{name} format is not recognized: \"{text}\""));
+        if precision.is_some_and(|digits| i32::try_from(digits).is_err()) {
+            return invalid(format!(
+                "time precision of jsonpath item method .{name}() is out of range for type integer"
+            ));
+        }
+        let Some(value) = parse_iso(text) else { return unrecognized() };
+        let zone = &context.text.time_zone;
+        let from = match (value, method) {
+            (Date(_), To::Time | To::TimeTz) | (Timestamp(_), To::TimeTz) => return unrecognized(),
+            (Time(_) | TimeTz(..), To::Date | To::Timestamp | To::TimestampTz) => return unrecognized(),
+            (Date(_), To::TimestampTz) => Some("date"),
+            (Timestamp(_), To::TimestampTz) => Some("timestamp"),
+            (Time(_), To::TimeTz) => Some("time"),
+            (TimeTz(..), To::Time) => Some("timetz"),
+            (TimestampTz(..), To::Date | To::Time | To::Timestamp) => Some("timestamptz"),
+            _ => None,
+        };
+        if let Some(from) = from.filter(|_| !use_tz) {
+            return Err(needs_time_zone(from, &name.replace('_', "")));
+        }
+        let (local, offset) = match value {
+            Date(days) => (i64::from(days).saturating_mul(MICROS_PER_DAY), None),
+            Time(micros) => (micros, Some(offset_at(zone, context.transaction_time()))),
+            Timestamp(micros) => (micros, None),
+            TimestampTz(micros, offset) if method != To::TimestampTz => {
+                let instant = micros - i64::from(offset) * MICROS_PER_SECOND;
+                let offset = offset_at(zone, instant);
+                (instant + i64::from(offset) * MICROS_PER_SECOND, Some(offset))
+            }
+            TimeTz(micros, offset) | TimestampTz(micros, offset) => (micros, Some(offset)),
+        };
+        let unit = 10_i64.pow(6 - precision.map_or(6, |digits| digits.min(6) as u32));
+        let round = |micros: i64| (micros + unit / 2).div_euclid(unit) * unit;
+        let offset = || offset.unwrap_or_else(|| offset_of_local(zone, local));
+        Ok(match (value, method) {
+            (Date(_), To::Date) => Ok(value),
+            (_, To::Date) => Ok(Date(local.div_euclid(MICROS_PER_DAY) as i32)),
+            (_, To::Time) => Ok(Time(round(local.rem_euclid(MICROS_PER_DAY)))),
+            (_, To::TimeTz) => Ok(TimeTz(round(local.rem_euclid(MICROS_PER_DAY)), offset())),
+            (_, To::Timestamp) => check_timestamp(local.into()).map(|local| Timestamp(round(local))),
+            _ => check_timestamp(local.into()).map(|local| TimestampTz(round(local), offset())),
+        })
+    }
+
     /// Formats the item like a value of the corresponding SQL type.
     pub fn to_sql_text(self, context: &TextContext) -> std::sync::Arc<str> {
         let (value, kind) = match self {
@@ -83,13 +144,7 @@ impl JsonDateTime {
     /// Compares two items, or returns `None` if their types are not comparable. Comparing a value
     /// without a time zone to one with a time zone is an error unless `zone` is given.
     pub fn compare(self, other: JsonDateTime, zone: Option<&TextContext>) -> Result<Option<Ordering>> {
-        let require_zone = |name: &str, to: &str| {
-            zone.ok_or_else(|| {
-                let message = format!("cannot convert value from {name} to {to} without time zone usage");
-                SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
-                    .hint("Use *_tz() function for time zone support.")
-            })
-        };
+        let require_zone = |from: &str, to: &str| zone.ok_or_else(|| needs_time_zone(from, to));
         let local = |value: JsonDateTime| match value {
             JsonDateTime::Date(days) => Some((i64::from(days) * MICROS_PER_DAY, "date")),
             JsonDateTime::Timestamp(micros) => Some((micros, "timestamp")),
@@ -124,6 +179,11 @@ impl JsonDateTime {
             _ => local(self).zip(local(other)).map(|((a, _), (b, _))| a.cmp(&b)),
         })
     }
+}
+
+fn needs_time_zone(from: &str, to: &str) -> SqlError {
+    let message = format!("cannot convert value from {from} to {to} without time zone usage");
+    SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).hint("Use *_tz() function for time zone support.")
 }
 
 impl fmt::Display for JsonDateTime {

@@ -6,6 +6,7 @@ mod aggregate;
 mod build;
 mod casts;
 pub mod constructor;
+mod conversion;
 mod datetime;
 mod document;
 mod modify;

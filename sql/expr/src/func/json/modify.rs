@@ -335,19 +335,21 @@ fn assign(args: &[Datum]) -> Result<Datum> {
     }
 }
 
-fn strip_nulls(node: JsonbRef<'_>, builder: &mut JsonbBuilder) -> Result<()> {
+fn strip_nulls(node: JsonbRef<'_>, in_arrays: bool, builder: &mut JsonbBuilder) -> Result<()> {
     match node.value() {
         JsonbValue::Object(object) => {
             builder.begin_object();
             for (key, value) in object.iter().filter(|(_, value)| !value.is_null()) {
                 builder.put_key(key);
-                strip_nulls(value, builder)?;
+                strip_nulls(value, in_arrays, builder)?;
             }
             builder.close()
         }
         JsonbValue::Array(array) => {
             builder.begin_array();
-            array.iter().try_for_each(|element| strip_nulls(element, builder))?;
+            for element in array.iter().filter(|element| !(in_arrays && element.is_null())) {
+                strip_nulls(element, in_arrays, builder)?;
+            }
             builder.close()
         }
         _ => {
@@ -363,6 +365,8 @@ struct NullStripper {
     out: Vec<u8>,
     /// The key of the next value. It is written only if that value is not null.
     pending_key: Option<String>,
+    /// Whether null elements of arrays are dropped too.
+    in_arrays: bool,
 }
 
 impl NullStripper {
@@ -409,7 +413,7 @@ impl json::JsonVisitor for NullStripper {
     }
 
     fn literal(&mut self, value: Option<bool>) -> Result<()> {
-        if value.is_none() && self.pending_key.take().is_some() {
+        if value.is_none() && (self.pending_key.take().is_some() || self.in_arrays && !self.out.is_empty()) {
             return Ok(());
         }
         self.begin_value();
@@ -419,8 +423,13 @@ impl json::JsonVisitor for NullStripper {
     }
 }
 
-fn json_strip_nulls(input: &str) -> Result<Datum> {
-    let mut stripped = NullStripper::default();
+/// Returns the argument `strip_in_arrays`, which the definitions of older stores lack.
+fn strips_in_arrays(args: &[Datum]) -> bool {
+    args.get(1).is_some_and(boolean)
+}
+
+fn json_strip_nulls(input: &str, in_arrays: bool) -> Result<Datum> {
+    let mut stripped = NullStripper { in_arrays, ..NullStripper::default() };
     json::parse(input, &mut stripped)?;
     Ok(Datum::text(String::from_utf8(stripped.out).expect("JSON is UTF-8")))
 }
@@ -540,11 +549,16 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
     ),
     Builtin::new(
         "jsonb_strip_nulls",
-        &[Jsonb],
+        &[Jsonb, Bool],
         Jsonb,
-        Body::Plain(|a| build_jsonb(|b| strip_nulls(jsonb_root(&a[0]), b))),
+        Body::Plain(|a| build_jsonb(|b| strip_nulls(jsonb_root(&a[0]), strips_in_arrays(a), b))),
     ),
-    Builtin::new("json_strip_nulls", &[Json], Json, Body::Plain(|a| json_strip_nulls(text(&a[0])))),
+    Builtin::new(
+        "json_strip_nulls",
+        &[Json, Bool],
+        Json,
+        Body::Plain(|a| json_strip_nulls(text(&a[0]), strips_in_arrays(a))),
+    ),
     Builtin::new(
         "jsonb_pretty",
         &[Jsonb],

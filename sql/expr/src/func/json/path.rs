@@ -12,8 +12,9 @@ use cairn_sql_types::jsonb::{Jsonb, JsonbBuilder, JsonbRef, JsonbValue, compare_
 use cairn_sql_types::jsonpath::{PathExpr, PathHead, PathMethod, PathOperator, PathStep, parse_cached};
 use cairn_sql_types::numeric::Numeric;
 use cairn_sql_types::text::check_length;
-use cairn_sql_types::{Result, SqlError, SqlState, TextContext, float};
+use cairn_sql_types::{Result, SqlError, SqlState, TextContext};
 
+use super::conversion::{to_boolean, to_number, to_string};
 use super::datetime::JsonDateTime;
 use crate::EvalContext;
 use crate::func::string::matches_regex;
@@ -22,7 +23,7 @@ const ARRAY_NOT_FOUND: SqlState = SqlState(*b"22039");
 const OBJECT_NOT_FOUND: SqlState = SqlState(*b"2203C");
 const MEMBER_NOT_FOUND: SqlState = SqlState(*b"2203A");
 const INVALID_SUBSCRIPT: SqlState = SqlState(*b"22033");
-const NON_NUMERIC: SqlState = SqlState(*b"22036");
+pub(super) const NON_NUMERIC: SqlState = SqlState(*b"22036");
 const SINGLETON_REQUIRED: SqlState = SqlState(*b"22038");
 const NUMBER_NOT_FOUND: SqlState = SqlState(*b"2203B");
 
@@ -50,9 +51,6 @@ pub struct PathQuery<'a> {
     pub path: &'a str,
     /// The `vars` argument: an object with the values of the path's variables.
     pub variables: Option<&'a Jsonb>,
-    /// The caller is `@?` or `@@`. Operators take no variables, so every variable evaluates to
-    /// null.
-    pub is_operator: bool,
     /// The `silent` argument: suppresses structural, numeric and date/time errors.
     pub is_silent: bool,
     /// Comparisons may use the session's time zone (the `_tz` functions).
@@ -121,7 +119,6 @@ impl PathQuery<'_> {
             ignore_structural: !path.is_strict,
             root,
             variables,
-            is_operator: self.is_operator,
             current: PathItem::Json(root),
             base: (root, 0),
             next_document_id: 1 + i64::from(variables.is_some()),
@@ -233,7 +230,6 @@ struct PathEvaluator<'a> {
     ignore_structural: bool,
     root: JsonbRef<'a>,
     variables: Option<JsonbRef<'a>>,
-    is_operator: bool,
     /// The value of `@`.
     current: PathItem<'a>,
     /// The document that contains the current item, and its ID. `.keyvalue()` derives unique object
@@ -299,7 +295,6 @@ impl<'a> PathEvaluator<'a> {
             PathHead::Current => self.current,
             PathHead::Last => self.number(&Numeric::from(self.array_size as i64 - 1)),
             PathHead::Literal(value) => PathItem::Json(value.root()),
-            PathHead::Variable(_) if self.is_operator => self.build_item(JsonbBuilder::put_null),
             PathHead::Variable(name) => {
                 let variable = self.variables.and_then(|variables| variables.as_object()?.get(name));
                 let Some(value) = variable else {
@@ -357,7 +352,7 @@ impl<'a> PathEvaluator<'a> {
         };
         let is_for_arrays = match step {
             PathStep::AnyElement | PathStep::Elements(_) | PathStep::Any { .. } => true,
-            PathStep::Method(method) => matches!(method, PathMethod::Type | PathMethod::Size),
+            PathStep::Method(method, _) => matches!(method, PathMethod::Type | PathMethod::Size),
             _ => false,
         };
         if unwrap_arrays && !is_for_arrays && item.is_array() {
@@ -414,8 +409,24 @@ impl<'a> PathEvaluator<'a> {
                 }
                 item
             }
-            PathStep::Method(PathMethod::KeyValue) => return self.key_value(rest, item, results),
-            PathStep::Method(method) => self.apply_method(*method, item)?,
+            PathStep::Method(PathMethod::KeyValue, _) => return self.key_value(rest, item, results),
+            PathStep::Method(method, args) if method.is_datetime() => {
+                let Some(text) = item.node().and_then(JsonbRef::as_str) else {
+                    let message = || {
+                        format!("jsonpath item method .{}() can only be applied to a string", method.name())
+                    };
+                    return Err(self.path_error(super::datetime::INVALID_DATETIME_ARG, message));
+                };
+                let converted = JsonDateTime::convert(
+                    text,
+                    *method,
+                    args.first().copied(),
+                    self.context,
+                    self.zone.is_some(),
+                );
+                PathItem::DateTime(self.suppressible(converted?)?)
+            }
+            PathStep::Method(method, args) => self.apply_method(*method, args, item)?,
             PathStep::DateTime(template) => {
                 let Some(text) = item.node().and_then(JsonbRef::as_str) else {
                     let message = "jsonpath item method .datetime() can only be applied to a string";
@@ -540,7 +551,12 @@ impl<'a> PathEvaluator<'a> {
         Ok(flow)
     }
 
-    fn apply_method(&mut self, method: PathMethod, item: PathItem<'a>) -> Result<PathItem<'a>, PathError> {
+    fn apply_method(
+        &mut self,
+        method: PathMethod,
+        args: &[i64],
+        item: PathItem<'a>,
+    ) -> Result<PathItem<'a>, PathError> {
         let name = method.name();
         match method {
             PathMethod::Type => {
@@ -558,23 +574,24 @@ impl<'a> PathEvaluator<'a> {
                 }
                 return Ok(self.number(&Numeric::from(size.unwrap_or(1) as i64)));
             }
-            PathMethod::Double => {
-                return match item.node().map(JsonbRef::value) {
-                    Some(JsonbValue::Number(number)) if number.to_numeric().to_f64().is_finite() => Ok(item),
-                    Some(JsonbValue::Number(_)) => Err(self.path_error(NON_NUMERIC, || {
-                        "numeric argument of jsonpath item method .double() is out of range for type double precision"
-                            .into()
-                    })),
-                    Some(JsonbValue::String(text)) => match float::parse_f64(text) {
-                        Ok(value) if value.is_finite() => Ok(self.number(&Numeric::from_f64(value))),
-                        _ => Err(self.path_error(NON_NUMERIC, || {
-                            "string argument of jsonpath item method .double() is not a valid representation of a double precision number".into()
-                        })),
-                    },
-                    _ => Err(self.path_error(NON_NUMERIC, || {
-                        "jsonpath item method .double() can only be applied to a string or numeric value".into()
-                    })),
+            PathMethod::Double
+            | PathMethod::Number
+            | PathMethod::Decimal
+            | PathMethod::Integer
+            | PathMethod::BigInt => {
+                let number = self.suppressible(to_number(method, args, item.node()))?;
+                return Ok(self.number(&number));
+            }
+            PathMethod::Boolean => {
+                let truth = self.suppressible(to_boolean(item.node()))?;
+                return Ok(self.build_item(|builder| builder.put_bool(truth)));
+            }
+            PathMethod::String => {
+                let text = match item {
+                    PathItem::Json(node) => self.suppressible(to_string(node))?,
+                    PathItem::DateTime(datetime) => datetime.to_string(),
                 };
+                return Ok(self.build_item(|builder| builder.put_string(&text)));
             }
             _ => {}
         }

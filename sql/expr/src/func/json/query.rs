@@ -20,7 +20,7 @@ pub(super) fn jsonb_arg(value: &Datum) -> &cairn_sql_types::jsonb::Jsonb {
 fn function_query(args: &[Datum], use_tz: bool) -> PathQuery<'_> {
     let variables = args.get(2).map(jsonb_arg);
     let is_silent = args.get(3).is_some_and(boolean);
-    PathQuery { path: text(&args[1]), variables, is_operator: false, is_silent, use_tz }
+    PathQuery { path: text(&args[1]), variables, is_silent, use_tz }
 }
 
 fn bool_or_null(value: Option<bool>) -> Datum {
@@ -81,7 +81,7 @@ macro_rules! path_functions {
 
 /// Builds the query for an operator, which always suppresses errors.
 fn operator_query(args: &[Datum]) -> PathQuery<'_> {
-    PathQuery { path: text(&args[1]), variables: None, is_operator: true, is_silent: true, use_tz: false }
+    PathQuery { path: text(&args[1]), variables: None, is_silent: true, use_tz: false }
 }
 
 path_functions! {

@@ -72,8 +72,7 @@ fn query(context: &EvalContext, args: &[Datum], use_tz: bool) -> Result<Rows> {
         _ => None,
     };
     let is_silent = args.get(3).is_some_and(boolean);
-    let items = PathQuery { path: text(&args[1]), variables, is_operator: false, is_silent, use_tz }
-        .items(context, document)?;
+    let items = PathQuery { path: text(&args[1]), variables, is_silent, use_tz }.items(context, document)?;
     single_column(items.into_iter().map(|value| Ok(Datum::Jsonb(value))))
 }
 

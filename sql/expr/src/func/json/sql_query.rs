@@ -68,14 +68,6 @@ pub static JSON_QUERY_IMMUTABLE: Builtin = Builtin::new(
 pub static JSON_PASSING: Builtin =
     Builtin::new("json_passing", &[Any], Jsonb, Body::Typed(passing)).stable().non_strict().variadic();
 
-/// Returns true for the errors that ON ERROR handles: data exceptions, constraint violations, and
-/// the errors that the input functions of `tsquery`, `regclass` and `hstore` use instead.
-pub(super) fn is_data_error(error: &SqlError) -> bool {
-    matches!(error.state().0, [b'2', b'2' | b'3', ..])
-        || [SqlState::SYNTAX_ERROR, SqlState::UNDEFINED_TABLE].contains(&error.state())
-        || error.fields().is_invalid_input
-}
-
 /// Returns true if a conversion to `kind` failed in the input function of a vector type. ON ERROR
 /// does not handle that, because pgvector's input functions do not report soft errors.
 fn is_vector_input_error(kind: TypeKind, error: &SqlError) -> bool {
@@ -88,7 +80,7 @@ fn is_vector_input_error(kind: TypeKind, error: &SqlError) -> bool {
 
 pub(super) fn path_query<'a>(path: &'a Datum, variables: &'a Datum) -> PathQuery<'a> {
     let variables = (!variables.is_null()).then(|| jsonb_arg(variables));
-    PathQuery { path: text(path), variables, is_operator: false, is_silent: false, use_tz: true }
+    PathQuery { path: text(path), variables, is_silent: false, use_tz: true }
 }
 
 fn passing(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Datum> {
@@ -129,7 +121,7 @@ fn run(context: &EvalContext, settings: &TextContext, ty: Type, args: &[Datum]) 
         found => found.and_then(Option::transpose),
     };
     match found.and_then(|found| found.map(|value| settings.check_domain(value, ty)).transpose()) {
-        Err(error) if query.has(option::RAISE_ERROR) || !is_data_error(&error) => Err(error),
+        Err(error) if query.has(option::RAISE_ERROR) || !error.is_input_error() => Err(error),
         Ok(None) if query.has(option::RAISE_EMPTY) => {
             let column = query.column.map(|name| format!(" of column \"{name}\"")).unwrap_or_default();
             Err(SqlError::new(

@@ -11,7 +11,7 @@ use cairn_sql_types::builtin::{
 use cairn_sql_types::{Datum, Result, interrupt};
 
 use super::query::jsonb_arg;
-use super::sql_query::{is_data_error, path_query};
+use super::sql_query::path_query;
 use super::{Body, Builtin};
 use crate::EvalContext;
 use crate::func::args::{array, boolean, int4};
@@ -69,7 +69,7 @@ impl RowCollector<'_> {
     fn collect(&mut self, path: usize, input: &Datum) -> Result<()> {
         let items = match path_query(&self.paths[path], self.variables).items(self.context, jsonb_arg(input))
         {
-            Err(error) if !self.raises_errors && is_data_error(&error) => return Ok(()),
+            Err(error) if !self.raises_errors && error.is_input_error() => return Ok(()),
             items => items?,
         };
         for (item, ordinal) in items.into_iter().map(Datum::Jsonb).zip(1..) {

@@ -3,7 +3,7 @@
 use cairn_sql_types::text_search::{MAX_POSITION, TsVectorData};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState};
 
-use super::{display_datum, split_config};
+use super::{split_config, tsvector_datum};
 use crate::EvalContext;
 use crate::func::json::JsonView;
 
@@ -83,7 +83,7 @@ fn build_tsvector(
         // Leave a gap in the positions, so that a phrase cannot span two values.
         last += u16::from(lexemes.len() > before && last < MAX_POSITION);
     })?;
-    display_datum(TsVectorData::new(lexemes))
+    tsvector_datum(TsVectorData::new(lexemes))
 }
 
 /// `to_tsvector`, which indexes only the string values.

@@ -1,8 +1,8 @@
 //! Full text search functions and operators (PostgreSQL manual, "Full Text Search").
 //!
 //! The parser splits a text into tokens, and a configuration passes them through dictionaries
-//! that normalize them to lexemes. `tsvector` and `tsquery` values are held in their text form,
-//! so most functions parse their arguments and format their result.
+//! that normalize them to lexemes. Matching and ranking search a `tsvector` in its binary form.
+//! Functions that return a changed one decode it first.
 
 mod from_json;
 mod headline;
@@ -10,6 +10,7 @@ mod order;
 mod parser;
 mod rank;
 mod set_returning;
+mod snowball;
 mod stem;
 
 use std::borrow::Cow;
@@ -23,8 +24,9 @@ use cairn_sql_types::interrupt::{self, Interruptible};
 use cairn_sql_types::json::too_deep;
 use cairn_sql_types::text_search::{
     Lexeme, LexemePosition, MAX_LEXEME_BYTES, MAX_POSITION, PrunedQuery, TsQueryExpr, TsQueryParser,
-    TsVectorData, join_balanced, parse_query_cached, phrase, stored_lexemes, weight,
+    TsVectorData, join_balanced, parse_query_cached, phrase, weight,
 };
+use cairn_sql_types::tsvector::BinaryTsVector;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, Type, TypeKind, parse_text, regconfig};
 
 use super::args::*;
@@ -124,8 +126,17 @@ impl SearchConfig {
     }
 }
 
-fn parse_tsvector(value: &Datum) -> TsVectorData {
-    TsVectorData::from_canonical(text(value))
+fn tsvector(value: &Datum) -> &BinaryTsVector {
+    let Datum::TsVector(document) = value else { unreachable!("the binder has checked types") };
+    document
+}
+
+fn decode_tsvector(value: &Datum) -> TsVectorData {
+    tsvector(value).to_data()
+}
+
+fn tsvector_datum(document: TsVectorData) -> Result<Datum> {
+    Ok(document.into())
 }
 
 fn parse_tsquery(value: &Datum) -> Result<Option<TsQueryExpr>> {
@@ -144,7 +155,7 @@ fn to_tsvector(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
     let (config, rest) = split_config(context, args)?;
     let (mut last, mut lexemes) = (0, Vec::new());
     config.append_lexemes(text(&rest[0]), &mut last, &mut lexemes);
-    display_datum(TsVectorData::new(lexemes))
+    tsvector_datum(TsVectorData::new(lexemes))
 }
 
 fn to_tsquery(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
@@ -221,7 +232,7 @@ fn websearch_to_tsquery(context: &EvalContext, args: &[Datum]) -> Result<Datum> 
 
 fn matches(document: &Datum, query: &Datum) -> Result<Datum> {
     let Some(query) = parse_query_cached(text(query))? else { return Ok(Datum::Bool(false)) };
-    Ok(Datum::Bool(query.matches(&TsVectorData::parse_for(text(document), &query))))
+    Ok(Datum::Bool(query.matches(tsvector(document))))
 }
 
 fn tsvector_concat(mut a: TsVectorData, b: TsVectorData) -> TsVectorData {
@@ -240,21 +251,21 @@ fn setweight(args: &[Datum]) -> Result<Datum> {
     let Datum::Char(letter) = &args[1] else { unreachable!("the binder has checked types") };
     let weight = weight(*letter)?;
     let only = args.get(2).map(|only| &array(only).items);
-    let mut document = parse_tsvector(&args[0]);
+    let mut document = decode_tsvector(&args[0]);
     let is_selected = |word: &str| {
         only.is_none_or(|only| only.iter().interruptible().any(|item| item.as_str() == Some(word)))
     };
     for lexeme in document.0.iter_mut().filter(|lexeme| is_selected(&lexeme.word)) {
         lexeme.positions.iter_mut().for_each(|place| place.weight = weight);
     }
-    display_datum(document)
+    tsvector_datum(document)
 }
 
 /// Removes the given lexemes from a `tsvector`.
 fn ts_delete(value: &Datum, words: &[Datum]) -> Result<Datum> {
-    let mut document = parse_tsvector(value);
+    let mut document = decode_tsvector(value);
     document.0.retain(|lexeme| !words.iter().interruptible().any(|word| word.as_str() == Some(&lexeme.word)));
-    display_datum(document)
+    tsvector_datum(document)
 }
 
 /// Returns the part of a query that can be used to search an index, as `querytree` does.
@@ -303,14 +314,14 @@ fn ts_filter(document: &Datum, letters: &Datum) -> Result<Datum> {
             SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message)
         })?);
     }
-    let mut document = parse_tsvector(document);
+    let mut document = decode_tsvector(document);
     document
         .0
         .iter_mut()
         .interruptible()
         .for_each(|lexeme| lexeme.positions.retain(|place| weights.contains(&place.weight)));
     document.0.retain(|lexeme| !lexeme.positions.is_empty());
-    display_datum(document)
+    tsvector_datum(document)
 }
 
 fn combine_queries(args: &[Datum], join: impl Fn(TsQueryExpr, TsQueryExpr) -> TsQueryExpr) -> Result<Datum> {
@@ -373,7 +384,7 @@ static FUNCTIONS: &[Builtin] = &[
         "tsvector_concat",
         &[TsVector, TsVector],
         TsVector,
-        Body::Plain(|a| display_datum(tsvector_concat(parse_tsvector(&a[0]), parse_tsvector(&a[1])))),
+        Body::Plain(|a| tsvector_datum(tsvector_concat(decode_tsvector(&a[0]), decode_tsvector(&a[1])))),
     )
     .operator("||"),
     Builtin::new("setweight", &[TsVector, InternalChar], TsVector, Body::Plain(setweight)),
@@ -383,17 +394,12 @@ static FUNCTIONS: &[Builtin] = &[
         &[TsVector],
         TsVector,
         Body::Plain(|a| {
-            let mut document = parse_tsvector(&a[0]);
+            let mut document = decode_tsvector(&a[0]);
             document.0.iter_mut().for_each(|lexeme| lexeme.positions.clear());
-            display_datum(document)
+            tsvector_datum(document)
         }),
     ),
-    Builtin::new(
-        "length",
-        &[TsVector],
-        Int4,
-        Body::Plain(|a| Ok(Datum::Int4(stored_lexemes(text(&a[0])).count() as i32))),
-    ),
+    Builtin::new("length", &[TsVector], Int4, Body::Plain(|a| Ok(Datum::Int4(tsvector(&a[0]).len() as i32)))),
     Builtin::new(
         "ts_delete",
         &[TsVector, Text],
@@ -411,7 +417,7 @@ static FUNCTIONS: &[Builtin] = &[
         &[TsVector],
         TextArray,
         Body::Plain(|a| {
-            let words = parse_tsvector(&a[0]).0.into_iter().map(|lexeme| Datum::text(lexeme.word));
+            let words = tsvector(&a[0]).lexemes().map(|lexeme| Datum::text(lexeme.word()));
             Ok(Datum::array(Text, words.collect()))
         }),
     ),
@@ -428,7 +434,7 @@ static FUNCTIONS: &[Builtin] = &[
                 }
                 Some(word) => Ok(Lexeme { word: word.to_owned(), positions: Vec::new() }),
             };
-            display_datum(TsVectorData::new(
+            tsvector_datum(TsVectorData::new(
                 array(&a[0]).items.iter().interruptible().map(word).collect::<Result<_>>()?,
             ))
         }),
@@ -592,6 +598,6 @@ pub fn tsvector_update_trigger(
         );
     }
     let mut fields = row.fields.clone();
-    fields[place(column)?].1 = display_datum(TsVectorData::new(lexemes))?;
+    fields[place(column)?].1 = tsvector_datum(TsVectorData::new(lexemes))?;
     Ok(Datum::record(fields))
 }

@@ -1,14 +1,13 @@
 //! PostgreSQL's sort order of `tsvector` and `tsquery`, which compares the size of its internal
 //! representation first.
 //!
-//! Cairn stores these values as text, and index keys sort by that text. The optimizer therefore
-//! does not treat these operators as comparisons, and sorts use the key from [`SEARCH_SORT_KEY`].
+//! Index keys sort by the text form of these values. The optimizer therefore does not treat these
+//! operators as comparisons, and sorts use the key from [`SEARCH_SORT_KEY`].
 
 use cairn_sql_types::builtin::{Any, Bool, Bytea, TsQuery, TsVector};
 use cairn_sql_types::search_order::sort_key;
-use cairn_sql_types::{Datum, Result, TypeKind};
+use cairn_sql_types::{Datum, Result};
 
-use crate::func::args::text;
 use crate::func::{Body, Builtin, Comparison};
 
 /// Returns a byte string whose order is PostgreSQL's order of the `tsvector` or `tsquery` argument.
@@ -16,13 +15,13 @@ pub static SEARCH_SORT_KEY: Builtin = Builtin::new(
     "search_order",
     &[Any],
     Bytea,
-    Body::Typed(|_, types, a| Ok(Datum::Bytea(sort_key(text(&a[0]), types[0].kind)?.into()))),
+    Body::Typed(|_, _, a| Ok(Datum::Bytea(sort_key(&a[0])?.into()))),
 );
 
 macro_rules! operators {
     ($($name:literal $kind:ident $comparison:ident $symbol:literal;)*) => {
         pub(super) static OPERATORS: &[Builtin] = &[$(
-            Builtin::new($name, &[$kind, $kind], Bool, Body::Plain(|a| holds(Comparison::$comparison, a, $kind)))
+            Builtin::new($name, &[$kind, $kind], Bool, Body::Plain(|a| holds(Comparison::$comparison, a)))
                 .operator($symbol),
         )*];
     };
@@ -39,6 +38,6 @@ operators! {
     "tsquery_ge" TsQuery Ge ">=";
 }
 
-fn holds(comparison: Comparison, args: &[Datum], kind: TypeKind) -> Result<Datum> {
-    Ok(Datum::Bool(comparison.holds(sort_key(text(&args[0]), kind)?.cmp(&sort_key(text(&args[1]), kind)?))))
+fn holds(comparison: Comparison, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::Bool(comparison.holds(sort_key(&args[0])?.cmp(&sort_key(&args[1])?))))
 }

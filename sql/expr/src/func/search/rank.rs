@@ -1,12 +1,13 @@
 //! `ts_rank` and `ts_rank_cd`, using the formulas of PostgreSQL's `tsrank.c`.
 
-use cairn_sql_types::interrupt::{self, Interruptible};
+use cairn_sql_types::interrupt;
 use cairn_sql_types::text_search::{
     Lexeme, LexemePosition, MAX_POSITION, TsQueryExpr, TsVectorData, parse_query_cached,
 };
+use cairn_sql_types::tsvector::{BinaryTsVector, LexemeRef};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState};
 
-use super::parse_tsvector;
+use super::tsvector;
 use crate::func::args::*;
 
 /// The numeric weight of each label, in the order D, C, B, A.
@@ -22,7 +23,7 @@ const NORM_UNIQUE: i32 = 8;
 const NORM_LOG_UNIQUE: i32 = 16;
 const NORM_RANK_PLUS_ONE: i32 = 32;
 
-type RankFn = fn(&Weights, &TsVectorData, &TsQueryExpr, i32) -> f32;
+type RankFn = fn(&Weights, &BinaryTsVector, &TsQueryExpr, i32) -> f32;
 
 /// Validates the weights and calls `rank`. `args` holds the document, the query and, optionally,
 /// the normalization.
@@ -50,19 +51,16 @@ pub fn compute_rank(weights: Option<&Datum>, args: &[Datum], rank: RankFn) -> Re
             }
         }
     }
-    let query = parse_query_cached(text(&args[1]))?.filter(|_| !text(&args[0]).is_empty());
+    let document = tsvector(&args[0]);
+    let query = parse_query_cached(text(&args[1]))?.filter(|_| !document.is_empty());
     let Some(query) = query else { return Ok(Datum::Float4(0.0)) };
     let normalization = args.get(2).map_or(0, int4);
-    let document = match normalization & (NORM_LOG_LENGTH | NORM_LENGTH | NORM_UNIQUE | NORM_LOG_UNIQUE) {
-        0 => TsVectorData::parse_for(text(&args[0]), &query),
-        _ => parse_tsvector(&args[0]),
-    };
-    Ok(Datum::Float4(rank(&effective, &document, &query, normalization)))
+    Ok(Datum::Float4(rank(&effective, document, &query, normalization)))
 }
 
 /// Returns the number of lexeme occurrences. A lexeme without positions counts once.
-fn document_length(document: &TsVectorData) -> usize {
-    document.0.iter().map(|lexeme| lexeme.positions.len().max(1)).sum()
+fn document_length(document: &BinaryTsVector) -> usize {
+    document.lexemes().map(|lexeme| lexeme.positions().len().max(1)).sum()
 }
 
 /// Returns the distinct lexemes of a query, each with the weights and prefix flag of its last
@@ -80,14 +78,10 @@ fn query_terms(query: &TsQueryExpr) -> Vec<(&str, u8, bool)> {
     terms
 }
 
-fn matching_lexemes<'a>(
-    document: &'a TsVectorData,
-    word: &'a str,
-    is_prefix: bool,
-) -> impl Iterator<Item = &'a Lexeme> {
-    let fits =
-        move |lexeme: &&Lexeme| if is_prefix { lexeme.word.starts_with(word) } else { lexeme.word == word };
-    document.0.iter().interruptible().filter(fits)
+/// Returns the positions of a lexeme, or only `position` with weight D if it has none.
+fn positions_or(lexeme: LexemeRef<'_>, position: u16) -> impl Iterator<Item = LexemePosition> {
+    let substitute = (lexeme.positions().len() == 0).then_some(LexemePosition { position, weight: 0 });
+    lexeme.positions().chain(substitute)
 }
 
 /// Returns the weight of a pair of lexemes that are `distance` positions apart.
@@ -99,22 +93,18 @@ fn distance_weight(distance: i32) -> f32 {
     }
 }
 
-fn rank_and(weights: &Weights, document: &TsVectorData, terms: &[(&str, u8, bool)]) -> f32 {
-    const NO_POSITION: [LexemePosition; 1] = [LexemePosition { position: MAX_POSITION, weight: 0 }];
-    let mut term_positions: Vec<Option<&[LexemePosition]>> = vec![None; terms.len()];
+fn rank_and(weights: &Weights, document: &BinaryTsVector, terms: &[(&str, u8, bool)]) -> f32 {
+    let mut term_lexemes: Vec<Option<LexemeRef<'_>>> = vec![None; terms.len()];
     let mut rank = -1.0f32;
     for (i, (word, _, is_prefix)) in terms.iter().enumerate() {
-        for lexeme in matching_lexemes(document, word, *is_prefix) {
-            let current: &[LexemePosition] =
-                if lexeme.positions.is_empty() { &NO_POSITION } else { &lexeme.positions };
-            term_positions[i] = Some(current);
-            for other in term_positions[..i].iter().flatten() {
-                for a in current {
+        for lexeme in document.find(word, *is_prefix) {
+            term_lexemes[i] = Some(lexeme);
+            for other in term_lexemes[..i].iter().flatten() {
+                let lacks_position = lexeme.positions().len() == 0 || other.positions().len() == 0;
+                for a in positions_or(lexeme, MAX_POSITION) {
                     interrupt::checkpoint();
-                    for b in *other {
+                    for b in positions_or(*other, MAX_POSITION) {
                         let mut distance = i32::from(a.position).abs_diff(b.position.into()) as i32;
-                        let lacks_position =
-                            lexeme.positions.is_empty() || std::ptr::eq(*other, &NO_POSITION[..]);
                         if distance == 0 && !lacks_position {
                             continue;
                         }
@@ -136,14 +126,12 @@ fn rank_and(weights: &Weights, document: &TsVectorData, terms: &[(&str, u8, bool
     rank
 }
 
-fn rank_or(weights: &Weights, document: &TsVectorData, terms: &[(&str, u8, bool)]) -> f32 {
-    const NO_POSITION: [LexemePosition; 1] = [LexemePosition { position: 0, weight: 0 }];
+fn rank_or(weights: &Weights, document: &BinaryTsVector, terms: &[(&str, u8, bool)]) -> f32 {
     let mut rank = 0.0f32;
     for (word, _, is_prefix) in terms {
-        for lexeme in matching_lexemes(document, word, *is_prefix) {
-            let positions = if lexeme.positions.is_empty() { &NO_POSITION[..] } else { &lexeme.positions };
+        for lexeme in document.find(word, *is_prefix) {
             let (mut sum, mut max_weight, mut at) = (0.0f32, -1.0f32, 0);
-            for (n, position) in positions.iter().enumerate() {
+            for (n, position) in positions_or(lexeme, 0).enumerate() {
                 let weight = weights[usize::from(position.weight)];
                 sum += weight / ((n + 1) * (n + 1)) as f32;
                 if weight > max_weight {
@@ -160,7 +148,7 @@ fn rank_or(weights: &Weights, document: &TsVectorData, terms: &[(&str, u8, bool)
 
 /// Ranks by the frequency of the matching lexemes, or by their proximity for an AND or phrase
 /// query.
-pub fn ts_rank(weights: &Weights, document: &TsVectorData, query: &TsQueryExpr, normalization: i32) -> f32 {
+pub fn ts_rank(weights: &Weights, document: &BinaryTsVector, query: &TsQueryExpr, normalization: i32) -> f32 {
     let terms = query_terms(query);
     let mut rank = match query {
         TsQueryExpr::And(..) | TsQueryExpr::Phrase(..) if terms.len() > 1 => {
@@ -172,13 +160,13 @@ pub fn ts_rank(weights: &Weights, document: &TsVectorData, query: &TsQueryExpr, 
         rank = 1e-20;
     }
     let logarithm = |count: usize| ((count + 1) as f64).ln() / 2f64.ln();
-    let (length, words) = (document_length(document), document.0.len());
+    let (length, words) = (|| document_length(document), document.len());
     let divided = |rank: f32, by: f64| (f64::from(rank) / by) as f32;
     if normalization & NORM_LOG_LENGTH != 0 {
-        rank = divided(rank, logarithm(length));
+        rank = divided(rank, logarithm(length()));
     }
     if normalization & NORM_LENGTH != 0 {
-        rank /= length as f32;
+        rank /= length() as f32;
     }
     if normalization & NORM_UNIQUE != 0 {
         rank /= words as f32;
@@ -195,15 +183,15 @@ pub fn ts_rank(weights: &Weights, document: &TsVectorData, query: &TsQueryExpr, 
 /// Ranks by cover density: the shortest extents of the document that satisfy the query.
 pub fn ts_rank_cd(
     weights: &Weights,
-    document: &TsVectorData,
+    document: &BinaryTsVector,
     query: &TsQueryExpr,
     normalization: i32,
 ) -> f32 {
     let terms = query_terms(query);
     let mut positions: Vec<(LexemePosition, &str)> = Vec::new();
     for (word, _, is_prefix) in &terms {
-        for lexeme in matching_lexemes(document, word, *is_prefix) {
-            positions.extend(lexeme.positions.iter().map(|position| (*position, lexeme.word.as_str())));
+        for lexeme in document.find(word, *is_prefix) {
+            positions.extend(lexeme.positions().map(|position| (position, lexeme.word())));
         }
     }
     positions.sort_by_key(|(position, word)| (position.position, *word));
@@ -218,7 +206,7 @@ pub fn ts_rank_cd(
         };
         let at = lexeme.positions.partition_point(|other| other.position < position.position);
         lexeme.positions.insert(at, *position);
-        query.matches(part)
+        query.matches(&*part)
     };
     let (mut rank, mut from) = (0.0f64, 0);
     let (mut distances, mut last, mut count) = (0.0, 0.0, 0);
@@ -252,12 +240,12 @@ pub fn ts_rank_cd(
         count += 1;
         from = begin + 1;
     }
-    let (length, words) = (document_length(document), document.0.len());
+    let (length, words) = (|| document_length(document), document.len());
     if normalization & NORM_LOG_LENGTH != 0 {
-        rank /= ((length + 1) as f64).ln();
+        rank /= ((length() + 1) as f64).ln();
     }
     if normalization & NORM_LENGTH != 0 {
-        rank /= length as f64;
+        rank /= length() as f64;
     }
     if normalization & NORM_COVER_DISTANCE != 0 && count > 0 && distances > 0.0 {
         rank /= f64::from(count) / distances;

@@ -5,7 +5,7 @@ use cairn_sql_types::regconfig::DEFAULT_PARSER;
 use cairn_sql_types::text_search::weight_letter;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState};
 
-use super::parse_tsvector;
+use super::decode_tsvector;
 use super::parser::{TOKEN_TYPES, tokenize};
 use crate::func::args::*;
 use crate::func::table::{Rows, TableFunction};
@@ -28,7 +28,7 @@ fn token_types(parser: &Datum) -> Result<Rows> {
 }
 
 fn unnest_tsvector(args: &[Datum]) -> Result<Rows> {
-    Ok(Box::new(parse_tsvector(&args[0]).0.into_iter().map(|lexeme| {
+    Ok(Box::new(decode_tsvector(&args[0]).0.into_iter().map(|lexeme| {
         let places = lexeme.positions.iter();
         let positions = places.clone().map(|place| Datum::Int2(place.position as i16)).collect();
         let weights = places.map(|place| Datum::text(weight_letter(place.weight).to_string())).collect();

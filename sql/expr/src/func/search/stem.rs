@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use cairn_sql_types::regconfig::{Dictionary, Language};
-use rust_stemmers::{Algorithm, Stemmer};
 
-use super::MAX_LEXEME_BYTES;
+use super::{MAX_LEXEME_BYTES, snowball};
 use crate::func::contrib::unaccent::unaccent;
 
 /// The result of a dictionary for one token.
@@ -74,9 +73,7 @@ pub fn lexize(dictionary: Dictionary, token: &str) -> Lexized {
                 // The stemmer cannot be interrupted.
                 Lexized::Lexeme(word)
             } else {
-                // The crate predates this step of the Russian algorithm.
-                let word = if language.name == "russian" { word.replace('ё', "е") } else { word };
-                Lexized::Lexeme(Stemmer::create(algorithm(language)).stem(&word).into_owned())
+                Lexized::Lexeme(snowball::stem(language, word))
             }
         }
         Dictionary::Unaccent => match unaccent(token).as_str() {
@@ -88,27 +85,4 @@ pub fn lexize(dictionary: Dictionary, token: &str) -> Lexized {
 
 fn is_stop_word(list: Option<&Language>, word: &str) -> bool {
     word.is_empty() || list.is_some_and(|language| STOP_WORDS[language.name].contains(word))
-}
-
-fn algorithm(language: &Language) -> Algorithm {
-    match language.name {
-        "arabic" => Algorithm::Arabic,
-        "danish" => Algorithm::Danish,
-        "dutch" => Algorithm::Dutch,
-        "english" => Algorithm::English,
-        "finnish" => Algorithm::Finnish,
-        "french" => Algorithm::French,
-        "german" => Algorithm::German,
-        "greek" => Algorithm::Greek,
-        "hungarian" => Algorithm::Hungarian,
-        "italian" => Algorithm::Italian,
-        "norwegian" => Algorithm::Norwegian,
-        "portuguese" => Algorithm::Portuguese,
-        "romanian" => Algorithm::Romanian,
-        "russian" => Algorithm::Russian,
-        "spanish" => Algorithm::Spanish,
-        "swedish" => Algorithm::Swedish,
-        "turkish" => Algorithm::Turkish,
-        other => unreachable!("language {other} has no stemmer"),
-    }
 }

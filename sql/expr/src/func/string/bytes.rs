@@ -114,7 +114,31 @@ fn like_escape(args: &[Datum]) -> Result<Datum> {
     bytea_datum(out)
 }
 
+/// Computes a 32-bit cyclic redundancy check with the reflected polynomial `POLYNOMIAL`.
+fn crc<const POLYNOMIAL: u32>(args: &[Datum]) -> Result<Datum> {
+    let table = &const {
+        let (mut table, mut step) = ([0_u32; 256], 0);
+        while step < 256 * 8 {
+            let value = if step % 8 == 0 { (step / 8) as u32 } else { table[step / 8] };
+            table[step / 8] = (value >> 1) ^ if value & 1 == 1 { POLYNOMIAL } else { 0 };
+            step += 1;
+        }
+        table
+    };
+    let bytes = interrupt::chunks(bytea(&args[0])).flatten();
+    let sum = bytes.fold(u32::MAX, |sum, byte| table[usize::from(sum as u8 ^ byte)] ^ (sum >> 8));
+    Ok(Datum::Int8((!sum).into()))
+}
+
 pub(super) static FUNCTIONS: &[Builtin] = &[
+    Builtin::new("crc32", &[Bytea], Int8, Body::Plain(crc::<0xedb8_8320>)),
+    Builtin::new("crc32c", &[Bytea], Int8, Body::Plain(crc::<0x82f6_3b78>)),
+    Builtin::new(
+        "reverse",
+        &[Bytea],
+        Bytea,
+        Body::Plain(|a| bytea_datum(bytea(&a[0]).iter().rev().interruptible().copied().collect::<Vec<_>>())),
+    ),
     Builtin::new(
         "substring",
         &[Bytea, Int4],

@@ -495,6 +495,9 @@ static TEXTS: &[Builtin] = &[
     t1!("upper", Text, |s| text_datum(case_mapping::to_upper(s)))
         .infallible()
         .collated(CollationDependence::ConvertsCase),
+    // As in PostgreSQL's collations from the C library, simple folding is lower-casing.
+    t1!("casefold", Text, |s| text_datum(case_mapping::to_lower(s)))
+        .collated(CollationDependence::ConvertsCase),
     t1!("initcap", Text, |s| text_datum(case_mapping::initcap(s)))
         .collated(CollationDependence::ConvertsCase),
     t1!("reverse", Text, |s| text_datum(s.chars().rev().interruptible().collect::<String>())),
@@ -746,12 +749,12 @@ fn size_bytes(size: &str) -> Result<Datum> {
     let unit = unit.trim_start();
     let number = cairn_sql_types::numeric::parse(number).ok().flatten().ok_or_else(invalid)?;
     let power = match UNITS.iter().position(|candidate| candidate.eq_ignore_ascii_case(unit)) {
-        _ if unit.is_empty() => 0,
+        _ if unit.is_empty() || unit.eq_ignore_ascii_case("b") => 0,
         Some(power) => power,
         None => {
             return Err(invalid()
                 .detail(format!("Invalid size unit: \"{unit}\"."))
-                .hint("Valid units are \"bytes\", \"kB\", \"MB\", \"GB\", \"TB\", and \"PB\"."));
+                .hint("Valid units are \"bytes\", \"B\", \"kB\", \"MB\", \"GB\", \"TB\", and \"PB\"."));
         }
     };
     let bytes = number.mul(&Numeric::from(1i64 << (10 * power)))?;

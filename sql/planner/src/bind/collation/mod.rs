@@ -5,6 +5,7 @@
 
 mod definitions;
 
+use cairn_sql_catalog::ColumnDesc;
 use cairn_sql_catalog::descriptor::collation::{collation_name, undefined_collation};
 use cairn_sql_catalog::tree::{Expr, Form};
 use cairn_sql_parser::ast::{self, ObjectName};
@@ -86,6 +87,26 @@ impl Binder<'_> {
 
     pub(crate) fn collator(&self, ty: Type) -> Collator {
         self.catalog.full_catalog().map(|catalog| catalog.collator(ty)).unwrap_or_default()
+    }
+
+    /// Fails with 42P21 if the two columns of the foreign key `name` disagree on equality.
+    pub fn check_key_collations(&self, name: &str, own: &ColumnDesc, referenced: &ColumnDesc) -> Result<()> {
+        let types = [own.ty, referenced.ty];
+        let oids = types.map(Type::collation_oid);
+        if oids[0] == oids[1]
+            || oids.contains(&0)
+            || types.iter().all(|ty| self.collator(*ty).is_deterministic())
+        {
+            return Ok(());
+        }
+        let [first, second] = oids.map(|oid| self.collation_name(oid));
+        let message = format!("foreign key constraint \"{name}\" cannot be implemented");
+        Err(SqlError::new(COLLATION_MISMATCH, message).detail(format!(
+            "Key columns \"{}\" of the referencing table and \"{}\" of the referenced table have incompatible \
+             collations: \"{first}\" and \"{second}\".  If either collation is nondeterministic, then both \
+             collations have to be the same.",
+            own.name, referenced.name
+        )))
     }
 
     fn mismatch(&self, derivation: &str, both: [Oid; 2]) -> SqlError {

@@ -19,6 +19,8 @@ use crate::bind::{Binder, without_position};
 pub struct ColumnTypeChange<'a> {
     /// Position of the column in the table.
     pub column: usize,
+    /// Text position of the column's name.
+    pub position: usize,
     /// The new type.
     pub ty: &'a TypeName,
     /// The COLLATE clause.
@@ -56,9 +58,9 @@ impl Binder<'_> {
                 let message = format!("cannot alter type of column \"{}\" twice", column.name);
                 return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
             }
-            let ty = self.resolve_type(change.ty).map_err(without_position)?;
+            let ty = self.resolve_type(change.ty)?;
             self.check_column_type(&column.name, ty)?;
-            let ty = self.declare_collation(ty, change.collation).map_err(without_position)?;
+            let ty = self.declare_collation(ty, change.collation)?;
             if column.identity.is_some() {
                 check_identity_type(ty)?;
             }
@@ -99,14 +101,17 @@ impl Binder<'_> {
         if change.using.is_some() && column.generated.is_some() {
             let message = "cannot specify USING when altering type of generated column";
             return Err(SqlError::new(SqlState(*b"42611"), message)
-                .detail(format!("Column \"{}\" is a generated column.", column.name)));
+                .detail(format!("Column \"{}\" is a generated column.", column.name))
+                .at(change.position));
         }
         let value = match change.using {
             None => tree::Expr::leaf(Form::Column(ROW, column.attnum), column.ty),
             Some(using) => self.bind_over_row(using, &table.name, &table.columns, RowExprKind::Transform)?,
         };
         if let Ok(value) = self.try_coerce(value, ty, CastContext::Assignment)? {
-            return self.with_planner(|planner| planner.over_rows(&value, &table.columns, 1));
+            let value = self.with_planner(|planner| planner.over_rows(&value, &table.columns, 1))?;
+            // A virtual column itself stays NULL in the stored rows.
+            return if column.is_virtual() { Ok(value) } else { self.expand_virtual(value, &table.columns) };
         }
         let (name, to) = (&column.name, self.format_type(ty.unmodified()));
         Err(match change.using {
@@ -158,6 +163,10 @@ impl Binder<'_> {
                 continue;
             }
             let (name, ty, text) = (column.name.clone(), column.ty, generated.text.clone());
+            let is_virtual = generated.is_virtual;
+            if is_virtual {
+                super::row_expression::check_virtual_type(column)?;
+            }
             let value = self.load_over_row(&text, &old.columns)?;
             if self.try_coerce(value, ty, CastContext::Assignment)?.is_err() {
                 let to = self.format_type(ty.unmodified());
@@ -165,7 +174,8 @@ impl Binder<'_> {
                     "generation expression for column \"{name}\" cannot be cast automatically to type {to}"
                 )));
             }
-            new.columns[position].generated = Some(self.stored_generation(text, &new.columns, position)?);
+            new.columns[position].generated =
+                Some(self.stored_generation(text, is_virtual, &new.columns, position)?);
         }
         let TableDesc { columns, indexes, checks, .. } = new;
         for index in indexes {
@@ -187,6 +197,9 @@ impl Binder<'_> {
                 let named = part
                     .explicit_opclass()
                     .map(|class| Ident { name: class.to_owned(), position: NO_POSITION });
+                if named.is_none() {
+                    part.class_options.clear();
+                }
                 part.opclass = match named {
                     Some(class) => check_operator_class(&class, ty, method)?,
                     None => default_operator_class(ty, method, self.has_extension("btree_gin"))?,

@@ -35,6 +35,11 @@ impl Binder<'_> {
     /// Lowers the CHECK constraint `name`, which must exist.
     pub fn bind_table_check(&mut self, table: &TableDesc, name: &str) -> Result<Scalar> {
         let check = table.checks.iter().find(|check| check.name == name).expect("the constraint exists");
-        self.lower_over_row(&check.condition, &table.columns, RowExprKind::Check)
+        self.lower_check(&check.condition, &table.columns)
+    }
+
+    /// Lowers the stored condition of a CHECK constraint.
+    pub(crate) fn lower_check(&self, stored: &str, columns: &[ColumnDesc]) -> Result<Scalar> {
+        self.expand_virtual(self.lower_over_row(stored, columns, RowExprKind::Check)?, columns)
     }
 }

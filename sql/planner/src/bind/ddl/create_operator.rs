@@ -148,6 +148,9 @@ impl Binder<'_> {
         const ALTERABLE_ATTRIBUTES: [&str; 2] = ["restrict", "join"];
         for change in changes {
             let name = change.name.name.as_str();
+            if matches!(name, "commutator" | "negator" | "hashes" | "merges") {
+                return Err(SqlError::unsupported(format!("changing operator attribute \"{name}\"")));
+            }
             if !ALTERABLE_ATTRIBUTES.contains(&name) {
                 let outcome = if KNOWN_ATTRIBUTES[..10].contains(&name) {
                     "cannot be changed"

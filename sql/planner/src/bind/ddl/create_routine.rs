@@ -83,6 +83,10 @@ impl CatalogReader for CatalogWithRoutine<'_> {
         self.catalog.full_catalog()
     }
 
+    fn is_in_path(&self, schema: Oid) -> bool {
+        self.catalog.is_in_path(schema)
+    }
+
     fn table(&self, schema: Option<&str>, name: &str) -> Option<Arc<TableDesc>> {
         self.catalog.table(schema, name)
     }
@@ -248,7 +252,8 @@ impl Binder<'_> {
                 other.name == name && (both_in || other.mode.is_output() && arg.mode.is_output())
             };
             if !name.is_empty() && args.iter().any(clashes) {
-                return Err(invalid(format!("parameter name \"{name}\" used more than once")));
+                let position = arg.name.as_ref().map_or(0, |name| name.position);
+                return Err(invalid(format!("parameter name \"{name}\" used more than once")).at(position));
             }
             let default = self.argument_default(arg, ty)?;
             let has_earlier = args.iter().any(|arg| arg.default.is_some());

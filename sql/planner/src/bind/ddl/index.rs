@@ -1,6 +1,7 @@
 //! Binds CREATE INDEX and exclusion constraints into index descriptors.
 
 use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, validate};
+use cairn_sql_catalog::operator_class::{classes, default_opclass_name};
 use cairn_sql_catalog::tree::NO_POSITION;
 use cairn_sql_catalog::{
     DeferredKey, INVERTED_GIST_OPS, IndexColumn, IndexDesc, IndexKey, IndexMethod, RowExpression, TableDesc,
@@ -223,6 +224,12 @@ impl Binder<'_> {
             Some(class) => check_operator_class(class, ty, method)?,
             None => default_operator_class(ty, method, self.has_extension("btree_gin"))?,
         };
+        if !item.class_options.is_empty() {
+            let mut names = classes(method).iter().map(|class| class.1);
+            let class = names.find(|name| column.opclass.as_deref() == Some(*name));
+            let class = class.or_else(|| default_opclass_name(method, ty)).unwrap_or_default();
+            column.class_options = validate(OptionTarget::Index(class), &item.class_options)?;
+        }
         if method != IndexMethod::Gin {
             check_key_type(ty)?;
         }

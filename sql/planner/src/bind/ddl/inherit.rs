@@ -76,13 +76,16 @@ impl InheritedDefs {
         let name = &own.name;
         let is_generated = written.is_some_and(|written| written.generated.is_some());
         let has_default = own.default.is_some() || written.is_some_and(|written| written.default.is_some());
-        if inherited.generated.is_some() {
+        if is_generated && inherited.generated.is_none() {
+            let message = format!("child column \"{name}\" specifies generation expression");
+            return Err(SqlError::new(INVALID_COLUMN, message)
+                .hint("A child table column cannot be generated unless its parent column is."));
+        }
+        if let Some(parent) = &inherited.generated {
             let reject = |message: String| Err(SqlError::new(INVALID_COLUMN, message));
-            if is_generated {
-                let message = format!("child column \"{name}\" specifies generation expression");
-                return Err(SqlError::new(INVALID_COLUMN, message).hint(
-                    "Omit the generation expression in the definition of the child table column to inherit the generation expression from the parent table.",
-                ));
+            let generation = written.and_then(|written| written.generated.as_ref());
+            if generation.is_some_and(|own| own.is_virtual != parent.is_virtual) {
+                return Err(different_generation_kind(INVALID_COLUMN, name, parent.is_virtual));
             }
             if own.identity.is_some() {
                 return reject(format!(
@@ -102,7 +105,7 @@ impl InheritedDefs {
         if own.sequence.is_some() {
             (inherited.sequence, inherited.identity) = (own.sequence, own.identity);
         }
-        inherited.not_null |= own.not_null;
+        inherited.not_null = own.not_null;
         inherited.inherited.inherited_only = self.is_partition;
         Ok(())
     }
@@ -194,12 +197,13 @@ impl Binder<'_> {
         let shown = || parent.columns.iter().filter(|column| !column.hidden);
         for column in shown() {
             let name = &column.name;
+            let not_null = column.inheritable_not_null().map(|constraint| constraint.name.clone());
             // The default of an identity column is not inherited, because the sequence belongs to
             // that column.
             let default = column.default.clone().filter(|_| column.identity.is_none());
             let Some(index) = defs.columns.iter().position(|own| own.name == *name) else {
                 defs.columns.push(NewColumn {
-                    not_null: column.not_null,
+                    inherited_not_null: not_null,
                     default,
                     inherited: Inherited::ONCE,
                     ..NewColumn::new(name.clone(), column.ty)
@@ -216,10 +220,11 @@ impl Binder<'_> {
                 );
             }
             self.check_same_collation(&format!("inherited column \"{name}\""), [own.ty, column.ty])?;
-            if own.generated.is_some() != column.generated.is_some() {
+            let kind = |generated: &Option<RowExpression>| generated.as_ref().map(|own| own.is_virtual);
+            if kind(&own.generated) != kind(&column.generated) {
                 return Err(mismatch(format!("inherited column \"{name}\" has a generation conflict")));
             }
-            own.not_null |= column.not_null;
+            own.inherited_not_null = own.inherited_not_null.take().or(not_null);
             own.inherited.parents += 1;
             match (&own.default, default) {
                 (None, default) => own.default = default,
@@ -235,13 +240,9 @@ impl Binder<'_> {
             let generated = generated.remap(&|attnum| defs.child_attnum(parent, attnum));
             let own = defs.columns.iter_mut().find(|own| own.name == column.name);
             let own = &mut own.expect("the column was added above").generated;
-            if own.as_ref().is_some_and(|own| *own != generated) {
-                let message =
-                    format!("column \"{}\" inherits conflicting generation expressions", column.name);
-                return Err(SqlError::new(INVALID_COLUMN, message)
-                    .hint("To resolve the conflict, specify a generation expression explicitly."));
-            }
+            let conflicts = own.as_ref().is_some_and(|own| *own != generated);
             *own = Some(generated);
+            defs.conflicting_defaults.extend(conflicts.then(|| column.name.clone()));
         }
         for check in parent.checks.iter().filter(|check| !check.no_inherit) {
             let new = NewCheck::inherited(check, parent, &|attnum| defs.child_attnum(parent, attnum));
@@ -306,9 +307,17 @@ impl Binder<'_> {
             defs.merge_column(&mut columns[place], column, definition)?;
         }
         if let Some(name) = defs.conflicting_defaults.first() {
-            let message = format!("column \"{name}\" inherits conflicting default values");
-            return Err(SqlError::new(INVALID_COLUMN, message)
-                .hint("To resolve the conflict, specify a default explicitly."));
+            let is_generated =
+                columns.iter().any(|column| column.name == *name && column.generated.is_some());
+            let (plural, singular) = match is_generated {
+                true => ("generation expressions", "generation expression"),
+                false => ("default values", "default"),
+            };
+            return Err(SqlError::new(
+                INVALID_COLUMN,
+                format!("column \"{name}\" inherits conflicting {plural}"),
+            )
+            .hint(format!("To resolve the conflict, specify a {singular} explicitly.")));
         }
         // Expressions copied by LIKE use attribute numbers that count only the table's own columns.
         let number = |attnum: i16| {
@@ -364,14 +373,9 @@ pub fn not_partitioned(table: &str) -> SqlError {
     SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, format!("\"{table}\" is not partitioned"))
 }
 
-/// Returns true if a child's row expression equals its parent's, after mapping the attribute
-/// numbers.
-pub fn is_same_expression(
-    own: Option<&RowExpression>,
-    parents: Option<&RowExpression>,
-    child: &TableDesc,
-    parent: &TableDesc,
-) -> bool {
-    let renumbered = parents.map(|text| text.remap(&|attnum| child.matching_attnum(parent, attnum)));
-    own == renumbered.as_ref()
+/// Builds the error for a generated column that is virtual in only one of a parent and its child.
+pub fn different_generation_kind(state: SqlState, column: &str, is_virtual_in_parent: bool) -> SqlError {
+    let (parent, child) = if is_virtual_in_parent { ("VIRTUAL", "STORED") } else { ("STORED", "VIRTUAL") };
+    SqlError::new(state, format!("column \"{column}\" inherits from generated column of different kind"))
+        .detail(format!("Parent column is {parent}, child column is {child}."))
 }

@@ -17,8 +17,8 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::name::TYPES_BY_OID;
 use cairn_sql_types::{Oid, Repr, Type};
 
+use crate::bind::Binder;
 use crate::bind::statement::to_column_desc;
-use crate::bind::{Binder, without_position};
 use crate::plan::{NewCheck, NewColumn};
 
 /// The OID of a composite type and the types of its fields.
@@ -105,7 +105,10 @@ impl Binder<'_> {
             }
             let identity = column.identity.filter(|_| like.identity);
             columns.push(NewColumn {
-                not_null: column.not_null,
+                not_null: column.not_null_constraint.as_ref().map(|constraint| ast::NotNull {
+                    name: Some(constraint.name.clone()),
+                    no_inherit: constraint.no_inherit,
+                }),
                 default: column.default.clone().filter(|_| like.defaults && column.identity.is_none()),
                 sequence: identity.map(|_| self.identity_sequence_options(column)),
                 identity,
@@ -184,13 +187,19 @@ impl Binder<'_> {
     /// Without OF, returns the columns as written.
     pub(crate) fn expand_of_type(&mut self, table: &CreateTable) -> Result<(Option<OfType>, Vec<ColumnDef>)> {
         let Some(name) = &table.of_type else { return Ok((None, table.columns.clone())) };
-        let ty = self.resolve_type(name).map_err(without_position)?;
+        let ty = self.resolve_type(name)?;
         // The row type of a relation has the relation's OID.
         let is_standalone = ty.kind.repr() == Repr::Record && self.catalog.relation(ty.kind.oid()).is_none();
         let fields = self.settings.text.fields(ty.kind).filter(|_| is_standalone && ty.domain().is_none());
         let Some(fields) = fields.map(<[_]>::to_vec) else {
-            let message = format!("type {} is not a composite type", self.format_type(ty));
-            return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
+            let error = |what: &str| {
+                SqlError::new(SqlState::WRONG_OBJECT_TYPE, format!("type {} is {what}", self.format_type(ty)))
+            };
+            return Err(match ty.kind.repr() == Repr::Record && ty.domain().is_none() {
+                true => error("the row type of another table")
+                    .detail("A typed table must use a stand-alone composite type created with CREATE TYPE."),
+                false => error("not a composite type"),
+            });
         };
         let mut columns = Vec::with_capacity(fields.len());
         for field in &fields {
@@ -210,7 +219,7 @@ impl Binder<'_> {
                     position: 0,
                 },
                 collation: None,
-                not_null: false,
+                not_null: None,
                 default: None,
                 identity: None,
                 generated: None,
@@ -300,12 +309,19 @@ pub(crate) fn copy_index(
                 only: false,
             }),
             class: part.opclass.as_deref().map(ident),
+            class_options: part
+                .class_options
+                .iter()
+                .filter_map(|option| option.split_once('='))
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
         });
     }
     let included = |at: &usize| IndexItem {
         order: OrderItem { expr: column(*at), descending: false, nulls_first: None, by_bytes: false },
         collation: None,
         class: None,
+        class_options: Vec::new(),
     };
     let new = CreateIndex {
         name: None,

@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::tree::{Expr, Form, Node, ROW};
-use cairn_sql_catalog::{ColumnDesc, RowExpression, TableDesc};
+use cairn_sql_catalog::tree::{Expr, Form, Function, Node, ROW};
+use cairn_sql_catalog::{ColumnDesc, FIRST_USER_OID, RowExpression, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{self, CastContext, ExprKind};
 use cairn_sql_parser::parse::parse_expression;
+use cairn_sql_types::Type;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 
 use crate::bind::Binder;
@@ -201,6 +202,26 @@ impl Binder<'_> {
         self.lower_stored(&value, columns, RowExprKind::Generation)
     }
 
+    /// Replaces the references to virtual generated columns with their expressions. `value` reads
+    /// one row with these columns, or two.
+    pub(crate) fn expand_virtual(&self, mut value: Scalar, columns: &[ColumnDesc]) -> Result<Scalar> {
+        if !columns.iter().any(ColumnDesc::is_virtual) {
+            return Ok(value);
+        }
+        let mut row = Vec::with_capacity(2 * columns.len());
+        for (index, column) in columns.iter().enumerate() {
+            row.push(match &column.generated {
+                Some(generated) if generated.is_virtual => {
+                    self.lower_generation(&generated.text, columns, index)?
+                }
+                _ => Scalar::Column { index, ty: column.ty },
+            });
+        }
+        row.extend(row.clone().into_iter().map(|value| value.shifted(columns.len())));
+        value.substitute(&row);
+        Ok(value)
+    }
+
     /// Resolves the operators and casts of a stored expression again, for changed column types.
     /// Like PostgreSQL, it goes through the text.
     pub(crate) fn retype_over_row(
@@ -253,9 +274,9 @@ impl Binder<'_> {
 
     /// Binds GENERATED ALWAYS AS for the column at `position`. `generated` lists the positions of
     /// all generated columns.
-    pub(crate) fn bind_generation_expr(
+    pub fn bind_generation_expr(
         &mut self,
-        expr: &ast::Expr,
+        ast::Generation { expr, is_virtual }: &ast::Generation,
         table: &str,
         columns: &[ColumnDesc],
         position: usize,
@@ -278,18 +299,25 @@ impl Binder<'_> {
         if !value.is_immutable() {
             return Err(SqlError::new(INVALID_DEFINITION, "generation expression is not immutable"));
         }
-        self.stored_generation(self.store_expr(tree)?, columns, position)
+        if *is_virtual {
+            check_virtual_type(&columns[position])?;
+            check_virtual_expression(&tree)?;
+        }
+        self.stored_generation(self.store_expr(tree)?, *is_virtual, columns, position)
     }
 
     /// Builds the expression of the generated column at `position` from its stored form.
     pub(crate) fn stored_generation(
         &mut self,
         text: String,
+        is_virtual: bool,
         columns: &[ColumnDesc],
         position: usize,
     ) -> Result<RowExpression> {
         let value = self.lower_generation(&text, columns, position)?;
-        Ok(make_row_expression(text, value, columns))
+        let mut expression = make_row_expression(text, value, columns);
+        expression.is_virtual = is_virtual;
+        Ok(expression)
     }
 
     /// Coerces a default or generation expression to the column's type.
@@ -351,7 +379,12 @@ impl Binder<'_> {
         let mut all = Vec::new();
         for (position, column) in columns.iter().enumerate() {
             if let Some(generated) = &column.generated {
-                all.push(self.stored_generation(generated.text.clone(), columns, position)?);
+                all.push(self.stored_generation(
+                    generated.text.clone(),
+                    generated.is_virtual,
+                    columns,
+                    position,
+                )?);
             }
         }
         for expression in table.row_expressions() {
@@ -374,6 +407,38 @@ impl Binder<'_> {
         }
         Ok(())
     }
+}
+
+/// Fails unless a virtual generated column can have the type of `column`.
+pub(super) fn check_virtual_type(column: &ColumnDesc) -> Result<()> {
+    let cannot_have = |what: &str| format!("virtual generated column \"{}\" cannot have {what}", column.name);
+    match column.ty {
+        ty if ty.domain().is_some() => {
+            Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, cannot_have("a domain type")))
+        }
+        ty if is_user_type(ty) => Err(uses_user_objects(cannot_have("a user-defined type"), "type")),
+        _ => Ok(()),
+    }
+}
+
+/// Fails if the expression of a virtual generated column uses a user-defined function or type,
+/// whose code would run with the privileges of every reader.
+fn check_virtual_expression(value: &Expr) -> Result<()> {
+    let calls_routine =
+        |part: &Expr| part.form.call().is_some_and(|call| matches!(call.function, Function::Routine(_)));
+    let Some(part) = value.find(&|part| calls_routine(part) || is_user_type(part.ty)) else { return Ok(()) };
+    let kind = if calls_routine(part) { "function" } else { "type" };
+    Err(uses_user_objects(format!("generation expression uses user-defined {kind}"), kind).at(part.position))
+}
+
+fn is_user_type(ty: Type) -> bool {
+    ty.domain().is_some() || ty.kind.oid() >= FIRST_USER_OID && !ty.kind.is_extension()
+}
+
+fn uses_user_objects(message: String, kind: &str) -> SqlError {
+    SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).detail(format!(
+        "Virtual generated columns that make use of user-defined {kind}s are not yet supported."
+    ))
 }
 
 /// Builds a [`RowExpression`] from its text and its bound form.

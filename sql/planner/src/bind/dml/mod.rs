@@ -15,7 +15,8 @@ use cairn_sql_catalog::tree::{
 };
 use cairn_sql_catalog::{DescriptorKind, TableDesc};
 use cairn_sql_parser::ast::{
-    self, CastContext, ExprKind, Ident, IndexItem, ObjectName, QueryBody, ReturningRows, SelectItem, TableRef,
+    self, CastContext, ExprKind, Ident, IndexItem, MergeMatch, ObjectName, QueryBody, ReturningRows,
+    SelectItem, TableRef,
 };
 use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::{Datum, Field, Result, Type, TypeKind};
@@ -183,11 +184,15 @@ impl Binder<'_> {
         name: &Ident,
         part: Option<&'w ast::Expr>,
     ) -> Result<Destination<'w>> {
-        let column = named
-            .item
-            .visible()
-            .find(|column| column.name == name.name)
-            .ok_or_else(|| undefined_column(&named.table, name))?;
+        let column =
+            named.item.visible().find(|column| column.name == name.name).ok_or_else(
+                || match undefined_column(&named.table, name) {
+                    error if part.is_some() && name.name == named.item.alias => {
+                        error.hint("SET target columns cannot be qualified with the relation name.")
+                    }
+                    error => error,
+                },
+            )?;
         let whole = column.reference(name.position);
         let target = match part {
             Some(part) => self.bind_indirection(&whole, part)?,
@@ -428,6 +433,11 @@ impl Binder<'_> {
 
     fn bind_merge(&mut self, written: &ast::Merge) -> Result<Modify> {
         check_clauses(&written.clauses)?;
+        if let Some(view) = self.catalog.table(written.table.schema.as_deref(), &written.table.name)
+            && view.kind == DescriptorKind::MaterializedView
+        {
+            return Err(cannot_merge(&view, "This operation is not supported for materialized views."));
+        }
         let (mut modify, named) = self.begin_modify(
             &written.with,
             &written.table,
@@ -447,23 +457,35 @@ impl Binder<'_> {
         let level = QueryLevel::new(both.clone(), Clause::Other("JOIN conditions"));
         modify.filter =
             Some(self.in_level(level, |binder| binder.bind_condition(&written.condition, "JOIN/ON"))?);
-        // WHEN NOT MATCHED has no target row. Keep the target in an invisible level, so that a
-        // reference to it gets the proper error.
-        let hidden = QueryLevel {
-            visible: false,
-            ..QueryLevel::new(Scope::of(named.item.clone()), Clause::Other("FROM"))
-        };
+        // WHEN NOT MATCHED lacks one of the rows. Keep both in an invisible level, so that a
+        // reference to that one gets the proper error.
+        let hidden = QueryLevel { visible: false, ..QueryLevel::new(both.clone(), Clause::Other("FROM")) };
         let clauses = self.in_level(hidden, |binder| {
             let clauses = written.clauses.iter().map(|clause| {
-                let level = QueryLevel::new(
-                    if clause.matched { &both } else { &source }.clone(),
-                    Clause::Other("MERGE WHEN conditions"),
-                );
+                let scope = match clause.rows {
+                    MergeMatch::Matched => both.clone(),
+                    MergeMatch::NotMatchedBySource => Scope::of(named.item.clone()),
+                    MergeMatch::NotMatchedByTarget => source.clone(),
+                };
+                let level = QueryLevel::new(scope, Clause::Other("MERGE WHEN conditions"));
                 binder.in_level(level, |binder| binder.bind_merge_clause(&named, clause))
             });
             clauses.collect()
         })?;
-        Ok(Modify { action: Action::Merge(clauses), ..modify })
+        modify.action = Action::Merge(clauses);
+        // `RETURNING *` lists the columns of the source first.
+        both.columns.rotate_left(named.item.columns.len());
+        self.bind_returning(&mut modify, both, &written.returning, written.returning_rows.as_ref())?;
+        Ok(modify)
+    }
+
+    /// Binds `MERGE_ACTION()`.
+    pub(crate) fn bind_merge_action(&self, position: usize) -> Result<Expr> {
+        if !self.levels.iter().any(|level| level.has_merge_action) {
+            let message = "MERGE_ACTION() can only be used in the RETURNING list of a MERGE command";
+            return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(position));
+        }
+        Ok(Expr::leaf(Form::MergeAction, TypeKind::Text).at(position))
     }
 
     fn bind_merge_clause(&mut self, named: &Named, written: &ast::MergeClause) -> Result<MergeClause> {
@@ -489,7 +511,7 @@ impl Binder<'_> {
                 })
             }
         };
-        Ok(MergeClause { matched: written.matched, condition, action })
+        Ok(MergeClause { rows: written.rows, condition, action })
     }
 
     /// Binds RETURNING. The first relation of `scope` is the statement's.
@@ -529,7 +551,8 @@ impl Binder<'_> {
             scope.relations.push(row_copy(&scope.relations[0], id, &name.name));
             modify.versions[n] = Some(RowAlias { id, name: name.name });
         }
-        let level = QueryLevel::new(scope, Clause::Other("RETURNING"));
+        let has_merge_action = matches!(modify.action, Action::Merge(_));
+        let level = QueryLevel { has_merge_action, ..QueryLevel::new(scope, Clause::Other("RETURNING")) };
         (modify.returning, modify.columns) =
             self.in_level(level, |binder| binder.bind_select_list(items, None))?;
         Ok(())
@@ -590,6 +613,12 @@ fn check_insert_width(destinations: &[Destination<'_>], names: &[Ident], positio
     Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at_position(position))
 }
 
+/// Builds the error for a relation that cannot be the target of MERGE.
+pub(crate) fn cannot_merge(relation: &TableDesc, detail: &str) -> SqlError {
+    let message = format!("cannot execute MERGE on relation \"{}\"", relation.name);
+    SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).detail(detail)
+}
+
 /// Builds the error for a column that receives two values.
 pub(crate) fn multiple_assignments(column: &str) -> SqlError {
     SqlError::new(SqlState::SYNTAX_ERROR, format!("multiple assignments to same column \"{column}\""))
@@ -627,7 +656,7 @@ pub(crate) fn undefined_column(table: &TableDesc, name: &Ident) -> SqlError {
 /// Fails if a WHEN clause is unreachable because an earlier one has no condition.
 fn check_clauses(clauses: &[ast::MergeClause]) -> Result<()> {
     for (n, clause) in clauses.iter().enumerate() {
-        if clauses[..n].iter().any(|c| c.matched == clause.matched && c.condition.is_none()) {
+        if clauses[..n].iter().any(|c| c.rows == clause.rows && c.condition.is_none()) {
             let message = "unreachable WHEN clause specified after unconditional WHEN clause";
             return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));
         }

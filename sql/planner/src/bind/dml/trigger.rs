@@ -1,8 +1,8 @@
 //! Binds CREATE TRIGGER, with its WHEN condition.
 
 use cairn_sql_catalog::ColumnDesc;
-use cairn_sql_catalog::tree::{Expr, NEW_ROW, Node, ROW};
-use cairn_sql_parser::ast::{self, CreateTrigger};
+use cairn_sql_catalog::tree::{Expr, Form, NEW_ROW, Node, ROW};
+use cairn_sql_parser::ast::{self, CreateTrigger, TriggerTiming};
 use cairn_sql_types::Result;
 use cairn_sql_types::error::{SqlError, SqlState};
 
@@ -41,6 +41,9 @@ impl Binder<'_> {
             true if inserts && uses_old => "INSERT trigger's WHEN condition cannot reference OLD values",
             true if deletes && uses_new => "DELETE trigger's WHEN condition cannot reference NEW values",
             _ => {
+                if create.timing == TriggerTiming::Before {
+                    reject_new_generated(&condition, &table.columns)?;
+                }
                 self.planner().over_rows(&condition, &table.columns, 2)?;
                 return Ok(NewTrigger {
                     create: create.clone(),
@@ -50,4 +53,25 @@ impl Binder<'_> {
         };
         Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, problem).at(expr.position))
     }
+}
+
+/// Fails if the condition of a BEFORE trigger reads a generated column of NEW, which has no value
+/// yet.
+fn reject_new_generated(condition: &Expr, columns: &[ColumnDesc]) -> Result<()> {
+    for column in columns.iter().filter(|column| column.generated.is_some()) {
+        let own = Form::Column(NEW_ROW, column.attnum);
+        let Some(part) = condition.find(&|part| part.form == own || part.form == Form::WholeRow(NEW_ROW))
+        else {
+            continue;
+        };
+        let detail = match part.form == own {
+            true => format!("Column \"{}\" is a generated column.", column.name),
+            false => "A whole-row reference is used and the table contains generated columns.".to_owned(),
+        };
+        let message = "BEFORE trigger's WHEN condition cannot reference NEW generated columns";
+        return Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message)
+            .detail(detail)
+            .at(part.position));
+    }
+    Ok(())
 }

@@ -417,14 +417,23 @@ impl Binder<'_> {
         Ok(value)
     }
 
-    /// Returns the built-in operators with `count` operands that `schema.symbol` can refer to.
+    /// Returns the built-in operators that `schema.symbol` can refer to, with as many operands as
+    /// are `given`.
     pub(crate) fn builtin_operators(
         &self,
         schema: Option<&str>,
         symbol: &str,
-        count: usize,
+        given: &[Type],
     ) -> Vec<&'static Builtin> {
-        let all = lookup_operator(symbol).iter().copied().filter(|operator| operator.args.len() == count);
+        // The types are tested first, so that ordinary expressions do not look for extensions.
+        let is_candidate = |operator: &Builtin| {
+            let mut operands = given.iter().zip(operator.args);
+            operator.extension.is_none()
+                || operands.all(|(from, to)| can_coerce_implicitly(from.kind, *to, self.user_casts()))
+                    && self.is_visible(operator, schema)
+        };
+        let all = lookup_operator(symbol).iter().copied();
+        let all = all.filter(|operator| operator.args.len() == given.len() && is_candidate(operator));
         let Some(schema) = schema.filter(|schema| *schema != "pg_catalog") else { return all.collect() };
         let is_in_schema = |extension: &str| self.is_extension_in(extension, schema);
         all.filter(|operator| extension_of(operator).is_some_and(is_in_schema)).collect()
@@ -449,7 +458,7 @@ impl Binder<'_> {
         if given.iter().any(|ty| ty.domain().is_some()) {
             reject_user_operator()?;
         }
-        let candidates = self.builtin_operators(schema, symbol, given.len());
+        let candidates = self.builtin_operators(schema, symbol, given);
         // An unknown operand is first assumed to have the other one's type.
         if let [left, right] = given
             && (left.kind == TypeKind::Unknown) != (right.kind == TypeKind::Unknown)
@@ -525,6 +534,10 @@ impl Binder<'_> {
         }
         let mut args = Vec::with_capacity(operands.len());
         for (operand, declared) in operands.into_iter().zip(&declared) {
+            if let Some(domain) = self.domain_at(builtin, args.len()) {
+                args.push(self.implicit(operand, domain)?);
+                continue;
+            }
             let (to, is_unknown) =
                 (resolve_polymorphic(*declared, element), operand.ty.kind == TypeKind::Unknown);
             let takes_any = matches!(to.kind, TypeKind::Any | TypeKind::AnyElement | TypeKind::AnyArray)
@@ -547,7 +560,8 @@ impl Binder<'_> {
         if let ([TypeKind::Record, TypeKind::Record], [left, right]) = (builtin.args, args.as_slice()) {
             self.check_comparable_records(left, right)?;
         }
-        let mut ty = result_type(builtin.result, element, position)?;
+        let ty = result_type(builtin.result, element, position)?;
+        let mut ty = self.domain_at(builtin, args.len()).unwrap_or(ty);
         if ty.kind == TypeKind::Numeric || !builtin.symbol.is_empty() {
             ty.modifier = -1;
         }

@@ -5,9 +5,9 @@
 
 use cairn_sql_catalog::descriptor::extension::has_function;
 use cairn_sql_catalog::tree::Expr;
-use cairn_sql_expr::func::{Aggregate, lookup_aggregate, lookup_function, lookup_table_function};
+use cairn_sql_expr::func::{Aggregate, Builtin, lookup_aggregate, lookup_function, lookup_table_function};
 use cairn_sql_parser::ast::FunctionCall;
-use cairn_sql_types::{Result, TypeKind};
+use cairn_sql_types::{Result, Type, TypeKind};
 
 use super::coerce::{arg_types, select_candidate};
 use crate::bind::Binder;
@@ -20,6 +20,28 @@ impl Binder<'_> {
                 .extensions()
                 .any(|found| found.name == extension && catalog.schema_name(found.schema) == schema)
         })
+    }
+
+    /// Returns false for a function or operator of an extension that a name with this schema does
+    /// not find. Like the types of an extension, a function that takes one needs no search path.
+    pub(crate) fn is_visible(&self, function: &Builtin, schema: Option<&str>) -> bool {
+        let Some(extension) = function.extension else { return true };
+        if let Some(schema) = schema {
+            return self.is_extension_in(extension, schema);
+        }
+        let catalog = self.catalog.full_catalog();
+        let installed =
+            catalog.and_then(|catalog| catalog.extensions().find(|found| found.name == extension));
+        installed.is_some_and(|found| {
+            function.args.iter().any(|kind| kind.is_extension()) || self.catalog.is_in_path(found.schema)
+        })
+    }
+
+    /// Returns the extension's domain if it is the type of an argument or of the result. See
+    /// [`Builtin::domain_positions`].
+    pub(crate) fn domain_at(&self, function: &Builtin, position: usize) -> Option<Type> {
+        let extension = function.extension.filter(|_| function.domain_positions.contains(&position))?;
+        Some(self.catalog.full_catalog()?.extension_domain(extension)?.ty())
     }
 
     /// Returns true if the call names the schema of the extension that has the overload with these
@@ -61,5 +83,7 @@ impl Binder<'_> {
 
 /// Returns the extension that has an overload, unless the name alone identifies the extension.
 pub(crate) fn extension_of_overload(name: &str, params: &[TypeKind]) -> Option<&'static str> {
-    params.iter().find_map(|kind| kind.extension()).filter(|_| !has_function(name))
+    let declared = lookup_function(name).iter().find(|function| function.args == params);
+    let by_type = || params.iter().find_map(|kind| kind.extension()).filter(|_| !has_function(name));
+    declared.and_then(|function| function.extension).or_else(by_type)
 }

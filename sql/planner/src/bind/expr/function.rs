@@ -54,6 +54,9 @@ impl Binder<'_> {
             return self.bind_window_call(call, window, position);
         }
         let name = call.name.name.as_str();
+        if name == "merge_action" && call.name.schema.is_none() && call.args.is_empty() {
+            return self.bind_merge_action(position);
+        }
         let builtin_schema = match call.name.schema.as_deref() {
             None | Some("pg_catalog") => true,
             // Extension functions are visible in every schema.
@@ -97,11 +100,16 @@ impl Binder<'_> {
             }
             return Err(self.undefined_function(&call.name.to_string(), &args, position));
         }
+        if let Some(function) = lookup_table_function(name).iter().copied().find(|function| function.variadic)
+        {
+            return self.bind_variadic_srf(call, function, args, position);
+        }
         if call.variadic {
             return self.bind_variadic_call(name, args, position);
         }
         let (args, labels) = self.to_positional_args(call, args)?.into_iter().unzip();
-        let mut value = self.call_by_name(name, args, position)?;
+        let schema = call.name.schema.as_deref().filter(|_| !builtin_schema);
+        let mut value = self.call_in_schema(schema, name, args, position)?;
         if let Form::Call(written) | Form::SetFunction(written) = &mut value.form {
             if call.name.schema.as_deref() == Some("pg_catalog") && call.names.is_empty() {
                 written.style = CallStyle::Keywords;
@@ -132,7 +140,7 @@ impl Binder<'_> {
     ) -> SqlError {
         let kinds: Vec<TypeKind> = args.iter().map(|arg| arg.ty.kind).collect();
         if unsupported::is_function(name, &kinds) && self.catalog.routines(None, name).is_empty() {
-            return SqlError::unsupported(format!("function {name}")).at(position);
+            return super::system_column::unsupported_function(name).at(position);
         }
         let shown = |(arg, name): (&Expr, &str)| {
             let ty = self.format_type(arg.ty.unmodified());
@@ -189,14 +197,17 @@ impl Binder<'_> {
             lookup_function(name).iter().any(|function| function.args.len() == args.len())
                 || lookup_table_function(name).iter().any(|function| function.args.len() == args.len())
         };
-        let Some(parameters) = parameters(name).filter(|_| !call.names.is_empty() || !is_complete()) else {
+        let named: Vec<&str> = call.names.iter().map(|given| given.name.as_str()).collect();
+        let positional = args.len() - named.len();
+        let Some(parameters) =
+            parameters(name, positional, &named).filter(|_| !call.names.is_empty() || !is_complete())
+        else {
             return if call.names.is_empty() {
                 Ok(args.into_iter().map(|arg| (arg, None)).collect())
             } else {
                 Err(missing())
             };
         };
-        let positional = args.len() - call.names.len();
         let mut slots = vec![None; parameters.len().max(args.len())];
         for (n, arg) in args.iter().enumerate() {
             let given = n.checked_sub(positional).map(|named| &call.names[named].name);
@@ -222,6 +233,32 @@ impl Binder<'_> {
             slot.or_else(|| default.map(constant)).ok_or_else(missing)
         });
         filled.collect()
+    }
+
+    /// Binds a call of a variadic set-returning function, which has no other overloads. The last
+    /// arguments become one array, unless the call has the keyword VARIADIC.
+    fn bind_variadic_srf(
+        &mut self,
+        call: &FunctionCall,
+        function: &'static TableFunction,
+        args: Vec<Expr>,
+        position: usize,
+    ) -> Result<Expr> {
+        let (fixed, undefined) = (function.args.len() - 1, self.undefined_call(call, &args, position));
+        let mut args: Vec<Expr> =
+            self.to_positional_args(call, args)?.into_iter().map(|(arg, _)| arg).collect();
+        if !call.variadic && args.len() >= fixed {
+            let array = function.args[fixed];
+            let element = array.element().expect("a variadic parameter is an array");
+            let items = args.split_off(fixed).into_iter().map(|item| self.implicit(item, element));
+            let items = items.collect::<Result<Vec<_>>>().map_err(|_| undefined)?;
+            args.push(Expr::new(Form::Array, items, array));
+        }
+        let mut value = self.bind_builtin_srf(function.name, args, position)?;
+        if let Form::SetFunction(written) = &mut value.form {
+            written.variadic = true;
+        }
+        Ok(value)
     }
 
     /// Binds `f(a, VARIADIC array)` for a built-in function.
@@ -256,6 +293,17 @@ impl Binder<'_> {
 
     /// Resolves a built-in function by name and argument types, and builds the call.
     pub(crate) fn call_by_name(&mut self, name: &str, args: Vec<Expr>, position: usize) -> Result<Expr> {
+        self.call_in_schema(None, name, args, position)
+    }
+
+    /// Like [`Binder::call_by_name`], for a name that may be qualified by an extension's schema.
+    fn call_in_schema(
+        &mut self,
+        schema: Option<&str>,
+        name: &str,
+        args: Vec<Expr>,
+        position: usize,
+    ) -> Result<Expr> {
         let given = arg_types(&args);
         // As in PostgreSQL, `pg_lsn('0/0')` is a cast even though a function has the type's name.
         if let [Expr { form: Form::Const(_), .. }] = args[..]
@@ -268,7 +316,7 @@ impl Binder<'_> {
         let is_literal = given.first().is_some_and(|ty| ty.kind == TypeKind::Unknown);
         let candidates: Vec<_> = lookup_function(name)
             .iter()
-            .filter(|b| !(is_literal && names_dictionary_by_text(b)))
+            .filter(|b| !(is_literal && names_dictionary_by_text(b)) && self.is_visible(b, schema))
             .filter_map(|b| Some((*b, expand_signature(b.args, b.variadic, given.len())?)))
             .collect();
         let signatures: Vec<Vec<TypeKind>> = candidates.iter().map(|(_, s)| s.clone()).collect();

@@ -157,7 +157,9 @@ impl Binder<'_> {
         let builtins = if call.names.is_empty() { lookup_function(&call.name.name) } else { &[] };
         let builtins = builtins
             .iter()
-            .filter(|b| call.name.schema.is_none() || self.names_overload(call, b.args))
+            .filter(|b| {
+                call.name.schema.is_none() && self.is_visible(b, None) || self.names_overload(call, b.args)
+            })
             .filter_map(|b| expand_signature(b.args, b.variadic, given.len()));
         let mut candidates: Vec<Vec<Type>> = builtins.map(|params| signature_of(&params)).collect();
         let builtin_count = candidates.len();
@@ -412,6 +414,14 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).detail(detail));
         };
         let Some(at) = fields.iter().position(|other| other.name == field) else {
+            // The system columns of a trigger's rows are variables of their own.
+            let of_row = ["new", "old"].get(owner.slot).map(|row| format!("{row}.{field}"));
+            if let Some(column) = variables.all.iter().find(|other| Some(&*other.name) == of_row.as_deref()) {
+                return Ok(Some(Expr::leaf(Form::Param(column.slot), column.ty).at(position)));
+            }
+            if let Some(error) = super::system_column::unavailable_error(field) {
+                return Err(error.at(position));
+            }
             let message = format!("record \"{}\" has no field \"{field}\"", owner.name);
             return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message).at(position));
         };

@@ -57,15 +57,17 @@ impl Binder<'_> {
     /// Returns the functions with this name, excluding aggregates and procedures.
     fn support_candidates(&self, name: &ObjectName) -> Vec<SupportFunction> {
         let is_builtin = name.schema.as_deref().is_none_or(|schema| schema == "pg_catalog");
-        let builtins = if is_builtin { lookup_function(&name.name) } else { &[] };
-        let builtins =
-            builtins.iter().filter(|function| !function.is_internal()).map(|function| SupportFunction {
-                function: FunctionRef::from(*function),
-                arg_types: signature_of(function.args),
-                result: function.result.into(),
-                strict: function.strict,
-                returns_set: false,
-            });
+        let builtins = lookup_function(&name.name).iter().filter(|function| match function.extension {
+            Some(_) => self.is_visible(function, name.schema.as_deref().filter(|_| !is_builtin)),
+            None => is_builtin,
+        });
+        let builtins = builtins.filter(|function| !function.is_internal()).map(|function| SupportFunction {
+            function: FunctionRef::from(*function),
+            arg_types: signature_of(function.args),
+            result: function.result.into(),
+            strict: function.strict,
+            returns_set: false,
+        });
         let mut user_defined = self.catalog.routines(name.schema.as_deref(), &name.name);
         user_defined.retain(|desc| {
             self.check_schema_usage(name.schema.as_deref(), desc.schema, name.position).is_ok()

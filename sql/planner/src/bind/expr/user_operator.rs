@@ -38,7 +38,7 @@ impl Binder<'_> {
         if user_defined.is_empty() {
             return Ok(None);
         }
-        let builtins = self.builtin_operators(schema, symbol, given.len());
+        let builtins = self.builtin_operators(schema, symbol, given);
         let mut candidates: Vec<Vec<Type>> = builtins.iter().map(|b| signature_of(b.args)).collect();
         let builtin_count = candidates.len();
         candidates.extend(user_defined.iter().map(operands));

@@ -91,12 +91,6 @@ impl Binder<'_> {
             }
             match &*written.statement {
                 ast::Statement::Query(_) => {}
-                ast::Statement::Merge(_) => {
-                    return Err(fail(
-                        SqlState::FEATURE_NOT_SUPPORTED,
-                        "MERGE not supported in WITH query".into(),
-                    ));
-                }
                 _ if is_outermost => {}
                 _ => {
                     let message =

@@ -9,7 +9,8 @@ use cairn_sql_catalog::cache::RELATIONS_BY_OID;
 use cairn_sql_catalog::inheritance_tree::TABLE_OID_ATTNUM;
 use cairn_sql_catalog::system::{self, SystemView, descriptor};
 use cairn_sql_catalog::tree::{
-    CTID_ATTNUM, Column, Expr, Form, FromItem, Id, Join, Node, Relation, Sample, Source, XMIN_ATTNUM,
+    COMMIT_TIMESTAMP_ATTNUM, CTID_ATTNUM, Column, Expr, Form, FromItem, Id, Join, Node, Relation, Sample,
+    Source, XMIN_ATTNUM,
 };
 use cairn_sql_catalog::{DescriptorKind, TableDesc};
 use cairn_sql_parser::ast::{
@@ -20,7 +21,6 @@ use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::{Oid, Result, Type, TypeKind};
 
 use crate::bind::Binder;
-use crate::bind::expr::system_column::ctid_source;
 use crate::bind::scope::{Clause, QueryLevel, Scope, ScopeColumn, ScopeItem};
 
 /// The columns that `SELECT * FROM sequence` returns.
@@ -230,6 +230,9 @@ impl Binder<'_> {
                 (item.schema, item.row) =
                     (Some(view.schema.to_owned()), descriptor(view.oid).map(TableDesc::row_type));
                 item.add_system_column(TABLE_OID_ATTNUM);
+                if view.is_table() {
+                    item.add_system_column(XMIN_ATTNUM);
+                }
                 self.apply_former_names(&mut item, view.oid);
                 (view.oid, item)
             }
@@ -259,11 +262,9 @@ impl Binder<'_> {
         item.schema = Some(self.catalog.schema_name(table.schema));
         if table.has_rows() {
             item.table = Some(table.clone());
-            let ctid = ctid_source(table).map(|_| CTID_ATTNUM);
-            [TABLE_OID_ATTNUM, XMIN_ATTNUM]
-                .into_iter()
-                .chain(ctid)
-                .for_each(|attnum| item.add_system_column(attnum));
+            for attnum in [TABLE_OID_ATTNUM, XMIN_ATTNUM, CTID_ATTNUM, COMMIT_TIMESTAMP_ATTNUM] {
+                item.add_system_column(attnum);
+            }
         }
         self.apply_former_names(&mut item, table.id);
         item

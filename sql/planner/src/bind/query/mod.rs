@@ -10,7 +10,7 @@ use cairn_sql_catalog::tree::{
     Body, Column, Expr, Form, FromItem, Id, Locking, NO_POSITION, Query, Select, SetLink, Source, relations,
 };
 use cairn_sql_parser::ast::{
-    self, CastContext, Distinct, ExprKind, Literal, LockWait, OrderItem, QueryBody, SelectItem, SetOperator,
+    self, CastContext, Distinct, ExprKind, Literal, OrderItem, QueryBody, SelectItem, SetOperator,
 };
 use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::{Result, Type, TypeKind, interrupt};
@@ -550,15 +550,11 @@ fn find_output(expr: &ast::Expr, items: &[Expr], columns: &[Column], clause: &st
     Ok(first)
 }
 
-/// Fails if WITH TIES is combined with a NULL count or with SKIP LOCKED.
+/// Fails if WITH TIES is combined with a NULL count.
 fn check_ties(query: &ast::Query) -> Result<()> {
     if let Some(ExprKind::Literal(Literal::Null)) = query.limit.as_ref().map(|limit| &limit.kind) {
         let message = "row count cannot be null in FETCH FIRST ... WITH TIES clause";
         return Err(SqlError::new(SqlState(*b"2201W"), message));
-    }
-    if query.locking.iter().any(|clause| clause.wait == LockWait::SkipLocked) {
-        let message = "SKIP LOCKED and WITH TIES options cannot be used together";
-        return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));
     }
     Ok(())
 }

@@ -3,11 +3,13 @@
 //! A condition may be lossy: it can match more rows than its predicate does. The predicate then
 //! also stays in the scan's filter.
 
+use cairn_sql_catalog::ctid::CtidExpr;
 use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermKind};
 use cairn_sql_catalog::{IndexDesc, JSONB_PATH_OPS, RowExpression, TableDesc};
 use cairn_sql_expr::Scalar;
-use cairn_sql_expr::func::{CastMethod, Comparison, KEY_TO_TID, TID_TO_KEY, TIDS_TO_KEYS, cast, tid_to_key};
-use cairn_sql_types::{Datum, Repr, TextContext, Type, TypeKind};
+use cairn_sql_expr::func::index_support::IndexSupport;
+use cairn_sql_expr::func::{CastMethod, Comparison, cast};
+use cairn_sql_types::{Datum, Repr, TextContext, TypeKind};
 
 use super::TableColumns;
 use crate::plan::physical::{AccessPath, KeyCondition, Pattern};
@@ -57,7 +59,13 @@ impl<'a> IndexQualMatcher<'a> {
 
     /// Converts a predicate into an index condition, if possible.
     pub fn find(&self, predicate: &Scalar) -> Option<IndexQual> {
-        if let Some(condition) = self.find_ctid_condition(predicate) {
+        if let Some(qual) = self.find_ctid_condition(predicate) {
+            return Some(qual);
+        }
+        if let Some((column, value, support)) = self.find_supported(predicate)
+            && !self.kind(column).is_array()
+        {
+            let condition = KeyCondition::Matches { column, value, pattern: Pattern::Supported(support) };
             return Some(IndexQual { condition, exact: false });
         }
         let exact_qual = |condition| Some(IndexQual { condition, exact: true });
@@ -145,53 +153,34 @@ impl<'a> IndexQualMatcher<'a> {
         }
     }
 
-    /// Converts a predicate on `ctid` into a condition on the column that `ctid` is derived from.
-    fn find_ctid_condition(&self, predicate: &Scalar) -> Option<KeyCondition> {
-        let of = |side: &Scalar| self.plain_column(ctid_source_column(side)?);
-        let call = |function, value: &Scalar, kind| {
-            let (args, ty) = (vec![value.clone()], Type::new(kind));
-            Scalar::Call { function, args, ty, position: usize::MAX }
-        };
-        match predicate {
-            Scalar::Call { function, args, .. } => {
-                let [left, right] = args.as_slice() else { return None };
-                let comparison =
-                    if function.symbol == "=" { Comparison::Eq } else { function.comparison()? };
-                let (column, comparison, ctid) = match of(left) {
-                    Some(column) => (column, comparison, right),
-                    None => (of(right)?, comparison.commuted(), left),
-                };
-                let compare = |comparison, value| KeyCondition::Compare { column, comparison, value };
-                let number = |number| Scalar::constant(Datum::Int8(number), TypeKind::Int8);
-                if comparison == Comparison::Eq {
-                    let value = call(&TID_TO_KEY, ctid, TypeKind::Int8);
-                    return (self.is_bound)(ctid).then(|| compare(Comparison::Eq, value));
-                }
-                // Clients split tables into `ctid` ranges with literal bounds, so only constants
-                // are handled.
-                let Scalar::Const { value, .. } = ctid else { return None };
-                let end = tid_to_key(value).filter(|number| *number >= 0)?;
-                match comparison {
-                    Comparison::Lt | Comparison::Le => Some(compare(Comparison::Le, number(end))),
-                    Comparison::Gt | Comparison::Ge => {
-                        let negative = compare(Comparison::Lt, number(0));
-                        Some(KeyCondition::Any(vec![negative, compare(Comparison::Ge, number(end))]))
-                    }
-                    Comparison::Eq | Comparison::Ne => None,
-                }
-            }
-            Scalar::AnyArray { left, operator, array, all: false } if operator.symbol == "=" => {
-                let column = of(left).filter(|_| (self.is_bound)(array))?;
-                let array = call(&TIDS_TO_KEYS, array, TypeKind::Int8Array);
-                Some(KeyCondition::OneOfArray { column, array })
-            }
-            _ => None,
-        }
+    /// If the predicate's operator supports an index on one operand, and that is a column of this
+    /// index, returns the column, the other operand and the support.
+    fn find_supported(&self, predicate: &Scalar) -> Option<(usize, Scalar, &'static IndexSupport)> {
+        let Scalar::Call { function, args, .. } = predicate else { return None };
+        (0..2).find_map(|side: usize| {
+            let support = function.index_support[side]?;
+            let (column, value) = (self.plain_column(&args[side])?, &args[1 - side]);
+            (self.is_bound)(value).then(|| (column, value.clone(), support))
+        })
+    }
+
+    /// Converts `ctid = ANY (array)` into a condition on the first column of the row's key. Other
+    /// equalities on `ctid` have been replaced by ones on the key.
+    fn find_ctid_condition(&self, predicate: &Scalar) -> Option<IndexQual> {
+        let Scalar::AnyArray { left, operator, array, all: false } = predicate else { return None };
+        let ctid = CtidExpr::of(left).filter(|_| operator.symbol == "=" && (self.is_bound)(array))?;
+        let (column, kind) = (self.plain_column(&ctid.key[0])?, ctid.key[0].ty().kind);
+        let condition = KeyCondition::OneOfArray { column, array: ctid.first_key_values(array)? };
+        Some(IndexQual { condition, exact: ctid.key.len() == 1 && self.is_exact(column, kind, kind) })
     }
 
     /// Converts a predicate into a condition on an inverted index, if possible. Whether it is lossy
     /// depends on the value, so the predicate stays in the filter ([`filter_without_recheck`]).
     pub fn find_terms(&self, predicate: &Scalar) -> Option<KeyCondition> {
+        if let Some((column, value, support)) = self.find_supported(predicate) {
+            let search = SearchStrategy::Supported(support, self.kind(column).element()?);
+            return Some(KeyCondition::Terms { column, value, search });
+        }
         let is_text = |kind| matches!(kind, TypeKind::Text | TypeKind::Varchar);
         let are_same = |own, other| own == other || is_text(own) && is_text(other);
         let terms = |side: &Scalar, search: Option<SearchStrategy>, value: &Scalar| {
@@ -212,6 +201,10 @@ impl<'a> IndexQualMatcher<'a> {
         match predicate {
             Scalar::Call { function, args, .. } => {
                 let [left, right] = args.as_slice() else { return None };
+                // Between an array and a scalar, an extension gives the symbols another meaning.
+                if function.extension.is_some() && left.ty().kind != right.ty().kind {
+                    return None;
+                }
                 let of = |side: &Scalar, symbol| SearchStrategy::for_operator(symbol, side.ty().kind);
                 let commuted = match function.symbol {
                     "<@" => "@>",
@@ -340,16 +333,6 @@ pub fn comparison_column(side: &Scalar) -> Option<&Scalar> {
     };
     let CastMethod::Call(method) = cast(from.kind, to)?.method else { return None };
     (keeps_order && std::ptr::eq(method, function)).then_some(column)
-}
-
-/// If `side` is a `ctid`, returns the column that it is derived from.
-fn ctid_source_column(side: &Scalar) -> Option<&Scalar> {
-    match side {
-        Scalar::Call { function, args, .. } if std::ptr::eq(*function, &KEY_TO_TID) => args.first(),
-        // On the nullable side of an outer join, `ctid` is wrapped in a CASE.
-        Scalar::Case { whens, otherwise: None, .. } if whens.len() == 1 => ctid_source_column(&whens[0].1),
-        _ => None,
-    }
 }
 
 fn pattern_of(symbol: &str) -> Option<Pattern> {

@@ -123,8 +123,8 @@ fn convert_inputs(op: Op, convert: &mut dyn FnMut(Plan) -> IdPlan) -> Op<ColumnI
             Op::Update { table, input: boxed(input), assignments, returning, checks }
         }
         Op::Delete { table, input, returning } => Op::Delete { table, input: boxed(input), returning },
-        Op::Merge { table, input, clauses, checks } => {
-            Op::Merge { table, input: boxed(input), clauses, checks }
+        Op::Merge { table, input, clauses, returning, checks } => {
+            Op::Merge { table, input: boxed(input), clauses, returning, checks }
         }
         Op::LockRows { input, table, key_column, strength, wait } => {
             Op::LockRows { input: boxed(input), table, key_column, strength, wait }

@@ -193,7 +193,10 @@ impl IdPlan {
                     .for_each(visit);
             }
             Op::Delete { returning, .. } => returning.iter_mut().flatten().for_each(visit),
-            Op::Merge { clauses, .. } => clauses.iter_mut().flat_map(|c| c.scalars_mut()).for_each(visit),
+            Op::Merge { clauses, returning, .. } => {
+                let scalars = clauses.iter_mut().flat_map(|c| c.scalars_mut());
+                scalars.chain(returning.iter_mut().flatten()).for_each(visit);
+            }
             Op::LockRows { .. }
             | Op::Values { .. }
             | Op::Scan { .. }

@@ -19,6 +19,7 @@ use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermSearch};
 use cairn_sql_catalog::statistics::{ColumnStats, StatsValues};
 use cairn_sql_catalog::system::CatalogSource;
 use cairn_sql_catalog::{IndexDesc, TableDesc, TableStats};
+use cairn_sql_expr::func::index_support::Candidates;
 use cairn_sql_expr::func::{Builtin, Comparison, like_prefix};
 use cairn_sql_expr::program::evaluate_constant;
 use cairn_sql_expr::{EvalContext, Scalar};
@@ -439,9 +440,16 @@ impl<'a> Estimator<'a> {
     }
 
     /// If the predicate matches a pattern, returns the selectivity of the pattern's fixed prefix.
-    /// Returns 1 for a JSON path from which an index can extract no terms.
+    /// Returns 1 for a JSON path from which an index can extract no terms, and for an operator
+    /// whose index support excludes nothing.
     pub fn pattern_selectivity(&self, predicate: &Scalar) -> Option<f64> {
         let Scalar::Call { function, args, .. } = predicate else { return None };
+        if function.index_support.iter().any(Option::is_some) {
+            let mut sides = function.index_support.iter().zip(args.iter().rev());
+            let (support, value) = sides.find_map(|(support, other)| support.zip(self.value(other)))?;
+            return (!value.is_null() && matches!((support.candidates)(&value), Candidates::All))
+                .then_some(1.0);
+        }
         if let [document, path] = args.as_slice()
             && let Some(search @ (SearchStrategy::PathExists | SearchStrategy::PathMatches)) =
                 SearchStrategy::for_operator(function.symbol, document.ty().kind)

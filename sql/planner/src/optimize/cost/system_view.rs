@@ -17,11 +17,7 @@ pub const MAX_VIEW_LOOKUPS: f64 = 10.0;
 
 /// Returns the `column = value` conditions of a scan whose values are fixed while it runs, as the
 /// column's position in the view and the value. `conjuncts` refer to the view's `columns`.
-pub fn required_values<'a>(
-    view: &SystemView,
-    columns: &[usize],
-    conjuncts: &'a [Scalar],
-) -> Vec<(usize, &'a Scalar)> {
+pub fn required_values<'a>(columns: &[usize], conjuncts: &'a [Scalar]) -> Vec<(usize, &'a Scalar)> {
     let required = |conjunct: &'a Scalar| {
         let Scalar::Call { function, args, .. } = conjunct else { return None };
         let ([Scalar::Column { index, .. }, value] | [value, Scalar::Column { index, .. }]) = args.as_slice()
@@ -33,7 +29,7 @@ pub fn required_values<'a>(
         let is_exact = !function.args.iter().any(|kind| matches!(*kind, TypeKind::Bpchar | TypeKind::Citext));
         (function.symbol == "=" && is_constant && is_exact).then(|| (columns[*index], value))
     };
-    conjuncts.iter().filter(|_| view.supports_lookups(columns)).filter_map(required).collect()
+    conjuncts.iter().filter_map(required).collect()
 }
 
 /// Returns the estimated rows and cost of a scan whose `conjuncts` have this `selectivity`.
@@ -48,7 +44,7 @@ pub fn estimate_scan(
         // input that it believes to be small.
         return ((STORE_VIEW_ROWS * selectivity).max(SYSTEM_VIEW_ROWS), STORE_VIEW_ROWS * CPU_TUPLE_COST);
     }
-    let required: Vec<usize> = required_values(view, columns, conjuncts).iter().map(|(at, _)| *at).collect();
+    let required: Vec<usize> = required_values(columns, conjuncts).iter().map(|(at, _)| *at).collect();
     // A condition such as `relkind = 'r'` is no reason to expect few rows.
     let is_selective = view.lookup_columns().is_empty() || required.iter().any(|at| view.is_selective(*at));
     let min_rows = if is_selective { 1.0 } else { 2.0 * MAX_VIEW_LOOKUPS };

@@ -15,13 +15,16 @@ use crate::plan::physical::{JoinKind, Node, Op};
 /// EXPLAIN ANALYZE measurements, as pairs of a PostgreSQL key and a formatted number.
 pub type Measurements = Vec<(&'static str, String)>;
 
-type Fields = Vec<(&'static str, DocumentValue)>;
+/// The members of an object of the document, in order.
+pub type Fields = Vec<(&'static str, DocumentValue)>;
 
-enum DocumentValue {
+/// The value of a member.
+#[allow(missing_docs)]
+pub enum DocumentValue {
     Number(String),
     Text(String),
     Texts(Vec<String>),
-    Plan(Fields),
+    Object(Fields),
     Plans(Vec<Fields>),
 }
 
@@ -33,12 +36,12 @@ pub fn explain_document(
     costs: bool,
     verbose: bool,
     measured: &dyn Fn(usize) -> Measurements,
-    summary: Measurements,
+    summary: Fields,
 ) -> String {
     let mut scans = Vec::new();
     find_scans(node, &mut scans);
     let plan = DocumentBuilder { costs, verbose, measured, number: 0, scans }.node(node, "");
-    let query: Fields = [("Plan", DocumentValue::Plan(plan))].into_iter().chain(numbers(summary)).collect();
+    let query: Fields = [("Plan", DocumentValue::Object(plan))].into_iter().chain(summary).collect();
     match format {
         ExplainFormat::Json => format!("[\n  {}\n]", json(&query, 2)),
         ExplainFormat::Yaml => format!("- {}", yaml(&query, 2)),
@@ -207,7 +210,7 @@ fn json(fields: &Fields, indent: usize) -> String {
             DocumentValue::Texts(items) => {
                 format!("[{}]", items.iter().map(|item| quote(item)).collect::<Vec<_>>().join(", "))
             }
-            DocumentValue::Plan(plan) => json(plan, indent + 2),
+            DocumentValue::Object(plan) => json(plan, indent + 2),
             DocumentValue::Plans(plans) => {
                 let plans = plans.iter().map(|plan| format!("\n{inner}  {}", json(plan, indent + 4)));
                 format!("[{}\n{inner}]", plans.collect::<Vec<_>>().join(","))
@@ -215,7 +218,8 @@ fn json(fields: &Fields, indent: usize) -> String {
         };
         format!("{inner}{}: {value}", quote(key))
     };
-    format!("{{\n{}\n{}}}", fields.iter().map(field).collect::<Vec<_>>().join(",\n"), " ".repeat(indent))
+    let members = fields.iter().map(|member| format!("\n{}", field(member)));
+    format!("{{{}\n{}}}", members.collect::<Vec<_>>().join(","), " ".repeat(indent))
 }
 
 /// Formats a YAML mapping whose keys are indented by `indent`. The first key is not indented.
@@ -228,7 +232,8 @@ fn yaml(fields: &Fields, indent: usize) -> String {
             DocumentValue::Texts(items) => {
                 items.iter().map(|item| format!("{line}  - {}", quote(item))).collect::<Vec<_>>().concat()
             }
-            DocumentValue::Plan(plan) => format!("{line}  {}", yaml(plan, indent + 2)),
+            DocumentValue::Object(members) if members.is_empty() => String::new(),
+            DocumentValue::Object(plan) => format!("{line}  {}", yaml(plan, indent + 2)),
             DocumentValue::Plans(plans) => plans
                 .iter()
                 .map(|plan| format!("{line}  - {}", yaml(plan, indent + 4)))
@@ -248,11 +253,11 @@ fn xml(fields: &Fields, indent: usize) -> String {
         format!("{}<{tag}>{text}</{tag}>\n", " ".repeat(indent))
     };
     let field = |(key, value): &(&str, DocumentValue)| {
-        let tag = key.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+        let tag = key.replace(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c), "-");
         let content: String = match value {
             DocumentValue::Number(text) | DocumentValue::Text(text) => return leaf(&tag, text, indent),
             DocumentValue::Texts(items) => items.iter().map(|item| leaf("Item", item, indent + 2)).collect(),
-            DocumentValue::Plan(plan) => xml(plan, indent + 2),
+            DocumentValue::Object(plan) => xml(plan, indent + 2),
             DocumentValue::Plans(plans) => {
                 plans.iter().map(|plan| element("Plan", &xml(plan, indent + 4), indent + 2)).collect()
             }

@@ -364,6 +364,7 @@ fn key_condition(
                 Pattern::Like => "~~",
                 Pattern::Regex => "~",
                 Pattern::Prefix => "^@",
+                Pattern::Supported(support) => support.symbol,
             };
             format!("({} {symbol} {})", name(*column), text(value))
         }

@@ -45,10 +45,11 @@ impl PhysicalPlanner<'_> {
             Logical::Delete { table, returning, .. } => {
                 Op::Delete { table: table.clone(), input, returning: without_key(returning, table) }
             }
-            Logical::Merge { table, clauses, checks, .. } => {
+            Logical::Merge { table, clauses, returning, checks, .. } => {
                 let mut clauses = clauses.clone();
                 clauses.iter_mut().flat_map(|c| c.scalars_mut()).for_each(|s| *s = to_positions(s, row));
-                Op::Merge { table: table.clone(), input, clauses, checks: checks.clone() }
+                let returning = returning.as_ref().map(|columns| all_to_positions(columns, row));
+                Op::Merge { table: table.clone(), input, clauses, returning, checks: checks.clone() }
             }
             _ => unreachable!("the plan modifies rows"),
         };

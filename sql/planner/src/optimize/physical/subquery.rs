@@ -3,6 +3,7 @@
 
 use cairn_sql_catalog::settings::OptimizerRule;
 use cairn_sql_expr::Scalar;
+use cairn_sql_expr::func::commit_timestamp_key;
 
 use super::{Path, PhysicalPlanner, order_of};
 use crate::optimize::access::{RequiredProperties, SortOrder, conjunction};
@@ -81,7 +82,9 @@ impl PhysicalPlanner<'_> {
                 }
             }
         }
-        if remaining.is_empty() && !value.calls_routines() && !value.is_volatile() {
+        let needs_operator =
+            value.calls_routines() || value.is_volatile() || commit_timestamp_key(&value).is_some();
+        if remaining.is_empty() && !needs_operator {
             return self.add_column(path, &input.schema, result, value);
         }
         path.then(self.cx, &[result], cost, |input, row| {

@@ -5,11 +5,13 @@
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::ctid::{CtidExpr, ctid_key};
 use cairn_sql_catalog::inheritance_tree::{InheritanceTree, PartitionNode, Partitions};
 use cairn_sql_expr::func::Comparison;
 use cairn_sql_expr::{EvalContext, Scalar};
 use cairn_sql_types::{Datum, TextContext, TypeKind};
 
+use super::ctid_equality;
 use crate::optimize::access::index_conditions::{IndexQualMatcher, usable_conditions};
 use crate::optimize::access::{RequiredProperties, TableColumns};
 use crate::optimize::columns::{ColumnId, Context, IdPlan, all_to_positions, substitute};
@@ -141,7 +143,7 @@ fn member_plan(
         let position = match *column {
             column if column < width => member.columns[column],
             column if column == width => Some(member.table.columns.len()),
-            column if column > width + 1 => Some(member.table.columns.len() + 1),
+            column if column == width + 2 => Some(member.table.columns.len() + 1),
             _ => None,
         };
         exprs.push(match position {
@@ -154,7 +156,21 @@ fn member_plan(
             None => Scalar::Const { value: Datum::Null, ty: cx.ty(*id) },
         });
     }
+    if let Some(ctid) = columns.iter().position(|column| *column == width + 3) {
+        // The member's key may have columns that the root lacks.
+        for position in ctid_key(&member.table).1 {
+            if !read.contains(&position) {
+                let column = &member.table.columns[position];
+                read.push(position);
+                schema.push(cx.new_column(&column.name, column.ty));
+            }
+        }
+        exprs[ctid] = CtidExpr::build(&member.table, |position| {
+            cx.reference(schema[read.iter().position(|own| *own == position).expect("the key is read")])
+        });
+    }
     let filters = filters.iter().map(|filter| substitute(filter.clone(), ids, &exprs)).collect();
+    let filters = ctid_equality::expand(filters);
     let input =
         IdPlan { op: Op::Scan { table: member.table.clone(), columns: read }, schema }.filter(filters);
     if input.schema == ids {

@@ -1,5 +1,6 @@
 //! Plan transformations, one in each file. `docs/design/optimizer.md` lists when each applies.
 
+pub(crate) mod ctid_equality;
 pub(crate) mod decorrelation;
 pub(crate) mod implied_conditions;
 pub(crate) mod incremental_sort;

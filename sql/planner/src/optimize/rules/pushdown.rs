@@ -6,7 +6,9 @@
 
 use cairn_sql_expr::Scalar;
 
-use super::{decorrelation, init_plan, or_factoring, outer_join_reduction, prune, semijoin, simplify};
+use super::{
+    ctid_equality, decorrelation, init_plan, or_factoring, outer_join_reduction, prune, semijoin, simplify,
+};
 use crate::optimize::columns::{ColumnId, Context, IdPlan, reads_any, reads_only, substitute};
 use crate::optimize::leakproof::{is_leakproof, may_cross_barrier};
 use crate::optimize::properties::plain_column;
@@ -52,7 +54,9 @@ pub fn push_down(cx: &Context<'_>, mut plan: IdPlan, mut predicates: Vec<Scalar>
             return plan.map_inputs(cx, push).filter(above);
         }
         Op::Project { exprs, .. } | Op::Aggregate { keys: exprs, .. } => {
-            below = below.into_iter().map(|p| substitute(p, &plan.schema, exprs)).collect();
+            below = ctid_equality::expand(
+                below.into_iter().map(|p| substitute(p, &plan.schema, exprs)).collect(),
+            );
             0
         }
         // Push nothing into a CTE, because another scan of it may need the rejected rows.
@@ -65,9 +69,9 @@ pub fn push_down(cx: &Context<'_>, mut plan: IdPlan, mut predicates: Vec<Scalar>
 }
 
 fn normalize(cx: &Context<'_>, predicates: Vec<Scalar>) -> Vec<Scalar> {
-    simplify::normalize_conjuncts(predicates)
-        .flat_map(|predicate| or_factoring::factor(cx, predicate))
-        .collect()
+    let factored =
+        simplify::normalize_conjuncts(predicates).flat_map(|predicate| or_factoring::factor(cx, predicate));
+    ctid_equality::expand(factored.collect())
 }
 
 /// Returns true if a predicate may move below the root operator of a plan.

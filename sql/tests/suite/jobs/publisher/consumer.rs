@@ -33,7 +33,7 @@ impl Consumer {
     pub async fn start(node: &Arc<SqlNode>, publications: &str, position: Lsn) -> Result<Consumer> {
         let mut client = connect(node, "postgres")?;
         client.sql("SET logical_decoding_work_mem = '64kB'").await;
-        let options = format!("proto_version '1', publication_names '{publications}'");
+        let options = format!("proto_version '1', publication_names '{publications}', messages 'true'");
         if let Err(error) =
             client.run(&format!("START_REPLICATION SLOT s LOGICAL {position} ({options})")).await
         {
@@ -98,6 +98,14 @@ impl Consumer {
             Message::Relation(relation) => {
                 self.names.insert(relation.oid, relation.name);
                 return None;
+            }
+            Message::Logical { transactional, lsn: own, prefix, content } => {
+                assert_eq!((own, transactional), (lsn, self.open.is_some()));
+                let change = format!("message {prefix} {}", content.escape_ascii());
+                if !transactional {
+                    return Some(vec![change]);
+                }
+                change
             }
             Message::Type { name, .. } => format!("type {name}"),
             Message::Insert { relation, new } => format!("insert {} {}", self.names[&relation], show(&new)),

@@ -1,6 +1,8 @@
 //! The publisher of logical replication: what each kind of change looks like in the stream.
 
+mod change_log;
 mod consumer;
+mod polling;
 mod slots;
 
 use cairn_sql::replication::pgoutput::{Frame, Lsn};
@@ -31,22 +33,33 @@ fn check_stream(setup: &'static str, publications: &'static str, script: &'stati
 }
 
 #[test]
-fn changes_are_ordered_for_unique_indexes() {
+fn changes_are_sent_in_the_order_of_the_writes() {
     check_stream(
         "CREATE TABLE t (id int PRIMARY KEY, u text NOT NULL UNIQUE); CREATE PUBLICATION p FOR TABLE t",
         "p",
         "INSERT INTO t VALUES (2, 'a'), (3, 'b') => insert t 2|a; insert t 3|b
          BEGIN; INSERT INTO t VALUES (9, 'z'); ROLLBACK
-         INSERT INTO t VALUES (9, 'z'); DELETE FROM t WHERE id = 9
-         UPDATE t SET id = 1 WHERE id = 2 => delete t 2|NULL; insert t 1|a
-         UPDATE t SET u = upper(u) => update t 1|A; update t 3|B
-         UPDATE t SET u = id; UPDATE t SET u = translate(u, '13', 'BA') => delete t 1|NULL; delete t 3|NULL; insert t 1|B; insert t 3|A
-         UPDATE t SET u = 'C' WHERE id = 3; UPDATE t SET u = 'A' WHERE id = 1 => delete t 3|NULL; update t 1|A; insert t 3|C
+         INSERT INTO t VALUES (9, 'z'); DELETE FROM t WHERE id = 9 => insert t 9|z; delete t 9|NULL
+         UPDATE t SET id = 1 WHERE id = 2 => update t 2|NULL to 1|a
+         UPDATE t SET u = id; UPDATE t SET u = translate(u, '13', 'BA') => update t 1|1; update t 3|3; update t 1|B; update t 3|A
+         UPDATE t SET u = 'C' WHERE id = 3; UPDATE t SET u = 'A' WHERE id = 1 => update t 3|C; update t 1|A
+         BEGIN; INSERT INTO t VALUES (8, 'x'); SAVEPOINT s; DELETE FROM t; ROLLBACK TO s; DELETE FROM t WHERE id = 8; COMMIT => insert t 8|x; delete t 8|NULL
          ALTER TABLE t REPLICA IDENTITY USING INDEX t_u_key
          UPDATE t SET u = 'D' WHERE id = 1 => update t NULL|A to 1|D
          ALTER TABLE t REPLICA IDENTITY FULL; UPDATE t SET u = 'E' WHERE id = 1 => update t 1|D to 1|E
          DELETE FROM t WHERE id = 3 => delete t 3|C",
     );
+}
+
+#[test]
+fn messages_are_sent_in_their_place() {
+    let script = "SELECT @(true, 'p', 'alone') => message p alone
+         INSERT INTO t VALUES (1); SELECT @(true, 'p', '\\x00ff'::bytea); INSERT INTO t VALUES (2) => insert t 1; message p \\x00\\xff; insert t 2
+         BEGIN; SELECT @(true, 'p', 'undone'), @(false, 'q', 'kept', flush := true); ROLLBACK => message q kept
+         BEGIN READ ONLY; SELECT @(true, 'p', ''), @(true, 'p', NULL::text), @(true, 'p', 'read'); COMMIT => message p ; message p read
+         INSERT INTO t SELECT g FROM generate_series(3, 3) g WHERE @(true, 'p', g::text) > '0/0' => message p 3; insert t 3";
+    let script = script.replace('@', "pg_logical_emit_message").leak();
+    check_stream("CREATE TABLE t (id int); CREATE PUBLICATION p FOR TABLE t", "p", script);
 }
 
 #[test]
@@ -83,32 +96,26 @@ fn partitions_are_published_by_their_own_or_the_root_name() {
          CREATE TABLE b PARTITION OF r DEFAULT; UPDATE r SET id = 2 => delete r 1|NULL; insert r 2|x
          TRUNCATE a; INSERT INTO a VALUES ('y', 1), ('z', 3) => insert r 1|y
          ALTER TABLE r REPLICA IDENTITY FULL; DELETE FROM a => delete r 1|y
-         ALTER TABLE r ALTER v TYPE char USING upper(v) => delete r 2|x; insert r 2|X
+         ALTER TABLE r ALTER v TYPE char USING upper(v)
          TRUNCATE r => truncate r
          ALTER TABLE r DETACH PARTITION b; INSERT INTO b VALUES (2)",
     );
 }
 
 #[test]
-fn ddl_cannot_unpublish_the_writes_of_its_transaction() {
-    with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
-        let script = "CREATE TABLE r (id int PRIMARY KEY) PARTITION BY LIST (id)
-            CREATE TABLE a PARTITION OF r FOR VALUES IN (1); INSERT INTO r VALUES (1)
-            CREATE PUBLICATION p FOR TABLE r; CREATE TABLE unpublished (id int)
-            DELETE FROM r; ALTER TABLE r DETACH PARTITION a => 0A000
-            DELETE FROM a WHERE id = 1; DROP TABLE a => 0A000
-            DO $$BEGIN LOCK r; DELETE FROM r; DROP TABLE r; END$$ => 0A000
-            TRUNCATE a; DROP TABLE a => 0A000
-            DELETE FROM a; ALTER PUBLICATION p DROP TABLE r => 0A000
-            DELETE FROM a; ALTER PUBLICATION p SET (publish = 'insert') => 0A000
-            ALTER PUBLICATION p SET (publish_via_partition_root = true)
-            DELETE FROM a; TRUNCATE a => 0A000
-            TABLE r => 1
-            INSERT INTO unpublished VALUES (1); DROP TABLE unpublished
-            CREATE TABLE b PARTITION OF r DEFAULT; INSERT INTO b VALUES (2); DROP TABLE b
-            DO $$BEGIN LOCK r; ALTER TABLE r DETACH PARTITION a; DELETE FROM a; DROP TABLE a; END$$";
-        admin.script(script).await;
-    });
+fn a_change_has_the_definitions_of_its_statement() {
+    check_stream(
+        "CREATE TABLE r (id int PRIMARY KEY) PARTITION BY LIST (id); CREATE TABLE a PARTITION OF r DEFAULT
+         CREATE TABLE t (id int PRIMARY KEY); CREATE PUBLICATION p FOR TABLE r",
+        "p",
+        "INSERT INTO r VALUES (1); ALTER TABLE r DETACH PARTITION a; DELETE FROM a => insert a 1
+         INSERT INTO t VALUES (1); ALTER PUBLICATION p ADD TABLE t; INSERT INTO t VALUES (2) => insert t 2
+         DELETE FROM t WHERE id = 1; ALTER PUBLICATION p SET (publish = 'insert'); DELETE FROM t => delete t 1
+         INSERT INTO t VALUES (3); ALTER TABLE t ADD n int DEFAULT 7; INSERT INTO t VALUES (4) => insert t 3; insert t 4|7
+         BEGIN; SAVEPOINT s; ALTER TABLE t DROP n; ROLLBACK TO s; INSERT INTO t VALUES (5); COMMIT => insert t 5|7
+         INSERT INTO t VALUES (6); TRUNCATE t; DROP TABLE t => insert t 6|7
+         CREATE TABLE b PARTITION OF r DEFAULT; INSERT INTO r VALUES (7); DROP TABLE b => insert b 7",
+    );
 }
 
 #[test]
@@ -117,12 +124,12 @@ fn large_values_are_sent_whole_as_of_their_commit() {
          ALTER TABLE t REPLICA IDENTITY FULL; UPDATE t SET n = 2 => update t 1|@a to 2|@a
          UPDATE t SET v = '@b' => update t 2|@a to 2|@b
          ALTER TABLE t ADD PRIMARY KEY (n)
-         DELETE FROM t => delete t 2|@b";
+         UPDATE t SET v = '@c'; DELETE FROM t => update t 2|@b to 2|@c; delete t 2|@c";
     check_stream("CREATE PUBLICATION p FOR ALL TABLES", "p", script.replace('@', &"x".repeat(70_000)).leak());
 }
 
 #[test]
-fn schema_changes_lose_no_rows() {
+fn a_rewrite_is_not_a_change() {
     check_stream(
         "CREATE PUBLICATION p FOR ALL TABLES",
         "p",
@@ -131,13 +138,13 @@ fn schema_changes_lose_no_rows() {
          ALTER TABLE t ADD PRIMARY KEY (id)
          UPDATE t SET v = 1 WHERE id = 1 => update t 1|1
          DELETE FROM t WHERE id = 1; ALTER TABLE t ALTER id TYPE bigint; INSERT INTO t VALUES (3, 0) => delete t 1|NULL; insert t 3|0
-         ALTER TABLE t ALTER v TYPE text USING id - 2 => update t 3|1
-         ALTER TABLE t DROP CONSTRAINT t_pkey, ADD k serial PRIMARY KEY => truncate t; insert t 2|0|1; insert t 3|1|2
+         ALTER TABLE t ALTER v TYPE text USING id - 2
+         ALTER TABLE t DROP CONSTRAINT t_pkey, ADD k serial PRIMARY KEY
          REINDEX TABLE t
          ALTER TABLE t SET (distribution_column = k); UPDATE t SET v = 'y' WHERE k = 1 => update t 2|y|1
          DELETE FROM t WHERE k = 2 => delete t NULL|NULL|2
          TRUNCATE t; INSERT INTO t VALUES (4, 'x') => truncate t; insert t 4|x|3
-         CREATE TYPE e AS ENUM ('old'); ALTER TABLE t DROP v, ADD e e DEFAULT 'old', ADD g int GENERATED ALWAYS AS (1) STORED => type e; update t 4|3|old
+         CREATE TYPE e AS ENUM ('old'); ALTER TABLE t DROP v, ADD e e DEFAULT 'old', ADD g int GENERATED ALWAYS AS (1) STORED
          ALTER TYPE e RENAME VALUE 'old' TO 'new'; ALTER TABLE t RENAME TO u
          UPDATE u SET id = 5 => type e; update u 5|3|new
          DROP TABLE u; DROP TYPE e",

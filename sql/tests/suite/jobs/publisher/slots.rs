@@ -31,13 +31,15 @@ fn slots_need_the_replication_attribute() {
         let script = "SELECT pg_create_logical_replication_slot('x', 'pgoutput') => 42501
             SELECT pg_drop_replication_slot('s') => 42501
             SELECT pg_replication_slot_advance('s', pg_current_wal_lsn()) => 42501
+            SELECT * FROM pg_logical_slot_peek_changes('s', NULL, NULL) => 42501
+            SELECT slot_name FROM cairn_internal.replication_slots => s
             DROP_REPLICATION_SLOT s => 42601";
         connect(&node, "u", "postgres").script(script).await;
         let mut sender = consumer::connect(&node, "r").unwrap();
         let script = "IDENTIFY_SYSTEM
             CREATE_REPLICATION_SLOT s LOGICAL pgoutput => 42710
             CREATE_REPLICATION_SLOT \"X\" LOGICAL pgoutput => 42602
-            CREATE_REPLICATION_SLOT x LOGICAL wal2json => 0A000
+            CREATE_REPLICATION_SLOT x LOGICAL decoderbufs => 0A000
             CREATE_REPLICATION_SLOT x PHYSICAL => 0A000
             START_REPLICATION SLOT s LOGICAL FFFFFFFF/0 (proto_version '1', publication_names 'p') => 22023";
         sender.script(script).await;

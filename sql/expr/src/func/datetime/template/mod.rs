@@ -191,8 +191,11 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
         "to_char",
         &[INTERVAL, Text],
         Text,
-        Body::Plain(|a| {
-            to_char(&DateTimeParts::from_interval(interval(&a[0])), text(&a[1])).map(Datum::text)
+        Body::Plain(|a| match interval(&a[0]) {
+            span if span.is_finite() => {
+                to_char(&DateTimeParts::from_interval(span), text(&a[1])).map(Datum::text)
+            }
+            _ => Ok(Datum::Null),
         }),
     )
     .stable(),

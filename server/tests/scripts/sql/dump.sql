@@ -70,7 +70,6 @@ CREATE TABLE shop.customers (
 ALTER TABLE ONLY shop.customers ALTER COLUMN name SET STATISTICS 50;
 ALTER TABLE ONLY shop.customers ALTER COLUMN profile SET STORAGE MAIN;
 ALTER TABLE shop.customers OWNER TO postgres;
---! differs: NOT NULL constraints have no comments
 COMMENT ON CONSTRAINT clients_nick_not_null ON shop.customers IS 'required';
 CREATE TABLE shop.depots OF shop.address (
     zip NOT NULL
@@ -109,7 +108,6 @@ CREATE TABLE shop.notes (
     size integer GENERATED ALWAYS AS (length(body))
 );
 ALTER TABLE shop.notes OWNER TO postgres;
---! differs: NOT NULL constraints have no comments
 COMMENT ON CONSTRAINT notes_id_not_null ON shop.notes IS 'default name';
 CREATE SEQUENCE shop.notes_id_seq
     AS integer

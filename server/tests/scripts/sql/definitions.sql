@@ -1,269 +1,82 @@
 -- Virtual generated columns.
 CREATE TABLE boxes (side int, area int GENERATED ALWAYS AS (side * side), edges int GENERATED ALWAYS AS (side * 4) VIRTUAL NOT NULL);
-CREATE TABLE
-
 INSERT INTO boxes VALUES (2) RETURNING *;
-side int4 | area int4 | edges int4 :
-2 | 4 | 8
-INSERT 0 1
-
 INSERT INTO boxes VALUES (2, 3);
-ERROR 428C9: cannot insert a non-DEFAULT value into column "area"
-DETAIL: Column "area" is a generated column.
-
 UPDATE boxes SET side = 3;
-UPDATE 1
-
 ALTER TABLE boxes ADD ratio int GENERATED ALWAYS AS (9 / side);
-ALTER TABLE
-
 SELECT * FROM boxes WHERE area = 9;
-side int4 | area int4 | edges int4 | ratio int4 :
-3 | 9 | 12 | 3
-SELECT 1
-
---! differs: a virtual column is computed when the row is written
 INSERT INTO boxes VALUES (0);
-[PostgreSQL]
-INSERT 0 1
-[Cairn: a virtual column is computed when the row is written]
-ERROR 22012: division by zero
 
 -- NOT NULL constraints.
 CREATE TABLE base (a int CONSTRAINT has_a NOT NULL, b int, c int, NOT NULL b);
-CREATE TABLE
-
 CREATE TABLE child (CONSTRAINT child_c NOT NULL c) INHERITS (base);
-CREATE TABLE
-
 CREATE TABLE broken (a int, NOT NULL b);
-ERROR 42703: column "b" of relation "broken" does not exist
-
 INSERT INTO base VALUES (1, NULL);
-ERROR 23502: null value in column "b" of relation "base" violates not-null constraint (table base, column b)
-DETAIL: Failing row contains (1, null, null).
-
 INSERT INTO child VALUES (1, 1);
-ERROR 23502: null value in column "c" of relation "child" violates not-null constraint (table child, column c)
-DETAIL: Failing row contains (1, 1, null).
-
 INSERT INTO base VALUES (1, 1);
-INSERT 0 1
-
 ALTER TABLE base ADD CONSTRAINT has_c NOT NULL c;
-ERROR 23502: column "c" of relation "base" contains null values (table base, column c)
-
 ALTER TABLE base VALIDATE CONSTRAINT has_a;
-ALTER TABLE
-
 ALTER TABLE base RENAME CONSTRAINT has_a TO needs_a;
-ALTER TABLE
-
 ALTER TABLE base DROP CONSTRAINT needs_a;
-ALTER TABLE
-
 ALTER TABLE base DROP CONSTRAINT needs_a;
-ERROR 42704: constraint "needs_a" of relation "base" does not exist
-
 INSERT INTO child VALUES (NULL, 1, 1);
-INSERT 0 1
-
 ALTER TABLE base ADD NOT NULL a;
-ERROR 23502: column "a" of relation "child" contains null values (table child, column a)
-
 ALTER TABLE base ADD CONSTRAINT has_a NOT NULL a NOT VALID;
-ALTER TABLE
-
---! differs: NOT NULL with NOT VALID becomes a CHECK constraint
 INSERT INTO child VALUES (NULL, 1, 1);
-[PostgreSQL]
-ERROR 23502: null value in column "a" of relation "child" violates not-null constraint (table child, column a)
-DETAIL: Failing row contains (null, 1, 1).
-[Cairn: NOT NULL with NOT VALID becomes a CHECK constraint]
-ERROR 23514: new row for relation "child" violates check constraint "has_a" (table child, constraint has_a)
-DETAIL: Failing row contains (null, 1, 1).
-
 SELECT count(*) FROM base WHERE a IS NULL;
-count int8 :
-1
-SELECT 1
-
 UPDATE base SET a = 1;
-UPDATE 2
-
 ALTER TABLE base VALIDATE CONSTRAINT has_a;
-ALTER TABLE
 
 -- NOT ENFORCED.
 CREATE TABLE owners (id int PRIMARY KEY);
-CREATE TABLE
-
 CREATE TABLE pets (owner int REFERENCES owners ON DELETE CASCADE NOT ENFORCED, age int CONSTRAINT born CHECK (age > 0) NOT ENFORCED, CHECK (age < 99) ENFORCED);
-CREATE TABLE
-
 INSERT INTO owners VALUES (1);
-INSERT 0 1
-
 INSERT INTO pets VALUES (1, -1), (2, 1);
-INSERT 0 2
-
 INSERT INTO pets VALUES (1, 100);
-ERROR 23514: new row for relation "pets" violates check constraint "pets_age_check" (table pets, constraint pets_age_check)
-DETAIL: Failing row contains (1, 100).
-
 DELETE FROM owners;
-DELETE 1
-
 SELECT count(*) FROM pets;
-count int8 :
-2
-SELECT 1
-
 SELECT conname, convalidated, pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'pets'::regclass ORDER BY 1;
-conname name | convalidated bool | pg_get_constraintdef text :
-born | f | CHECK ((age > 0)) NOT ENFORCED
-pets_age_check | t | CHECK ((age < 99))
-pets_owner_fkey | f | FOREIGN KEY (owner) REFERENCES owners(id) ON DELETE CASCADE NOT ENFORCED
-SELECT 3
-
 ALTER TABLE pets VALIDATE CONSTRAINT born;
-ERROR 55000: cannot validate NOT ENFORCED constraint
-
 CREATE TABLE cats (CONSTRAINT born CHECK (age > 0)) INHERITS (pets);
-NOTICE 00000: merging constraint "born" with inherited definition
-CREATE TABLE
-
 INSERT INTO cats VALUES (1, -1);
-ERROR 23514: new row for relation "cats" violates check constraint "born" (table cats, constraint born)
-DETAIL: Failing row contains (1, -1).
-
 CREATE TABLE dogs (LIKE pets INCLUDING CONSTRAINTS);
-CREATE TABLE
-
 ALTER TABLE dogs INHERIT cats;
-ERROR 42P17: constraint "born" conflicts with NOT ENFORCED constraint on child table "dogs"
-
 ALTER TABLE dogs INHERIT pets;
-ALTER TABLE
-
 CREATE TABLE stays (room int4range, during daterange, PRIMARY KEY (room, during WITHOUT OVERLAPS));
-CREATE TABLE
 
 -- MAINTAIN allows maintenance, and nothing else.
 CREATE ROLE janitor;
-CREATE ROLE
-
 CREATE MATERIALIZED VIEW census AS SELECT count(*), current_user::text AS by FROM pets;
-SELECT 1
-
 GRANT USAGE ON SCHEMA public TO janitor;
-GRANT
-
 GRANT MAINTAIN ON owners, census TO janitor;
-GRANT
-
 GRANT MAINTAIN (id) ON owners TO janitor;
-ERROR 0LP01: invalid privilege type MAINTAIN for column
-
 SELECT has_table_privilege('janitor', 'owners', 'MAINTAIN'), has_table_privilege('janitor', 'pets', 'MAINTAIN');
-has_table_privilege bool | has_table_privilege bool :
-t | f
-SELECT 1
-
 SET ROLE janitor;
-SET
-
 VACUUM ANALYZE owners;
-VACUUM
-
 REINDEX TABLE owners;
-REINDEX
-
 REINDEX INDEX owners_pkey;
-REINDEX
-
 CLUSTER owners USING owners_pkey;
-CLUSTER
-
 REFRESH MATERIALIZED VIEW census;
-REFRESH MATERIALIZED VIEW
-
 BEGIN;
-BEGIN  {in transaction}
-
 LOCK owners;
-LOCK TABLE  {in transaction}
-
 COMMIT;
-COMMIT
-
 SELECT * FROM census;
-ERROR 42501: permission denied for materialized view census
-
 TRUNCATE owners;
-ERROR 42501: permission denied for table owners
-
 ALTER TABLE owners ADD b int;
-ERROR 42501: must be owner of table owners
-
 RESET ROLE;
-RESET
-
 SELECT * FROM census;
-count int8 | by text :
-2 | postgres
-SELECT 1
-
 REVOKE ALL ON owners FROM janitor;
-REVOKE
-
 ALTER TABLE boxes OWNER TO janitor;
-ALTER TABLE
-
 SELECT has_table_privilege('janitor', 'owners', 'MAINTAIN'), has_table_privilege('janitor', 'boxes', 'MAINTAIN');
-has_table_privilege bool | has_table_privilege bool :
-f | t
-SELECT 1
-
 -- Memberships as pg_dumpall writes them.
 GRANT pg_read_all_data TO janitor WITH ADMIN OPTION, INHERIT TRUE GRANTED BY postgres;
-GRANT ROLE
-
 SELECT pg_has_role('janitor', 'pg_read_all_data', 'USAGE WITH ADMIN OPTION');
-pg_has_role bool :
-t
-SELECT 1
-
---! differs: INHERIT is an attribute of the member
 GRANT pg_write_all_data TO janitor WITH INHERIT FALSE;
-[PostgreSQL]
-GRANT ROLE
-[Cairn: INHERIT is an attribute of the member]
-ERROR 0A000: WITH INHERIT that differs from the member's INHERIT attribute is not supported
-
 DROP OWNED BY janitor;
-DROP OWNED
-
 DROP ROLE janitor;
-DROP ROLE
 
 -- UUIDs.
 SELECT uuid_extract_version(uuidv4()), uuid_extract_version(uuidv7()), round(extract(epoch FROM uuid_extract_timestamp(uuidv7(shift => '-48 hours')) - now()) / 3600);
-uuid_extract_version int2 | uuid_extract_version int2 | round numeric :
-4 | 7 | -48
-SELECT 1
-
 SELECT uuid_extract_version(u), uuid_extract_timestamp(u) AT TIME ZONE 'UTC'
 FROM unnest('{C232AB00-9414-11EC-B3C8-9F6BDECED846, 017F22E2-79B0-7CC3-98C4-DC0C0C07398F, 11111111-1111-4111-8111-111111111111, 11111111-1111-1111-1111-111111111111}'::uuid[]) u;
-uuid_extract_version int2 | timezone timestamp :
-1 | 2022-02-22 19:22:22
-7 | 2022-02-22 19:22:22
-4 | NULL
-NULL | NULL
-SELECT 4
-
 SELECT array_agg(n ORDER BY u) = array_agg(n ORDER BY n) FROM (SELECT n, uuidv7() AS u FROM generate_series(1, 2000) n) s;
-?column? bool :
-t
-SELECT 1
-

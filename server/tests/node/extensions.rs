@@ -1,0 +1,67 @@
+//! The extensions `ltree`, `intarray`, `cube` and `earthdistance` in dumps, in the binary format,
+//! and for an unprivileged role.
+
+use std::process::Command;
+
+use crate::other_roles::start;
+use crate::process::{output_of, psql};
+use crate::{execute, response};
+
+const SCHEMA: &str = "
+    CREATE SCHEMA ext;
+    CREATE EXTENSION ltree SCHEMA ext;
+    CREATE EXTENSION intarray SCHEMA ext;
+    CREATE EXTENSION earthdistance SCHEMA ext CASCADE;
+    SET search_path = public, ext;
+    CREATE TABLE t (
+        path ltree PRIMARY KEY CHECK (nlevel(path) < 9), paths ltree[], pattern lquery, words ltxtquery,
+        tags int[], area cube, spot earth DEFAULT ll_to_earth(0, 0));
+    CREATE INDEX ON t USING gist (path gist_ltree_ops (siglen = 16), area) WHERE path ~ 'a.*';
+    CREATE INDEX ON t USING gin (tags gin__int_ops);
+    CREATE INDEX ON t USING gist (ll_to_earth(icount(tags), 0));
+    CREATE VIEW v AS SELECT t.*, sort(tags + 1), tags @@ '2' AS has_2, latitude(spot) FROM t WHERE path <@ 'a';
+    INSERT INTO t VALUES ('a.é-1', '{a,\"\"}', '!a|b*.*{2}', 'a&!b@', '{3,2}', '(0.1,-0),(1e300,NaN)')";
+
+#[tokio::test]
+async fn definitions_and_values_survive_a_dump_and_a_binary_copy() {
+    if !crate::process::has_current_clients() {
+        return;
+    }
+    let ((node, root), admin, _) = start().await;
+    execute(&admin, SCHEMA).await;
+    let contents = "TABLE v; SELECT pg_get_viewdef('v'); SELECT indexdef FROM pg_indexes WHERE tablename = 't' ORDER BY 1";
+    let expected = response(&admin, contents).await;
+    assert!(expected.starts_with("a.é-1|"), "{expected}");
+
+    let (file, url) = (root.path().join("dump"), format!("postgresql://postgres@127.0.0.1:{}", node.port));
+    output_of(Command::new("pg_dump").args([&url, "-f"]).arg(&file));
+    let file = file.display();
+    psql(&node, &["DROP VIEW v; DROP TABLE t; DROP SCHEMA ext CASCADE", &format!("\\i {file}")]);
+    assert_eq!(response(&admin, contents).await, expected);
+
+    let copy = |direction: &str| format!("\\copy t {direction} '{file}' (FORMAT binary)");
+    psql(&node, &[&copy("TO"), "TRUNCATE t", &copy("FROM")]);
+    assert_eq!(response(&admin, contents).await, expected);
+}
+
+#[tokio::test]
+async fn the_testing_operators_of_ltree_are_unsupported() {
+    let (_node, admin, _) = start().await;
+    execute(&admin, "CREATE EXTENSION ltree").await;
+    for symbol in ["^@>", "^<@", "^~", "^?", "^@"] {
+        assert_eq!(response(&admin, &format!("SELECT 'a'::ltree {symbol} 'a'")).await, "ERROR 0A000");
+    }
+}
+
+#[tokio::test]
+async fn a_domain_needs_the_privilege_to_create_objects_in_its_schema() {
+    let (_node, admin, dev) = start().await;
+    execute(
+        &admin,
+        "CREATE SCHEMA closed; GRANT USAGE ON SCHEMA closed TO dev; GRANT CREATE ON DATABASE postgres TO dev",
+    )
+    .await;
+    assert_eq!(response(&dev, "CREATE EXTENSION earthdistance SCHEMA closed CASCADE").await, "ERROR 42501");
+    execute(&dev, "CREATE SCHEMA own; CREATE EXTENSION earthdistance SCHEMA own CASCADE").await;
+    assert_eq!(response(&dev, "SELECT own.latitude(own.ll_to_earth(90, 0))").await, "90");
+}

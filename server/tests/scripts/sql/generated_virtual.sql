@@ -1,0 +1,134 @@
+-- A virtual column is computed when it is read.
+CREATE TABLE t (a int PRIMARY KEY, c int, b int GENERATED ALWAYS AS (a * 2) NOT NULL CHECK (b < 100), s int GENERATED ALWAYS AS (a * 3) STORED, r int GENERATED ALWAYS AS (12 / c) VIRTUAL);
+SELECT attname, attgenerated, pg_get_expr(adbin, adrelid) FROM pg_attribute LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum WHERE attrelid = 't'::regclass AND attnum > 0 ORDER BY attnum;
+INSERT INTO t VALUES (1, 1), (2, 0);
+SELECT a, b FROM t WHERE b > 0 ORDER BY b DESC;
+SELECT sum(r) FROM t;
+UPDATE t SET c = b WHERE b = 4 RETURNING *, old.b, new.r;
+SELECT t, row_to_json(t) FROM t ORDER BY a;
+SELECT b, count(*) FROM t GROUP BY ROLLUP (b) ORDER BY b;
+SELECT r FROM t GROUP BY a ORDER BY a;
+INSERT INTO t VALUES (50);
+INSERT INTO t (a, b) VALUES (3, 6);
+INSERT INTO t (a, b) VALUES (3, DEFAULT) RETURNING b;
+INSERT INTO t VALUES (3, 6) ON CONFLICT (a) DO UPDATE SET c = excluded.r + t.b WHERE t.b = excluded.b RETURNING *;
+MERGE INTO t USING (VALUES (6)) v (b) ON t.b = v.b WHEN MATCHED AND t.r = 1 THEN DELETE RETURNING t.*;
+COPY t TO STDOUT;
+COPY t (b) TO STDOUT;
+CREATE VIEW v AS SELECT a, b FROM t WHERE b < 10 WITH CHECK OPTION;
+SELECT pg_get_viewdef('v');
+UPDATE v SET a = 4 WHERE b = 4 RETURNING *;
+UPDATE v SET a = 5 WHERE b = 8;
+DROP VIEW v;
+ANALYZE t;
+SELECT attname FROM pg_stats WHERE tablename = 't' ORDER BY 1;
+
+-- The nullable side of an outer join yields NULL, whatever the expression is.
+CREATE TABLE n (a int, b int GENERATED ALWAYS AS (coalesce(a, 0)), k int GENERATED ALWAYS AS (7));
+INSERT INTO n VALUES (1), (NULL);
+SELECT t.a, n.b, n.k, n FROM t LEFT JOIN n USING (a) ORDER BY 1;
+ALTER TABLE n ADD d int GENERATED ALWAYS AS (a + 1) NOT NULL;
+ALTER TABLE n ADD d int GENERATED ALWAYS AS (a + 1) CHECK (d > 2);
+ALTER TABLE n ADD d int GENERATED ALWAYS AS (a + 1);
+ALTER TABLE n ALTER d SET NOT NULL;
+DELETE FROM n WHERE d IS NULL;
+ALTER TABLE n ALTER d SET NOT NULL;
+INSERT INTO n VALUES (NULL);
+COPY n FROM STDIN;
+9
+\.
+ALTER TABLE n ALTER d TYPE bigint;
+SELECT * FROM n ORDER BY a;
+ALTER TABLE n DROP a;
+
+-- Restrictions.
+CREATE DOMAIN d AS int;
+CREATE TYPE e AS ENUM ('a');
+CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1';
+CREATE TABLE x (a int, b d GENERATED ALWAYS AS (a));
+CREATE TABLE x (a int, b e GENERATED ALWAYS AS ('a'));
+CREATE TABLE x (a d, b int GENERATED ALWAYS AS (a + 1));
+CREATE TABLE x (a int, b int GENERATED ALWAYS AS (1 + f(a)));
+CREATE TABLE x (a int, b int GENERATED ALWAYS AS (a) PRIMARY KEY);
+CREATE TABLE x (a int, b int GENERATED ALWAYS AS (a) UNIQUE);
+CREATE TABLE x (a int, b int GENERATED ALWAYS AS (a) REFERENCES t);
+CREATE TABLE x (a int, b int GENERATED ALWAYS AS (a)) PARTITION BY RANGE (b);
+CREATE INDEX ON t (b);
+CREATE INDEX ON t ((b + 1));
+CREATE INDEX ON t (a) WHERE b > 0;
+CREATE INDEX ON t (a) INCLUDE (b);
+CREATE STATISTICS st ON a, b FROM t;
+CREATE PUBLICATION p FOR TABLE t (a, b);
+ALTER TABLE t ALTER b DROP EXPRESSION;
+ALTER TABLE t ALTER b SET DEFAULT 1;
+ALTER TABLE t ALTER b TYPE d;
+
+-- Row triggers see no virtual column, and BEFORE triggers no generated column in NEW.
+CREATE FUNCTION report() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN RAISE NOTICE '% % %', TG_WHEN, OLD, NEW; NEW.b := 1; RETURN NEW; END$$;
+CREATE TRIGGER before BEFORE INSERT OR UPDATE ON t FOR EACH ROW EXECUTE FUNCTION report();
+CREATE TRIGGER after AFTER UPDATE ON t FOR EACH ROW WHEN (NEW.b > 2) EXECUTE FUNCTION report();
+CREATE TRIGGER early BEFORE UPDATE ON t FOR EACH ROW WHEN (NEW.b > 0) EXECUTE FUNCTION report();
+CREATE TRIGGER early BEFORE UPDATE ON t FOR EACH ROW WHEN (NEW IS NULL) EXECUTE FUNCTION report();
+UPDATE t SET c = 2 WHERE a = 1;
+UPDATE t SET a = 5 WHERE a = 4;
+INSERT INTO t VALUES (5) ON CONFLICT (a) DO UPDATE SET c = 3;
+MERGE INTO t USING (VALUES (5)) v (a) ON t.a = v.a WHEN MATCHED THEN UPDATE SET c = 4;
+SELECT * FROM t ORDER BY a;
+DROP TRIGGER before ON t;
+DROP TRIGGER after ON t;
+
+-- Policies read the computed value.
+CREATE ROLE reader_of_virtual;
+GRANT USAGE ON SCHEMA public TO reader_of_virtual;
+GRANT SELECT (b), INSERT ON t TO reader_of_virtual;
+ALTER TABLE t ENABLE ROW LEVEL SECURITY;
+CREATE POLICY low ON t USING (b < 5);
+SET ROLE reader_of_virtual;
+SELECT b FROM t;
+SELECT r FROM t;
+INSERT INTO t VALUES (2);
+INSERT INTO t VALUES (3);
+RESET ROLE;
+DROP OWNED BY reader_of_virtual;
+DROP ROLE reader_of_virtual;
+
+-- A child can have its own expression, but not another kind of column.
+CREATE TABLE parent (a int, b int GENERATED ALWAYS AS (a * 2), s int GENERATED ALWAYS AS (a * 3) STORED);
+CREATE TABLE x (b int GENERATED ALWAYS AS (a * 2) STORED) INHERITS (parent);
+CREATE TABLE x (a int GENERATED ALWAYS AS (1) STORED) INHERITS (parent);
+CREATE TABLE x (b int DEFAULT 1) INHERITS (parent);
+CREATE TABLE child (b int GENERATED ALWAYS AS (a * 5), s int GENERATED ALWAYS AS (a * 7) STORED) INHERITS (parent);
+INSERT INTO parent VALUES (1);
+INSERT INTO child VALUES (1);
+SELECT * FROM parent ORDER BY b;
+UPDATE parent SET a = 2 WHERE b = 5 RETURNING *;
+CREATE TABLE copied (LIKE parent INCLUDING GENERATED);
+SELECT attname, attgenerated FROM pg_attribute WHERE attrelid = 'copied'::regclass AND attnum > 0 ORDER BY attnum;
+CREATE TABLE parts (a int, b int GENERATED ALWAYS AS (a * 2)) PARTITION BY LIST (a);
+CREATE TABLE one PARTITION OF parts FOR VALUES IN (1);
+CREATE TABLE stored (a int, b int GENERATED ALWAYS AS (a * 2) STORED);
+ALTER TABLE parts ATTACH PARTITION stored DEFAULT;
+CREATE TABLE rest (b int GENERATED ALWAYS AS (a * 10), a int);
+ALTER TABLE parts ATTACH PARTITION rest DEFAULT;
+INSERT INTO parts VALUES (1), (2);
+SELECT * FROM parts ORDER BY a;
+
+-- SET EXPRESSION rewrites a stored column, with its indexes, and checks its constraints.
+CREATE UNIQUE INDEX ON parent (s);
+ALTER TABLE parent ADD CHECK (s > 0);
+CREATE VIEW v AS SELECT b, s FROM parent;
+INSERT INTO parent VALUES (3);
+ALTER TABLE parent ALTER s SET EXPRESSION AS (-a);
+ALTER TABLE parent ALTER s SET EXPRESSION AS (1);
+ALTER TABLE parent ALTER s SET EXPRESSION AS (nullif(a, 2) + 100);
+SELECT * FROM parent WHERE s = 103;
+SELECT * FROM v ORDER BY b;
+ALTER TABLE parts ALTER b SET EXPRESSION AS (a + 0.6);
+SELECT * FROM parts ORDER BY a;
+ALTER TABLE parts ALTER b SET NOT NULL;
+ALTER TABLE parts ALTER b SET EXPRESSION AS (nullif(a, 2));
+ALTER TABLE parent ALTER a SET EXPRESSION AS (1);
+ALTER TABLE parent ALTER s SET EXPRESSION AS (b);
+ALTER TABLE parent ALTER s SET EXPRESSION AS (random());
+ALTER TABLE parent ALTER s SET EXPRESSION AS ('x'::text);
+ALTER TABLE parts ALTER b SET EXPRESSION AS (f(a));
