@@ -129,6 +129,30 @@ groups:
         annotations:
           summary: "The continuous backup has failed or was canceled within the last day."
 
+      - alert: CairnSlotLagging
+        expr: max by (job, slot) (cairn_replication_slot_lag_seconds) > 900
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Replication slot {{ $labels.slot }} is more than 15 minutes behind."
+
+      - alert: CairnSlotRetainingHistory
+        expr: max by (job, slot) (cairn_replication_slot_retained_bytes / ignoring (slot) group_left cairn_disk_capacity_bytes) > 0.1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Replication slot {{ $labels.slot }} retains history that fills more than 10 % of a disk."
+
+      - alert: CairnSlotLost
+        expr: max by (job, slot) (cairn_replication_slot_lost) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Replication slot {{ $labels.slot }} has been invalidated. Its consumer must copy the tables again."
+
       - alert: CairnBackupMissing
         expr: max by (job) (cairn_backup_last_success_timestamp_seconds) == 0
         for: 26h

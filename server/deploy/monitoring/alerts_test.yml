@@ -134,6 +134,35 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'cairn_replication_slot_lag_seconds{job="cairn-bad",slot="s"}', values: 600+60x30}
+      - {series: 'cairn_replication_slot_lag_seconds{job="cairn-good",slot="s"}', values: 70x30}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="CairnSlotLagging", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{job="cairn-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'cairn_replication_slot_retained_bytes{job="cairn-bad",slot="s"}', values: 20x30}
+      - {series: 'cairn_disk_capacity_bytes{job="cairn-bad"}', values: 100x30}
+      - {series: 'cairn_replication_slot_retained_bytes{job="cairn-good",slot="s"}', values: 5x30}
+      - {series: 'cairn_disk_capacity_bytes{job="cairn-good"}', values: 100x30}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="CairnSlotRetainingHistory", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{job="cairn-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'cairn_replication_slot_lost{job="cairn-bad",slot="s"}', values: 0x10 1x20}
+      - {series: 'cairn_replication_slot_lost{job="cairn-good",slot="s"}', values: 0x30}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="CairnSlotLost", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{job="cairn-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'cairn_backup_archive_lag_seconds{job="cairn-bad"}', values: 1+60x30}
       - {series: 'cairn_backup_archive_lag_seconds{job="cairn-good"}', values: 2x30}
     promql_expr_test:
