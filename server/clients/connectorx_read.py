@@ -1,5 +1,6 @@
 """ConnectorX: a partitioned query, read with binary COPY and with a cursor."""
 
+import pathlib
 import sys
 
 import connectorx
@@ -15,3 +16,10 @@ for protocol in ["binary", "csv", "cursor", "simple"]:
                                 return_type="arrow")
     assert table.num_rows == 3000, protocol
     assert sum(table["value"].to_pylist()) == 3000 * 3001 / 4, protocol
+
+# It divides a table into ranges between the minimum and the maximum of a column.
+with psycopg.connect(url, autocommit=True) as connection:
+    connection.execute(pathlib.Path(__file__).with_name("keyed_tables.sql").read_text())
+    for (name,) in connection.execute("SELECT DISTINCT name FROM keyed"):
+        table = connectorx.read_sql(url, f"SELECT n, v FROM {name}", partition_on="n", partition_num=3, return_type="arrow")
+        assert sorted(zip(*table.to_pydict().values())) == [(n, f"row {n}") for n in range(1, 3001)], name

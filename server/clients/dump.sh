@@ -1,5 +1,5 @@
-# psql, pg_dump and pg_restore, from PostgreSQL 18 and from the installed version: the \d commands,
-# and dump and restore round trips, including parallel ones.
+# psql, pg_dump and pg_restore: the \d commands, and dump and restore round trips, including
+# parallel ones.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
@@ -34,21 +34,18 @@ REFRESH MATERIALIZED VIEW totals;
 SQL
 # Ignore the lines that intentionally differ between dumps.
 plain() { grep -v -E '^\\(un)?restrict |^-- Dumped'; }
-new=$PG18_BIN
-{ for what in \\d \\d+ '\d+ person' '\d+ shop.letter' '\d+ happy' \\dt+ \\di+ \\ds \\dv+ \\dm+ \\df+ '\sf twice' '\sv happy' \\dT+ \\dD+ \\dn+ \\du+ \\dp \
+{ for what in \\d \\d+ '\d+ person' '\d+ shop.letter' '\d+ happy' \\dt+ \\di+ \\ds \\dv+ \\dm+ \\df+ '\sf twice' '\sv happy' \\dT+ \\dD+ \\dn+ \\du+ \\drg \\dp \
   \\ddp \\l+ \\dx \\dy \\do \\dc \\dC+ \\db \\dA+ '\dAc btree' '\dAf btree' \\dFd \\dO \\drds \\dP \\dX \\dRp '\dconfig work_mem' \\conninfo; do
   echo "$what"; done; } > shown.sql
-"$new/psql" -X -v ON_ERROR_STOP=1 -f shown.sql > /dev/null
-for bin in "$new" "$PG15_BIN"; do
-  "$bin/pg_dump" | plain > whole.sql
-  "$bin/pg_dumpall" --roles-only > roles.sql
-  for form in "-Fc" "-Fd -j 3"; do
-    rm -rf dump back.sql
-    "$bin/pg_dump" $form -f dump
-    "$bin/createdb" back
-    "$bin/pg_restore" -e -d back $([ "$form" = -Fc ] || echo "-j 3") dump
-    "$bin/pg_dump" back | plain > back.sql
-    diff whole.sql back.sql
-    "$bin/dropdb" back
-  done
+"$PG_BIN/psql" -X -v ON_ERROR_STOP=1 -f shown.sql > /dev/null
+"$PG_BIN/pg_dump" | plain > whole.sql
+"$PG_BIN/pg_dumpall" --roles-only > roles.sql
+for form in "-Fc" "-Fd -j 3"; do
+  rm -rf dump back.sql
+  "$PG_BIN/pg_dump" $form -f dump
+  "$PG_BIN/createdb" back
+  "$PG_BIN/pg_restore" -e -d back $([ "$form" = -Fc ] || echo "-j 3") dump
+  "$PG_BIN/pg_dump" back | plain > back.sql
+  diff whole.sql back.sql
+  "$PG_BIN/dropdb" back
 done

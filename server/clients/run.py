@@ -1,29 +1,38 @@
 #!/usr/bin/env python3
 """Runs the client compatibility tests, each against a new node.
 
-Usage: run.py BINARY [CLIENT…]
+Usage: run.py BINARY [--cluster] [CLIENT…]
+
+With --cluster, each test gets a new cluster of three nodes, and connects to one without a lease.
 
 Each test is a file in this directory that takes the node's port. .ci/clients installs the packages
-from PyPI and npm, and .ci/postgresql the servers. The others come from Debian, and a missing one
+from PyPI and npm, and .ci/postgresql the server. The others come from Debian, and a missing one
 fails its test:
 apt install gdal-bin golang-github-jackc-pgx-v4-dev golang-github-jinzhu-gorm-dev golang-go
 libdbd-pg-perl libhibernate3-java libjavassist-java libpostgresql-jdbc-java libpq-dev libslf4j-java
-odbc-postgresql pgbouncer php-cli php-doctrine-dbal php-pgsql postgresql ruby-activerecord ruby-pg
+odbc-postgresql pgbouncer pgcopydb php-cli php-doctrine-dbal php-pgsql postgresql ruby-activerecord ruby-pg
 ruby-sequel sqitch
 """
 
+import contextlib
 import os
 import pathlib
 import re
+import socket
 import subprocess
 import sys
 import tempfile
+import time
 
 HERE = pathlib.Path(__file__).resolve().parent
 JARS = """postgresql hibernate3 hibernate-core hibernate-commons-annotations slf4j-api slf4j-nop dom4j
 javassist antlr commons-collections3 geronimo-jta-1.2-spec geronimo-jpa_2.0_spec""".split()
 CLASSES = ":".join(f"/usr/share/java/{jar}.jar" for jar in JARS)
 VECTOR_CLIENTS = {"langchain_store", "llama_index_store", "pgvector_codecs"}
+TOOL_CLIENTS = {"liquibase", "pgadmin4_browser", "pgcopydb", "postgrest"}
+# The exit status of a test that cannot run here.
+SKIPPED = 77
+STREAM_CLIENTS = {"clickhouse", "tap_postgres"}
 PROGRAMS = {
     ".py": ["{clients}/py/bin/python"],
     ".mjs": ["node"],
@@ -43,23 +52,51 @@ def files():
     return dict(sorted(found.items()))
 
 
-def run_client(binary, path, environment, clients):
-    """Runs one test. Returns its output if it failed, otherwise None."""
+@contextlib.contextmanager
+def node(binary, rpc_addr, *options):
+    """Runs a node on a new store, and yields its SQL port."""
     with tempfile.TemporaryDirectory() as store:
-        start = [binary, "start", "--store", store, "--sql-addr", "127.0.0.1:0", "--rpc-addr", "127.0.0.1:0"]
-        node = subprocess.Popen([*start, "--http-addr", "none"], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
+        start = [binary, "start", "--store", store, "--sql-addr", "127.0.0.1:0", "--rpc-addr", rpc_addr, "--http-addr", "none"]
+        process = subprocess.Popen([*start, *options], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         try:
-            banner = next(line for line in node.stdout if "connect " in line)
-            port = re.search(r"-p (\d+)", banner).group(1)
+            banner = next(line for line in process.stdout if "connect " in line)
+            yield re.search(r"-p (\d+)", banner).group(1)
+        finally:
+            process.kill()
+            process.wait()
+
+
+@contextlib.contextmanager
+def cluster(binary):
+    """Runs three nodes, and yields the SQL port of the last. The first keeps the lease."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        first = f"127.0.0.1:{free.getsockname()[1]}"
+    fixed_leases = "--lease-rebalancing=off"
+    with (
+        node(binary, first, fixed_leases),
+        node(binary, "127.0.0.1:0", fixed_leases, "--join", first),
+        node(binary, "127.0.0.1:0", fixed_leases, "--join", first) as port,
+    ):
+        status = [binary, "node", "status", "--host", first]
+        deadline = time.monotonic() + 120
+        while subprocess.run(status, capture_output=True, text=True).stdout.count("voter") < 3:
+            if time.monotonic() > deadline:
+                raise TimeoutError("the cluster has fewer than 3 voters after 120 s")
+            time.sleep(0.5)
+        yield port
+
+
+def run_client(server, path, environment, clients):
+    """Runs one test against `server`. Returns "ok", "skipped", or the output of a failure."""
+    try:
+        with server as port:
             program = [word.format(clients=clients) if "{clients}" in word else word for word in PROGRAMS[path.suffix]]
             command = [*program, str(path), port]
             done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=900)
-            return done.stdout + done.stderr + f"exit status {done.returncode}" if done.returncode else None
-        except (OSError, subprocess.TimeoutExpired) as error:
-            return str(error)
-        finally:
-            node.terminate()
-            node.wait()
+            failure = done.stdout + done.stderr + f"exit status {done.returncode}"
+            return {0: "ok", SKIPPED: "skipped"}.get(done.returncode, failure)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return str(error)
 
 
 def install(script, *arguments):
@@ -68,26 +105,27 @@ def install(script, *arguments):
 
 
 def main():
-    binary, *names = sys.argv[1:]
+    binary, *names = [word for word in sys.argv[1:] if word != "--cluster"]
     failed = 0
     for name, path in files().items():
         if names and name not in names:
             continue
-        packages = "vector" if name in VECTOR_CLIENTS else "all"
-        clients = install("clients", packages)
+        packages = "vector" if name in VECTOR_CLIENTS else "tools" if name in TOOL_CLIENTS else "all"
+        clients = install("clients", "streams" if name in STREAM_CLIENTS else packages)
         environment = os.environ | {
             "CAIRN_CLIENTS": clients,
-            "PG15_BIN": install("postgresql", "install", "15"),
-            "PG18_BIN": install("postgresql", "install", "18"),
+            "PG_BIN": install("postgresql", "install"),
             "NODE_PATH": f"{clients}/node/node_modules",
             "GO111MODULE": "off",
             "GOPATH": "/usr/share/gocode",
         }
-        failure = run_client(binary, path, environment, clients)
-        print(f"{name}: {'ok' if failure is None else 'FAILED'}", flush=True)
-        if failure is not None:
+        server = cluster(binary) if "--cluster" in sys.argv else node(binary, "127.0.0.1:0")
+        outcome = run_client(server, path, environment, clients)
+        is_failure = outcome not in ("ok", "skipped")
+        print(f"{name}: {'FAILED' if is_failure else outcome}", flush=True)
+        if is_failure:
             failed += 1
-            print("\n".join("    " + line for line in failure.splitlines()[-30:]), flush=True)
+            print("\n".join("    " + line for line in outcome.splitlines()[-30:]), flush=True)
     sys.exit(1 if failed else 0)
 
 

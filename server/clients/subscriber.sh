@@ -1,7 +1,7 @@
 # Logical replication to pg_recvlogical and to a temporary PostgreSQL server, which PG_BIN selects.
 set -euo pipefail
 port=$1
-bin=${PG_BIN:-$PG15_BIN}
+bin=$PG_BIN
 folder=$(mktemp -d /tmp/cairn-subscriber-XXXXXX)
 as() { if [ "$(id -u)" = 0 ]; then runuser -u postgres -- "$@"; else "$@"; fi; }
 cairn() { psql -XqAt -v ON_ERROR_STOP=1 -h 127.0.0.1 -p "$port" -U postgres postgres "$@"; }
@@ -50,10 +50,15 @@ receive --start --no-loop -E "$end" -o proto_version=1 -o publication_names=p -f
 [ "$(grep -ac changed "$folder/raw")" = 1 ]
 await cairn "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 's' AND confirmed_flush_lsn >= '$end'" 1
 receive --drop-slot
+# A rewrite is not sent.
+subscriber -c "ALTER TABLE t ALTER u TYPE varchar(9) USING u || '!'"
 state='SET timezone = UTC; TABLE t ORDER BY id; TABLE keyless; SELECT sum(id) FROM root'
 [ "$(subscriber -c "$state" -c 'TABLE narrow')" = "$(cairn -c "$state" -c "SELECT '2||changed'")" ]
 
-subscriber -c 'ALTER SUBSCRIPTION s SET (binary)' -c 'ALTER SUBSCRIPTION s REFRESH PUBLICATION'
+# A worker that restarts at once can find the slot still in use, and logs an error.
+subscriber -c 'ALTER SUBSCRIPTION s DISABLE'
+await cairn "SELECT active FROM pg_replication_slots WHERE slot_name = 's'" f
+subscriber -c 'ALTER SUBSCRIPTION s SET (binary)' -c 'ALTER SUBSCRIPTION s ENABLE' -c 'ALTER SUBSCRIPTION s REFRESH PUBLICATION'
 await cairn "SELECT count(*) FROM pg_stat_replication JOIN pg_stat_activity USING (pid) WHERE query ~ 'binary'" 1
 cairn -c "UPDATE t SET m = 'sad'"
 await subscriber "$state" "$(cairn -c "$state")"

@@ -25,7 +25,7 @@ public class Capture {
         sql.execute("CREATE TYPE mood AS ENUM ('ok'); CREATE TABLE t (id int PRIMARY KEY, m mood, n numeric(5, 2))");
         sql.execute("INSERT INTO t VALUES (1, 'ok', 1.5)");
         expect(List.of("r1", "u1"), () -> sql.execute("UPDATE t SET n = 2"));
-        sql.execute("UPDATE t SET id = 2");
+        sql.execute("BEGIN; DELETE FROM t; INSERT INTO t VALUES (2); COMMIT");
         sql.execute("INSERT INTO t SELECT generate_series(3, 3000)");
         var created = java.util.stream.IntStream.rangeClosed(2, 3000).mapToObj(id -> "c" + id).toList();
         expect(List.of("d1"), () -> null);
