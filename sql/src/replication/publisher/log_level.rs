@@ -17,6 +17,7 @@ use cairn_sql_catalog::{DatabaseDesc, Descriptor};
 use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_ddl::garbage::IN_USE;
 use cairn_sql_types::Oid;
+use cairn_txn::strength::StrengthSet;
 use cairn_txn::{CancelToken, LockEntry, LockHolders, LockStrength, TxnOptions};
 
 use super::slot::SlotUser;
@@ -40,7 +41,9 @@ pub async fn start_logging(node: &SqlNode, user: SlotUser, cancel: &CancelToken)
     let mut writers = writers(node, user.database, cancel).await?;
     let (catalog, session) = (node.catalog(), u64::from(user.session.pid));
     let is_own_write = |lock: &LockEntry| {
-        (lock.requester.session, lock.strength) == (session, LockStrength::RowExclusive)
+        // A statement takes no ROW EXCLUSIVE lock if the transaction has a stronger one.
+        lock.requester.session == session
+            && StrengthSet::of(lock.strength).covers(LockStrength::RowExclusive)
             && catalog.table(object_of(lock)).is_some_and(|table| catalog.log_topic(table).is_some())
     };
     if writers.locks.iter().any(is_own_write) {

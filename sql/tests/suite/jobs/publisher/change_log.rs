@@ -134,6 +134,8 @@ fn a_statement_that_changes_a_logged_table_cannot_create_a_slot() {
         let script = format!(
             "{TABLE}; CREATE TABLE unpublished (id int)
              INSERT INTO t {source} => 25001
+             BEGIN; LOCK t; INSERT INTO t {source} => 25001
+             ROLLBACK
              SELECT count(*) FROM pg_replication_slots => 0
              INSERT INTO unpublished {source}"
         );
