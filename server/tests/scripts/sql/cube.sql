@@ -77,3 +77,4 @@ DROP EXTENSION earthdistance;
 DROP EXTENSION cube CASCADE;
 SELECT to_regtype('geo.earth')::text, * FROM homes;
 DROP SCHEMA geo;
+SELECT polygon '((0,0),(0.001,0),(0.001,0.001),(0,0.001))' @> point(x, 0.0005) FROM unnest(ARRAY[0.0005, 0.002]) x;

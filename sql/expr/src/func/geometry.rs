@@ -32,8 +32,8 @@ fn encloses(polygon: &Datum, point: &Datum) -> Datum {
     let mut winding = 0i64;
     for ((x1, y1), (x2, y2)) in vertices.clone().zip(vertices.cycle().skip(1)).interruptible() {
         // Positive if the point is to the left of the edge.
-        let side = snap(x1 * y2 - x2 * y1);
-        if side == 0.0 && x1 * x2 <= 0.0 && y1 * y2 <= 0.0 {
+        let side = x1 * y2 - x2 * y1;
+        if snap(side) == 0.0 && x1 * x2 <= 0.0 && y1 * y2 <= 0.0 {
             return Datum::Bool(true);
         }
         winding +=
