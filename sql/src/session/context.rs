@@ -352,7 +352,7 @@ impl SessionContext {
             let now = self.clock_micros() as i64 - EPOCH_UNIX_MICROS;
             let seconds = match args {
                 [Datum::Float8(seconds)] => *seconds,
-                [Datum::Interval(span)] => (add_to_timestamp(now, *span)? - now) as f64 / 1e6,
+                [Datum::Interval(span)] => add_to_timestamp(now, *span)?.saturating_sub(now) as f64 / 1e6,
                 [Datum::Timestamp(until)] => until.saturating_sub(now) as f64 / 1e6,
                 _ => unreachable!("pg_sleep takes a duration or a timestamp"),
             };

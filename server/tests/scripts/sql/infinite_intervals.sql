@@ -19,3 +19,5 @@ SELECT date_bin('infinity', now(), now());
 SELECT generate_series(now(), now(), 'infinity');
 SELECT now() AT TIME ZONE interval 'infinity';
 SELECT interval 'infinity ago';
+SELECT pg_sleep_for('-infinity');
+SELECT - interval '-2147483647 months -2147483647 days -9223372036854775807 us';

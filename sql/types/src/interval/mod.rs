@@ -73,7 +73,7 @@ impl Interval {
         }
         let fields = (self.months.checked_neg(), self.days.checked_neg(), self.micros.checked_neg());
         let (Some(months), Some(days), Some(micros)) = fields else { return Err(out_of_range()) };
-        Ok(Interval { months, days, micros })
+        Interval { months, days, micros }.check_finite()
     }
 
     pub fn plus(self, other: Interval) -> Result<Interval> {
