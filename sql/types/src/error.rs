@@ -88,8 +88,9 @@ states! {
     CHECK_VIOLATION = b"23514";
     /// exclusion_violation
     EXCLUSION_VIOLATION = b"23P01";
-    /// foreign_key_violation
+    /// restrict_violation
     RESTRICT_VIOLATION = b"23001";
+    /// foreign_key_violation
     FOREIGN_KEY_VIOLATION = b"23503";
     /// active_sql_transaction
     ACTIVE_TRANSACTION = b"25001";
@@ -313,11 +314,12 @@ impl SqlError {
     }
 
     /// Returns true if a conversion that failed with this error has rejected its input, which
-    /// PostgreSQL calls a soft error: a data exception, a constraint violation, or one of the errors
-    /// that the input functions of `tsquery`, `regclass` and `hstore` use instead.
+    /// PostgreSQL calls a soft error: a data exception, a constraint violation, or one of the
+    /// errors that the input functions of `tsquery`, `regclass`, `hstore` and `ltree` use instead.
     pub fn is_input_error(&self) -> bool {
         matches!(self.state().0, [b'2', b'2' | b'3', ..])
-            || [SqlState::SYNTAX_ERROR, SqlState::UNDEFINED_TABLE].contains(&self.state())
+            || [SqlState::SYNTAX_ERROR, SqlState::UNDEFINED_TABLE, SqlState::NAME_TOO_LONG]
+                .contains(&self.state())
     }
 
     /// Returns the error "`feature` is not supported" (SQLSTATE 0A000).

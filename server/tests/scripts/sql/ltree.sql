@@ -1,6 +1,7 @@
 -- ltree. The OIDs of its types vary between databases, so results are cast to text.
 SELECT nlevel('a.b');
 CREATE EXTENSION ltree;
+SELECT pg_input_is_valid(repeat('a', 1001), 'ltree');
 SELECT ''::ltree::text, 'Top.a-b.1_2'::ltree::text, '{a.b,"",NULL}'::ltree[]::text, ltree_send('a.b'), lquery_send('a.*'), ltxtq_send('a&b');
 SELECT 'a..b'::ltree;
 SELECT 'a.b c'::ltree;
