@@ -10,3 +10,9 @@ FROM unnest('{2023-08-15,12:34:56.789,12:34:56+05,2023-08-15 01:34:56.789,2023-0
 SELECT j, p, try(j, p::jsonpath) FROM cases ORDER BY m, n;
 SET TimeZone = 'Asia/Tokyo';
 SELECT j, p, jsonb_path_query_array_tz(j, p::jsonpath, silent => true) FROM cases ORDER BY m, n;
+-- Only a method makes a path depend on the session, not a key or a string that resembles one.
+CREATE TABLE indexed_paths (j jsonb);
+CREATE INDEX ON indexed_paths (json_value(j, '$."a.time"'));
+CREATE INDEX ON indexed_paths (json_value(j, '$.a ? (@ == "x.date")'));
+CREATE INDEX ON indexed_paths (json_value(j, '$.a . TIMESTAMP_TZ () ? (@ > "2020-01-01".date ())'));
+DROP TABLE indexed_paths;

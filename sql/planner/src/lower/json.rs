@@ -248,7 +248,10 @@ impl Planner<'_> {
 
     /// Chooses the immutable builtin unless the path or the conversion depends on the session.
     fn json_query_function(&self, path: &Scalar, target: JsonTarget<'_>) -> &'static Builtin {
-        let is_fixed_path = matches!(path, Scalar::Const { value: Datum::Text(path), .. } if !path.contains(".date") && !path.contains(".time"));
+        // A path is held in its canonical form, which has no space before a parenthesis.
+        let methods = [".date(", ".datetime(", ".time(", ".time_tz(", ".timestamp(", ".timestamp_tz("];
+        let is_fixed = |path: &str| !methods.iter().any(|method| path.contains(method));
+        let is_fixed_path = matches!(path, Scalar::Const { value: Datum::Text(path), .. } if is_fixed(path));
         let kind = target.ty.kind.element().unwrap_or(target.ty.kind);
         let is_fixed_input = match kind.category() {
             // PostgreSQL allows these in indexes and generated columns, whose values must not
