@@ -530,7 +530,8 @@ where
                 self.timeout_failure()
             }
             // A statement that computes without waiting notices the timeout itself.
-            _ if error.message() == SqlError::statement_timeout().message()
+            _ if error.state() == SqlState::QUERY_CANCELED
+                && error.message() == SqlError::statement_timeout().message()
                 && self.session.has_transaction_timed_out() =>
             {
                 self.timeout_failure()

@@ -20,3 +20,7 @@ CREATE STATISTICS s ON a, b FROM t;
 ALTER STATISTICS s SET STATISTICS 5;
 ALTER STATISTICS s SET STATISTICS DEFAULT;
 SELECT stxstattarget FROM pg_statistic_ext;
+-- An error of the user's is not a timeout, whatever its text.
+SET transaction_timeout = '1h';
+DO $$BEGIN RAISE 'canceling statement due to statement timeout'; END$$;
+RESET transaction_timeout;
