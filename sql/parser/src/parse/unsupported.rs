@@ -40,11 +40,8 @@ pub fn classify_error(sql: &str, start: usize, error: SqlError) -> SqlError {
 /// that may follow that word, and the name of the feature.
 const LATER_SYNTAX: &[(&str, &str, &[&str], &str)] = &[
     ("", "storage", &["plain", "external", "extended", "main", "default"], "STORAGE in a column definition"),
-    ("alter", "add", &["not"], "ADD NOT NULL on a domain"),
     ("alter", "large", &["objects"], "ALTER DEFAULT PRIVILEGES on large objects"),
     ("create", "statistics", &["on", "("], "CREATE STATISTICS without a name"),
-    ("revoke", "inherit", &["option"], "REVOKE INHERIT OPTION"),
-    ("revoke", "set", &["option"], "REVOKE SET OPTION"),
 ];
 
 /// Returns the feature of [`LATER_SYNTAX`] that has one of its two tokens at `position`, where the
