@@ -28,8 +28,8 @@ SELECT 1 FROM pg_class system_user;
 
 -- Time zones.
 SET TimeZone = 'UTC';
-SELECT date_add('2021-10-31 00:00+02', '1 day', 'Europe/Warsaw'), date_add('2021-10-31 00:00+02', '1 day'), date_subtract('2021-11-01 00:00+01', '1 day', 'Europe/Warsaw');
-SELECT * FROM generate_series('2021-10-30 00:00+02'::timestamptz, '2021-11-01 00:00+01', '1 day', 'Europe/Warsaw');
+SELECT date_add('2024-03-10 00:00-06', '1 day', 'America/Chicago'), date_add('2024-03-10 00:00-06', '1 day'), date_subtract('2024-03-11 00:00-05', '1 day', 'America/Chicago');
+SELECT * FROM generate_series('2024-03-09 00:00-06'::timestamptz, '2024-03-11 00:00-05', '1 day', 'America/Chicago');
 SET TimeZone = 'Asia/Tokyo';
 CREATE VIEW local AS SELECT timestamptz '2020-01-01 00:00+00' AT LOCAL AS a, timestamp '2020-01-01' AT LOCAL AS b, timetz '01:00+00' AT LOCAL;
 SELECT * FROM local;
