@@ -2,10 +2,10 @@
 # PostgreSQL 18.6: a partitioned table that is attached to a table with an identity column cannot be
 # detached again.
 #
-# Since version 17, partitions share the identity columns of their partitioned table, at every level.
-# ATTACH PARTITION marks the column only in the table that it names, and not in that table's own
-# partitions. An insert into one of those gets no value, and DETACH PARTITION and DROP IDENTITY fail
-# when they reach it.
+# Since version 17, partitions share the identity columns of their partitioned table, at every
+# level. ATTACH PARTITION marks the column only in the table that it names, and not in that table's
+# own partitions. An insert into one of those gets no value, and DETACH PARTITION and DROP IDENTITY
+# fail when they reach it.
 #
 # Observed:
 #   leaf|

@@ -35,8 +35,8 @@ pub const HEADER_LEN: usize = 9;
 /// Length of the timestamp suffix of a `history` key.
 pub const SUFFIX_LEN: usize = 8;
 
-/// The key of a change log entry starts with another user key and these bytes. They sort after every
-/// suffix in `history` and `lock`, so both families stay ordered by user key.
+/// The key of a change log entry starts with another user key and these bytes. They sort after
+/// every suffix in `history` and `lock`, so both families stay ordered by user key.
 pub const LOG_KEY_MARKER: [u8; SUFFIX_LEN + 1] = [0xff; SUFFIX_LEN + 1];
 
 /// The header of a stored version.

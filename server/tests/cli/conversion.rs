@@ -71,7 +71,8 @@ fn a_backup_is_converted_by_its_restore() {
     );
     check_shop(&node, "shop");
     check_shop(&node, "copy");
-    // The backup has no OIDs for NOT NULL constraints, and two copies of a table must not share them.
+    // The backup has no OIDs for NOT NULL constraints, and two copies of a table must not share
+    // them.
     query(&node, "postgres", "shop", &format!("RESTORE TABLE t FROM '{url}' WITH (new_name = 't2')"));
     let constraints = "SELECT count(DISTINCT oid) FROM pg_constraint WHERE conname = 't_id_not_null'";
     assert_eq!(query(&node, "postgres", "shop", constraints), "2\n");

@@ -142,8 +142,8 @@ pub fn psql(node: &Node, commands: &[&str]) -> String {
     output_of(&mut psql)
 }
 
-/// Returns whether the client programs in `PATH` are as new as the version that Cairn reports, which
-/// `pg_dump` requires. If not, reports the test as skipped, or panics with
+/// Returns whether the client programs in `PATH` are as new as the version that Cairn reports,
+/// which `pg_dump` requires. If not, reports the test as skipped, or panics with
 /// `CAIRN_POSTGRESQL=required`.
 pub fn has_current_clients() -> bool {
     let version = output_of(Command::new("pg_dump").arg("--version"));

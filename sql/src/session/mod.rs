@@ -441,7 +441,8 @@ impl Session {
         self.settings.reported().map(|(n, v)| (n.to_owned(), v.to_owned())).collect()
     }
 
-    /// Returns the options for the client's socket. [`ResultSink::set_tcp_options`] reports changes.
+    /// Returns the options for the client's socket. [`ResultSink::set_tcp_options`] reports
+    /// changes.
     pub fn tcp_options(&self) -> TcpOptions {
         self.settings.tcp_options()
     }

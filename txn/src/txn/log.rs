@@ -14,7 +14,7 @@
 //! | Part | Contents |
 //! |---|---|
 //! | key | anchor, [`LOG_KEY_MARKER`], the log's random ID (16), the entry's number (4) |
-//! | value | topic (8), the number of records that the entry accounts for (4), bytes of the stream |
+//! | value | topic (8), the number of records that the entry counts (4), bytes of the stream |
 //!
 //! In the stream, each record follows its length as a varint. Other numbers are big-endian.
 

@@ -8,8 +8,8 @@ use crate::{Catalog, ColumnDesc, Inherited, ReferentialAction, TableDesc};
 
 const MAX_NAME_BYTES: usize = 63;
 
-/// Start of the OIDs of NOT NULL constraints that were stored without one. They are derived from the
-/// table's OID and the attribute number.
+/// Start of the OIDs of NOT NULL constraints that were stored without one. They are derived from
+/// the table's OID and the attribute number.
 pub(crate) const FIRST_DERIVED_OID: Oid = 0x7000_0000;
 
 fn derived_oid(table: Oid, attnum: i16) -> Oid {
@@ -175,8 +175,8 @@ impl TableDesc {
     }
 }
 
-/// Returns the first name of the form `object_columns_suffix`, with or without a number, that is not
-/// taken. It has at most 63 bytes. Compare PostgreSQL's `ChooseConstraintName`.
+/// Returns the first name of the form `object_columns_suffix`, with or without a number, that is
+/// not taken. It has at most 63 bytes. Compare PostgreSQL's `ChooseConstraintName`.
 pub fn choose_name(
     object: &str,
     columns: &[String],

@@ -1,8 +1,7 @@
 //! GRANT and REVOKE of role membership.
 //!
-//! The grantor of a membership is the bootstrap superuser or has the ADMIN option on the role, and
-//! that option leads back to a grant of the bootstrap superuser without a cycle. A dump can therefore
-//! replay the grants. All functions here need the lock of the role administrators.
+//! The grantor of a membership is the bootstrap superuser or has the ADMIN option on the role. All
+//! functions here need the lock of the role administrators.
 
 use std::collections::BTreeSet;
 
@@ -75,8 +74,8 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// DROP OWNED: revokes the memberships that one of `grantors` has granted. Takes the lock of the
-    /// role administrators if there are any.
+    /// DROP OWNED: revokes the memberships that one of `grantors` has granted. Takes the lock of
+    /// the role administrators if there are any.
     pub(super) async fn revoke_granted_by(&mut self, grantors: &[Oid]) -> Result<()> {
         let is_revoked = |(_, membership): &Grant| grantors.contains(&membership.grantor);
         if !self.catalog().roles.memberships().any(|grant| is_revoked(&grant)) {

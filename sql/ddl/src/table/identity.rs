@@ -102,8 +102,8 @@ impl Ddl<'_> {
         self.share_identity(table.id).await
     }
 
-    /// Gives `root` and its descendants the identity columns of their partitioned tables, and removes
-    /// those that they no longer share. All of them must be locked.
+    /// Gives `root` and its descendants the identity columns of their partitioned tables, and
+    /// removes those that they no longer share. All of them must be locked.
     #[boxed]
     pub(crate) async fn share_identity(&mut self, root: Oid) -> Result<()> {
         for id in [root].into_iter().chain(self.catalog().descendants(root)) {

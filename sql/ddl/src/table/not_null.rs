@@ -1,7 +1,8 @@
 //! NOT NULL constraints of tables.
 //!
 //! A column has at most one. Children inherit it with the column, and may know it under another
-//! name. SET NOT NULL, DROP NOT NULL and ADD PRIMARY KEY are expressed as actions on the constraint.
+//! name. SET NOT NULL, DROP NOT NULL and ADD PRIMARY KEY are expressed as actions on the
+//! constraint.
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::Part;

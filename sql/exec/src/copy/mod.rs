@@ -163,8 +163,8 @@ impl ResolvedCopyOptions {
     }
 }
 
-/// Returns, for each of `columns`, whether an option names it. An empty list names all. Fails if the
-/// option names any other column.
+/// Returns, for each of `columns`, whether an option names it. An empty list names all. Fails if
+/// the option names any other column.
 fn option_column_flags(option: &str, named: Option<&[Ident]>, columns: &[&str]) -> Result<Vec<bool>> {
     let Some(named) = named else { return Ok(vec![false; columns.len()]) };
     for column in named {

@@ -824,8 +824,8 @@ impl TableWriter {
         Ok(())
     }
 
-    /// Appends the change of a row to the transaction's log, if the table is logged. Every path that
-    /// writes a row must call this (invariant `change-log-follows-writes`).
+    /// Appends the change of a row to the transaction's log, if the table is logged. Every path
+    /// that writes a row must call this (invariant `change-log-follows-writes`).
     #[inline]
     pub(super) fn log_change(
         &self,

@@ -382,8 +382,8 @@ impl Parser<'_> {
         Ok(Statement::Analyze(Analyze { tables, verbose, skip_locked }))
     }
 
-    /// Checks the value of BUFFER_USAGE_LIMIT, which sizes a ring in PostgreSQL's buffer pool and has
-    /// no counterpart here.
+    /// Checks the value of BUFFER_USAGE_LIMIT, which sizes a ring in PostgreSQL's buffer pool and
+    /// has no counterpart here.
     fn buffer_usage_limit(&mut self) -> Result<()> {
         let value = self.option_word()?;
         let (number, unit) =

@@ -167,8 +167,9 @@ fn guard(applies: Scalar, condition: Option<Scalar>) -> Scalar {
     }
 }
 
-/// Returns the rows that RETURNING sees, and the old and the new row. `rows` starts with the target.
-/// The values read the `width` input columns, followed by the columns that the operator adds.
+/// Returns the rows that RETURNING sees, and the old and the new row. `rows` starts with the
+/// target. The values read the `width` input columns, followed by the columns that the operator
+/// adds.
 fn returned_rows(
     table: &TableDesc,
     mut rows: Vec<RowBinding>,

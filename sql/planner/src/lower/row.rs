@@ -181,8 +181,8 @@ impl Planner<'_> {
         self.row_if_present(id, values, ty)
     }
 
-    /// Builds the row of the FROM item `id` from its `values`. On the nullable side of an outer join,
-    /// a missing row is NULL, not a row of NULLs.
+    /// Builds the row of the FROM item `id` from its `values`. On the nullable side of an outer
+    /// join, a missing row is NULL, not a row of NULLs.
     pub(super) fn row_if_present(&mut self, id: Id, values: Vec<Scalar>, ty: Type) -> Result<Scalar> {
         let marker =
             self.binding(id).ok().and_then(|(depth, row)| Some((depth, row.get(PRESENT_ATTNUM)?.clone())));

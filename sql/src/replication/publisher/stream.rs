@@ -235,8 +235,8 @@ impl Stream {
         let reply_time = check_timestamp(i128::from(time)).unwrap_or(0);
         self.progress = SenderProgress { written_lsn, flushed_lsn, applied_lsn, reply_time, ..self.progress };
         // A position inside a transaction confirms only the transactions before it. Debezium does
-        // not resume from a slot that has passed its last commit. The consumers of other plugins may
-        // receive no commits, and confirm the last change of their previous stream.
+        // not resume from a slot that has passed its last commit. The consumers of other plugins
+        // may receive no commits, and confirm the last change of their previous stream.
         let count = self.unconfirmed.partition_point(|end| *end <= flushed_lsn);
         let last_end = self.unconfirmed.drain(..count).next_back().unwrap_or(0);
         let needs_commit = is_change_lsn(flushed_lsn) && self.slot.plugin_name() == "pgoutput";

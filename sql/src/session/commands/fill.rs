@@ -94,8 +94,8 @@ pub(crate) async fn fill_table(
 
 /// Fills a materialized view from `query`, if it was just created, or else from its stored
 /// query. Functions in the query run as the view's owner, and their changes to settings are
-/// undone afterwards. The search path is fixed, or a role with MAINTAIN could make them call its own
-/// functions.
+/// undone afterwards. The search path is fixed, or a role with MAINTAIN could make them call its
+/// own functions.
 #[boxed]
 pub(super) async fn fill_view(
     session: &mut Session,

@@ -64,8 +64,8 @@ pub(crate) async fn vacuum(
             return Err(SqlError::unsupported("PURGE_HISTORY with a table list"));
         }
     }
-    // The database's statistics are PostgreSQL's oldest unfrozen transaction IDs, which do not exist
-    // here.
+    // The database's statistics are PostgreSQL's oldest unfrozen transaction IDs, which do not
+    // exist here.
     if !vacuum.only_database_stats {
         run_maintenance(cx, MaintenanceCommand::Vacuum(vacuum), MAX_RETRIES, sink).await?;
     }

@@ -1,5 +1,5 @@
-//! The forms of numbers that SQL:2023 added: underscores between digits, and the prefixes `0x`, `0o`
-//! and `0b`. The input functions try them only after the plain form has failed.
+//! The forms of numbers that SQL:2023 added: underscores between digits, and the prefixes `0x`,
+//! `0o` and `0b`. The input functions try them only after the plain form has failed.
 
 use num_bigint::BigInt;
 
