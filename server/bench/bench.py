@@ -21,9 +21,13 @@ TPC-C alone takes about three minutes, and writes tpcc.json and tpcc.md:
 
     make bench BENCH=--tpcc
 
-Twenty-five everyday tasks take about five minutes, and write everyday.json and everyday.md:
+Twenty-five everyday tasks take about five minutes, and write everyday.json and everyday.md. Two
+variants, with a tenth of the data in the cache and at a node without the lease, add their names to
+those of the files:
 
     make bench BENCH=--everyday
+    make bench BENCH='--everyday small-cache'
+    make bench BENCH='--everyday remote'
 
 Backup, restore and archiving take about two minutes, and write backup.json and backup.md:
 
@@ -91,8 +95,8 @@ def main():
     parser.add_argument("--steps", type=int, default=1_000_000, help="iterations of the PL/pgSQL loop")
     parser.add_argument("--bounded", action="store_true", help="skip pgbench rows without a target")
     parser.add_argument("--tpcc", action="store_true", help="only TPC-C, on one node")
-    parser.add_argument("--everyday", action="store_true", help=everyday.__doc__.splitlines()[0])
-    parser.add_argument("--cache-mib", type=int, default=1024, help="with --everyday: each database's cache")
+    parser.add_argument("--everyday", nargs="?", const="default", choices=everyday.CACHE_MIB, help=everyday.__doc__.splitlines()[0])
+    parser.add_argument("--cache-mib", type=int, help="with --everyday: each server's cache (default: that of the variant)")
     parser.add_argument("--nodes", type=int, choices=[1, replicated.NODES], default=1, help=replicated.__doc__.splitlines()[0])
     parser.add_argument("--backup", action="store_true", help=backup.__doc__)
     parser.add_argument("--scale", type=int, default=50, help="pgbench scale with --nodes 3 or --backup")
@@ -115,10 +119,10 @@ def main():
             results = limits.measure(args, root)
             return publish(args, "limits", results, limits.report(results))
         if args.everyday:
-            rows = everyday.summarize([run_everyday(args, root) for _ in range(args.runs)], compare)
-            results = replicated.run_metadata(args) | {"everyday": rows}
-            lines = [*comparison(args, results, rows), *everyday.report(rows, args.cache_mib), ""]
-            return publish(args, "everyday", results, "\n".join(lines))
+            results = replicated.run_metadata(args) | everyday.measure(args, root, compare)
+            lines = [*comparison(args, results, results["everyday"]), *everyday.report(results), ""]
+            name = "everyday" if args.everyday == "default" else f"everyday-{args.everyday}"
+            return publish(args, name, results, "\n".join(lines))
         if args.nodes > 1:
             results = replicated.measure(args, root)
             return publish(args, "replicated", results, replicated.report(results))
@@ -138,21 +142,6 @@ def main():
             for peer in peers:
                 peer.stop()
     publish(args, "results", results, report(args, results))
-
-
-def run_everyday(args, root):
-    """Runs the everyday tasks once, on new servers."""
-    with tempfile.TemporaryDirectory(dir=root) as directory:
-        os.chmod(directory, 0o755)
-        postgres, cairn = peers = [Postgres(directory), Cairn(directory, args.cairn)]
-        postgres.memory_mib = cairn.cache_mib = args.cache_mib
-        try:
-            for peer in peers:
-                peer.start()
-            return everyday.run_steps(peers)
-        finally:
-            for peer in peers:
-                peer.stop()
 
 
 def ticks():

@@ -2,11 +2,23 @@
 
 The steps run in order, each on one server and then on the other, so a step also pays for the
 background work that earlier ones left. The answers must agree.
+
+The variant `small-cache` gives each server a cache of at most a tenth of the data. The variant
+`remote` connects to a node that has no lease in a cluster of three, and compares it with the
+primary of a PostgreSQL with two standbys.
 """
 
+import os
 import re
 import statistics
 import sys
+import tempfile
+
+import replicated
+from peers import Cairn, Postgres, progress
+
+# The cache of each server, by variant.
+CACHE_MIB = {"default": 1024, "small-cache": 16, "remote": 1024}
 
 SCHEMA = """
 CREATE EXTENSION pg_trgm;
@@ -55,6 +67,57 @@ STEPS = [
 ]
 
 
+def measure(args, root, compare):
+    """Returns a result row for each step, and the conditions of the runs."""
+    cache_mib = args.cache_mib or CACHE_MIB[args.everyday]
+    runs, sizes = zip(*(run(args, root, cache_mib) for _ in range(args.runs)))
+    times = lambda name: {peer: [seconds[name][peer] for seconds in runs] for peer in runs[0][name]}
+    rows = [compare(name, times(name), less_is_better=True) for name, *_ in STEPS]
+    return {"variant": args.everyday, "cache_mib": cache_mib, "data_mib": sizes[0], "everyday": rows}
+
+
+def run(args, root, cache_mib):
+    """Runs all steps on new servers. Returns the result of `run_steps`, and the final size of
+    PostgreSQL's tables and indexes in MiB.
+    """
+    remote = args.everyday == "remote"
+    with tempfile.TemporaryDirectory(dir=root) as directory:
+        os.chmod(directory, 0o755)
+        if remote:
+            postgres, cairn = replicated.ReplicatedPostgres(directory), replicated.CairnCluster(directory, args.cairn)
+        else:
+            postgres, cairn = Postgres(directory), Cairn(directory, args.cairn)
+        postgres.memory_mib = cache_mib
+        for node in cairn.nodes:
+            node.cache_mib = cache_mib
+        try:
+            postgres.start()
+            cairn.start()
+            gateway = cairn.leader_first()[-1] if remote else cairn
+            seconds = run_steps({"postgres": postgres, "cairn": gateway})
+            if remote and any(row["lease_holder"] == gateway.number for row in cairn.ranges("events")):
+                sys.exit("the gateway acquired a lease during the run")
+            size = postgres.psql("SELECT sum(pg_total_relation_size(relid)) FROM pg_stat_user_tables")
+            return seconds, int(size) >> 20
+        finally:
+            postgres.stop()
+            cairn.stop()
+
+
+def run_steps(peers):
+    """Returns the seconds of each step, by its name and the peer's."""
+    for peer in peers.values():
+        peer.psql(SCHEMA)
+    seconds = {}
+    for name, *step in STEPS:
+        times, answers = zip(*(run_step(peer, *step) for peer in peers.values()))
+        if len(set(answers)) > 1:
+            sys.exit(f"{name}: the answers differ: {[answer[:500] for answer in answers]}")
+        seconds[name] = dict(zip(peers, times))
+        progress(f"{name}: {times[0]:.2f} and {times[1]:.2f} s")
+    return seconds
+
+
 def run_step(peer, repetitions, statement):
     """Returns the seconds that the statements took, and their rows and command tags."""
     statements = (statement.replace("@N", str(number)) for number in range(repetitions))
@@ -63,26 +126,19 @@ def run_step(peer, repetitions, statement):
     return sum(map(float, timing.findall(out))) / 1000, timing.sub("", out)
 
 
-def run_steps(peers):
-    """Runs all steps on new servers. Returns the seconds of each step, by its name and the peer's."""
-    for peer in peers:
-        peer.psql(SCHEMA)
-    seconds = {}
-    for name, *step in STEPS:
-        times, answers = zip(*(run_step(peer, *step) for peer in peers))
-        if len(set(answers)) > 1:
-            sys.exit(f"{name}: the answers differ: {[answer[:500] for answer in answers]}")
-        seconds[name] = {peer.name: time for peer, time in zip(peers, times)}
-    return seconds
-
-
-def summarize(runs, compare):
-    """Returns a result row for each step, from the results of `run_steps`."""
-    times = lambda name: {peer: [run[name][peer] for run in runs] for peer in runs[0][name]}
-    return [compare(name, times(name), less_is_better=True) for name, *_ in STEPS]
-
-
-def report(rows, cache_mib):
-    ratios = [row["ratio"] for row in rows]
-    mean = statistics.geometric_mean(ratios)
-    return ["", f"Geometric mean: {mean:.2f}. Worst step: {min(ratios):.2f}. Each cache has {cache_mib:,} MiB."]
+def report(results):
+    """Returns the lines that follow the table of steps."""
+    ratios = [row["ratio"] for row in results["everyday"]]
+    lines = [
+        "",
+        f"Geometric mean: {statistics.geometric_mean(ratios):.2f}. Worst step: {min(ratios):.2f}.",
+        f"Each cache has {results['cache_mib']:,} MiB, and PostgreSQL's tables and indexes grow to {results['data_mib']:,} MiB.",
+    ]
+    if results["variant"] == "small-cache":
+        lines += ["The files of both databases still fit in the operating system's cache."]
+    if results["variant"] == "remote":
+        lines += [
+            "Cairn's client connects to a node without the lease in a cluster of three. PostgreSQL's connects to",
+            "a primary that waits for one of two standbys. All six servers share the machine.",
+        ]
+    return lines
