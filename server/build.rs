@@ -1,9 +1,13 @@
 //! Generates the crate's protobuf types, and the gRPC client and server of the Admin service.
+//! Aligns the program's segments for huge pages (`src/node/huge_pages.rs`).
 
 #[path = "../kv/proto/codegen.rs"]
 mod codegen;
 
 fn main() {
+    if std::env::var("CARGO_CFG_TARGET_OS").is_ok_and(|os| os == "linux") {
+        println!("cargo::rustc-link-arg-bins=-Wl,-z,max-page-size=0x200000");
+    }
     let mut config = prost_build::Config::new();
     config
         .bytes(["."])

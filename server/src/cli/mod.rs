@@ -759,6 +759,8 @@ pub fn build_runtime() -> Result<tokio::runtime::Runtime> {
 /// statics that they use. If the error requests a restart, the process executes itself instead.
 pub fn run_node(node: impl Future<Output = Result<()>>) -> Result<()> {
     let runtime = build_runtime()?;
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    crate::node::huge_pages::request_for_program();
     let Err(error) = runtime.block_on(node) else {
         let started = std::time::Instant::now();
         runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);

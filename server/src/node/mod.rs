@@ -4,6 +4,8 @@
 //! leader, can report to clients that it is starting up. The rest of the startup sequence runs in
 //! the background; see [`startup`].
 
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+pub(crate) mod huge_pages;
 pub mod layers;
 pub mod memory;
 pub mod startup;
