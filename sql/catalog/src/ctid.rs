@@ -85,21 +85,21 @@ static TIDS_TO_KEYS: Builtin = Builtin::new(
 )
 .stable();
 
-/// Returns whether a TID is a page address.
-pub static IS_PAGE_ADDRESS: Builtin = Builtin::new(
-    "is_page_address",
-    &[Tid],
+/// Returns whether a comparison with a TID separates whole pages. The second argument is true if
+/// the comparison puts the TID itself on the upper side, as `ctid >= tid` does.
+pub static IS_PAGE_BOUND: Builtin = Builtin::new(
+    "is_page_bound",
+    &[Tid, Bool],
     Bool,
-    Body::Plain(|a| Ok(Datum::Bool(number_of(bits(&a[0])).is_none()))),
+    Body::Plain(|a| {
+        let offsets = 1..FIRST_OFFSET + OFFSETS_PER_BLOCK;
+        Ok(Datum::Bool(is_table_bound(a) || !offsets.contains(&(normalized_bound(a) & 0xffff))))
+    }),
 );
 
-/// Returns whether a TID is a page address that precedes or follows the `ctid` of every row.
-pub static IS_TABLE_BOUND: Builtin = Builtin::new(
-    "is_table_bound",
-    &[Tid],
-    Bool,
-    Body::Plain(|a| Ok(Datum::Bool(!(ROW_ADDRESS..(BLOCKS << 16)).contains(&bits(&a[0]))))),
-);
+/// Like [`IS_PAGE_BOUND`], but the `ctid`s of all rows must be on one side.
+pub static IS_TABLE_BOUND: Builtin =
+    Builtin::new("is_table_bound", &[Tid, Bool], Bool, Body::Plain(|a| Ok(Datum::Bool(is_table_bound(a)))));
 
 /// Orders two TIDs, of which at least one may be a `ctid`, and returns -1, 0 or 1. Fails with 0A000
 /// if a `ctid` is unknown to the session, or if the order of a `ctid` and a page address differs
@@ -277,7 +277,7 @@ pub fn ctid_key(table: &TableDesc) -> (i64, Vec<usize>) {
     (scope, positions)
 }
 
-/// Returns the TID that stands for every row in a comparison with a page address: the first of
+/// Returns the TID that stands for every row in a comparison with a page's bound: the first of
 /// page 0. Each row is thus in exactly one of any ranges of pages that divide a table, whichever
 /// number of pages the client assumes.
 pub fn row_address() -> Scalar {
@@ -360,17 +360,27 @@ fn compare_tids(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
         _ => order,
     };
     if by_pages != order {
-        return Err(SqlError::unsupported(
-            "a range of pages in a statement that also uses the values of ctid",
-        )
-        .detail("Cairn does not store rows in pages.")
-        .hint("Divide the table by its primary key."));
+        return Err(SqlError::unsupported("this comparison of ctid with a page address")
+            .detail("Cairn does not store rows in pages.")
+            .hint("Divide the table by its primary key."));
     }
     for number in numbers.into_iter().flatten().filter(|number| *number >= FIRST_ASSIGNED) {
         let table = session_table(context)?;
         table.lock().get(number)?;
     }
     Ok(Datum::Int4(order as i32))
+}
+
+/// `args` are those of [`IS_PAGE_BOUND`].
+fn is_table_bound(args: &[Datum]) -> bool {
+    !(ROW_ADDRESS..(BLOCKS << 16)).contains(&normalized_bound(args))
+}
+
+/// Returns the TID of a comparison, with offset 0 for one that keeps offset 1 on its upper side.
+/// `args` are those of [`IS_PAGE_BOUND`].
+fn normalized_bound(args: &[Datum]) -> u64 {
+    let tid = bits(&args[0]);
+    tid - u64::from(args[1].as_bool() == Some(true) && tid & 0xffff == 1)
 }
 
 fn session_table(context: &EvalContext) -> Result<SharedCtidTable> {

@@ -110,6 +110,15 @@ SELECT count(*) FROM by_int JOIN generate_series(1, 9) g ON ctid = format('(0,%s
 SELECT count(*) FROM by_text WHERE (ctid, n) < ('(1000,0)', 0);
 SELECT count(*) FROM by_text WHERE ctid = '(0,0)' OR ctid = NULL;
 
+-- A bound inside a page agrees with the values of ctid, or fails.
+--! differs: the ctids are not on that page
+SELECT count(*) FROM by_int WHERE ctid < '(0,2)';
+--! differs: the ctids are not on that page
+SELECT count(*) FROM by_int WHERE '(0,1)' < ctid;
+--! differs: the ctids are not on that page
+SELECT walk('by_text', $$ctid BETWEEN '(%2$s,1)' AND '(%2$s,291)'$$);
+SELECT count(DISTINCT ctid) FROM by_int WHERE ctid >= '(0,1)' AND '(0,1)' <= ctid AND NOT '(0,1)' > ctid;
+
 -- Pages by the last ctid read.
 CREATE FUNCTION read_in_order(name text) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE last tid := '(0,0)'; part int[]; seen int[] := '{}'; BEGIN WHILE last IS NOT NULL LOOP

@@ -4,13 +4,13 @@
 //!
 //! Clients divide a table by comparing `ctid` with page addresses, up to a number of pages that
 //! they take from `relpages` or the table's size. Cairn's `ctid`s are spread far beyond that
-//! number, so in such a comparison every row counts as being on page 0. A statement that also uses
-//! the values of `ctid` could show the contradiction, so it fails if the two answers differ for a
-//! row.
+//! number, so in a comparison with the start or end of a page, every row counts as being on page 0.
+//! A bound inside a page selects particular rows, and a statement that also uses the values of
+//! `ctid` could show the contradiction. Those comparisons fail if the two answers differ for a row.
 
 use std::collections::BTreeSet;
 
-use cairn_sql_catalog::ctid::{COMPARE_TIDS, CtidExpr, IS_PAGE_ADDRESS, IS_TABLE_BOUND, row_address};
+use cairn_sql_catalog::ctid::{COMPARE_TIDS, CtidExpr, IS_PAGE_BOUND, IS_TABLE_BOUND, row_address};
 use cairn_sql_catalog::system;
 use cairn_sql_catalog::tree::{
     COMMIT_TIMESTAMP_ATTNUM, CTID_ATTNUM, Cte, Expr, Form, Function, Id, Node, Query, Source, Statement,
@@ -90,8 +90,10 @@ impl Planner<'_> {
             return Ok(by_value);
         }
         let SystemColumnUse { ctids, ordered_ctids, .. } = self.system_columns;
-        let test = if ctids > 0 && ctids == ordered_ctids { &IS_PAGE_ADDRESS } else { &IS_TABLE_BOUND };
-        let (is_address, mut operands) = (self.call_internal(test, vec![bound])?, operands);
+        let test = if ctids > 0 && ctids == ordered_ctids { &IS_PAGE_BOUND } else { &IS_TABLE_BOUND };
+        let is_upper = matches!(function.comparison(), Some(Comparison::Ge | Comparison::Lt)) == (side == 0);
+        let is_upper = Scalar::constant(Datum::Bool(is_upper), TypeKind::Bool);
+        let (is_address, mut operands) = (self.call_internal(test, vec![bound, is_upper])?, operands);
         operands[side] = row_address();
         let by_address = self.call_internal(function, operands)?;
         Ok(match is_address {
