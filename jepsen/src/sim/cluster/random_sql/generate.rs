@@ -10,7 +10,7 @@ use super::scenario::{Concurrency, Feature, Scenario};
 use crate::workload::SplitPoint;
 
 /// Queries for the final contents.
-pub const CONTENTS: [&str; 9] = [
+pub const CONTENTS: [&str; 10] = [
     "TABLE parent",
     "TABLE child",
     "TABLE plain",
@@ -20,10 +20,11 @@ pub const CONTENTS: [&str; 9] = [
     "TABLE ticket",
     "TABLE guarded",
     "TABLE receipt",
+    "SELECT id, words, md5(body) FROM document",
 ];
 
 /// Queries that return no row at any isolation level, with sequential scans discouraged.
-pub const INVARIANTS: [&str; 7] = [
+pub const INVARIANTS: [&str; 8] = [
     "SELECT * FROM child WHERE parent + 0 NOT IN (SELECT id FROM parent) AND parent IS NOT NULL",
     "SELECT * FROM child WHERE peer + 0 NOT IN (SELECT id FROM child) AND peer IS NOT NULL",
     "SELECT code + 0, max(v) FROM parent GROUP BY 1 HAVING count(code) > 1",
@@ -31,6 +32,8 @@ pub const INVARIANTS: [&str; 7] = [
     "SELECT WHERE (SELECT count(*) FROM child WHERE parent >= 0) <> (SELECT count(parent + v) FROM child)",
     "SELECT WHERE (SELECT sum(v + 1) FROM plain WHERE v >= 0) <> (SELECT sum(v + 1) FROM plain WHERE id >= 0)",
     "SELECT id + 0 FROM parted GROUP BY 1 HAVING count(*) > 1",
+    "SELECT WHERE (SELECT sum(id + 1) FROM document WHERE words @@ 'any') IS DISTINCT FROM \
+     (SELECT sum(id + 1) FROM document WHERE length(words) > 0)",
 ];
 
 /// The start of the statements that return new sequence values.
@@ -51,6 +54,10 @@ const SCHEMA: &str = "
     CREATE TABLE ticket (id serial PRIMARY KEY, v int);
     CREATE TABLE guarded (id int PRIMARY KEY, v int);
     CREATE TABLE receipt (id text COLLATE \"C\" PRIMARY KEY);
+    CREATE TABLE document (id int PRIMARY KEY, words tsvector, body text);
+    CREATE INDEX ON document USING gin (words);
+    CREATE FUNCTION children(int) RETURNS bigint STABLE LANGUAGE plpgsql AS $$BEGIN
+        RETURN (SELECT sum(v) FROM child WHERE parent = $1); END$$;
     CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
         INSERT INTO audit VALUES (TG_TABLE_NAME, TG_OP, coalesce(NEW.id, OLD.id)); RETURN NULL; END$$;
     CREATE FUNCTION tally() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
@@ -64,6 +71,7 @@ const SCHEMA: &str = "
     INSERT INTO parted TABLE plain;
     INSERT INTO total SELECT generate_series(0, 3), 0;
     INSERT INTO guarded TABLE total;
+    INSERT INTO document SELECT id, ('any w' || id)::tsvector FROM total;
     SET CONSTRAINTS ALL IMMEDIATE";
 
 const ACTIONS: [&str; 5] = [
@@ -119,6 +127,17 @@ const FOREIGN_KEYS: &[&str] = &[
     "SELECT id, v FROM child WHERE parent IN (<keys>)",
     "SELECT p.id, c.v FROM parent p LEFT JOIN child c ON c.parent = p.id WHERE p.<filter>",
     "SELECT id, (SELECT sum(v) FROM child WHERE parent = p.id) FROM parent p WHERE <filter>",
+    "SELECT id, children(id) FROM parent WHERE <filter>",
+];
+
+// Every document has the word `any`. Half of the bodies are large enough to be stored out of line.
+const DOCUMENTS: &[&str] = &[
+    "INSERT INTO document VALUES (<k>, 'any w<k>:1A w<k>:2', repeat('<k>', <k> % 2 * 9000)) \
+     ON CONFLICT (id) DO UPDATE SET words = excluded.words | DELETE FROM document WHERE words @@ 'w<k>'",
+    "UPDATE document SET words = words || 'w<k>:1B' WHERE id IN (<keys>) \
+     | UPDATE document SET words = ts_delete(words, 'w<k>') WHERE words @@ 'w<k>|w<k>' RETURNING id, words",
+    "SELECT id FROM document WHERE words @@ 'any & w<k>'",
+    "SELECT id, ts_rank(words, 'w<k>'), md5(body) FROM document WHERE words @@ 'w<k>:A|w<k>:*'",
 ];
 
 // Most seeds lower the threshold for bulk writes to a few rows. Inserts of a whole range succeed
@@ -143,7 +162,7 @@ const SCHEMA_CHANGES: &[&str] = &[
      | ALTER TABLE plain VALIDATE CONSTRAINT refers | ALTER TABLE plain DROP CONSTRAINT refers",
     "CREATE INDEX <t>_v ON <t> (v) | DROP INDEX <t>_v",
     "CREATE UNIQUE INDEX halves ON plain ((id / 2)) WHERE id < <k> | DROP INDEX halves",
-    "REINDEX TABLE plain",
+    "REINDEX TABLE plain | REINDEX TABLE document",
     "TRUNCATE <t> CASCADE",
     "LOCK TABLE <t> IN SHARE MODE; SELECT count(*) FROM <t>",
     "CREATE TABLE copied AS SELECT id, v FROM <t> | TABLE copied; DROP TABLE copied",
@@ -178,7 +197,9 @@ pub fn split_points(scenario: &Scenario) -> (Vec<SplitPoint>, Vec<SplitPoint>) {
             SplitPoint::Index(rng.choose::<&str>(&["parent_code_key", "child_parent_idx"]), key)
         } else {
             SplitPoint::Rows(
-                rng.choose::<&str>(&["parent", "child", "child", "plain", "plain", "high", "total"]),
+                rng.choose::<&str>(&[
+                    "parent", "child", "child", "plain", "plain", "high", "total", "document",
+                ]),
                 key,
             )
         }
@@ -265,6 +286,7 @@ impl<'s> Generator<'s> {
             // Keeps the tables populated, whichever templates the seed uses.
             4 => self.one_of(&["INSERT INTO <t> (id, v) VALUES <pairs> ON CONFLICT DO NOTHING"]),
             5 | 6 if has(Feature::BulkWrites) => self.one_of(BULK_WRITES),
+            7 if has(Feature::Documents) => self.one_of(DOCUMENTS),
             _ => self.one_of(DML),
         }
     }

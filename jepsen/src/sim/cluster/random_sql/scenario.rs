@@ -50,6 +50,8 @@ pub enum Feature {
     Savepoints,
     /// COPY, and statements that write a range of keys.
     BulkWrites,
+    /// Text search through an inverted index, and values that are stored out of line.
+    Documents,
     /// Each transaction that writes also inserts a receipt. Other seeds do without, because that
     /// rules out autocommit and most single-shard commits.
     Receipts,
@@ -58,8 +60,8 @@ pub enum Feature {
 impl Scenario {
     pub fn draw(seed: u64) -> Scenario {
         use Feature::{
-            AdvisoryLocks, BulkWrites, ForeignKeys, Partitions, Receipts, Savepoints, SchemaChanges,
-            Sequences, Triggers,
+            AdvisoryLocks, BulkWrites, Documents, ForeignKeys, Partitions, Receipts, Savepoints,
+            SchemaChanges, Sequences, Triggers,
         };
         let rng = SimRng::stream(seed, "scenario");
         let rtt_micros =
@@ -82,6 +84,9 @@ impl Scenario {
         let mut features: Vec<Feature> = all.into_iter().filter(|_| !rng.one_in(3)).collect();
         if matches!(concurrency, Concurrency::Serializable(_)) && rng.one_in(2) {
             features.push(Receipts);
+        }
+        if SimRng::stream(seed, "documents").one_in(2) {
+            features.push(Documents);
         }
         let focus =
             rng.choose(&[None, Some(ForeignKeys), Some(BulkWrites)]).filter(|focus| features.contains(focus));
