@@ -43,9 +43,17 @@ pub struct InsertBuffer {
     rows: u64,
     /// The bulk loader. Set if the table is private to this transaction.
     loader: Option<BulkLoader>,
+    /// See [`InsertBuffer::prefer_write_buffer`].
+    prefers_write_buffer: bool,
 }
 
 impl InsertBuffer {
+    /// Declares that the statement has too few rows for intents to pay off. They would add a log
+    /// sync and their resolution to the commit, and make all later writes intents too.
+    pub fn prefer_write_buffer(&mut self) {
+        self.prefers_write_buffer = true;
+    }
+
     /// Switches to bulk loading. The table must be private to this transaction.
     pub fn set_loader(&mut self, loader: BulkLoader) {
         self.loader = Some(loader);
@@ -107,7 +115,10 @@ impl InsertBuffer {
         }
         let should_buffer = match &self.loader {
             Some(loader) => loader.should_buffer(txn, self.entries.len()),
-            None => txn.should_buffer(self.entries.len(), self.entries.stored_bytes()),
+            None => {
+                self.prefers_write_buffer
+                    || txn.should_buffer(self.entries.len(), self.entries.stored_bytes())
+            }
         };
         let sorted = self.entries.sort();
         let violation = |entry: &BatchEntry| {

@@ -210,3 +210,21 @@ fn a_long_cascade_needs_no_requests_per_level() {
         });
     }
 }
+
+#[test]
+fn a_small_temporary_table_is_filled_without_intents() {
+    let cluster = Cluster::new(0, config());
+    cluster.run(async {
+        let nodes = start(&cluster, SCHEMA, &[]).await;
+        let (mut client, store) = (Client::new(&nodes.gateway, 2), nodes.leaseholder.db().store());
+        let applied = || store.applied(cairn_raft::store::FIRST_SHARD).unwrap().unwrap();
+        // The first one also allocates OIDs and row ids.
+        client.sql("CREATE TEMP TABLE first AS TABLE plain").await;
+        cluster.sleep_ms(100).await;
+        let before = applied();
+        client.sql("CREATE TEMP TABLE second AS TABLE plain; UPDATE second SET v = 1").await;
+        cluster.sleep_ms(100).await;
+        assert_eq!(applied() - before, 1);
+        assert_eq!(client.sql("SELECT sum(v) FROM second").await, ["200"]);
+    });
+}
