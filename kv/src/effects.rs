@@ -558,7 +558,7 @@ impl<'a> Applier<'a> {
             return Ok(false);
         }
         drop(between);
-        self.engine.load(Cf::Data, &mut |put| {
+        self.engine.load_new_rows(&mut |put| {
             intents.iter().try_for_each(|intent| {
                 stored.clear();
                 version::put(stored, commit_ts, intent.value.as_deref());

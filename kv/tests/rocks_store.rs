@@ -311,3 +311,49 @@ fn block_cache_shrinks_by_what_higher_layers_charge() {
     drop(charge);
     assert!(capacity() > 60 << 20);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn bulk_scans_keep_part_of_a_span_that_exceeds_the_cache() {
+    const PARTS: u32 = 100;
+    const PART_BYTES: usize = 200 << 10;
+    let dir = tempfile::tempdir().unwrap();
+    let options = RocksOptions { cache_bytes: 16 << 20, ..RocksOptions::default() };
+    let engine = RocksEngine::open(dir.path(), &options).unwrap();
+    let (mut batch, mut random) = (WriteBatch::default(), 1u64);
+    for key in (0..PARTS).flat_map(|part| (0..50u32).map(move |n| [part.to_be_bytes(), n.to_be_bytes()])) {
+        let next = |_| {
+            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (random >> 56) as u8
+        };
+        batch.put(Cf::Data, key.concat(), (0..PART_BYTES / 50).map(next).collect::<Vec<u8>>());
+    }
+    engine.write(&batch).unwrap();
+    engine.flush().unwrap();
+    assert!(engine.is_bulk_span(&[], &[]).unwrap());
+    assert!(!engine.is_bulk_span(&[], &10u32.to_be_bytes()).unwrap());
+
+    let bytes_read = || -> usize {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        counters.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
+    };
+    let scan = |is_bulk: bool| {
+        let before = bytes_read();
+        for part in 0..PARTS {
+            let (start, end) = (part.to_be_bytes(), (part + 1).to_be_bytes());
+            let iter =
+                if is_bulk { engine.bulk_iter(&start, &end) } else { engine.iter(Cf::Data, &start, &end) };
+            let mut iter = iter.unwrap();
+            iter.seek_to_first();
+            for _ in 0..50 {
+                assert!(iter.valid());
+                iter.next();
+            }
+            assert!(!iter.valid());
+        }
+        bytes_read() - before
+    };
+    let [.., bulk] = [true; 4].map(scan);
+    let [.., ordinary] = [false; 4].map(scan);
+    assert!(bulk < ordinary * 3 / 4, "repeated scans read {bulk} bytes in bulk, and else {ordinary}");
+}

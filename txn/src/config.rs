@@ -55,6 +55,9 @@ pub struct DbConfig {
     /// Number of rows that a scan fetches from a remote leaseholder first (default 64). The
     /// remainder is read from local replicas once they have caught up.
     pub remote_scan_rows: u32,
+    /// Number of read requests that a statement sends for one index and snapshot before it reads
+    /// that index from local replicas (default 16).
+    pub requests_before_local_reads: u32,
     /// Number of rows that a statement writes individually before it switches to bulk writes
     /// (default 1,000, at least 2). Tests lower it to reach those with small tables.
     pub bulk_threshold_rows: u64,
@@ -108,6 +111,7 @@ impl Default for DbConfig {
             history_pin_span: None,
             change_buffer_bytes: 64 << 20,
             remote_scan_rows: 64,
+            requests_before_local_reads: 16,
             bulk_threshold_rows: 1_000,
             locks_per_intent: 4,
             resolve_lag_micros: 0,

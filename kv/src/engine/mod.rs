@@ -241,10 +241,25 @@ pub trait Engine: Send + Sync {
         }
         Ok(())
     }
+    /// Loads the values of these keys of `data` into the row cache, if the engine has one. Returns
+    /// the number of values that were not cached and now may be.
+    fn warm(&self, _keys: &[Bytes]) -> Result<usize> {
+        Ok(0)
+    }
     /// Like [`Engine::get`], but reads only flushed state.
     fn get_flushed(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool>;
     /// Opens an iterator over `[lower, upper)`. An empty `upper` means unbounded.
     fn iter<'a>(&'a self, cf: Cf, lower: &[u8], upper: &[u8]) -> Result<Box<dyn EngineIter + Send + 'a>>;
+    /// Returns whether a scan of `[start, end)` in `data` would displace much of the block cache,
+    /// and should therefore use [`Engine::bulk_iter`].
+    fn is_bulk_span(&self, _start: &[u8], _end: &[u8]) -> Result<bool> {
+        Ok(false)
+    }
+    /// Like [`Engine::iter`] on `data`, but caches only some of the blocks that it reads once the
+    /// block cache is full. The caller should open a new iterator every few thousand entries.
+    fn bulk_iter<'a>(&'a self, lower: &[u8], upper: &[u8]) -> Result<Box<dyn EngineIter + Send + 'a>> {
+        self.iter(Cf::Data, lower, upper)
+    }
     /// Applies a batch atomically. It is not durable until the next flush.
     fn write(&self, batch: &WriteBatch) -> Result<()>;
     /// Flushes all column families atomically and waits until they are durable. May block for a
@@ -288,6 +303,11 @@ pub trait Engine: Send + Sync {
             Ok(())
         })?;
         self.write(&batch)
+    }
+    /// Like [`Engine::load`] into a span of `data` that holds no keys at all. The rows may also
+    /// enter the row cache, as they would in a write, for which `entries` is called again.
+    fn load_new_rows(&self, entries: &mut EntrySource<'_>) -> Result<()> {
+        self.load(Cf::Data, entries)
     }
     /// Performs the slow part of a bulk load ahead of time and stores the result under a unique
     /// name. May block for a long time.

@@ -99,6 +99,8 @@ type BoxedIter<'a> = Box<dyn EngineIter + Send + 'a>;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IteratorPurpose {
     Read,
+    /// A read that uses the block cache but adds nothing to it.
+    ReadWithoutCaching,
     /// A snapshot is read once, so it neither fills the block cache nor counts skipped entries.
     Snapshot,
 }
@@ -141,6 +143,8 @@ pub struct RocksEngine {
     next_sst_number: AtomicU64,
     /// See [`Engine::overwritten_entries_skipped`].
     overwritten_skipped: AtomicU64,
+    /// Number of calls of [`Engine::bulk_iter`].
+    bulk_iterators: AtomicU64,
     /// SST files that bulk loads have added since their last compaction.
     loaded: Mutex<BTreeMap<Cf, IngestedFiles>>,
     /// SST files of prepared bulk loads, by name.
@@ -330,6 +334,7 @@ impl RocksEngine {
             compactions_suspended: Mutex::new(suspended),
             next_sst_number: AtomicU64::new(0),
             overwritten_skipped: AtomicU64::new(0),
+            bulk_iterators: AtomicU64::new(0),
             loaded: Mutex::default(),
             prepared: Mutex::default(),
             small_ssts: SmallSstBatches::default(),
@@ -558,17 +563,20 @@ impl RocksEngine {
         Ok(Some(BulkLoadSst { cf, stage, first, last }))
     }
 
-    fn ingest_bulk_load(&self, BulkLoadSst { cf, stage, first, last }: BulkLoadSst) -> Result<()> {
+    fn ingest_bulk_load(&self, table: BulkLoadSst) -> Result<()> {
+        let ingest = || self.ingest_file(&table);
+        if table.cf == Cf::Data { self.rows.ingest(&table.first, &table.last, ingest) } else { ingest() }
+    }
+
+    /// Ingests a file without notifying the row cache.
+    fn ingest_file(&self, BulkLoadSst { cf, stage, first, last }: &BulkLoadSst) -> Result<()> {
         self.prepare_file_write()?;
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
-        let ingest = || {
-            self.db
-                .ingest_external_file_cf_opts(self.handle(cf), &options, vec![&stage.unfinished])
-                .map_err(|error| self.damage.observe(write_error("load", error)))
-        };
-        if cf == Cf::Data { self.rows.ingest(&first, &last, ingest) } else { ingest() }?;
-        self.loaded.lock().entry(cf).or_default().add(first, last);
+        self.db
+            .ingest_external_file_cf_opts(self.handle(*cf), &options, vec![&stage.unfinished])
+            .map_err(|error| self.damage.observe(write_error("load", error)))?;
+        self.loaded.lock().entry(*cf).or_default().add(first.clone(), last.clone());
         Ok(())
     }
 
@@ -607,25 +615,39 @@ impl RocksEngine {
         upper: &[u8],
         purpose: IteratorPurpose,
     ) -> BoxedIter<'a> {
-        let (family, is_read) = ((cf, self.handle(cf)), purpose == IteratorPurpose::Read);
+        let (family, fills_cache) = ((cf, self.handle(cf)), purpose == IteratorPurpose::Read);
         match self.iterator {
             #[cfg(batched_iterator)]
             IteratorKind::Batched => {
-                let skip_counter = is_read.then_some(&self.overwritten_skipped);
+                let skip_counter =
+                    (purpose != IteratorPurpose::Snapshot).then_some(&self.overwritten_skipped);
                 Box::new(BatchedIter::open(
                     &self.db,
                     family,
                     lower,
                     upper,
-                    is_read,
+                    fills_cache,
                     skip_counter,
                     &self.damage,
                 ))
             }
             IteratorKind::Public => {
-                Box::new(PublicIter::open(&self.db, family, lower, upper, is_read, &self.damage))
+                Box::new(PublicIter::open(&self.db, family, lower, upper, fills_cache, &self.damage))
             }
         }
+    }
+
+    /// Reads keys of `data` that the row cache lacks.
+    fn multi_get(&self, keys: &[Bytes], found: &mut ValueSink<'_>) -> Result<()> {
+        self.share_cache();
+        let values = self.db.batched_multi_get_cf_opt(self.handle(Cf::Data), keys, false, &self.read);
+        for (position, (key, value)) in keys.iter().zip(values).enumerate() {
+            let value = value.map_err(|error| read_error(Cf::Data, Some(key), error.as_ref()));
+            if let Some(value) = value.map_err(|error| self.damage.observe(error))? {
+                found(position, &value);
+            }
+        }
+        Ok(())
     }
 
     fn get_with(&self, cf: Cf, key: &[u8], options: &ReadOptions, out: &mut Vec<u8>) -> Result<bool> {
@@ -653,17 +675,11 @@ impl Engine for RocksEngine {
     }
 
     fn get_many(&self, keys: &[Bytes], found: &mut ValueSink<'_>) -> Result<()> {
-        self.rows.get_many(keys, found, |keys, found| {
-            self.share_cache();
-            let values = self.db.batched_multi_get_cf_opt(self.handle(Cf::Data), keys, false, &self.read);
-            for (position, (key, value)) in keys.iter().zip(values).enumerate() {
-                let value = value.map_err(|error| read_error(Cf::Data, Some(key), error.as_ref()));
-                if let Some(value) = value.map_err(|error| self.damage.observe(error))? {
-                    found(position, &value);
-                }
-            }
-            Ok(())
-        })
+        self.rows.get_many(keys, found, |keys, found| self.multi_get(keys, found))
+    }
+
+    fn warm(&self, keys: &[Bytes]) -> Result<usize> {
+        self.rows.warm(keys, |keys, found| self.multi_get(keys, found))
     }
 
     fn get_flushed(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
@@ -672,6 +688,27 @@ impl Engine for RocksEngine {
 
     fn iter<'a>(&'a self, cf: Cf, lower: &[u8], upper: &[u8]) -> Result<Box<dyn EngineIter + Send + 'a>> {
         Ok(self.open_iter(cf, lower, upper, IteratorPurpose::Read))
+    }
+
+    /// Uses PostgreSQL's limit for ring buffers, a quarter of the cache, but on compressed sizes.
+    fn is_bulk_span(&self, start: &[u8], end: &[u8]) -> Result<bool> {
+        Ok(self.approximate_size(Cf::Data, start, end)? > self.cache_bytes as u64 / 4)
+    }
+
+    /// If repeated scans read slightly more than the cache holds, each new block evicts one that is
+    /// needed soon, and nearly all reads miss. Caching a quarter of the missed blocks keeps most of
+    /// the others, and still replaces those that nobody reads (bimodal insertion; Qureshi et al.,
+    /// "Adaptive Insertion Policies for High Performance Caching", ISCA 2007).
+    fn bulk_iter<'a>(&'a self, lower: &[u8], upper: &[u8]) -> Result<Box<dyn EngineIter + Send + 'a>> {
+        self.share_cache();
+        let capacity = self.cache_bytes - self.lent_bytes.load(Ordering::Relaxed);
+        let has_room = self.cache.get_usage() < capacity - capacity / 16;
+        // Fibonacci hashing has no short period, so repeated scans choose different parts.
+        let number = self.bulk_iterators.fetch_add(1, Ordering::Relaxed);
+        let is_chosen = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) < u64::MAX / 4;
+        let purpose =
+            if has_room || is_chosen { IteratorPurpose::Read } else { IteratorPurpose::ReadWithoutCaching };
+        Ok(self.open_iter(Cf::Data, lower, upper, purpose))
     }
 
     fn write(&self, batch: &WriteBatch) -> Result<()> {
@@ -815,6 +852,13 @@ impl Engine for RocksEngine {
 
     fn load(&self, cf: Cf, entries: &mut EntrySource<'_>) -> Result<()> {
         self.write_bulk_load(cf, entries)?.map_or(Ok(()), |table| self.ingest_bulk_load(table))
+    }
+
+    fn load_new_rows(&self, entries: &mut EntrySource<'_>) -> Result<()> {
+        let Some(table) = self.write_bulk_load(Cf::Data, entries)? else { return Ok(()) };
+        self.rows.ingest_new(entries, |_| self.ingest_file(&table))?;
+        self.share_cache();
+        Ok(())
     }
 
     fn prepare_load(&self, name: &[u8], cf: Cf, entries: &mut EntrySource<'_>) -> Result<()> {

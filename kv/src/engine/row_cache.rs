@@ -17,6 +17,7 @@
 //! - A read adds what it found, stamped with the last write that had finished before it began. It
 //!   adds nothing if a later write has touched the key's stripe.
 //! - A range deletion or an ingestion voids the entries with lower stamps, by key prefix.
+//! - An ingestion of keys that were absent has no entries to void. It adds its rows like a read.
 
 use std::hint::black_box;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -28,7 +29,7 @@ use quick_cache::unsync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use smallvec::SmallVec;
 
-use super::{Cf, ValueSink, WriteBatch, WriteOp};
+use super::{Cf, EntrySource, ValueSink, WriteBatch, WriteOp};
 use crate::Result;
 use crate::mvcc::block::COMMON_PREFIX_LEN;
 use crate::version::HEADER_LEN;
@@ -69,6 +70,7 @@ pub struct RowCache {
     /// The number of ingestions in progress. No entry is used meanwhile.
     ingestions: AtomicUsize,
     bytes: AtomicUsize,
+    capacity: usize,
 }
 
 struct Stripe {
@@ -112,6 +114,7 @@ impl RowCache {
             min_stamps: (0..PREFIX_CLASSES).map(|_| AtomicU64::new(0)).collect(),
             ingestions: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
+            capacity,
         }
     }
 
@@ -173,6 +176,22 @@ impl RowCache {
             self.admit(&keys[position], value, finished);
             found(missing[position], value);
         })
+    }
+
+    /// Like [`super::Engine::warm`]. `read` is as for [`RowCache::get_many`].
+    pub fn warm(
+        &self,
+        keys: &[Bytes],
+        read: impl FnOnce(&[Bytes], &mut ValueSink<'_>) -> Result<()>,
+    ) -> Result<usize> {
+        let mut added = 0;
+        self.get_many(keys, &mut |_, _| {}, |keys, found| {
+            read(keys, &mut |position, value| {
+                added += usize::from(is_cacheable(value));
+                found(position, value);
+            })
+        })?;
+        Ok(added)
     }
 
     /// Passes the position and cached value of each of up to [`GROUP_KEYS`] keys to `visit`.
@@ -265,6 +284,28 @@ impl RowCache {
         self.finished.store(number, Ordering::SeqCst);
         self.ingestions.fetch_sub(1, Ordering::SeqCst);
         outcome
+    }
+
+    /// Calls `ingest`, which must add `entries` to `data`, where none of their keys exists. Caches
+    /// them only while the cache is less than half full, so that a large load displaces no rows and
+    /// takes little from the block cache.
+    pub fn ingest_new(
+        &self,
+        entries: &mut EntrySource<'_>,
+        ingest: impl FnOnce(&mut EntrySource<'_>) -> Result<()>,
+    ) -> Result<()> {
+        let finished = self.finished.load(Ordering::SeqCst);
+        ingest(entries)?;
+        let has_room = || self.bytes() < self.capacity / 2;
+        if !has_room() {
+            return Ok(());
+        }
+        entries(&mut |key, value| {
+            if has_room() {
+                self.admit(key, value, finished);
+            }
+            Ok(())
+        })
     }
 
     /// Voids the entries from `first` to `last` whose stamps are below `number`, and some others.
@@ -390,6 +431,34 @@ mod tests {
         }
         cache.ingest(b"tab/1", b"tab/1z", || Ok(())).unwrap();
         assert_eq!([is_cached(&cache, "tab/1a"), is_cached(&cache, "tab/2a")], [false, true]);
+    }
+
+    #[test]
+    fn new_rows_fill_half_of_the_cache_and_void_nothing() {
+        let cache = RowCache::new(1 << 20);
+        let key = |number: u32| format!("table {number:05}");
+        cache.write(&put("table", 1), || Ok(())).unwrap();
+        let entries: &mut EntrySource<'_> =
+            &mut |put| (0..10_000).try_for_each(|number| put(key(number).as_bytes(), &value(1)));
+        cache.ingest_new(entries, |_| Err(Error::Io("the disk is full".into()))).unwrap_err();
+        assert!(!is_cached(&cache, &key(0)));
+        cache.ingest_new(entries, |_| Ok(())).unwrap();
+        let cached = ["table", &key(0), &key(1_000), &key(2_000)].map(|key| is_cached(&cache, key));
+        assert_eq!(cached, [true, true, true, false]);
+    }
+
+    #[test]
+    fn warming_counts_the_rows_that_it_adds() {
+        let (cache, engine) = (RowCache::new(1 << 20), MemEngine::default());
+        // The value of "index" has no payload.
+        for batch in [put("cached", 1), put("new", 1), put("index", 0)] {
+            engine.write(&batch).unwrap();
+        }
+        get(&cache, &engine, b"cached");
+        let keys = ["cached", "new", "index", "absent"].map(Bytes::from);
+        let warm = || cache.warm(&keys, |keys, found| engine.get_many(keys, found)).unwrap();
+        assert_eq!([warm(), warm()], [1, 0]);
+        assert!(is_cached(&cache, "new"));
     }
 
     #[test]

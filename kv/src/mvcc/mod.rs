@@ -29,7 +29,7 @@ mod tombstone_cache;
 mod versions;
 
 pub use batch::GetResults;
-pub use scan::{RowVisitor, Scanner};
+pub use scan::{RowVisitor, ScanMode, Scanner};
 pub use tombstone_cache::{TombstoneCache, TombstoneRun};
 pub use versions::{Version, versions};
 

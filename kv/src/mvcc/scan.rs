@@ -11,6 +11,21 @@ pub type RowVisitor<'a> = dyn FnMut(&[u8], &[u8], Timestamp) -> bool + 'a;
 /// The number of entries to step over before seeking. A seek costs about as much.
 const MAX_STEPS_BEFORE_SEEK: usize = 6;
 
+/// How a [`Scanner`] reads its span.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScanMode {
+    Forward,
+    Reverse,
+    /// Forward, over one part of a span for which [`Engine::is_bulk_span`] holds.
+    Bulk,
+}
+
+impl ScanMode {
+    pub fn from_reverse(reverse: bool) -> ScanMode {
+        if reverse { ScanMode::Reverse } else { ScanMode::Forward }
+    }
+}
+
 /// Scans the committed versions in `[start, end)` that are visible at `ts`.
 ///
 /// This is a plain scan of `data` as long as no key has a version above `ts`. `history` is opened
@@ -62,7 +77,22 @@ impl<'a> Scanner<'a> {
         ts: Timestamp,
         reverse: bool,
     ) -> Result<Scanner<'a>> {
-        let mut data = engine.iter(Cf::Data, start, end)?;
+        Scanner::with_mode(engine, start, end, ts, ScanMode::from_reverse(reverse))
+    }
+
+    /// Like [`Scanner::new`], for any mode.
+    pub fn with_mode(
+        engine: &'a dyn Engine,
+        start: &[u8],
+        end: &[u8],
+        ts: Timestamp,
+        mode: ScanMode,
+    ) -> Result<Scanner<'a>> {
+        let reverse = mode == ScanMode::Reverse;
+        let mut data = match mode {
+            ScanMode::Bulk => engine.bulk_iter(start, end)?,
+            ScanMode::Forward | ScanMode::Reverse => engine.iter(Cf::Data, start, end)?,
+        };
         if reverse {
             data.seek_to_last();
         } else {

@@ -41,6 +41,20 @@ impl TracedEngine {
         Ok(self.runtime.operation())
     }
 
+    /// Counts and traces a bulk load. Returns the result of [`TracedEngine::operation`].
+    fn trace_load(&self, cf: Cf, entries: &mut EntrySource<'_>) -> Result<bool> {
+        let powered = self.operation()?;
+        let mut digest = Digest::default();
+        entries(&mut |key, value| {
+            digest.bytes(key);
+            digest.bytes(value);
+            Ok(())
+        })?;
+        let (a, b) = digest.value();
+        self.trace.event("engine", &[8, cf as u64, a, b], || format!("load {}", cf.name()));
+        Ok(powered)
+    }
+
     fn trace_read(&self, what: &'static str, cf: Cf, key: &[u8], found: bool, out: &[u8]) {
         let value = if found { hash_bytes(out) } else { 0 };
         self.trace.event("engine", &[cf as u64, hash_bytes(key), u64::from(found), value], || {
@@ -69,6 +83,13 @@ impl Engine for TracedEngine {
             }
         }
         Ok(())
+    }
+
+    fn warm(&self, keys: &[bytes::Bytes]) -> Result<usize> {
+        // A run must not depend on which keys are cached, so every row counts as new.
+        let mut count = 0;
+        self.rows.get_many(keys, &mut |_, _| count += 1, |keys, found| self.inner.get_many(keys, found))?;
+        Ok(count)
     }
 
     fn get_flushed(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
@@ -153,16 +174,17 @@ impl Engine for TracedEngine {
     }
 
     fn load(&self, cf: Cf, entries: &mut EntrySource<'_>) -> Result<()> {
-        let powered = self.operation()?;
-        let mut digest = Digest::default();
-        entries(&mut |key, value| {
-            digest.bytes(key);
-            digest.bytes(value);
-            Ok(())
-        })?;
-        let (a, b) = digest.value();
-        self.trace.event("engine", &[8, cf as u64, a, b], || format!("load {}", cf.name()));
+        let powered = self.trace_load(cf, entries)?;
         if powered { self.rows.ingest(&[], &[], || self.inner.load(cf, entries)) } else { Ok(()) }
+    }
+
+    fn load_new_rows(&self, entries: &mut EntrySource<'_>) -> Result<()> {
+        let powered = self.trace_load(Cf::Data, entries)?;
+        if powered {
+            self.rows.ingest_new(entries, |entries| self.inner.load_new_rows(entries))
+        } else {
+            Ok(())
+        }
     }
 
     fn should_bulk_load(&self, entries: usize, bytes: usize) -> bool {

@@ -20,7 +20,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_kv::mvcc::{self, Scanner};
+use cairn_kv::mvcc::{self, GetResults, ScanMode, Scanner};
+use cairn_kv::version::in_span;
 use cairn_raft::{ClosedTimestamp, Ranges, ShardId, Store};
 
 use crate::TxnError;
@@ -31,6 +32,10 @@ use crate::rpc::{
     AppliedEntry, GetRequest, GetResponse, GetResult, RequestBody, ResponseBody, ScanRequest, ScanResponse,
     Span,
 };
+use crate::state::key_hash::SlotVersion;
+
+/// The number of keys that [`LocalScan::read_points`] looks up together.
+const GROUP_KEYS: usize = 16;
 
 /// Serves a historical read from local replicas. Returns `None` if that is not possible, in
 /// particular if the read meets an intent, which may be committed but unresolved.
@@ -135,8 +140,8 @@ fn read_chunk(
 fn scan(store: &Store, chunk: &ScanRequest, read_ts: Timestamp) -> Result<ScanResponse, TxnError> {
     let mut builder = RowCollector::new(chunk.max_rows);
     let mut row = |key: &[u8], value: &[u8]| builder.push(key, value);
-    let resume =
-        scan_versions(store, (&chunk.span.start, &chunk.span.end), chunk.reverse, read_ts, &mut row)?;
+    let mode = ScanMode::from_reverse(chunk.reverse);
+    let resume = scan_versions(store, (&chunk.span.start, &chunk.span.end), mode, read_ts, &mut row)?;
     let applied = Vec::new();
     Ok(ScanResponse { rows: builder.rows, resume, read_ts: read_ts.0, applied })
 }
@@ -145,18 +150,19 @@ fn scan(store: &Store, chunk: &ScanRequest, read_ts: Timestamp) -> Result<ScanRe
 fn scan_versions(
     store: &Store,
     (start, end): (&Bytes, &Bytes),
-    reverse: bool,
+    mode: ScanMode,
     read_ts: Timestamp,
     row: &mut RowCallback<'_>,
 ) -> Result<Option<Bytes>, TxnError> {
-    let mut scanner = Scanner::new(&**store.engine(), start, end, read_ts, reverse)?;
-    let nothing = std::iter::empty();
+    let mut scanner = Scanner::with_mode(&**store.engine(), start, end, read_ts, mode)?;
+    let (reverse, nothing) = (mode == ScanMode::Reverse, std::iter::empty());
     let read =
         merge((start, end), reverse, nothing, row, |visit| scanner.for_each(visit).map_err(TxnError::from))?;
     Ok(read.resume)
 }
 
-/// The state needed to continue a scan on local replicas.
+/// The state needed to read an admitted span from local replicas.
+#[derive(Clone)]
 pub struct LocalScan {
     span: Span,
     read_ts: u64,
@@ -216,6 +222,44 @@ impl LocalScan {
         Ok(true)
     }
 
+    /// Like [`LocalScan::is_caught_up`], but remembers a success, which saves a read of the engine.
+    pub fn note_progress(&mut self, store: &Store) -> Result<bool, TxnError> {
+        let is_caught_up = self.is_caught_up(store)?;
+        if is_caught_up {
+            self.required_indexes.clear();
+        }
+        Ok(is_caught_up)
+    }
+
+    /// Reads the leading `keys` that lie in the span, up to the size of a response. Returns `None`
+    /// in the same cases as [`LocalScan::read`].
+    pub fn read_points(&self, store: &Store, keys: &[Bytes]) -> Result<Option<Vec<GetResult>>, TxnError> {
+        let count = keys.iter().take_while(|key| in_span(key, &self.span.start, &self.span.end)).count();
+        if count == 0 || !self.is_caught_up(store)? {
+            return Ok(None);
+        }
+        let (mut points, mut versions, mut bytes) = (Vec::with_capacity(count), GetResults::default(), 0);
+        while points.len() < count && bytes < MAX_RESPONSE_BYTES {
+            let keys = &keys[points.len()..count.min(points.len() + GROUP_KEYS)];
+            match versions.read(&**store.engine(), keys, self.read_ts()) {
+                Err(_) if !self.is_unchanged(store) => return Ok(None),
+                read => read?,
+            }
+            bytes += versions.bytes();
+            points.extend((0..keys.len()).map(|position| {
+                let (found, value) = versions.get(position);
+                GetResult {
+                    value: value.map(Bytes::copy_from_slice),
+                    // Only the leaseholder has slots, so a refresh must look at the key itself.
+                    slot_version: SlotVersion::UNKNOWN.0,
+                    is_own: false,
+                    commit_ts: if found.exists { found.ts.0 } else { 0 },
+                }
+            }));
+        }
+        Ok(Some(points))
+    }
+
     /// Reads one chunk of the scan. Returns `None` if the replicas have not caught up, or if the
     /// read failed because they changed.
     pub fn read(&self, store: &Store, chunk: &ScanRequest) -> Result<Option<ScanResponse>, TxnError> {
@@ -234,8 +278,9 @@ impl LocalScan {
         &self,
         store: &Store,
         span: (&Bytes, &Bytes),
+        mode: ScanMode,
         row: &mut RowCallback<'_>,
     ) -> Result<Option<Bytes>, TxnError> {
-        scan_versions(store, span, false, self.read_ts(), row)
+        scan_versions(store, span, mode, self.read_ts(), row)
     }
 }

@@ -32,7 +32,7 @@ use crate::leaseholder::lease::handover::{MAX_HANDOVER_BYTES, truncate};
 use crate::leaseholder::snapshot_registry::{SnapshotPin, SnapshotRegistry};
 use crate::rpc::inline_tasks::InlineSpawner;
 use crate::rpc::{
-    CallError, CancelRequest, EmptyRequest, EndRequest, GatewayId, HandedTxn, HeartbeatRequest,
+    CallError, CancelRequest, EmptyRequest, EndRequest, GatewayId, GetResult, HandedTxn, HeartbeatRequest,
     ListOpenTxnsRequest, LoadRequest, MAX_MESSAGE_BYTES, NodeId, NotLeaseholder, ObjectLocks,
     OpenTxnsResponse, Origin, QueryCommitRequest, Request, RequestBody, Response, ResponseBody, RpcClient,
     ScanRequest, ScanResponse, Span, TxnKey, TxnRef, WIRE_VERSION, WireCatalogVersion, WireTxnIdentity,
@@ -522,6 +522,20 @@ impl LeaseholderClient {
         }
         let Some(local_scan) = local_scan else { return Ok(None) };
         let found = local_scan.read(&self.store, chunk)?.filter(|_| self.is_local_scan_valid(local_scan));
+        if found.is_some() {
+            self.follower_reads.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(found)
+    }
+
+    /// Reads a prefix of `keys` from local replicas. Returns `None` if that is not possible.
+    pub fn read_local_points(
+        &self,
+        local_scan: &LocalScan,
+        keys: &[Bytes],
+    ) -> Result<Option<Vec<GetResult>>, TxnError> {
+        let found =
+            local_scan.read_points(&self.store, keys)?.filter(|_| self.is_local_scan_valid(local_scan));
         if found.is_some() {
             self.follower_reads.fetch_add(1, Ordering::Relaxed);
         }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::engine::{Cf, Engine};
+use cairn_kv::mvcc::ScanMode;
 use cairn_kv::version::in_span;
 
 use super::participant::{Participant, TxnParts};
@@ -28,6 +29,7 @@ use crate::{CancelToken, Scan, Txn, TxnError};
 pub struct SpanReader {
     source: ReadSource,
     read_ts: Timestamp,
+    mode: ScanMode,
     /// Protects the snapshot even if the transaction's own moves. `None` only during drop.
     pin: Option<SnapshotPin>,
     cancel: CancelToken,
@@ -81,9 +83,11 @@ impl Txn {
         if self.tracks_reads() {
             self.participants[handle].reads.add_span(&scan.start, &scan.end);
         }
+        let is_bulk = source.engine().is_bulk_span(&scan.start, &scan.end)?;
+        let mode = if is_bulk { ScanMode::Bulk } else { ScanMode::Forward };
         let pin = source.snapshot_registry().pin_at(read_ts);
         let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?;
-        Ok(Some(SpanReader { source, read_ts, pin: Some(pin), cancel: self.options.cancel.clone() }))
+        Ok(Some(SpanReader { source, read_ts, mode, pin: Some(pin), cancel: self.options.cancel.clone() }))
     }
 
     /// Chooses where a [`SpanReader`] can read `scan`, acquiring the snapshot if necessary.
@@ -146,10 +150,11 @@ impl SpanReader {
         let leaseholder = match &self.source {
             ReadSource::Leaseholder(leaseholder) => leaseholder,
             ReadSource::LocalReplicas(client, local_scan) => {
-                return local_scan.scan(&client.store, (start, end), row);
+                return local_scan.scan(&client.store, (start, end), self.mode, row);
             }
         };
-        let chunk = leaseholder.scan_chunk((start, end), false, self.read_ts, None, std::iter::empty(), row);
+        let chunk =
+            leaseholder.scan_chunk((start, end), self.mode, self.read_ts, None, std::iter::empty(), row);
         chunk.map(|ScanChunk { resume, .. }| resume)
     }
 

@@ -187,7 +187,8 @@ impl Leaseholder {
                 has_room = rows.push(key, value);
                 has_room
             };
-            next = self.scan_chunk((&from, end), false, now, None, std::iter::empty(), &mut add)?.resume;
+            let mode = mvcc::ScanMode::Forward;
+            next = self.scan_chunk((&from, end), mode, now, None, std::iter::empty(), &mut add)?.resume;
         }
         let since = now.sub_micros(QUIET_PERIOD.as_micros() as u64);
         if !has_room || mvcc::changed_in(self.engine(), start, end, since, now)?.is_some() {

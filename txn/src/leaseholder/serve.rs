@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
+use cairn_kv::mvcc::ScanMode;
 use cairn_kv::{Timestamp, local_keys};
 use cairn_raft::{FaultPoint, injected, unless_injected};
 use prost::Message;
@@ -18,6 +19,7 @@ use prost::Message;
 use super::catalog_version::CatalogVersion;
 use super::commands::lock::{SkipLockedParams, WaitPolicy};
 use super::commands::read::IntentView;
+use super::commands::read_batch::PointBatch;
 use super::commands::skip_locked_scan::SkippedCommits;
 use super::commands::write_blocks::WriteBlocksArgs;
 use super::commands::write_intents::WriteIntentsArgs;
@@ -51,6 +53,11 @@ pub const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Bytes counted per row or point in addition to its key and value.
 pub const ROW_OVERHEAD: usize = 16;
+
+/// The keys of a request are looked up this many at a time, while their rows average at most
+/// [`MAX_BATCHED_ROW_BYTES`].
+const BATCH_KEYS: usize = 32;
+const MAX_BATCHED_ROW_BYTES: usize = 4 << 10;
 
 /// Maximum duration of a remote long poll on the subscribed span.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -453,13 +460,31 @@ impl Leaseholder {
         let own = OwnWrites { holder: holder.as_ref(), ..OwnWrites::default() };
         let read_ts = self.read_ts_or_now(points.read_ts).await?;
         let (mut found, mut bytes, mut value) = (Vec::with_capacity(points.keys.len()), 0, Vec::new());
-        for key in &points.keys {
+        let may_batch = intents.is_none() && !points.is_skip_locked_scan;
+        // `batched` has the positions of the keys in `batch`.
+        let (mut batch, mut batched) = (PointBatch::default(), 0..0);
+        for (position, key) in points.keys.iter().enumerate() {
+            // A batch of large values might be far more than fits in the response.
+            let is_small = position > 0 && bytes <= position * MAX_BATCHED_ROW_BYTES;
+            if may_batch && is_small && position >= batched.end {
+                let keys = &points.keys[position..points.keys.len().min(position + BATCH_KEYS)];
+                batched = position..position + self.read_points(keys, read_ts, own, &mut batch)?;
+            }
             let written = intents.map(|intents| self.visible_intent(intents, key)).transpose()?.flatten();
             let hash = KeyHash::of(key);
             let point = if let Some(written) = written {
                 GetResult { value: written.value().cloned(), is_own: true, ..GetResult::default() }
             } else if points.is_skip_locked_scan && self.is_skipped(key, hash, read_ts) {
                 GetResult::default()
+            } else if batched.contains(&position) {
+                let offset = position - batched.start;
+                let (_, slot_version, value) = batch.get(offset);
+                GetResult {
+                    value: value.map(Bytes::copy_from_slice),
+                    slot_version: slot_version.0,
+                    is_own: false,
+                    commit_ts: batch.commit_ts(offset).0,
+                }
             } else {
                 let read = self.read_point(key, hash, read_ts, own, cancel, &mut value).await?;
                 let value = read.exists.then(|| Bytes::copy_from_slice(&value));
@@ -509,7 +534,8 @@ impl Leaseholder {
         let mut collector = RowCollector::new(max_rows);
         let mut row = |key: &[u8], value: &[u8]| skipped.contains(key) || collector.push(key, value);
         let nothing = std::iter::empty();
-        let read = self.scan_chunk((&span.start, &span.end), reverse, read_ts, intents, nothing, &mut row)?;
+        let mode = ScanMode::from_reverse(reverse);
+        let read = self.scan_chunk((&span.start, &span.end), mode, read_ts, intents, nothing, &mut row)?;
         let has_more = may_scan_locally && read.resume.is_some();
         let applied = if has_more { self.required_indexes(&span, read_ts)? } else { Vec::new() };
         self.confirm_read(read_ts, cancel).await?;

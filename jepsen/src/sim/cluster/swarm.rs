@@ -78,6 +78,7 @@ pub(super) fn draw_limits(seed: u64, store: &mut StoreConfig, db: &mut DbConfig)
             (16 << 10, 32 << 10, 4 << 10);
         store.flush_keys = 50;
     }
+    db.requests_before_local_reads = *rng.choose(&[0, 1, usual.requests_before_local_reads]);
 }
 
 /// Returns the rates from which a seed chooses one for this kind of event.

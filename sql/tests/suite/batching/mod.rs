@@ -3,6 +3,7 @@
 //! single node.
 
 mod autocommit_insert;
+mod local_reads;
 mod locks;
 mod request_counts;
 mod single_shard;

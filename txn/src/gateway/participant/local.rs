@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
-use cairn_kv::mvcc::SeqNum;
 use cairn_kv::mvcc::block::Row as BlockRow;
+use cairn_kv::mvcc::{ScanMode, SeqNum};
 use cairn_kv::{Timestamp, boxed};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -202,9 +202,9 @@ impl LocalParticipant {
         let (span, own) = ((&scan.start, &scan.end), self.own_intents(ctx, ctx.seq));
         let buffered = buffer.range(&scan.start, &scan.end, ctx.seq);
         if scan.reverse {
-            self.leaseholder.scan_chunk(span, true, read_ts, own, buffered.rev(), row)
+            self.leaseholder.scan_chunk(span, ScanMode::Reverse, read_ts, own, buffered.rev(), row)
         } else {
-            self.leaseholder.scan_chunk(span, false, read_ts, own, buffered, row)
+            self.leaseholder.scan_chunk(span, ScanMode::Forward, read_ts, own, buffered, row)
         }
     }
 

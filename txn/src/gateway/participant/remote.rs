@@ -7,6 +7,7 @@
 //! locked for reading.
 
 mod batch;
+mod local_reads;
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -384,6 +385,9 @@ impl RemoteParticipant {
         keys: Vec<Bytes>,
         at: Timestamp,
     ) -> Result<(Timestamp, Vec<GetResult>), TxnError> {
+        if let Some(found) = self.read_points_locally(ctx, &keys, at).await? {
+            return Ok((at, found));
+        }
         let (own, is_skip_locked_scan) = (self.own_view(ctx, ctx.seq), ctx.is_skip_locked_scan);
         let points = GetRequest { keys, read_ts: at.0, own, is_skip_locked_scan };
         let response = self.send_idempotent(ctx, RequestBody::Get(points), at.is_zero()).await?;
@@ -478,11 +482,8 @@ impl RemoteParticipant {
         let span = Span { start: scan.start.clone(), end: scan.end.clone() };
         let own = self.own_view(ctx, ctx.seq);
         let (reverse, read_ts, is_skip_locked_scan) = (scan.reverse, at.0, ctx.is_skip_locked_scan);
-        let may_scan_locally = own.is_none()
-            && ctx.options.as_of.is_none()
-            // A skipped commit may not have been applied on any replica yet.
-            && !is_skip_locked_scan;
-        let mut chunk = ScanRequest {
+        let may_scan_locally = self.may_read_replicas(ctx);
+        let chunk = ScanRequest {
             span,
             reverse,
             read_ts,
@@ -492,7 +493,11 @@ impl RemoteParticipant {
             is_skip_locked_scan,
         };
         let mut local_scan = self.local_scan.take().filter(|_| may_scan_locally);
-        let found = self.client().read_local_chunk(&mut local_scan, &chunk)?;
+        let mut found = self.client().read_local_chunk(&mut local_scan, &chunk)?;
+        if local_scan.is_none() {
+            local_scan = self.admitted_index(ctx, &scan.start, at).await?;
+            found = self.client().read_local_chunk(&mut local_scan, &chunk)?;
+        }
         let ScanResponse { rows, resume, read_ts, .. } = match found {
             Some(rows) => rows,
             None => {
@@ -501,19 +506,8 @@ impl RemoteParticipant {
                 } else {
                     None
                 };
-                chunk.may_scan_locally = candidate.is_some();
-                let response = self.send_idempotent(ctx, RequestBody::Scan(chunk), at.is_zero()).await?;
-                check_snapshot(ctx, at, &response)?;
-                let ResponseBody::Scan(mut rows) = response.body else { return Err(malformed()) };
-                let required = std::mem::take(&mut rows.applied);
-                if let Some(candidate) = candidate.filter(|_| !required.is_empty()) {
-                    let required = if injected!(ctx.db.config.faults, read_lagging_replica) {
-                        Vec::new()
-                    } else {
-                        required
-                    };
-                    local_scan = Some(candidate.admitted(rows.read_ts, required));
-                }
+                let (rows, admitted) = self.send_scan(ctx, chunk, candidate).await?;
+                local_scan = admitted.or(local_scan);
                 rows
             }
         };
@@ -527,6 +521,34 @@ impl RemoteParticipant {
             rows: rows.into(),
             resume,
         })
+    }
+
+    /// Returns whether local replicas have all that a read sees, once it has been admitted.
+    fn may_read_replicas(&self, ctx: &RequestContext<'_>) -> bool {
+        (ctx.intents.is_none() || !self.has_intents())
+            && ctx.options.as_of.is_none()
+            // A skipped commit may not have been applied on any replica yet.
+            && !ctx.is_skip_locked_scan
+    }
+
+    /// Requests a chunk. Also returns `candidate` if it may serve the rest of the span.
+    async fn send_scan(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        chunk: ScanRequest,
+        candidate: Option<LocalScan>,
+    ) -> Result<(ScanResponse, Option<LocalScan>), TxnError> {
+        let at = Timestamp(chunk.read_ts);
+        let chunk = ScanRequest { may_scan_locally: candidate.is_some(), ..chunk };
+        let response = self.send_idempotent(ctx, RequestBody::Scan(chunk), at.is_zero()).await?;
+        check_snapshot(ctx, at, &response)?;
+        let ResponseBody::Scan(mut rows) = response.body else { return Err(malformed()) };
+        let required = std::mem::take(&mut rows.applied);
+        let candidate = candidate.filter(|_| !required.is_empty());
+        let required =
+            if injected!(ctx.db.config.faults, read_lagging_replica) { Vec::new() } else { required };
+        let admitted = candidate.map(|candidate| candidate.admitted(rows.read_ts, required));
+        Ok((rows, admitted))
     }
 
     /// Sends a fragment whose request also acquires the snapshot.

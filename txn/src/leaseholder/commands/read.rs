@@ -12,7 +12,9 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::mvcc::block::{self, Block, Rows};
-use cairn_kv::mvcc::{self, LockValue, RowVisitor, Scanner, SeqNum, Strength, TombstoneCache, TxnId};
+use cairn_kv::mvcc::{
+    self, LockValue, RowVisitor, ScanMode, Scanner, SeqNum, Strength, TombstoneCache, TxnId,
+};
 use cairn_kv::version::{in_span, physical_end};
 use cairn_raft::{injected, unless_injected};
 
@@ -334,12 +336,13 @@ impl Leaseholder {
     pub fn scan_chunk<'a>(
         self: &Arc<Leaseholder>,
         (start, end): (&Bytes, &Bytes),
-        reverse: bool,
+        mode: ScanMode,
         read_ts: Timestamp,
         own: Option<IntentView<'_>>,
         buffered: impl Iterator<Item = (&'a Bytes, &'a BufferedValue)>,
         row: &mut RowCallback<'_>,
     ) -> Result<ScanChunk, TxnError> {
+        let reverse = mode == ScanMode::Reverse;
         let mut unresolved = self.intent_holders.committed(start, end, read_ts);
         if injected!(self.faults, ignore_unresolved_intents) {
             unresolved.clear();
@@ -354,7 +357,7 @@ impl Leaseholder {
         if views.is_empty() {
             return self.merge_chunk(
                 (start, end),
-                reverse,
+                mode,
                 read_ts,
                 tombstone_spans,
                 buffered.map(overlay_write),
@@ -375,9 +378,9 @@ impl Leaseholder {
         }
         intents.sort();
         let chunk = if reverse {
-            self.merge_chunk((start, end), true, read_ts, tombstone_spans, intents.iter().rev(), row)?
+            self.merge_chunk((start, end), mode, read_ts, tombstone_spans, intents.iter().rev(), row)?
         } else {
-            self.merge_chunk((start, end), false, read_ts, tombstone_spans, intents.iter(), row)?
+            self.merge_chunk((start, end), mode, read_ts, tombstone_spans, intents.iter(), row)?
         };
         Ok(ScanChunk { rows: chunk.rows, resume: chunk.resume.or(upto) })
     }
@@ -387,17 +390,18 @@ impl Leaseholder {
     fn merge_chunk<'a>(
         self: &Arc<Leaseholder>,
         (start, end): (&Bytes, &Bytes),
-        reverse: bool,
+        mode: ScanMode,
         read_ts: Timestamp,
         tombstone_spans: Option<&TombstoneCache>,
         own: impl Iterator<Item = OverlayWrite<'a>>,
         row: &mut RowCallback<'_>,
     ) -> Result<ScanChunk, TxnError> {
+        let reverse = mode == ScanMode::Reverse;
         let behind = tombstone_spans
             .filter(|_| !reverse)
             .and_then(|tombstone_spans| tombstone_spans.skip_ahead(start, read_ts));
         let first = behind.as_deref().filter(|first| in_span(first, start, end)).unwrap_or(start);
-        let mut scanner = Scanner::new(self.engine(), first, end, read_ts, reverse)?;
+        let mut scanner = Scanner::with_mode(self.engine(), first, end, read_ts, mode)?;
         self.check_not_collected(read_ts)?;
         if let Some(tombstone_spans) = tombstone_spans {
             scanner.use_tombstone_cache(tombstone_spans);
@@ -537,7 +541,11 @@ pub fn merge<'a>(
         keep_going
     };
     let comes_before = |a: &[u8], b: &[u8]| if reverse { a > b } else { a < b };
+    let has_own = own.peek().is_some();
     let ended = committed(&mut |key, value, _| {
+        if !has_own {
+            return emit(key, value);
+        }
         while let Some((own_key, written)) = own.next_if(|(own_key, _)| comes_before(own_key, key)) {
             if let Some(own_value) = written
                 && !emit(own_key, own_value)

@@ -48,6 +48,12 @@ impl PointBatch {
         (hash, if found.newer { slot_version.before_last_write() } else { slot_version }, value)
     }
 
+    /// Returns the commit timestamp of the value at `position`, or zero if there is none.
+    pub(crate) fn commit_ts(&self, position: usize) -> Timestamp {
+        let (found, _) = self.versions.get(position);
+        if found.exists { found.ts } else { Timestamp::ZERO }
+    }
+
     /// Returns the number of bytes that were read.
     pub fn bytes(&self) -> usize {
         self.versions.bytes()

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use hashbrown::HashMap;
 
+use super::local_reads::IndexReads;
 use super::{CHUNK_GROWTH, RemoteParticipant, Visibility, check_snapshot};
 use crate::gateway::participant::RequestContext;
 use crate::leaseholder::serve::ROW_OVERHEAD;
@@ -30,6 +31,7 @@ pub(super) struct Prefetched {
     pub(super) scans: ReadCache<Scan, ScanResponse>,
     /// The values under the locks of the last batch, for as long as those are held.
     pub(super) locked: HashMap<Bytes, (Visibility, LockResponse)>,
+    pub(super) indexes: IndexReads,
 }
 
 /// The results of reads with the same visibility.
