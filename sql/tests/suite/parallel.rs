@@ -51,6 +51,37 @@ fn parallel_results_equal_serial_results() {
     });
 }
 
+#[test]
+fn a_worker_loads_the_rows_of_large_fetches() {
+    // The engines of a simulated cluster have row caches.
+    let cluster = crate::cluster::Cluster::new(0, crate::nodes::config());
+    cluster.run(async {
+        let db = cluster.db(cluster.start_all().await).expect("node is running");
+        let node = cairn_sql::session::SqlNode::open(db).await.expect("opens");
+        let mut client = Client::new(&node, 1);
+        let setup = "CREATE TABLE item (id int PRIMARY KEY, k int, v int); CREATE INDEX ON item (k);
+            INSERT INTO item SELECT g, g * 7 % 900, g FROM generate_series(1, 900) g;
+            SET enable_seqscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off";
+        client.sql(setup).await;
+        let tasks = || node.env().workers.submitted_tasks();
+        for (query, expected, uses_worker) in [
+            ("SELECT sum(v) FROM item WHERE k >= 0", "405450", true),
+            ("SELECT sum(v) FROM generate_series(1, 900) g JOIN item ON id = g", "405450", true),
+            ("SELECT count(v) FROM item WHERE k < 100", "100", false),
+            ("SELECT count(v) FROM generate_series(1001, 1900) g JOIN item ON id = g", "0", false),
+            ("SET max_parallel_workers = 0; SELECT sum(v) FROM item WHERE k >= 0", "405450", false),
+        ] {
+            // The workers of the previous query must have returned their permits.
+            cluster.sleep_ms(10).await;
+            let before = tasks();
+            assert_eq!(client.sql(query).await, [expected], "{query}");
+            assert_eq!(tasks() > before, uses_worker, "{query}");
+            // The simulator has one thread, so a worker runs and frees its permit only in a wait.
+            node.db().store().env().runtime.sleep(std::time::Duration::from_millis(1)).await;
+        }
+    });
+}
+
 /// The probe side is small, so all tasks belong to the build.
 #[test]
 fn parallel_hash_builds_equal_serial_builds() {

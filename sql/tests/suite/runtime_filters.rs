@@ -46,3 +46,33 @@ fn join_filters_pass_aggregates_and_subqueries() {
         assert_eq!(client.sql(query).await, ["1"]);
     });
 }
+
+#[test]
+fn few_join_keys_replace_a_sequential_scan() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql("SET default_statistics_target = 5; SET enable_nestloop = off").await;
+        client.sql("CREATE TABLE wanted AS SELECT generate_series(-5, 19999) AS k").await;
+        client.sql("INSERT INTO wanted VALUES (9000), (NULL); ANALYZE wanted").await;
+        // The planner cannot estimate the conditions. Each key has 3 rows, and the scan turns out
+        // to be large within those of 2730.
+        let keys = "(SELECT k FROM wanted WHERE coalesce(k % 3000 = 0 OR k IN (-1, 2730), true)
+            OR k + 0 > 50000 OR k + 1 > 50000) w";
+        for (table, key, first, expected) in [
+            ("numbers", "g / 3", "w.k", "18"),
+            ("dates", "date '2000-01-01' + g / 3", "date '2000-01-01' + w.k", "18"),
+            ("names", "lpad((g / 3)::text, 5)", "lpad(w.k::text, 5)", "18"),
+        ] {
+            let rows = format!("SELECT {key} AS k, g % 3 AS line FROM generate_series(0, 29999) g");
+            client.sql(&format!("CREATE TABLE {table} AS {rows}")).await;
+            client.sql(&format!("ALTER TABLE {table} ADD PRIMARY KEY (k, line); ANALYZE {table}")).await;
+            let query = format!("SELECT count(*) FROM {table} t JOIN {keys} ON t.k = {first}");
+            assert_eq!(client.sql(&query).await, [expected], "{query}");
+            let read = format!("SELECT seq_tup_read FROM pg_stat_user_tables WHERE relname = '{table}'");
+            let before: usize = client.sql(&read).await[0].parse().unwrap();
+            let plan = client.sql(&format!("EXPLAIN ANALYZE {query}")).await;
+            let rows = client.sql(&read).await[0].parse::<usize>().unwrap() - before;
+            assert!((8000..15_000).contains(&rows), "{rows} rows read by {plan:#?}");
+        }
+    });
+}

@@ -114,9 +114,10 @@ fn partition_batch(
 }
 
 /// Offers `input` a runtime filter that keeps the rows whose `keys` have one of the given hashes.
-fn push_key_filter(input: &mut dyn Operator, keys: &[Program], hashes: &[u64]) {
+/// `values` has the hashed columns, or is empty.
+fn push_key_filter(input: &mut dyn Operator, keys: &[Program], hashes: &[u64], values: &[Arc<Column>]) {
     if let Some(columns) = keys.iter().map(Program::as_column).collect()
-        && let Some(keys) = KeyBloomFilter::new(hashes)
+        && let Some(keys) = KeyBloomFilter::new(hashes, values)
     {
         input.push_runtime_filter(&RuntimeFilter {
             kind: RuntimeFilterKind::JoinKeys(Arc::new(keys)),
@@ -198,7 +199,8 @@ impl HashJoin {
         let needs_match = matches!(self.plan.kind, JoinKind::Inner | JoinKind::Right | JoinKind::Semi);
         if is_complete && self.level == 0 && needs_match {
             if !self.plan.filters_build_side {
-                push_key_filter(&mut *self.left, &self.plan.left_keys, hash_table.chains.hashes());
+                let chains = &hash_table.chains;
+                push_key_filter(&mut *self.left, &self.plan.left_keys, chains.hashes(), chains.keys());
             }
             // Without build rows, these joins return nothing, so the probe side need not run.
             self.left_done |= hash_table.rows.rows == 0;
@@ -228,7 +230,7 @@ impl HashJoin {
         if hashes.is_empty() && self.left_done {
             self.right = Box::new(BufferScan::new(RowBuffer::new(Arc::default())));
         } else if self.left_done {
-            push_key_filter(&mut *self.right, &self.plan.right_keys, &hashes);
+            push_key_filter(&mut *self.right, &self.plan.right_keys, &hashes, &[]);
         }
         Ok(())
     }

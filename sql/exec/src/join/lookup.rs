@@ -24,6 +24,7 @@ use crate::scan::decode::{BatchDecoder, scan_column_kind};
 use crate::scan::index_cursor::IndexCursor;
 use crate::scan::prefetch::{LookupPrefetch, PrefetchProgress};
 use crate::scan::runtime_filter::RuntimeFilter;
+use crate::scan::warm::warm_row_cache;
 use crate::scan::{dangling_entry_error, fetch_keys, read_row};
 use crate::statistics::scans::ScanCounter;
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
@@ -283,6 +284,7 @@ impl LookupBatch {
         let may_be_absent = plan.access.index == 0 && plan.access.unique;
         let mut rows = plan.decoder.start(keys.len());
         let mut found = Vec::with_capacity(keys.len());
+        warm_row_cache(cx, keys);
         let fetched = fetch_keys(cx, keys, |position, value| match value {
             Some(value) => {
                 let row = left[position];

@@ -98,6 +98,21 @@ pub(crate) fn max_workers(eval: &EvalContext) -> usize {
     limit("max_parallel_workers_per_gather").min(limit("max_parallel_workers")).min(CPUS.load(Relaxed))
 }
 
+/// Runs `work` on a worker if the limits allow one now, and otherwise drops it. It must be short,
+/// because it cannot be canceled.
+pub(crate) fn try_spawn(cx: &Context<'_>, work: impl FnOnce() + Send + 'static) {
+    if max_workers(cx.eval) > 0
+        && let Ok(permit) = cx.node.workers.permits.clone().try_acquire_owned()
+    {
+        cx.node.workers.submitted.fetch_add(1, Relaxed);
+        let worker = async move {
+            work();
+            drop(permit);
+        };
+        cx.node.db().store().env().runtime.spawn("parallel worker", Box::pin(worker));
+    }
+}
+
 /// Runs `work` on a shared thread, and fails with 57014 if it takes too long. The leader must then
 /// repeat it, because only its thread observes cancellation and the statement timeout.
 pub(crate) fn run_with_time_limit<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {

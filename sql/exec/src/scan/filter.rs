@@ -9,9 +9,9 @@ use std::sync::Arc;
 use cairn_sql_expr::{EvalContext, Program, Scalar};
 use cairn_sql_planner::optimize::is_safe_to_speculate;
 use cairn_sql_types::Result;
-use cairn_sql_types::batch::Batch;
+use cairn_sql_types::batch::{Batch, Column};
 
-use super::decode::{BatchDecoder, LazyBatch};
+use super::decode::{BatchDecoder, EncodedLocation, LazyBatch};
 use super::prefilter::{ColumnComparison, EncodedPredicate, Prefilter, PrefilterPass};
 use super::runtime_filter::{RuntimeFilter, RuntimeFilterKind};
 
@@ -86,6 +86,28 @@ impl ScanFilter {
             predicates.extend(self.top_n_filters.iter().filter_map(convert));
         }
         self.prefilter = Prefilter::new(predicates);
+    }
+
+    /// Returns the fewest values to which a selective join restricts the first column of the
+    /// scanned index. They have that column's type, and may include duplicates and NULLs. Must be
+    /// called before [`ScanFilter::enable_prefilter`].
+    pub fn leading_key_values(&self, decoder: &BatchDecoder) -> Option<&Column> {
+        // Skipping rows must not suppress an error.
+        if self.conditions.iter().any(|condition| condition.may_fail) {
+            return None;
+        }
+        let candidates = self.join_filters.iter().filter_map(|filter| {
+            let RuntimeFilterKind::JoinKeys(keys) = &filter.kind else { return None };
+            filter.columns.iter().enumerate().find_map(|(position, column)| {
+                match decoder.locate(*column)? {
+                    (kind, EncodedLocation::Key(0)) => {
+                        keys.selective_keys(position).filter(|values| values.kind() == kind)
+                    }
+                    _ => None,
+                }
+            })
+        });
+        candidates.min_by_key(|values| values.len())
     }
 
     /// Starts a prefilter pass for one chunk of rows.

@@ -16,6 +16,7 @@ use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::access::{AccessPlan, Span};
+use cairn_sql_types::batch::Column;
 use cairn_sql_types::{Datum, Result, TypeKind};
 use cairn_txn::{Scan, SpanPrefix, Txn};
 
@@ -179,6 +180,29 @@ impl IndexCursor {
     /// Makes a forward cursor that is done continue with `spans`.
     pub fn set_spans(&mut self, spans: Vec<Span>) {
         (self.spans, self.prefetched_spans) = (spans.into(), 0);
+    }
+
+    /// Skips the entries whose first column in `index` has none of the `values`, which must have
+    /// that column's type. Returns false and does nothing unless one forward span remains.
+    pub fn restrict_first_column(&mut self, index: &IndexLayout, values: &Column) -> Result<bool> {
+        if self.reverse || self.fan_out.is_some() || self.spans.len() != 1 {
+            return Ok(false);
+        }
+        let (rest, column) = (&self.spans[0], index.columns[0]);
+        let mut spans = Vec::new();
+        for row in (0..values.len()).filter(|row| !values.is_null(*row)) {
+            let (mut start, value) = (rest.start[..PREFIX_LEN].to_vec(), values.get(row));
+            key::try_put_datum(&mut start, &value, column.kind, column.descending, column.nulls_first)?;
+            let end = Bytes::from(encoding::prefix_end(&start)).min(rest.end.clone());
+            let start = Bytes::from(start).max(rest.start.clone());
+            if start < end {
+                spans.push(Span { start, end });
+            }
+        }
+        spans.sort_unstable_by(|a, b| a.start.cmp(&b.start));
+        spans.dedup_by(|a, b| a.start == b.start);
+        self.set_spans(spans);
+        Ok(true)
     }
 
     /// Moves the next spans of `fan_out` to `spans`, enough for a batched request, or starts to

@@ -15,6 +15,7 @@ pub(crate) mod prefetch;
 pub(crate) mod prefilter;
 pub(crate) mod runtime_filter;
 pub(crate) mod system;
+pub(crate) mod warm;
 pub mod whole_table;
 
 use crate::pushdown::fragment::ScanRole;
@@ -26,6 +27,7 @@ use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::EvalContext;
+use cairn_sql_planner::optimize::table_rows;
 use cairn_sql_planner::plan::access::AccessPlan;
 use cairn_sql_types::batch::{BATCH_BYTES, Batch};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState};
@@ -51,6 +53,12 @@ const LAZY_CHUNK_BYTES: usize = 256 << 10;
 /// Number of rows after which a scan counts as large. Wide rows count as 1 row per KiB.
 const LARGE_SCAN_ROWS: usize = 2 * SCAN_ROWS;
 
+/// Number of rows that a parallel scan reads in the time of one seek.
+const ROWS_PER_SEEK: f64 = 256.0;
+
+/// Limit on the join keys whose spans a scan reads in place of the whole table.
+const MAX_JOIN_KEY_SPANS: usize = 65_536;
+
 /// Number of rows to fetch from the primary index at once.
 pub(crate) const LOOKUP_ROWS: usize = 512;
 
@@ -74,6 +82,8 @@ pub struct ScanPlan {
     method: ScanMethod,
     pub(crate) filter: ScanFilter,
     limit: Option<u64>,
+    /// The number of key spans that are cheaper to read than the planned ones.
+    max_key_spans: usize,
     counter: ScanCounter,
     pushdown: Option<RowPushdownPlan>,
     role: ScanRole,
@@ -103,7 +113,9 @@ impl ScanPlan {
             }
         };
         let pushdown = pushdown.filter(|_| matches!(method, ScanMethod::Covering(_)));
+        let rows = if access.is_sequential() { table_rows(table) } else { 0.0 };
         ScanPlan {
+            max_key_spans: ((rows / ROWS_PER_SEEK) as usize).min(MAX_JOIN_KEY_SPANS),
             counter: ScanCounter::new(table, &access),
             layout,
             access,
@@ -262,11 +274,14 @@ impl Operator for TableScan {
                             }
                             chunk.load(cx.txn, cx.eval).await?;
                             batch = chunk.finish(cx.eval)?;
+                            let mut is_restricted = false;
                             if before < LARGE_SCAN_ROWS && self.scanned >= LARGE_SCAN_ROWS {
+                                is_restricted = restrict_to_join_keys(plan, &self.filter, decoder, cursor)?;
                                 self.filter.enable_prefilter(decoder, cx.eval);
                             }
                             if let Some(first) = from
                                 && !self.loads_values
+                                && !is_restricted
                                 && self.scanned >= LARGE_SCAN_ROWS
                             {
                                 let pipeline =
@@ -295,6 +310,21 @@ impl Operator for TableScan {
 
     fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
         self.filter.add_runtime_filter(filter);
+    }
+}
+
+/// Makes the cursor read only the spans of a join's keys, if there are few. Returns whether it has.
+fn restrict_to_join_keys(
+    plan: &ScanPlan,
+    filter: &ScanFilter,
+    decoder: &BatchDecoder,
+    cursor: &mut IndexCursor,
+) -> Result<bool> {
+    match filter.leading_key_values(decoder) {
+        Some(values) if values.len() < plan.max_key_spans && matches!(plan.role, ScanRole::Whole) => {
+            cursor.restrict_first_column(&plan.layout.indexes[plan.access.index], values)
+        }
+        _ => Ok(false),
     }
 }
 
@@ -486,6 +516,7 @@ pub(crate) async fn fetch_rows(
     max: usize,
 ) -> Result<(Batch, usize)> {
     let (mut rows, may_miss) = (decoder.start(keys.len().min(max)), cx.txn.is_skip_locked_scan());
+    warm::warm_row_cache(cx, &keys[..keys.len().min(max)]);
     let fetched = fetch_keys(cx, keys, |position, value| {
         let bytes = match value {
             Some(value) => rows.add(&keys[position], value)?,

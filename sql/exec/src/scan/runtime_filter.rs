@@ -3,6 +3,9 @@
 //! A hash join pushes a Bloom filter of its build keys into the probe scan, and a top-N sort pushes
 //! its current bound. The scan and its parallel workers can then drop rows before decoding them and
 //! passing them on. False positives are harmless, because the operator checks each row again.
+//!
+//! If a join has few keys and they lead the scanned index, the scan reads only their spans. This
+//! repairs a plan that chose a hash join because it overestimated the build side.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -28,10 +31,15 @@ const MIN_BLOOM_WORDS: usize = 256;
 /// Number of rows to test before judging whether a filter is effective.
 const MIN_SAMPLE_ROWS: u64 = 1 << 14;
 
+/// Share of passing rows from which a parallel scan beats reading the spans of the keys.
+const MAX_SELECTIVE_PERCENT: u64 = 10;
+
 /// A Bloom filter of join keys.
 pub struct KeyBloomFilter {
     /// Each key sets 2 bits.
     bits: Vec<u64>,
+    /// The keys themselves, one column for each of the filter's. Empty if they are not known.
+    keys: Vec<Arc<Column>>,
     stats: FilterStats,
 }
 
@@ -62,18 +70,26 @@ impl FilterStats {
 }
 
 impl KeyBloomFilter {
-    /// Builds a filter from key hashes. Returns `None` if there are too many.
-    pub fn new(hashes: &[u64]) -> Option<KeyBloomFilter> {
+    /// Builds a filter from key hashes. Returns `None` if there are too many. `keys` is empty, or
+    /// has the hashed columns.
+    pub fn new(hashes: &[u64], keys: &[Arc<Column>]) -> Option<KeyBloomFilter> {
         if hashes.len() > MAX_BLOOM_KEYS {
             return None;
         }
         let words = (hashes.len() * BITS_PER_KEY / 64).next_power_of_two().max(MIN_BLOOM_WORDS);
-        let mut keys = KeyBloomFilter { bits: vec![0; words], stats: FilterStats::default() };
+        let mut keys =
+            KeyBloomFilter { bits: vec![0; words], keys: keys.to_vec(), stats: FilterStats::default() };
         for hash in hashes {
             let (word, bits) = keys.word_and_mask(*hash);
             keys.bits[word] |= bits;
         }
         Some(keys)
+    }
+
+    /// Returns the values of one key column, if they are known and the filter has rejected nearly
+    /// all rows so far.
+    pub fn selective_keys(&self, position: usize) -> Option<&Column> {
+        self.keys.get(position).filter(|_| self.stats.percent_kept() < MAX_SELECTIVE_PERCENT).map(Arc::as_ref)
     }
 
     /// Returns the word index and bit mask of a key. Both bits are in the same word, so a test
@@ -235,7 +251,7 @@ mod tests {
     #[test]
     fn keeps_matches_and_rejects_most_other_rows() {
         let build_keys = column((0..1000).map(|i| i * 7));
-        let keys = KeyBloomFilter::new(&hash_rows(&[&build_keys], 1000).unwrap())
+        let keys = KeyBloomFilter::new(&hash_rows(&[&build_keys], 1000).unwrap(), &[])
             .expect("the key count is below the limit");
         let filter = RuntimeFilter { kind: RuntimeFilterKind::JoinKeys(Arc::new(keys)), columns: vec![1] };
         let rows = 7000;
@@ -256,7 +272,7 @@ mod tests {
     fn unselective_filter_is_disabled() {
         let build_keys = column(0..1000);
         let keys = Arc::new(
-            KeyBloomFilter::new(&hash_rows(&[&build_keys], 1000).unwrap())
+            KeyBloomFilter::new(&hash_rows(&[&build_keys], 1000).unwrap(), &[])
                 .expect("the key count is below the limit"),
         );
         let filter = RuntimeFilter { kind: RuntimeFilterKind::JoinKeys(keys), columns: vec![0] };
@@ -265,6 +281,6 @@ mod tests {
             filter.apply(&mut batch);
             assert_eq!(batch.len(), 1000);
         }
-        assert!(KeyBloomFilter::new(&vec![0; MAX_BLOOM_KEYS + 1]).is_none());
+        assert!(KeyBloomFilter::new(&vec![0; MAX_BLOOM_KEYS + 1], &[]).is_none());
     }
 }
