@@ -217,7 +217,8 @@ fn query_dep_rows(object: (u32, u32), desc: &Descriptor, catalog: &Catalog) -> V
 /// Adds the dependencies of a table's constraints and indexes.
 fn add_constraint_rows(table: &TableDesc, catalog: &Catalog, rows: &mut Vec<Row>) {
     for index in table.indexes.iter().filter(|index| is_index_visible(table, index)) {
-        let plain = index.positions().map(|position| table.columns[position].attnum);
+        let plain = index.positions().chain(index.included.iter().copied());
+        let plain = plain.map(|position| table.columns[position].attnum);
         let expr_columns = index.expressions().flat_map(|expression| expression.columns.iter().copied());
         let columns: BTreeSet<i16> = plain.chain(expr_columns).collect();
         let mut object = (RELATIONS, index.id);
@@ -225,6 +226,8 @@ fn add_constraint_rows(table: &TableDesc, catalog: &Catalog, rows: &mut Vec<Row>
             let constraint = (CONSTRAINTS, constraint_oid(index.id));
             rows.push(dep_row(object, constraint, 0, b'i'));
             object = constraint;
+        } else if index.positions().next().is_none() && index.included.is_empty() {
+            rows.push(relation_dep_row(object, table.id, 0, b'a'));
         }
         rows.extend(columns.iter().map(|column| relation_dep_row(object, table.id, *column, b'a')));
     }
@@ -369,7 +372,11 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         }
     }
     for (id, table, attnum, default) in defaults(&catalog, &relations) {
-        rows.push(relation_dep_row((DEFAULTS, id), table.id, attnum, b'a'));
+        let generated = table.position_of(attnum).and_then(|at| table.columns[at].generated.as_ref());
+        let kind = if generated.is_some() { b'i' } else { b'a' };
+        rows.push(relation_dep_row((DEFAULTS, id), table.id, attnum, kind));
+        let inputs = generated.iter().flat_map(|expression| &expression.columns);
+        rows.extend(inputs.map(|input| relation_dep_row((DEFAULTS, id), table.id, *input, b'n')));
         rows.extend(text_dep_rows((DEFAULTS, id), &default, &catalog));
     }
     add_define_rows(&objects, &catalog, &mut rows);
