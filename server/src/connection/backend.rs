@@ -4,11 +4,10 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_sql::session::{
-    ClientInfo, Credentials, NoticeObserver, Outcome, ResultSink, Session, TransactionStatus,
+    ClientInfo, Credentials, NoticeObserver, Outcome, ResultSink, Session, Timeout, TransactionStatus,
 };
 use cairn_sql::{Result, SqlError};
 use cairn_sql_catalog::settings::TcpOptions;
@@ -53,10 +52,10 @@ pub trait Backend: Send + 'static {
         std::future::ready(true)
     }
     fn status(&self) -> TransactionStatus;
-    fn idle_timeout(&self) -> Option<Duration>;
-    fn statement_timeout(&self) -> Option<Duration>;
-    fn has_transaction_timed_out(&self) -> bool {
-        false
+    fn idle_timeout(&self) -> Option<Timeout>;
+    fn statement_timeout(&self) -> Option<Timeout>;
+    fn transaction_timeout(&self) -> Option<Timeout> {
+        None
     }
     fn simple_query(
         &mut self,
@@ -169,16 +168,16 @@ impl Backend for Session {
         Session::status(self)
     }
 
-    fn idle_timeout(&self) -> Option<Duration> {
+    fn idle_timeout(&self) -> Option<Timeout> {
         Session::idle_timeout(self)
     }
 
-    fn statement_timeout(&self) -> Option<Duration> {
+    fn statement_timeout(&self) -> Option<Timeout> {
         Session::statement_timeout(self)
     }
 
-    fn has_transaction_timed_out(&self) -> bool {
-        Session::has_transaction_timed_out(self)
+    fn transaction_timeout(&self) -> Option<Timeout> {
+        Session::transaction_timeout(self)
     }
 
     async fn simple_query(&mut self, sql: &str, sink: &mut dyn ResultSink) -> Result<Outcome> {

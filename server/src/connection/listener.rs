@@ -22,7 +22,7 @@ use super::backend::{Backend, SessionFactory};
 use super::handshake::{Handshake, refuse};
 use super::notice_relay::NoticeRelay;
 use super::output::Output;
-use super::reader::{MessageBudget, Reader};
+use super::reader::{MAX_BLOCKING_WAIT, MessageBudget, Reader};
 use super::registry::{ConnectionHandle, Registration, SessionRegistry, ShutdownPhase};
 use super::startup::{self, StartupParams};
 use super::tcp::{self, ClientSocket};
@@ -130,7 +130,7 @@ impl<C: SessionFactory + Clone> Listener<C> {
         let (sql, budget) = (self.sql.clone(), Arc::clone(&self.budget));
         async move {
             let descriptor = stream.as_raw_fd();
-            let stream = match stream.attach() {
+            let mut stream = match stream.attach() {
                 Ok(stream) => stream,
                 Err(error) => return tracing::warn!(%error, "cannot move a socket to its session thread"),
             };
@@ -139,12 +139,16 @@ impl<C: SessionFactory + Clone> Listener<C> {
                 Ok(session) => session,
                 Err(error) => return refuse(stream, peer, &error).await,
             };
+            // Without blocking reads, the connection always waits in its event loop.
+            let blocking = stream.enable_blocking_reads(MAX_BLOCKING_WAIT).ok();
             // One stream type for TLS and plaintext, so that the message loop is instantiated only
             // once.
             let (read, write) = tokio::io::split(stream);
             // SAFETY: `serve` uses it only through the `Output` that owns `write`.
             let socket = Some(unsafe { ClientSocket::new(descriptor) });
-            serve(session, startup_params, Reader::new(read, budget), write, socket, handle).await;
+            let mut reader = Reader::new(read, budget);
+            reader.set_blocking(blocking);
+            serve(session, startup_params, reader, write, socket, handle).await;
         }
     }
 }

@@ -41,7 +41,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use cairn_sql::session::{Outcome, ResultSink, TransactionStatus};
+use cairn_sql::session::{Outcome, ResultSink, TimeoutKind, TransactionStatus};
 use cairn_sql::{SqlError, SqlState};
 use cairn_txn::CancelToken;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -52,7 +52,7 @@ use frontend::{Bind, Call, Frame, Message, Target};
 use idle::IdleDetector;
 use output::Output;
 pub use reader::MessageBudget;
-use reader::{EndOfInput, Incoming, Reader};
+use reader::{EndOfInput, Incoming, MAX_BLOCKING_WAIT, Reader};
 use registry::{ConnectionHandle, ShutdownPhase};
 use watch::{InterruptCause, InterruptConditions, StatementTimer};
 
@@ -327,20 +327,23 @@ where
     async fn copy_in(&mut self, mut outcome: Outcome) -> Result<(), StatementFailure> {
         // The statement timeout covers the whole COPY, including the time spent waiting for the
         // client.
-        let deadline = self.session.statement_timeout().map(|timeout| Instant::now() + timeout);
+        let deadline =
+            self.session.statement_timeout().map(|limit| (Instant::now() + limit.duration, limit.kind));
         let mut joined = Vec::new();
         while outcome == Outcome::CopyIn {
             self.send().await?;
             outcome = loop {
                 let incoming = match deadline {
                     None => self.next_message(WaitState::Copy).await,
-                    Some(deadline) => match timeout_at(deadline, self.next_message(WaitState::Copy)).await {
-                        Ok(incoming) if Instant::now() < deadline => incoming,
-                        _ => {
-                            self.session.copy_fail(SqlError::statement_timeout().message()).await;
-                            return Err(self.timeout_failure());
+                    Some((deadline, kind)) => {
+                        match timeout_at(deadline, self.next_message(WaitState::Copy)).await {
+                            Ok(incoming) if Instant::now() < deadline => incoming,
+                            _ => {
+                                self.session.copy_fail(kind.error().message()).await;
+                                return Err(timeout_failure(kind));
+                            }
                         }
-                    },
+                    }
                 };
                 let mut frame = match incoming {
                     Ok(Some(Incoming::Message(frame))) => frame,
@@ -362,7 +365,8 @@ where
                     .and_then(|()| frame.decode())
                     .map_err(|error| StatementFailure::Close(CloseReason::Fatal(error)))?;
                 let mut watch = interrupt_conditions(&self.session, &self.handle, &self.cancel, &self.pace);
-                watch.timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+                watch.timeout =
+                    deadline.map(|(at, kind)| kind.after(at.saturating_duration_since(Instant::now())));
                 match message {
                     Message::CopyData(data) => {
                         let is_joined = self.reader.join_copy_data(data, &mut joined);
@@ -490,6 +494,8 @@ where
     fn append_notifications(&mut self) {
         if self.handle.is_notified() && self.session.status() == TransactionStatus::Idle {
             self.handle.clear_notified();
+            // A blocking read would delay the next notification.
+            self.reader.set_blocking(None);
             self.session.notifications(&mut self.output);
         }
     }
@@ -526,15 +532,12 @@ where
         Err(match cause {
             Some(InterruptCause::ClientGone) => StatementFailure::Close(CloseReason::ClientGone),
             Some(InterruptCause::Shutdown) => StatementFailure::Close(CloseReason::Fatal(admin_shutdown())),
-            Some(InterruptCause::Timeout) if error.state() == SqlState::QUERY_CANCELED => {
-                self.timeout_failure()
+            Some(InterruptCause::Timeout(kind)) if error.state() == SqlState::QUERY_CANCELED => {
+                timeout_failure(kind)
             }
             // A statement that computes without waiting notices the timeout itself.
-            _ if error.state() == SqlState::QUERY_CANCELED
-                && error.message() == SqlError::statement_timeout().message()
-                && self.session.has_transaction_timed_out() =>
-            {
-                self.timeout_failure()
+            _ if self.pace.expired() == Some(TimeoutKind::Transaction) => {
+                timeout_failure(TimeoutKind::Transaction)
             }
             // The session was terminated, so close the connection.
             _ if error.state() == SqlState::ADMIN_SHUTDOWN => {
@@ -544,29 +547,26 @@ where
         })
     }
 
-    /// Returns the consequence of an expired statement or transaction timeout.
-    fn timeout_failure(&self) -> StatementFailure {
-        match self.session.has_transaction_timed_out() {
-            true => StatementFailure::Close(CloseReason::Fatal(transaction_timeout())),
-            false => StatementFailure::Error(SqlError::statement_timeout()),
-        }
-    }
-
     /// Waits for the next message. Returns `None` if the client is idle and notifications must be
     /// delivered first.
     async fn next_message(&mut self, wait_state: WaitState) -> Result<Option<Incoming>, CloseReason> {
         let Connection { session, reader, handle, cancel, idle_detector, .. } = self;
         let idle = match wait_state {
             WaitState::Ready => session.idle_timeout(),
-            WaitState::Pipeline | WaitState::Copy => None,
+            WaitState::Pipeline => session.transaction_timeout(),
+            WaitState::Copy => None,
         };
-        let mut idle = pin!(idle.map(sleep));
+        let mut idle_timer = pin!(idle.map(|limit| sleep(limit.duration)));
         let mut canceled = pin!((wait_state == WaitState::Copy).then(|| cancel.canceled()));
         let in_transaction = session.status() != TransactionStatus::Idle;
         let reports_idle = wait_state == WaitState::Ready && in_transaction && session.needs_idle_callback();
+        // No timer fires during a blocking read.
+        let may_block = wait_state == WaitState::Ready
+            && idle.is_none_or(|limit| limit.duration > 10 * MAX_BLOCKING_WAIT);
         let mut poll = |cx: &mut Context<'_>, idle_detector: &mut IdleDetector| {
-            let phase = handle.phase();
-            loop {
+            let phase = loop {
+                // The session may have been terminated during a blocking read.
+                let phase = handle.phase();
                 match phase {
                     ShutdownPhase::Serving => {}
                     ShutdownPhase::Draining if wait_state != WaitState::Ready || in_transaction => {}
@@ -590,10 +590,11 @@ where
                         return Poll::Ready(Err(CloseReason::ClientGone));
                     }
                 }
-                if reader.poll_fill(cx).is_pending() {
-                    break;
+                let filled = if may_block { reader.poll_request(cx) } else { reader.poll_fill(cx) };
+                if filled.is_pending() {
+                    break phase;
                 }
-            }
+            };
             handle.register_waker(cx.waker());
             if wait_state == WaitState::Ready && !in_transaction && handle.is_notified() {
                 return Poll::Ready(Ok(None));
@@ -607,10 +608,10 @@ where
                     message,
                 ))));
             }
-            if let Some(idle) = idle.as_mut().as_pin_mut()
-                && idle.poll(cx).is_ready()
+            if let Some((limit, timer)) = idle.zip(idle_timer.as_mut().as_pin_mut())
+                && timer.poll(cx).is_ready()
             {
-                return Poll::Ready(Err(CloseReason::Fatal(idle_timeout(in_transaction))));
+                return Poll::Ready(Err(CloseReason::Fatal(limit.kind.error())));
             }
             if reports_idle && idle_detector.poll_idle(cx).is_ready() {
                 return Poll::Ready(Ok(None));
@@ -624,12 +625,6 @@ where
         loop {
             match poll_fn(|cx| poll(cx, idle_detector)).await {
                 Ok(None) if reports_idle => {}
-                // The idle timeout is the shorter of two.
-                Err(CloseReason::Fatal(error))
-                    if error.state() == idle_timeout(true).state() && session.has_transaction_timed_out() =>
-                {
-                    return Err(CloseReason::Fatal(transaction_timeout()));
-                }
                 next => return next,
             }
             if !Box::pin(session.on_idle_in_transaction()).await {
@@ -659,16 +654,11 @@ fn admin_shutdown() -> SqlError {
     SqlError::new(SqlState::ADMIN_SHUTDOWN, "terminating connection due to administrator command")
 }
 
-fn transaction_timeout() -> SqlError {
-    SqlError::new(SqlState::TRANSACTION_TIMEOUT, "terminating connection due to transaction timeout")
-}
-
-fn idle_timeout(in_transaction: bool) -> SqlError {
-    if in_transaction {
-        let message = "terminating connection due to idle-in-transaction timeout";
-        SqlError::new(SqlState::IDLE_IN_TRANSACTION_TIMEOUT, message)
-    } else {
-        SqlError::new(SqlState::IDLE_SESSION_TIMEOUT, "terminating connection due to idle-session timeout")
+/// Returns the consequence of a time limit that has expired during a statement.
+fn timeout_failure(kind: TimeoutKind) -> StatementFailure {
+    match kind {
+        TimeoutKind::Statement => StatementFailure::Error(kind.error()),
+        _ => StatementFailure::Close(CloseReason::Fatal(kind.error())),
     }
 }
 

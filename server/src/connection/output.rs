@@ -9,11 +9,10 @@ use std::future::{poll_fn, ready};
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use cairn_kv::env::BoxFuture;
-use cairn_sql::session::{ResultSink, Severity, TransactionStatus};
+use cairn_sql::session::{ResultSink, Severity, Timeout, TransactionStatus};
 use cairn_sql::{Result, SqlError, SqlState};
 use cairn_sql_catalog::settings::TcpOptions;
 use cairn_sql_exec::copy::Format;
@@ -419,7 +418,7 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
         }
     }
 
-    fn set_statement_timeout(&mut self, timeout: Option<Duration>) {
+    fn set_statement_timeout(&mut self, timeout: Option<Timeout>) {
         self.statement_timer.set_timeout(timeout);
     }
 

@@ -7,12 +7,20 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use cairn_sql::{SqlError, SqlState};
 use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::time::Instant;
 
 use super::frontend::{self, Frame, MAX_STATEMENT_BYTES};
+use super::thread;
+use crate::tls::BlockingReads;
+
+/// How long [`Reader::poll_request`] may block the thread, which meanwhile notices nothing but
+/// input. The kernel rounds this up to its timer ticks.
+pub(super) const MAX_BLOCKING_WAIT: Duration = Duration::from_millis(5);
 
 /// Maximum bytes read ahead of the current message. This is enough to keep COPY busy. A client that
 /// pipelines more is held back by TCP flow control.
@@ -74,6 +82,17 @@ pub enum Incoming {
     Rejected(u8, SqlError),
 }
 
+/// How soon a client sends its requests.
+#[derive(Clone, Copy)]
+enum ClientPace {
+    /// The last request followed its predecessor's response within [`MAX_BLOCKING_WAIT`].
+    Prompt,
+    /// The last request took longer.
+    Slow,
+    /// The event loop waits for a request, which counts as prompt if it arrives by this time.
+    PromptUntil(Instant),
+}
+
 /// Buffers the input of one client and splits it into messages.
 pub struct Reader<R> {
     stream: R,
@@ -91,6 +110,9 @@ pub struct Reader<R> {
     skip: Option<(usize, u8, SqlError)>,
     /// Length of the prefix of `buffer` known to hold whole messages and no Terminate.
     scanned: usize,
+    /// Set if [`Reader::poll_request`] may block.
+    blocking: Option<BlockingReads>,
+    pace: ClientPace,
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
@@ -105,7 +127,14 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             should_shrink: false,
             skip: None,
             scanned: 0,
+            blocking: None,
+            pace: ClientPace::Slow,
         }
+    }
+
+    /// Allows or forbids blocking in [`Reader::poll_request`]. `reads` must belong to the stream.
+    pub fn set_blocking(&mut self, reads: Option<BlockingReads>) {
+        self.blocking = reads;
     }
 
     /// Returns the reason why the input ended, or `None` while it is open.
@@ -192,6 +221,29 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     /// Returns true if the next buffered message is a Sync.
     pub fn next_is_sync(&self) -> bool {
         self.skip.is_none() && matches!(frontend::parse_header(&self.buffer), Ok(Some((b'S', _))))
+    }
+
+    /// Like [`Reader::poll_fill`], between requests. If the client's last request came promptly,
+    /// waits for the next one in a blocking read. For other clients, its timeout would only wake
+    /// the thread a second time.
+    pub fn poll_request(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(reads) = self.blocking.take() else { return self.poll_fill(cx) };
+        let filled = match self.pace {
+            ClientPace::Prompt => {
+                thread::prepare_to_block();
+                reads.allow_once(|| self.poll_fill(cx))
+            }
+            ClientPace::Slow | ClientPace::PromptUntil(_) => self.poll_fill(cx),
+        };
+        self.blocking = Some(reads);
+        self.pace = match (filled, self.pace) {
+            (Poll::Pending, ClientPace::Prompt) => ClientPace::PromptUntil(Instant::now()),
+            (Poll::Pending, ClientPace::Slow) => ClientPace::PromptUntil(Instant::now() + MAX_BLOCKING_WAIT),
+            (Poll::Pending, waiting) => waiting,
+            (Poll::Ready(()), ClientPace::PromptUntil(limit)) if Instant::now() > limit => ClientPace::Slow,
+            (Poll::Ready(()), _) => ClientPace::Prompt,
+        };
+        filled
     }
 
     /// Returns `Ready` once more input has been read or the input has ended. Returns `Pending`

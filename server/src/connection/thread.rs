@@ -11,7 +11,7 @@
 //! for a while must acquire a *CPU permit* to continue. It releases the permit when it waits or
 //! yields.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::io;
 use std::sync::Arc;
 
@@ -38,6 +38,8 @@ const PERMITS_PER_CPU: usize = 2;
 thread_local! {
     /// Set only on connection threads.
     static TURN: RefCell<Option<CpuPermit>> = const { RefCell::new(None) };
+    /// Set only on connection threads.
+    static MEMORY: OnceCell<Arc<ThreadMemory>> = const { OnceCell::new() };
 }
 
 /// The node's pool of CPU permits, and the one that this thread holds, if any.
@@ -88,6 +90,7 @@ impl ConnectionThreads {
         let connection = Box::pin(connection);
         let run = move || {
             TURN.set(Some(slot));
+            MEMORY.with(|cell| drop(cell.set(Arc::clone(&memory))));
             runtime.block_on(async {
                 tokio::select! {
                     biased;
@@ -149,6 +152,16 @@ pub async fn yield_for_permit() {
     TURN.with_borrow_mut(|slot| {
         if let Some(slot) = slot {
             slot.held = permit;
+        }
+    });
+}
+
+/// Does what the event loop does when it sleeps, for a thread that is about to block outside it.
+pub(super) fn prepare_to_block() {
+    release_permit();
+    MEMORY.with(|memory| {
+        if let Some(memory) = memory.get() {
+            memory.record_wakeup();
         }
     });
 }

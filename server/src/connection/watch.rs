@@ -1,4 +1,4 @@
-//! Runs a statement while monitoring for a client disconnect, `statement_timeout` and shutdown.
+//! Runs a statement while monitoring for a client disconnect, its time limit and shutdown.
 //!
 //! A statement is polled on its connection's task. If it never waits, this costs no system call and
 //! no timer. While it waits (for a lock, the log or a slow client), we read ahead on the socket to
@@ -8,11 +8,11 @@
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cairn_sql::SqlError;
+use cairn_sql::session::{Timeout, TimeoutKind};
 use cairn_sql_types::{interrupt, memory};
 use cairn_txn::{CancelToken, TxnError};
 use parking_lot::Mutex;
@@ -29,8 +29,7 @@ const DISCONNECT_GRACE: Duration = Duration::from_secs(1);
 /// The reason for interrupting a statement, other than a cancel request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InterruptCause {
-    /// `statement_timeout` expired.
-    Timeout,
+    Timeout(TimeoutKind),
     ClientGone,
     /// The node is shutting down, or the session was terminated.
     Shutdown,
@@ -40,19 +39,21 @@ pub enum InterruptCause {
 pub struct InterruptConditions<'a> {
     pub handle: &'a ConnectionHandle,
     pub cancel: &'a CancelToken,
-    /// Initial value of `statement_timeout`.
-    pub timeout: Option<Duration>,
+    /// The limit of the first statement.
+    pub timeout: Option<Timeout>,
     /// Restarts the timeout for each statement.
     pub timer: &'a StatementTimer,
 }
 
-/// The `statement_timeout` state, shared because the session is mutably borrowed while it runs. The
+/// The time limit of a statement, shared because the session is mutably borrowed while it runs. The
 /// running statements update it through the output sink.
 #[derive(Default)]
 pub struct StatementTimer {
     completed: AtomicU64,
     /// Timeout of the running statement in nanoseconds; 0 means none.
     limit: AtomicU64,
+    /// The limit is the rest of `transaction_timeout`, and not `statement_timeout`.
+    is_of_transaction: AtomicBool,
     /// When the running statement times out. Meaningless while `limit` is zero.
     deadline: Mutex<Option<Instant>>,
 }
@@ -64,9 +65,12 @@ impl StatementTimer {
         self.restart_deadline();
     }
 
-    /// Sets `statement_timeout` and restarts it.
-    pub fn set_timeout(&self, timeout: Option<Duration>) {
-        let nanos = timeout.map_or(0, |timeout| (timeout.as_nanos() as u64).max(1));
+    /// Sets the limit and restarts the timer.
+    pub fn set_timeout(&self, timeout: Option<Timeout>) {
+        let nanos = timeout.map_or(0, |timeout| {
+            self.is_of_transaction.store(timeout.kind == TimeoutKind::Transaction, Ordering::Relaxed);
+            (timeout.duration.as_nanos() as u64).max(1)
+        });
         self.limit.store(nanos, Ordering::Relaxed);
         self.restart_deadline();
     }
@@ -78,9 +82,18 @@ impl StatementTimer {
         }
     }
 
-    fn has_timed_out(&self) -> bool {
-        self.limit.load(Ordering::Relaxed) > 0
-            && self.deadline.lock().is_some_and(|deadline| deadline <= Instant::now())
+    /// Returns the kind of the limit if it has expired.
+    pub fn expired(&self) -> Option<TimeoutKind> {
+        let has_expired = self.limit.load(Ordering::Relaxed) > 0
+            && self.deadline.lock().is_some_and(|deadline| deadline <= Instant::now());
+        has_expired.then(|| self.kind())
+    }
+
+    fn kind(&self) -> TimeoutKind {
+        match self.is_of_transaction.load(Ordering::Relaxed) {
+            true => TimeoutKind::Transaction,
+            false => TimeoutKind::Statement,
+        }
     }
 
     /// Returns the number of completed statements and the timeout. A change in either restarts the
@@ -100,10 +113,10 @@ pub fn interrupt_source(
     Box::new(move || {
         if handle.is_killed() {
             Err(super::admin_shutdown())
+        } else if let Some(kind) = statement_timer.expired() {
+            Err(kind.error())
         } else if cancel.is_canceled() {
             Err(TxnError::Canceled.into())
-        } else if statement_timer.has_timed_out() {
-            Err(SqlError::statement_timeout())
         } else {
             Ok(())
         }
@@ -130,7 +143,7 @@ pub async fn run<F: Future, R: AsyncRead + Unpin>(
             cause = if watch.handle.is_killed() {
                 Some(InterruptCause::Shutdown)
             } else if timeout.poll(watch.timer, cx) {
-                Some(InterruptCause::Timeout)
+                Some(InterruptCause::Timeout(watch.timer.kind()))
             } else if poll_client_gone(reader, &mut grace_timer, cx) {
                 Some(InterruptCause::ClientGone)
             } else {
@@ -147,7 +160,7 @@ pub async fn run<F: Future, R: AsyncRead + Unpin>(
     .await
 }
 
-/// The timer for the running statement's `statement_timeout`.
+/// The timer for the running statement's limit.
 struct TimeoutFuture {
     /// State of the [`StatementTimer`] when this timer was started.
     snapshot: (u64, u64),

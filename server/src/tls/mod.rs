@@ -5,6 +5,7 @@
 //! tool. A CA-signed certificate with the common name `node` identifies a node of the cluster. Any
 //! other common name identifies the SQL role of that name.
 
+mod blocking;
 pub mod client;
 pub mod create;
 mod keyring;
@@ -28,6 +29,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
 use crate::error::{Error, Result, describe_io_error};
+pub use blocking::BlockingReads;
 pub use keyring::Keyring;
 pub use stream::{DetachedStream, Stream};
 

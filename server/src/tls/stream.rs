@@ -5,6 +5,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use cairn_sql_expr::TlsInfo;
 use rustls::pki_types::ServerName;
@@ -13,6 +14,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tonic::transport::server::Connected;
+
+use super::BlockingReads;
 
 /// A connection. Writers must flush it, because TLS buffers what the socket does not accept.
 pub struct Stream(Io);
@@ -30,17 +33,21 @@ enum Io {
 
 /// A removable socket, empty only inside [`DetachedStream`]. A `TlsStream` cannot be rebuilt from
 /// its parts, so the socket is replaced underneath it when the stream moves to another runtime.
-struct Socket(Option<TcpStream>);
+struct Socket {
+    stream: Option<TcpStream>,
+    /// Set if the socket is in blocking mode.
+    blocking: Option<BlockingReads>,
+}
 
 impl Stream {
     /// Wraps a socket without encryption.
     pub fn plain(socket: TcpStream) -> Stream {
-        Stream(Io::Plain(Socket(Some(socket))))
+        Stream(Io::Plain(Socket::new(socket)))
     }
 
     /// Performs the server side of a TLS handshake.
     pub(super) async fn accept(config: &Arc<ServerConfig>, socket: TcpStream) -> io::Result<Stream> {
-        let handshake = Box::pin(TlsAcceptor::from(Arc::clone(config)).accept(Socket(Some(socket))));
+        let handshake = Box::pin(TlsAcceptor::from(Arc::clone(config)).accept(Socket::new(socket)));
         Ok(Stream::encrypted(handshake.await?.into()))
     }
 
@@ -54,7 +61,7 @@ impl Stream {
     ) -> io::Result<Stream> {
         let connector = TlsConnector::from(Arc::clone(config));
         let handshake =
-            Box::pin(connector.with_alpn(vec![protocol.to_vec()]).connect(name, Socket(Some(socket))));
+            Box::pin(connector.with_alpn(vec![protocol.to_vec()]).connect(name, Socket::new(socket)));
         match handshake.await {
             Ok(tls) => Ok(Stream::encrypted(tls.into())),
             Err(error) => Err(match error.get_ref().and_then(|error| error.downcast_ref()) {
@@ -94,6 +101,18 @@ impl Stream {
         Ok(DetachedStream { socket: self.0.socket().remove().into_std()?, io: self.0 })
     }
 
+    /// Lets the caller choose reads that block its thread for up to `timeout`, which must not be
+    /// zero. The stream can then no longer be detached or taken apart. Needs Linux.
+    pub fn enable_blocking_reads(&mut self, timeout: Duration) -> io::Result<BlockingReads> {
+        if !cfg!(target_os = "linux") {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        let socket = self.0.socket();
+        let reads = BlockingReads::enable(&socket.pinned(), timeout)?;
+        socket.blocking = Some(reads.clone());
+        Ok(reads)
+    }
+
     /// Returns the negotiated TLS parameters, or `None` for a plain stream.
     pub fn encryption(&self) -> Option<&TlsInfo> {
         let Io::Tls(_, encryption) = &self.0 else { return None };
@@ -115,7 +134,7 @@ impl Stream {
 impl DetachedStream {
     /// Registers the socket with the current runtime.
     pub fn attach(mut self) -> io::Result<Stream> {
-        *self.io.socket() = Socket(Some(TcpStream::from_std(self.socket)?));
+        *self.io.socket() = Socket::new(TcpStream::from_std(self.socket)?);
         Ok(Stream(self.io))
     }
 }
@@ -136,12 +155,17 @@ impl Io {
 }
 
 impl Socket {
+    fn new(stream: TcpStream) -> Socket {
+        Socket { stream: Some(stream), blocking: None }
+    }
+
     fn remove(&mut self) -> TcpStream {
-        self.0.take().expect("an attached stream has a socket")
+        assert!(self.blocking.is_none(), "a socket in blocking mode stays in its stream");
+        self.stream.take().expect("an attached stream has a socket")
     }
 
     fn pinned(&mut self) -> Pin<&mut TcpStream> {
-        Pin::new(self.0.as_mut().expect("an attached stream has a socket"))
+        Pin::new(self.stream.as_mut().expect("an attached stream has a socket"))
     }
 }
 
@@ -201,13 +225,23 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.get_mut().pinned().poll_read(context, buffer)
+        match self.get_mut() {
+            Socket { stream: Some(stream), blocking: Some(reads) } => {
+                reads.poll_read(stream, context, buffer)
+            }
+            socket => socket.pinned().poll_read(context, buffer),
+        }
     }
 }
 
 impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        self.get_mut().pinned().poll_write(context, data)
+        match self.get_mut() {
+            Socket { stream: Some(stream), blocking: Some(reads) } => {
+                reads.poll_write(stream, context, &[IoSlice::new(data)])
+            }
+            socket => socket.pinned().poll_write(context, data),
+        }
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -223,7 +257,10 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         data: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.get_mut().pinned().poll_write_vectored(context, data)
+        match self.get_mut() {
+            Socket { stream: Some(stream), blocking: Some(reads) } => reads.poll_write(stream, context, data),
+            socket => socket.pinned().poll_write_vectored(context, data),
+        }
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -78,7 +78,14 @@ async fn transaction_timeout_ends_the_session() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let set = "SET transaction_timeout = '1s'";
-    for sql in ["SELECT pg_sleep(60)", "DO 'BEGIN LOOP END LOOP; END'"] {
+    for sql in [
+        "SELECT pg_sleep(60)",
+        "DO 'BEGIN LOOP END LOOP; END'",
+        "DO 'BEGIN LOOP END LOOP; EXCEPTION WHEN query_canceled OR others THEN END'",
+        "DO 'BEGIN PERFORM pg_sleep(60); EXCEPTION WHEN query_canceled THEN END'",
+        // The statement timeout is the shorter setting, but would expire later.
+        "SET statement_timeout = 900; SELECT pg_sleep(0.5); SELECT pg_sleep(60)",
+    ] {
         let client = connect(&node).await;
         client.batch_execute(set).await.unwrap();
         assert_eq!(state_of(&client, sql).await, "25P04", "{sql}");

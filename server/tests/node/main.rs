@@ -11,6 +11,7 @@ mod limits;
 mod other_roles;
 mod process;
 mod recursion;
+mod round_trips;
 mod size_limits;
 mod user_types;
 

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_server::connection::backend::{Backend, SessionFactory};
-use cairn_sql::session::{ClientInfo, Credentials, Outcome, ResultSink, Severity, TransactionStatus};
+use cairn_sql::session::{
+    ClientInfo, Credentials, Outcome, ResultSink, Severity, Timeout, TimeoutKind, TransactionStatus,
+};
 use cairn_sql::{Result, SqlError, SqlState};
 use cairn_sql_catalog::role::Verifier;
 use cairn_sql_exec::copy::Format;
@@ -204,12 +206,14 @@ impl Backend for MockSession {
         self.status
     }
 
-    fn idle_timeout(&self) -> Option<Duration> {
-        self.idle_timeout
+    fn idle_timeout(&self) -> Option<Timeout> {
+        let is_idle = self.status() == TransactionStatus::Idle;
+        let kind = if is_idle { TimeoutKind::IdleSession } else { TimeoutKind::IdleInTransaction };
+        Some(kind.after(self.idle_timeout?))
     }
 
-    fn statement_timeout(&self) -> Option<Duration> {
-        self.statement_timeout
+    fn statement_timeout(&self) -> Option<Timeout> {
+        Some(TimeoutKind::Statement.after(self.statement_timeout?))
     }
 
     async fn simple_query(&mut self, sql: &str, sink: &mut dyn ResultSink) -> Result<Outcome> {

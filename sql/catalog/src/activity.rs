@@ -61,11 +61,26 @@ impl Activity {
         })
     }
 
+    /// Returns the addition that resets a table's own counters at `now`, but not those of its
+    /// indexes. It keeps `live` and `modified`, on which plans and automatic ANALYZE depend.
+    pub fn table_reset(now: u64) -> Activity {
+        Activity { reset_at: now, ..Activity::index_reset(SEQUENTIAL) }
+    }
+
+    /// Returns the addition that resets the counters of one index.
+    pub fn index_reset(index: Oid) -> Activity {
+        Activity {
+            scans: vec![ScanCount { index, was_reset: true, ..ScanCount::default() }],
+            ..Activity::default()
+        }
+    }
+
     /// Returns the value of a column of `pg_stat_all_tables`, or NULL if it is not tracked.
     pub fn column(&self, name: &str) -> Datum {
-        let time = |micros: u64| match micros {
-            0 => Datum::Null,
-            _ => Datum::Timestamp(micros as i64 - EPOCH_UNIX_MICROS),
+        // A reset only hides the times, because `last_autoanalyze` identifies the stored statistics.
+        let time = |micros: u64| match micros > self.reset_at {
+            true => Datum::Timestamp(micros as i64 - EPOCH_UNIX_MICROS),
+            false => Datum::Null,
         };
         let indexed = self.scans.iter().filter(|count| count.index != SEQUENTIAL);
         match name {
@@ -110,6 +125,11 @@ impl Activity {
             self.live += delta.live;
             self.modified += delta.modified;
         }
+        if delta.reset_at > 0 {
+            (self.inserted, self.updated, self.deleted) = (0, 0, 0);
+            (self.analyze_count, self.autoanalyze_count, self.vacuum_count) = (0, 0, 0);
+            self.reset_at = self.reset_at.max(delta.reset_at);
+        }
         self.inserted += delta.inserted;
         self.updated += delta.updated;
         self.deleted += delta.deleted;
@@ -120,6 +140,7 @@ impl Activity {
         self.last_vacuum = self.last_vacuum.max(delta.last_vacuum);
         for added in &delta.scans {
             match self.scans.iter_mut().find(|count| count.index == added.index) {
+                Some(count) if added.was_reset => *count = *added,
                 Some(count) => {
                     count.scans += added.scans;
                     count.rows += added.rows;

@@ -16,7 +16,7 @@ use cairn_sql_expr::func::cast::all_casts;
 use cairn_sql_parser::ast::{CastContext, CastMethodSpec, CreateCast, DropCast, TypeName};
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::PlanSettings;
-use cairn_sql_types::{Result, SqlError, SqlState, Type};
+use cairn_sql_types::{Repr, Result, SqlError, SqlState, Type, TypeKind};
 
 use crate::Ddl;
 
@@ -36,6 +36,14 @@ fn has_stored_text(object: &Descriptor) -> bool {
         }
         _ => false,
     }
+}
+
+/// Returns true if PostgreSQL's `to_json` and related functions would apply such a cast: its source
+/// is a scalar type that is not built in, and its target is `json`.
+fn defines_json_form(from: Type, to: Type) -> bool {
+    let is_builtin = TypeKind::from_oid(from.kind.oid()).is_some() && !from.kind.is_extension();
+    let is_scalar = from.domain().is_none() && !matches!(from.kind.repr(), Repr::Array | Repr::Record);
+    !is_builtin && is_scalar && to.kind == TypeKind::Json && to.domain().is_none()
 }
 
 impl Ddl<'_> {
@@ -74,6 +82,12 @@ impl Ddl<'_> {
         if is_builtin || self.catalog().cast(from, to).is_some() {
             let message = format!("cast from {} already exists", self.format_cast_types(types));
             return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
+        }
+        if matches!(cast.method, cast::UserCastMethod::Function(_)) && defines_json_form(from, to) {
+            let what = format!("a cast function from {}", self.format_cast_types(types));
+            return Err(SqlError::unsupported(what)
+                .detail("Functions such as to_json would not apply the cast.")
+                .hint("Call the function directly."));
         }
         if let Some(which) = from.domain().map(|_| "source").or(to.domain().map(|_| "target")) {
             let message = format!("cast will be ignored because the {which} data type is a domain");

@@ -80,7 +80,10 @@ fn check_trigger_options(create: &CreateTrigger, table: &TableDesc) -> Result<()
         });
     }
     if truncates {
-        return Err(invalid("TRUNCATE triggers with transition tables are not supported"));
+        return Err(SqlError::new(
+            SqlState::FEATURE_NOT_SUPPORTED,
+            "TRUNCATE triggers with transition tables are not supported",
+        ));
     }
     if create.events.iter().filter(|event| **event).count() > 1 {
         return unsupported("transition tables cannot be specified for triggers with more than one event");
@@ -248,7 +251,7 @@ impl Ddl<'_> {
                 "Rename the trigger on the partitioned table \"{}\" instead.",
                 parent.unwrap_or_default()
             );
-            return Err(SqlError::new(SqlState::INTERNAL, message).hint(hint));
+            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).hint(hint));
         }
         let mut trigger_ids = vec![trigger.id];
         let descendants = self.lock_descendants(table.id).await?;

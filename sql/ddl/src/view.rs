@@ -180,7 +180,11 @@ fn invalid_view_action(action: &AlterAction, view: &TableDesc) -> SqlError {
         AlterAction::AddConstraint(_) => "ADD CONSTRAINT",
         AlterAction::DropConstraint { .. } => "DROP CONSTRAINT",
         AlterAction::ValidateConstraint(_) => "VALIDATE CONSTRAINT",
-        AlterAction::AlterConstraint { .. } => "ALTER CONSTRAINT",
+        AlterAction::AlterConstraint { .. } | AlterAction::SetConstraintInheritance { .. } => {
+            "ALTER CONSTRAINT"
+        }
+        AlterAction::OfType(Some(_)) => "OF",
+        AlterAction::OfType(None) => "NOT OF",
         AlterAction::SetDefault { .. } => "ALTER COLUMN ... SET DEFAULT",
         AlterAction::SetExpression { .. } => "ALTER COLUMN ... SET EXPRESSION",
         AlterAction::SetType { .. } => "ALTER COLUMN ... SET DATA TYPE",

@@ -11,7 +11,7 @@ use cairn_sql_catalog::replication_slot::{change_lsn, end_lsn};
 use cairn_sql_catalog::session::CatalogSession;
 use cairn_sql_expr::func::AsyncOp;
 use cairn_sql_types::packed64::from_unsigned;
-use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState};
+use cairn_sql_types::{Datum, Oid, Result, SqlError};
 use cairn_txn::{CancelToken, Db, Isolation, Txn, TxnOptions};
 
 use crate::Context;
@@ -23,10 +23,7 @@ use crate::Context;
 #[boxed]
 pub(crate) async fn emit_message(cx: &mut Context<'_>, args: &[Datum]) -> Result<Datum> {
     // The log is exempt from the check of each write, so that TRUNCATE and DROP can free space.
-    if cx.node.db().is_refusing_writes() {
-        let message = "free disk space on a node is below its reserve; add space or drop data";
-        return Err(SqlError::new(SqlState::DISK_FULL, message));
-    }
+    cx.node.db().check_disk_space(None)?;
     cx.txn.release_unused_locks().await?;
     if args[0].as_bool() != Some(true) {
         return cx.eval.session.wait(AsyncOp::EmitMessage, args).await;

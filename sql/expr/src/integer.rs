@@ -33,7 +33,7 @@ impl IntegerOp {
             Kernel::Sub => Some(IntegerOp::Sub),
             Kernel::Mul => Some(IntegerOp::Mul),
             Kernel::Rem => Some(IntegerOp::Rem),
-            _ if function.symbol == "/" => Some(IntegerOp::Div),
+            Kernel::Div => Some(IntegerOp::Div),
             _ => None,
         }
     }

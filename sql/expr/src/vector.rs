@@ -1,8 +1,8 @@
 //! The vectorized interpreter, which evaluates a compiled expression for a batch.
 //!
 //! Each node yields a dense vector with one value per requested row. `CASE`, `COALESCE`, `AND` and
-//! `OR` evaluate an operand only for the rows that still need it. Comparisons, arithmetic and
-//! widening casts have specialized loops. Other builtins are called row by row.
+//! `OR` evaluate an operand only for the rows that still need it. Comparisons, arithmetic, `LIKE`
+//! and some casts have specialized loops. Other builtins are called row by row.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -15,13 +15,15 @@ use smallvec::SmallVec;
 
 use self::decimal::DecimalOperand;
 use crate::context::EvalContext;
-use crate::evaluate::{
-    any_array, call_isolated, fold_truth, in_set, is_better, outer, param, truth, truth_datum,
-};
+use crate::evaluate::{any_array, call_isolated, in_set, is_better, outer, param, truth, truth_datum};
 use crate::func::{Comparison, Kernel};
 use crate::program::{AnyArray, Call, Node};
 
 mod decimal;
+mod like;
+
+/// Size of the largest `IN` list of strings that is searched linearly.
+const MAX_LINEAR_SEARCH_ITEMS: usize = 8;
 
 /// The rows of a batch for which a node is evaluated.
 #[derive(Clone, Copy)]
@@ -78,6 +80,20 @@ impl Vector {
                 _ => truth(&c.get(i)),
             },
         }
+    }
+
+    /// Returns the `len` values of a boolean vector, with `if_null` in place of NULL.
+    fn truths(&self, len: usize, if_null: bool) -> Cow<'_, [bool]> {
+        if let Vector::Column(column) = self
+            && let (ColumnValues::Bool(values), None) = (column.values(), column.nulls())
+        {
+            return Cow::Borrowed(values);
+        }
+        Cow::Owned((0..len).map(|i| self.truth(i).unwrap_or(if_null)).collect())
+    }
+
+    fn has_nulls(&self) -> bool {
+        self.nulls().is_some() || matches!(self, Vector::Const(Datum::Null))
     }
 
     fn nulls(&self) -> Option<&Bitmap> {
@@ -189,8 +205,8 @@ fn evaluate(node: &Node, context: &EvalContext, batch: &Batch, rows: RowSelectio
         Node::Column(index, _) => Ok(column(&batch.columns[*index], rows)),
         Node::Local(back, _) => Ok(column(&batch.columns[batch.columns.len() - back], rows)),
         Node::Call(call) => call_rows(call, context, batch, rows),
-        Node::And(items) => and_or(items, false, context, batch, rows),
-        Node::Or(items) => and_or(items, true, context, batch, rows),
+        Node::And(items) => evaluator.and_or(items, false),
+        Node::Or(items) => evaluator.and_or(items, true),
         Node::Not(a) => evaluator.not(a),
         Node::IsNull(a) => evaluator.is_null(a),
         Node::Case { whens, otherwise, kind } => evaluator.case(whens, otherwise.as_deref(), *kind),
@@ -232,6 +248,50 @@ impl BatchEvaluator<'_> {
         Ok(vectors)
     }
 
+    /// Evaluates a node for the selected rows at these ascending positions.
+    fn eval_at(self, node: &Node, positions: &[u32]) -> Result<Vector> {
+        let physical: Vec<u32>;
+        let rows = match self.rows {
+            rows if positions.len() == rows.len() => rows,
+            RowSelection::All(_) => RowSelection::Selected(positions),
+            RowSelection::Selected(rows) => {
+                physical = positions.iter().map(|position| rows[*position as usize]).collect();
+                RowSelection::Selected(&physical)
+            }
+        };
+        evaluate(node, self.context, self.batch, rows)
+    }
+
+    fn all_positions(self) -> Vec<u32> {
+        (0..self.rows.len() as u32).collect()
+    }
+
+    /// Evaluates `AND` (`stop` is false) or `OR` (`stop` is true). Each operand is evaluated only
+    /// for the rows that earlier operands have not decided.
+    fn and_or(self, items: &[Node], stop: bool) -> Result<Vector> {
+        let len = self.rows.len();
+        let (mut pending, mut met_null) = (self.all_positions(), Vec::new());
+        for item in items {
+            if pending.is_empty() {
+                break;
+            }
+            let vector = self.eval_at(item, &pending)?;
+            if vector.has_nulls() {
+                met_null.resize(len, false);
+                for (i, position) in pending.iter().enumerate() {
+                    met_null[*position as usize] |= vector.is_null(i);
+                }
+            }
+            pending = positions_where(&pending, &vector.truths(pending.len(), !stop), !stop);
+        }
+        let mut values = vec![stop; len];
+        pending.iter().for_each(|position| values[*position as usize] = !stop);
+        if met_null.is_empty() {
+            return Ok(Vector::Column(Arc::new(boolean_column(values, None))));
+        }
+        Ok(booleans(len, |i| (values[i] == stop || !met_null[i]).then_some(values[i])))
+    }
+
     fn not(self, a: &Node) -> Result<Vector> {
         Ok(match self.eval(a)? {
             Vector::Const(value) => Vector::Const(truth_datum(truth(&value).map(|v| !v))),
@@ -245,35 +305,44 @@ impl BatchEvaluator<'_> {
     }
 
     fn case(self, whens: &[(Node, Node)], otherwise: Option<&Node>, kind: TypeKind) -> Result<Vector> {
-        let BatchEvaluator { context, batch, rows } = self;
-        let mut branches = BranchResults::new(rows.len(), rows);
+        let (mut results, mut pending) = (BranchResults::new(kind, self.rows.len()), self.all_positions());
         for (condition, result) in whens {
-            if branches.pending.is_empty() {
+            if pending.is_empty() {
                 break;
             }
-            let condition =
-                evaluate(condition, context, batch, RowSelection::Selected(&branches.pending_rows()))?;
-            let matched = branches.take(|i| condition.truth(i) == Some(true));
-            branches.fill(matched, |rows| evaluate(result, context, batch, rows))?;
+            let condition = self.eval_at(condition, &pending)?;
+            let truths = condition.truths(pending.len(), false);
+            let matched = positions_where(&pending, &truths, true);
+            if !matched.is_empty() {
+                results.set(&matched, &self.eval_at(result, &matched)?);
+                pending = positions_where(&pending, &truths, false);
+            }
         }
-        if let Some(result) = otherwise {
-            let rest = branches.take(|_| true);
-            branches.fill(rest, |rows| evaluate(result, context, batch, rows))?;
+        if !pending.is_empty() {
+            let rest = match otherwise {
+                Some(result) => self.eval_at(result, &pending)?,
+                None => Vector::Const(Datum::Null),
+            };
+            results.set(&pending, &rest);
         }
-        Ok(branches.assemble(kind))
+        Ok(results.assemble())
     }
 
     fn coalesce(self, args: &[Node], kind: TypeKind) -> Result<Vector> {
-        let mut branches = BranchResults::new(self.rows.len(), self.rows);
+        let (mut results, mut pending) = (BranchResults::new(kind, self.rows.len()), self.all_positions());
         for arg in args {
-            if branches.pending.is_empty() {
+            if pending.is_empty() {
                 break;
             }
-            let vector =
-                evaluate(arg, self.context, self.batch, RowSelection::Selected(&branches.pending_rows()))?;
-            branches.fill_from(vector, |v, i| !v.is_null(i));
+            let vector = self.eval_at(arg, &pending)?;
+            results.set(&pending, &vector);
+            if !vector.has_nulls() {
+                break;
+            }
+            let is_null: Vec<bool> = (0..pending.len()).map(|i| vector.is_null(i)).collect();
+            pending = positions_where(&pending, &is_null, true);
         }
-        Ok(branches.assemble(kind))
+        Ok(results.assemble())
     }
 
     fn min_max(self, greatest: bool, args: &[Node], kind: TypeKind) -> Result<Vector> {
@@ -292,14 +361,36 @@ impl BatchEvaluator<'_> {
         Ok(Vector::Column(Arc::new(column)))
     }
 
-    fn in_set(self, left: &Vector, items: &[Datum], has_null: bool, kind: TypeKind) -> Vector {
-        // A datum for each string would cost more than the search.
-        if let (TypedOperand::Text(strings), Repr::Text) = (to_typed(left), kind.repr()) {
-            return booleans(self.rows.len(), |i| {
-                let order = |item: &Datum| item.as_str().map(str::as_bytes).cmp(&Some(strings.get(i)));
-                let found = items.binary_search_by(order).is_ok();
-                (!left.is_null(i) && (found || !has_null)).then_some(found)
-            });
+    fn in_set<'a>(self, left: &Vector, items: &'a [Datum], has_null: bool, kind: TypeKind) -> Vector {
+        // A datum for each row would cost more than the search.
+        let result = |i: usize, found: bool| (!left.is_null(i) && (found || !has_null)).then_some(found);
+        let integers = || items.iter().map(Datum::as_i64).collect::<Option<Vec<i64>>>();
+        match (to_typed(left), kind.repr()) {
+            (TypedOperand::Text(strings), Repr::Text) => {
+                return booleans(self.rows.len(), |i| {
+                    let text = strings.get(i);
+                    let bytes = |item: &'a Datum| item.as_str().map(str::as_bytes);
+                    // Unlike order, equality is mostly decided by the lengths.
+                    let found = match items.len() <= MAX_LINEAR_SEARCH_ITEMS {
+                        true => items.iter().any(|item| bytes(item) == Some(text)),
+                        false => items.binary_search_by(|item| bytes(item).cmp(&Some(text))).is_ok(),
+                    };
+                    result(i, found)
+                });
+            }
+            (TypedOperand::I32(KernelOperand::Column(values)), Repr::Int4)
+                if items.len() <= values.len()
+                    && let Some(items) = integers() =>
+            {
+                return booleans(values.len(), |i| result(i, items.binary_search(&values[i].into()).is_ok()));
+            }
+            (TypedOperand::I64(KernelOperand::Column(values)), Repr::Int8)
+                if items.len() <= values.len()
+                    && let Some(items) = integers() =>
+            {
+                return booleans(values.len(), |i| result(i, items.binary_search(&values[i]).is_ok()));
+            }
+            _ => {}
         }
         booleans(self.rows.len(), |i| truth(&in_set(&left.get(i), items, has_null, kind)))
     }
@@ -389,137 +480,70 @@ fn invert_selection(rows: &[u32], count: usize) -> Vec<u32> {
     indexes
 }
 
-/// Evaluates `AND` (`stop` is false) or `OR` (`stop` is true). Each operand is evaluated only for
-/// the rows that earlier operands have not decided.
-fn and_or(
-    items: &[Node],
-    stop: bool,
-    context: &EvalContext,
-    batch: &Batch,
-    rows: RowSelection<'_>,
-) -> Result<Vector> {
-    let len = rows.len();
-    let mut state = vec![Some(!stop); len];
-    let mut pending: Option<Vec<u32>> = None;
-    for item in items {
-        let physical: Option<Vec<u32>> =
-            pending.as_ref().map(|pending| pending.iter().map(|i| rows.at(*i as usize)).collect());
-        let selection = physical.as_deref().map_or(rows, RowSelection::Selected);
-        if selection.len() == 0 {
-            break;
-        }
-        let vector = evaluate(item, context, batch, selection)?;
-        let mut undecided = Vec::with_capacity(selection.len());
-        for k in 0..selection.len() {
-            let evaluator = pending.as_ref().map_or(k, |pending| pending[k] as usize);
-            if !fold_truth(&mut state[evaluator], vector.truth(k), stop) {
-                undecided.push(evaluator as u32);
-            }
-        }
-        pending = Some(undecided);
+/// Returns the positions whose flag equals `wanted`.
+fn positions_where(positions: &[u32], flags: &[bool], wanted: bool) -> Vec<u32> {
+    // This loop has no branch that depends on the data, so it has none to mispredict.
+    let (mut found, mut count) = (vec![0; positions.len()], 0);
+    for (position, flag) in positions.iter().zip(flags) {
+        found[count] = *position;
+        count += usize::from(*flag == wanted);
     }
-    Ok(booleans(len, |i| state[i]))
+    found.truncate(count);
+    found
 }
 
 /// Assembles the result of `CASE` or `COALESCE`, in which each row takes its value from one of
 /// several branches.
-struct BranchResults<'a> {
-    rows: RowSelection<'a>,
-    /// Positions that have no value yet.
-    pending: Vec<u32>,
-    /// For each position, the branch and the index within its vector. A branch of `u32::MAX` means
-    /// NULL.
-    origin: Vec<(u32, u32)>,
-    branches: Vec<Vector>,
+struct BranchResults {
+    /// The values of all branches, concatenated.
+    values: Column,
+    /// For each position, its row in `values`.
+    origin: Vec<u32>,
 }
 
-impl<'a> BranchResults<'a> {
-    fn new(len: usize, rows: RowSelection<'a>) -> BranchResults<'a> {
-        BranchResults {
-            rows,
-            pending: (0..len as u32).collect(),
-            origin: vec![(u32::MAX, 0); len],
-            branches: Vec::new(),
-        }
+impl BranchResults {
+    fn new(kind: TypeKind, len: usize) -> BranchResults {
+        BranchResults { values: Column::new(kind, 0), origin: vec![0; len] }
     }
 
-    /// Returns the physical rows of the pending positions.
-    fn pending_rows(&self) -> Vec<u32> {
-        self.pending.iter().map(|i| self.rows.at(*i as usize)).collect()
-    }
-
-    /// Removes and returns the pending positions that satisfy `predicate`, which receives an index
-    /// into the pending list.
-    fn take(&mut self, mut predicate: impl FnMut(usize) -> bool) -> Vec<u32> {
-        let mut index = 0;
-        let mut taken = Vec::new();
-        self.pending.retain(|i| {
-            let take = predicate(index);
-            index += 1;
-            if take {
-                taken.push(*i);
+    /// Assigns or replaces the results of `positions`. `vector` has one value for each.
+    fn set(&mut self, positions: &[u32], vector: &Vector) {
+        let first = self.values.len() as u32;
+        let step = match vector {
+            Vector::Const(value) => {
+                self.values.push(value);
+                0
             }
-            !take
-        });
-        taken
-    }
-
-    /// Evaluates a branch for positions returned by `take`.
-    fn fill(
-        &mut self,
-        positions: Vec<u32>,
-        branch: impl FnOnce(RowSelection<'_>) -> Result<Vector>,
-    ) -> Result<()> {
-        if positions.is_empty() {
-            return Ok(());
-        }
-        let physical: Vec<u32> = positions.iter().map(|i| self.rows.at(*i as usize)).collect();
-        let vector = branch(RowSelection::Selected(&physical))?;
-        for (k, i) in positions.iter().enumerate() {
-            self.origin[*i as usize] = (self.branches.len() as u32, k as u32);
-        }
-        self.branches.push(vector);
-        Ok(())
-    }
-
-    /// Takes the values that satisfy `predicate` from a vector with one value per pending position.
-    fn fill_from(&mut self, vector: Vector, predicate: impl Fn(&Vector, usize) -> bool) {
-        let branch = self.branches.len() as u32;
-        let mut index = 0;
-        let origin = &mut self.origin;
-        self.pending.retain(|i| {
-            let take = predicate(&vector, index);
-            if take {
-                origin[*i as usize] = (branch, index as u32);
+            Vector::Column(column) => {
+                interrupt::reserve(column.string_bytes());
+                self.values.extend(column);
+                1
             }
-            index += 1;
-            !take
-        });
-        self.branches.push(vector);
+        };
+        for (i, position) in positions.iter().enumerate() {
+            self.origin[*position as usize] = first + i as u32 * step;
+        }
     }
 
-    fn assemble(self, kind: TypeKind) -> Vector {
-        let mut column = Column::new(kind, self.origin.len());
-        for (branch, index) in self.origin {
-            match self.branches.get(branch as usize) {
-                None => column.push_null(),
-                Some(Vector::Column(c)) => column.push_from(c, index as usize),
-                Some(Vector::Const(value)) => column.push(value),
-            }
-        }
-        Vector::Column(Arc::new(column))
+    /// Returns the results. Every position must have been set.
+    fn assemble(self) -> Vector {
+        Vector::Column(Arc::new(self.values.gather(&self.origin)))
     }
 }
 
 fn booleans(len: usize, mut value: impl FnMut(usize) -> Option<bool>) -> Vector {
-    let mut column = Column::new(TypeKind::Bool, len);
-    for i in 0..len {
+    let (mut values, mut nulls) = (vec![false; len], Bitmap::zeroes(len));
+    for (i, slot) in values.iter_mut().enumerate() {
         match value(i) {
-            Some(v) => column.push_bool(v),
-            None => column.push_null(),
+            Some(value) => *slot = value,
+            None => nulls.set(i),
         }
     }
-    Vector::Column(Arc::new(column))
+    Vector::Column(Arc::new(boolean_column(values, Some(nulls))))
+}
+
+fn boolean_column(values: Vec<bool>, nulls: Option<Bitmap>) -> Column {
+    Column::from_values(TypeKind::Bool, ColumnValues::Bool(values), nulls)
 }
 
 /// Maximum total size of a function's results for one batch: 1 GiB, PostgreSQL's limit for a single
@@ -567,10 +591,20 @@ fn apply(call: &Call, args: &[Vector], context: &EvalContext, len: usize) -> Res
         (Kernel::Compare(comparison), [left, right]) => {
             Some(compare_rows(comparison, left, right, call.function.compared_type(call.types[0].kind), len))
         }
-        (Kernel::Add | Kernel::Sub | Kernel::Mul | Kernel::Rem, [left, right]) => {
+        (Kernel::Add | Kernel::Sub | Kernel::Mul | Kernel::Div | Kernel::Rem, [left, right]) => {
             arithmetic(call, left, right, len).transpose()?
         }
         (Kernel::Widen, [a]) => widen(call.kind, a),
+        (Kernel::ToFloat, [Vector::Column(a)]) if let ColumnValues::Decimal(values) = a.values() => {
+            decimal::to_floats(values)
+                .map(|floats| Column::from_values(call.kind, ColumnValues::F64(floats), a.nulls().cloned()))
+        }
+        (Kernel::Like { is_negated }, [Vector::Column(a), Vector::Const(Datum::Text(pattern))])
+            if let ColumnValues::Text(strings) = a.values() =>
+        {
+            like::match_all(strings, pattern.as_bytes(), is_negated)
+                .map(|matches| boolean_column(matches, a.nulls().cloned()))
+        }
         (Kernel::Relabel, [Vector::Const(value)]) => {
             return call.function.call(context, &call.types, std::slice::from_ref(value)).map(Vector::Const);
         }
@@ -585,12 +619,19 @@ fn apply(call: &Call, args: &[Vector], context: &EvalContext, len: usize) -> Res
     let mut column = Column::new(call.kind, len);
     let varies = column.is_variable_width();
     let mut bytes = 0;
+    // Clone the constants only once, because parallel workers share their reference counts.
+    let constant = |arg: &Vector| if let Vector::Const(value) = arg { value.clone() } else { Datum::Null };
+    let mut values: SmallVec<[Datum; 3]> = args.iter().map(constant).collect();
     for i in 0..len {
         if call.function.strict && args.iter().any(|a| a.is_null(i)) {
             column.push_null();
             continue;
         }
-        let values: SmallVec<[Datum; 3]> = args.iter().map(|a| a.get(i)).collect();
+        for (value, arg) in values.iter_mut().zip(args) {
+            if let Vector::Column(arg) = arg {
+                *value = arg.get(i);
+            }
+        }
         let value = call.function.call(context, &call.types, &values)?;
         if varies {
             bytes += value.heap_size();
@@ -660,6 +701,7 @@ fn to_typed(vector: &Vector) -> TypedOperand<'_> {
             ColumnValues::Decimal(v) => TypedOperand::Decimal(DecimalOperand {
                 digits: KernelOperand::Column(v.digits()),
                 scale: v.scale(),
+                display_scales: v.display_scales(),
             }),
             ColumnValues::Text(v) => TypedOperand::Text(TextOperand::Column(v)),
             _ => TypedOperand::Other,
@@ -672,7 +714,8 @@ fn to_typed(vector: &Vector) -> TypedOperand<'_> {
             }
             Datum::Float8(v) => TypedOperand::F64(KernelOperand::Const(*v)),
             Datum::Numeric(v) => v.to_scaled().map_or(TypedOperand::Other, |(digits, scale)| {
-                TypedOperand::Decimal(DecimalOperand { digits: KernelOperand::Const(digits), scale })
+                let digits = KernelOperand::Const(digits);
+                TypedOperand::Decimal(DecimalOperand { digits, scale, display_scales: None })
             }),
             Datum::Text(v) => TypedOperand::Text(TextOperand::Const(v.as_bytes())),
             _ => TypedOperand::Other,
@@ -722,9 +765,12 @@ fn compare_rows(comparison: Comparison, left: &Vector, right: &Vector, kind: Typ
             let collator = kind.collator().expect("the type is collated");
             (0..len).map(|i| comparison.holds(collator.compare(a.get(i), b.get(i)))).collect()
         }
-        (TypedOperand::Text(a), TypedOperand::Text(b)) if kind.repr() != Repr::FoldedText => {
-            (0..len).map(|i| comparison.holds(a.get(i).cmp(b.get(i)))).collect()
-        }
+        (TypedOperand::Text(a), TypedOperand::Text(b)) if kind.repr() != Repr::FoldedText => match comparison
+        {
+            Comparison::Eq => (0..len).map(|i| a.get(i) == b.get(i)).collect(),
+            Comparison::Ne => (0..len).map(|i| a.get(i) != b.get(i)).collect(),
+            _ => (0..len).map(|i| comparison.holds(a.get(i).cmp(b.get(i)))).collect(),
+        },
         _ => (0..len)
             .map(|i| {
                 let (a, b) = (left.get(i), right.get(i));
@@ -732,35 +778,32 @@ fn compare_rows(comparison: Comparison, left: &Vector, right: &Vector, kind: Typ
             })
             .collect(),
     };
-    Column::from_values(
-        TypeKind::Bool,
-        ColumnValues::Bool(result),
-        Bitmap::union(left.nulls(), right.nulls()),
-    )
+    boolean_column(result, Bitmap::union(left.nulls(), right.nulls()))
 }
 
-/// Runs the kernel for addition, subtraction, multiplication or remainder. Returns `None` if the
-/// caller must call the builtin row by row instead.
+/// Runs the kernel for an arithmetic operator. Returns `None` if the caller must call the builtin
+/// row by row instead.
 fn arithmetic(call: &Call, left: &Vector, right: &Vector, len: usize) -> Option<Result<Column>> {
     let kernel = call.function.kernel;
     let nulls = Bitmap::union(left.nulls(), right.nulls());
     // An overflow matters only if neither operand is NULL. Call the builtin for that row to raise
     // the error.
-    let check = |failed: Vec<bool>| -> Result<(), SqlError> {
+    let check = |may_fail: &dyn Fn(usize) -> bool| -> Result<(), SqlError> {
+        let context = EvalContext::constant();
         let null = |i: usize| nulls.as_ref().is_some_and(|n| n.get(i));
-        match (0..len).find(|i| failed[*i] && !null(*i)) {
-            None => Ok(()),
-            Some(i) => {
-                let args = [left.get(i), right.get(i)];
-                call.function.call(&EvalContext::constant(), &call.types, &args).map(|_| ())
-            }
-        }
+        (0..len).filter(|i| may_fail(*i) && !null(*i)).try_for_each(|i| {
+            call.function.call(&context, &call.types, &[left.get(i), right.get(i)]).map(|_| ())
+        })
     };
     macro_rules! integers {
         ($a:ident, $b:ident, $ty:ty, $values:ident) => {{
             let pairs = match kernel {
                 Kernel::Add => zip(len, $a, $b, |x, y| <$ty>::from(x).overflowing_add(<$ty>::from(y))),
                 Kernel::Sub => zip(len, $a, $b, |x, y| <$ty>::from(x).overflowing_sub(<$ty>::from(y))),
+                Kernel::Div => zip(len, $a, $b, |x, y| match <$ty>::from(y) {
+                    0 => (0, true),
+                    y => <$ty>::from(x).overflowing_div(y),
+                }),
                 Kernel::Rem => zip(len, $a, $b, |x, y| match <$ty>::from(y) {
                     0 => (0, true),
                     y => (<$ty>::from(x).wrapping_rem(y), false),
@@ -768,7 +811,7 @@ fn arithmetic(call: &Call, left: &Vector, right: &Vector, len: usize) -> Option<
                 _ => zip(len, $a, $b, |x, y| <$ty>::from(x).overflowing_mul(<$ty>::from(y))),
             };
             if pairs.iter().any(|p| p.1)
-                && let Err(error) = check(pairs.iter().map(|p| p.1).collect())
+                && let Err(error) = check(&|i: usize| pairs[i].1)
             {
                 return Some(Err(error));
             }
@@ -789,19 +832,17 @@ fn arithmetic(call: &Call, left: &Vector, right: &Vector, len: usize) -> Option<
             let v = match kernel {
                 Kernel::Add => zip(len, a, b, |x, y| x + y),
                 Kernel::Sub => zip(len, a, b, |x, y| x - y),
+                Kernel::Div => zip(len, a, b, |x, y| x / y),
                 _ => zip(len, a, b, |x, y| x * y),
             };
-            // Infinity or zero may mean overflow or underflow. The builtin decides whether it is an
-            // error.
-            let suspicious = |v: &f64| v.is_infinite() || (kernel == Kernel::Mul && *v == 0.0);
-            if v.iter().any(suspicious) {
-                for (i, value) in v.iter().enumerate() {
-                    if suspicious(value)
-                        && let Err(error) = check((0..len).map(|k| k == i).collect())
-                    {
-                        return Some(Err(error));
-                    }
-                }
+            // Such a result may mean overflow, underflow or division by zero. The builtin decides
+            // whether it is an error.
+            let may_underflow = matches!(kernel, Kernel::Mul | Kernel::Div);
+            let suspicious = |v: &f64| !v.is_finite() || (may_underflow && *v == 0.0);
+            if v.iter().any(suspicious)
+                && let Err(error) = check(&|i: usize| suspicious(&v[i]))
+            {
+                return Some(Err(error));
             }
             ColumnValues::F64(v)
         }

@@ -170,6 +170,7 @@ impl ApplySession {
             compiled: None,
             params: Arc::default(),
             formats: Arc::default(),
+            variables: None,
         };
         run_utility(&mut self.session, work, &mut CollectingSink::default(), false).await.map(drop)
     }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use cairn_kv::env::BoxFuture;
-use cairn_sql_catalog::activity::Activity;
+use cairn_sql_catalog::activity::{Activity, TableKey};
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::extension::Extension;
@@ -30,11 +30,14 @@ use cairn_sql_catalog::system::{
     StatementEntry,
 };
 use cairn_sql_catalog::{
-    CastDesc, Catalog, CatalogReader, DatabaseDesc, Descriptor, ExtensionDesc, ObjectHeader, OperatorDesc,
-    RoutineDesc, SchemaDesc, TableDesc, TableStats, TypeDesc, oids,
+    CastDesc, Catalog, CatalogReader, DatabaseDesc, Descriptor, DescriptorKind, ExtensionDesc, ObjectHeader,
+    OperatorDesc, RoutineDesc, SchemaDesc, TableDesc, TableStats, TypeDesc, oids,
 };
 use cairn_sql_expr::EvalContext;
+use cairn_sql_parser::parse::parse_type_name;
+use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::lower::check_domain;
+use cairn_sql_planner::plan::PlanSettings;
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_system::STANDARD_DOMAINS;
 use cairn_sql_types::batch::Batch;
@@ -295,7 +298,9 @@ impl CatalogSource for SessionCatalogSource {
         let catalog = self.privileges_catalog();
         // Every role may use built-in objects.
         if cairn_sql_catalog::system::all_views().any(|view| view.oid == object) {
-            return Some((Privileges::SELECT, Privileges::NONE));
+            let all = Privileges::all_for(DescriptorKind::Table);
+            let is_superuser = catalog.roles.get(role).is_some_and(|role| role.is_superuser);
+            return Some(if is_superuser { (all, all) } else { (Privileges::SELECT, Privileges::NONE) });
         }
         if cairn_sql_expr::func::FUNCTION_SIGNATURES.get(object).is_some() {
             return Some((Privileges::EXECUTE.union(Privileges::USAGE), Privileges::NONE));
@@ -440,6 +445,14 @@ impl CatalogSource for SessionCatalogSource {
         let with_size =
             |name: String| disk.open(&name, false).and_then(|file| file.len()).ok().map(|size| (name, size));
         Ok(disk.list().map_err(cairn_txn::TxnError::Storage)?.into_iter().filter_map(with_size).collect())
+    }
+
+    fn add_activity(&self, table: &TableDesc, delta: &Activity) {
+        let inner = self.depend_on(DependencyLevel::Volatile);
+        match table.is_temporary() {
+            true => inner.effects.lock().temporary_activity.add(TableKey::of(table), delta),
+            false => inner.node.statistics.pending.lock().add(TableKey::of(table), delta),
+        }
     }
 
     fn activity(&self, table: &TableDesc) -> Activity {
@@ -658,6 +671,17 @@ impl ObjectNames for SessionCatalogSource {
             NamedType::Defined(desc) => desc.ty(),
             NamedType::Row(relation) => relation.row_type().into(),
         })
+    }
+
+    fn parse_type(&self, text: &str) -> Option<Result<Type>> {
+        let settings = PlanSettings { text: Arc::new(CatalogSource::text(self)), ..PlanSettings::default() };
+        let found = parse_type_name(text)
+            .and_then(|name| Binder::new(&self.names(), &settings, &[]).resolve_type(&name));
+        Some(found.map_err(|mut error| {
+            // The position refers to `text`, and not to the client's statement.
+            error.fields_mut().position = None;
+            error
+        }))
     }
 
     fn domain(&self, oid: u32) -> Option<&Domain> {

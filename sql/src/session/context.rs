@@ -46,12 +46,12 @@ use super::identity::check_identity;
 use super::node::SqlNode;
 use super::node::listeners::Listener;
 use super::prepared::statements::PreparedStatements;
+use super::retry::effect_log::{EffectLog, EffectMark};
 use super::retry::volatile_log::{VolatileLog, VolatileSource};
 use super::run::read_only_error;
 use super::seeded_rng::SeededRng;
 use super::sequences::{SessionSequences, release};
 use super::wait_for_lockers::AwaitedTxns;
-use crate::replication::publisher::slot::SlotMoves;
 use crate::{Result, SqlError, SqlState};
 
 /// The session state that functions modify while a statement runs.
@@ -78,8 +78,8 @@ pub struct SessionEffects {
     pub uses_advisory: bool,
     /// Whether the session may own temporary replication slots.
     pub has_temporary_slots: bool,
-    /// The replication slots that the outermost statement has moved.
-    pub(super) slot_moves: SlotMoves,
+    /// What the outermost statement has done outside its transaction.
+    pub(super) effect_log: EffectLog,
     /// Notices to send after the statement.
     pub notices: Vec<(Severity, SqlError)>,
     /// Activity counters of the session's temporary tables.
@@ -160,7 +160,7 @@ impl SessionEffects {
     pub fn begin_statement(&mut self) {
         self.before_statement = None;
         self.volatile_log.mark();
-        self.slot_moves.clear();
+        self.effect_log.clear();
     }
 
     /// Discards the statement's side effects, for a retry.
@@ -173,7 +173,7 @@ impl SessionEffects {
         self.notices.clear();
         self.notifications.clear();
         self.volatile_log.restart();
-        self.slot_moves.rewind(&SlotMoves::default());
+        self.effect_log.rewind(&EffectMark::default());
         self.objects.lock().rollback_statement();
     }
 }
@@ -271,7 +271,7 @@ impl SessionContext {
         let mut blockers = BTreeSet::new();
         let entry = session.as_i64().and_then(|id| self.node.session(u32::try_from(id).ok()?));
         if let Some(awaited) = entry.and_then(|entry| entry.waits_for)
-            && (!locks_only || matches!(*awaited, AwaitedTxns::Holders(_)))
+            && (!locks_only || !matches!(*awaited, AwaitedTxns::Writers(_)))
         {
             blockers.extend(awaited.remaining(&self.node, &locks).into_iter().map(|session| session as i32));
         }
@@ -324,10 +324,9 @@ impl SessionContext {
             return Ok(position.filter(|at| at.called).map_or(Datum::Null, |at| Datum::Int8(at.value)));
         }
         if wait == AsyncOp::EmitMessage {
-            // A rollback does not undo a non-transactional message.
-            self.effects.lock().volatile_log.mark_unrepeatable();
             let commit = || commit_message(self.node.db(), self.catalog.database, args, &self.cancel);
-            return crate::jobs::store::retry_conflicts(&self.node, commit).await;
+            let call = crate::jobs::store::retry_conflicts(&self.node, commit);
+            return self.call_once(wait, args, Box::pin(call)).await;
         }
         if wait == AsyncOp::Rebalance {
             return self.wait_for_balance().await.map(|()| Datum::text(""));
@@ -346,7 +345,8 @@ impl SessionContext {
         if let AsyncOp::Signal { terminates } = wait {
             let timeout_ms = args.get(1).and_then(Datum::as_i64).unwrap_or(0);
             let pid = args[0].as_i64().unwrap_or(0) as i32;
-            return self.signal_backend(pid, terminates, timeout_ms).await.map(Datum::Bool);
+            let call = async { self.signal_backend(pid, terminates, timeout_ms).await.map(Datum::Bool) };
+            return self.call_once(wait, args, Box::pin(call)).await;
         }
         if wait == AsyncOp::Sleep {
             let now = self.clock_micros() as i64 - EPOCH_UNIX_MICROS;

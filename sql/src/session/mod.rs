@@ -33,6 +33,7 @@ mod run;
 mod seeded_rng;
 mod sequences;
 mod temporary;
+mod timeout;
 mod transaction;
 mod unattended;
 mod wait_for_lockers;
@@ -41,7 +42,6 @@ mod walsender;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
@@ -57,6 +57,7 @@ use cairn_sql_expr::ConnectionInfo;
 use cairn_sql_parser::ast::Statement;
 use cairn_sql_parser::parse;
 use cairn_sql_planner::plan::OutputColumn;
+use cairn_sql_planner::plan::variables::Variables;
 use cairn_sql_types::encoding::Encoding;
 use cairn_sql_types::{Datum, Oid, TextContext, Type};
 use cairn_txn::{CancelToken, PostCommit};
@@ -89,6 +90,7 @@ pub use node::metrics::SqlMetrics;
 pub use node::{SessionEntry, SqlNode};
 pub use notice_queue::NoticeObserver;
 pub(crate) use routine::statement::CollectingSink;
+pub use timeout::{Timeout, TimeoutKind};
 
 /// Severity of a notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,9 +121,9 @@ pub trait ResultSink: Send {
     }
     /// Sets the client encoding for subsequent output.
     fn set_client_encoding(&mut self, _encoding: Encoding) {}
-    /// Sets the `statement_timeout` for the next statement of a multi-statement query string. An
-    /// earlier statement in the string may have changed it.
-    fn set_statement_timeout(&mut self, _timeout: Option<Duration>) {}
+    /// Sets the time limit for the next statement of a multi-statement query string. An earlier
+    /// statement in the string may have changed it.
+    fn set_statement_timeout(&mut self, _timeout: Option<Timeout>) {}
     /// Sets the options of the client's socket. They may be the same as before.
     fn set_tcp_options(&mut self, _options: TcpOptions) {}
     /// Sends CommandComplete with a tag such as `INSERT 0 1` or `SELECT 5`.
@@ -501,37 +503,6 @@ impl Session {
         }
     }
 
-    /// Returns `idle_session_timeout`, or `idle_in_transaction_session_timeout` inside a
-    /// transaction.
-    pub fn idle_timeout(&self) -> Option<Duration> {
-        match self.status() {
-            TransactionStatus::Idle => self.settings.timeout("idle_session_timeout"),
-            _ => self.within_transaction_timeout("idle_in_transaction_session_timeout"),
-        }
-    }
-
-    /// Returns the timeout `setting`, or the rest of `transaction_timeout` if that is shorter.
-    fn within_transaction_timeout(&self, setting: &'static str) -> Option<Duration> {
-        self.settings.timeout(setting).into_iter().chain(self.transaction_time_left()).min()
-    }
-
-    /// Returns the rest of `transaction_timeout` for the open transaction, or all of it if none is.
-    fn transaction_time_left(&self) -> Option<Duration> {
-        let timeout = self.settings.timeout("transaction_timeout")?;
-        let elapsed = self.txn.as_ref().map_or(0, |txn| (self.now() - txn.start).max(0));
-        Some(timeout.saturating_sub(Duration::from_micros(elapsed.unsigned_abs())))
-    }
-
-    /// Returns true if the timeout that has just expired is `transaction_timeout`. An implicit
-    /// transaction has ended by then, and its statement had the shorter of the two limits.
-    pub fn has_transaction_timed_out(&self) -> bool {
-        self.transaction_time_left().is_some_and(|left| match self.txn {
-            // The timer and the wall clock may differ slightly.
-            Some(_) => left < Duration::from_millis(1),
-            None => self.settings.timeout("statement_timeout").is_none_or(|limit| left <= limit),
-        })
-    }
-
     /// Returns whether a lease change could abort the open transaction, so that
     /// [`Session::on_idle_in_transaction`] may have work to do.
     pub fn needs_idle_callback(&self) -> bool {
@@ -545,11 +516,6 @@ impl Session {
         let Some(open) = &mut self.txn else { return true };
         let is_done = open.txn.make_resumable().await;
         (!self.has_advisory || self.advisory.lock().await.make_resumable().await) && is_done
-    }
-
-    /// Returns the time that the next statement may take.
-    pub fn statement_timeout(&self) -> Option<Duration> {
-        self.within_transaction_timeout("statement_timeout")
     }
 
     #[boxed]
@@ -867,4 +833,6 @@ pub(crate) struct StatementToRun {
     params: Arc<[Datum]>,
     /// Formats of the result columns.
     formats: Arc<[Format]>,
+    /// For EXPLAIN in a routine, the variables that `params` holds.
+    variables: Option<Arc<Variables>>,
 }

@@ -78,7 +78,15 @@ impl Session {
         let compiled = self.compile_statement(&statement, &[], None).await?;
         if matches!(compiled.planned, PlannedStatement::Utility(_)) {
             let (compiled, params, formats) = (Some(compiled), Arc::new([]), Arc::new([]));
-            let work = StatementToRun { is_simple: true, statement, text, compiled, params, formats };
+            let work = StatementToRun {
+                is_simple: true,
+                statement,
+                text,
+                compiled,
+                params,
+                formats,
+                variables: None,
+            };
             return run_utility(self, work, sink, last).await;
         }
         let prepared = Prepared::unnamed(statement, text);

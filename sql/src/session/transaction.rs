@@ -90,6 +90,8 @@ pub struct Transaction {
     saved: SavedSettings,
     /// Start time in microseconds since 2000-01-01.
     pub(super) start: i64,
+    /// When `transaction_timeout` expires, on the monotonic clock.
+    pub(super) deadline_nanos: Option<u64>,
 }
 
 impl Transaction {
@@ -240,6 +242,7 @@ impl Session {
             savepoints: Vec::new(),
             saved,
             start: self.now(),
+            deadline_nanos: self.transaction_deadline_nanos(None),
         }));
     }
 
@@ -360,10 +363,13 @@ impl Session {
         self.settings.publish_modes(modes);
     }
 
-    /// Propagates changes of `lock_timeout` and `cairn.retry_conflicts` to the open transaction.
+    /// Propagates changes of `lock_timeout`, `transaction_timeout` and `cairn.retry_conflicts` to
+    /// the open transaction.
     pub(super) fn sync_txn_settings(&mut self) {
         let timeout = self.settings.timeout("lock_timeout");
+        let deadline = self.txn.as_ref().and_then(|txn| self.transaction_deadline_nanos(txn.deadline_nanos));
         let Some(txn) = self.txn.as_deref_mut() else { return };
+        txn.deadline_nanos = deadline;
         txn.options.is_strict = !self.settings.flag("cairn.retry_conflicts");
         txn.txn.set_strict(txn.options.is_strict);
         if txn.options.lock_timeout != timeout {
@@ -606,6 +612,7 @@ impl Session {
         // There is no savepoint to return to, so release the locks now instead of when the client
         // ends the transaction. The portals remain until then, so that using one reports the failed
         // transaction.
+        txn.deadline_nanos = None;
         self.cursors.end_transaction();
         let begun = self.portals.values_mut().filter(|portal| !portal.is_fresh());
         begun.for_each(|portal| portal.state = PortalState::Done);

@@ -2,8 +2,9 @@
 //! `WaitForLockers`.
 //!
 //! A request in a lock queue blocks all later requests. The waits here join no queue and poll
-//! instead. Correctness must not depend on them: new transactions may have arrived by the time the
-//! wait ends.
+//! instead, so new transactions may have arrived by the time a wait ends. The waits of a
+//! [`Session`] can also end early, and correctness must not depend on them.
+//! [`SqlNode::wait_for_release`] misses no holder, and searches for deadlocks itself.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,14 +12,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
-use cairn_txn::{LockEntry, LockStrength, TxnError, unless_canceled};
+use cairn_txn::{LockEntry, LockHolders, LockStrength, TxnError, TxnOptions, unless_canceled};
 
 use crate::Result;
-use crate::session::{Session, SqlNode};
+use crate::session::{Session, SessionEntry, SqlNode};
 
 /// The polling interval grows from this value to [`MAX_POLL_INTERVAL`].
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The interval between searches for a deadlock: the default of PostgreSQL's `deadlock_timeout`.
+const DEADLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The transactions that a session is waiting for.
 pub enum AwaitedTxns {
@@ -26,6 +30,8 @@ pub enum AwaitedTxns {
     Holders(Vec<LockEntry>),
     /// Local sessions, each with the start time of its transaction that may write.
     Writers(BTreeMap<u32, i64>),
+    /// The sessions that [`SqlNode::wait_for_release`] found at its last poll.
+    Sessions(Vec<u64>),
 }
 
 impl AwaitedTxns {
@@ -46,6 +52,7 @@ impl AwaitedTxns {
                 };
                 writers.iter().filter(is_active).map(|(id, _)| u64::from(*id)).collect()
             }
+            AwaitedTxns::Sessions(sessions) => sessions.clone(),
         }
     }
 
@@ -54,6 +61,17 @@ impl AwaitedTxns {
         match self {
             AwaitedTxns::Holders(_) => ("Lock", "virtualxid"),
             AwaitedTxns::Writers(_) => ("IPC", "SafeSnapshot"),
+            AwaitedTxns::Sessions(_) => ("Lock", "transactionid"),
+        }
+    }
+}
+
+impl SessionEntry {
+    /// Returns the sessions that this one waits for in [`SqlNode::wait_for_release`].
+    pub(super) fn awaited_sessions(&self) -> &[u64] {
+        match self.waits_for.as_deref() {
+            Some(AwaitedTxns::Sessions(sessions)) => sessions,
+            _ => &[],
         }
     }
 }
@@ -67,6 +85,60 @@ struct WaitStatusGuard<'a> {
 impl Drop for WaitStatusGuard<'_> {
     fn drop(&mut self) {
         self.node.update_session(self.session, |entry| entry.waits_for = None);
+    }
+}
+
+impl SqlNode {
+    /// Makes `session` wait until the locks in `awaited` have been released. Fails with 55P03 after
+    /// the lock timeout of `options`, and with 40P01 if a holder waits for `session`. No lock table
+    /// sees this wait, so the victim of such a deadlock is always a caller of this function.
+    #[boxed]
+    pub(crate) async fn wait_for_release(
+        &self,
+        session: u32,
+        mut awaited: LockHolders,
+        options: &TxnOptions,
+    ) -> Result<()> {
+        let (db, own) = (self.db(), u64::from(session));
+        let _guard = WaitStatusGuard { node: self, session };
+        let (mut pause, mut waited, mut next_search) = (MIN_POLL_INTERVAL, Duration::ZERO, DEADLOCK_INTERVAL);
+        // The result of the last search, and the number of earlier ones in a row that had it.
+        let (mut suspected, mut repeats) = (None, 0);
+        while !awaited.locks.is_empty() {
+            let holders = awaited.locks.iter().map(|lock| lock.requester.session).filter(|id| *id != 0);
+            let status = Arc::new(AwaitedTxns::Sessions(holders.collect()));
+            self.update_session(session, |entry| entry.waits_for = Some(status));
+            // A cycle is confirmed only after a poll, because a holder in it may have ended the
+            // awaited transaction and begun another.
+            if suspected.is_some() || waited >= next_search {
+                next_search = waited + DEADLOCK_INTERVAL;
+                let search = async { db.find_deadlock(own, self.polling_waits().await).await };
+                let found = unless_canceled(&options.cancel, search).await?;
+                repeats = if found == suspected { repeats + 1 } else { 0 };
+                suspected = found;
+                // If the cycle has several callers, the youngest aborts first.
+                if let Some(cycle) = suspected.take_if(|cycle| {
+                    repeats > cycle.0.iter().filter(|lock| lock.requester.session > own).count()
+                }) {
+                    return Err(TxnError::Deadlock { cycle }.into());
+                }
+            }
+            if options.lock_timeout.is_some_and(|timeout| waited >= timeout) {
+                return Err(TxnError::LockTimeout.into());
+            }
+            unless_canceled(&options.cancel, db.store().env().runtime.sleep(pause)).await?;
+            (waited, pause) = (waited + pause, MAX_POLL_INTERVAL.min(2 * pause));
+            db.remove_released(&mut awaited, &options.cancel).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the awaited sessions of each caller of [`SqlNode::wait_for_release`] in the cluster.
+    async fn polling_waits(&self) -> BTreeMap<u64, Vec<u64>> {
+        let mut sessions = self.fetch_remote_sessions(None).await;
+        sessions.extend(self.sessions());
+        let waits = sessions.iter().map(|(id, entry)| (u64::from(*id), entry.awaited_sessions().to_vec()));
+        waits.filter(|(_, awaited)| !awaited.is_empty()).collect()
     }
 }
 

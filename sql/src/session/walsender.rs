@@ -8,8 +8,8 @@ use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::replication_slot::{SlotOwner, check_no_writes, timestamp_before};
 use cairn_sql_catalog::role::{Role, permission_denied};
 use cairn_sql_exec::snapshot::{format_snapshot_name, snapshot_lock};
-use cairn_sql_expr::func::ReplicationOp;
 use cairn_sql_expr::func::table::RowSink;
+use cairn_sql_expr::func::{AsyncOp, ReplicationOp};
 use cairn_sql_planner::plan::OutputColumn;
 use cairn_sql_types::packed64::{from_unsigned, to_unsigned};
 use cairn_sql_types::{Datum, TextContext, TypeKind};
@@ -114,7 +114,7 @@ impl Session {
                 self.check_snapshot_action(snapshot)?;
                 self.txn.iter().try_for_each(|txn| check_no_writes(&txn.txn))?;
                 self.effects.lock().has_temporary_slots |= new.is_temporary;
-                let lsn = slot::create(&self.node, user, &new, &self.cancel).await?;
+                let lsn = slot::create(&self.node, user, &new, &view.aux_txn_options()).await?;
                 let row = [
                     ("slot_name", Datum::text(new.name)),
                     ("consistent_point", Datum::text(Lsn(lsn).to_string())),
@@ -184,12 +184,7 @@ impl SessionContext {
     pub(super) async fn call_replication_function(&self, op: ReplicationOp, args: &[Datum]) -> Result<Datum> {
         let text = |position: usize| args[position].as_str().unwrap_or_default();
         let flag = |position: usize| args.get(position).and_then(Datum::as_bool) == Some(true);
-        let user = async {
-            let user = self.slot_user(&self.acting.current).await?;
-            // A rollback does not undo the change, so the transaction must not be retried.
-            self.effects.lock().volatile_log.mark_unrepeatable();
-            Ok::<_, SqlError>(user)
-        };
+        let user = self.slot_user(&self.acting.current);
         let lsn = match op {
             ReplicationOp::CurrentLsn => {
                 check_online(&self.node)?;
@@ -202,17 +197,24 @@ impl SessionContext {
                 self.effects.lock().has_temporary_slots |= flag(2);
                 let (name, plugin) = (text(0).to_owned(), text(1).to_owned());
                 let new = NewSlot { name, plugin, is_temporary: flag(2), failover: flag(4) };
-                slot::create(&self.node, user, &new, &self.cancel).await?
+                let create = async {
+                    let lsn = slot::create(&self.node, user, &new, &self.aux_txn_options()).await?;
+                    Ok::<_, SqlError>(Datum::Int8(from_unsigned(lsn)))
+                };
+                return self.call_once(AsyncOp::Replication(op), args, Box::pin(create)).await;
             }
             ReplicationOp::AdvanceSlot => {
                 let (user, lsn) = (user.await?, args[1].as_i64().map_or(0, to_unsigned));
-                let mut moves = self.effects.lock().slot_moves.clone();
+                self.effects.lock().volatile_log.mark_unrepeatable();
+                let mut moves = self.effects.lock().effect_log.slot_moves.clone();
                 let lsn = slot::advance(&self.node, user, text(0), lsn, &mut moves).await?;
-                self.effects.lock().slot_moves = moves;
+                self.effects.lock().effect_log.slot_moves = moves;
                 lsn
             }
             ReplicationOp::DropSlot => {
-                return slot::remove(&self.node, user.await?, text(0), None).await.map(|()| Datum::text(""));
+                let removal = slot::remove(&self.node, user.await?, text(0), None);
+                let removal = async { removal.await.map(|()| Datum::text("")) };
+                return self.call_once(AsyncOp::Replication(op), args, Box::pin(removal)).await;
             }
         };
         Ok(Datum::Int8(from_unsigned(lsn)))
@@ -259,9 +261,9 @@ impl SessionContext {
             };
             sink(vec![Datum::Int8(from_unsigned(lsn)), Datum::Oid(xid), data])
         };
-        let mut moves = self.effects.lock().slot_moves.clone();
+        let mut moves = self.effects.lock().effect_log.slot_moves.clone();
         changes::read(&cx, request, &mut moves, &mut add_output).await?;
-        self.effects.lock().slot_moves = moves;
+        self.effects.lock().effect_log.slot_moves = moves;
         Ok(())
     }
 

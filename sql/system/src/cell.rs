@@ -45,8 +45,12 @@ const CONSTRAINT_OIDS: u32 = 0x4000_0000;
 const DOMAIN_CONSTRAINT_OIDS: u32 = 0xe000_0000;
 
 /// Returns the OID of a domain's constraint, given its number.
+///
+/// The range has 29 bits. The number takes the lowest 4, and then the highest ones in descending
+/// order, which the domain's OID needs last: 128 constraints leave it 22 bits.
 pub fn domain_constraint_oid(domain: u32, number: u32) -> u32 {
-    DOMAIN_CONSTRAINT_OIDS | ((domain << 4).wrapping_add(number) & !DOMAIN_CONSTRAINT_OIDS)
+    let high = (number >> 4).reverse_bits() >> 3;
+    DOMAIN_CONSTRAINT_OIDS | ((domain << 4) ^ high) | (number & 15)
 }
 
 /// Returns whether an OID is in the range of [`domain_constraint_oid`].

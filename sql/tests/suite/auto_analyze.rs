@@ -44,6 +44,24 @@ fn analyzes_after_load_and_after_enough_cluster_wide_changes() {
 }
 
 #[test]
+fn reset_of_counters_reaches_other_nodes_and_keeps_statistics() {
+    with_loaded_table(|mut local, mut remote| async move {
+        let counters =
+            "SELECT concat_ws(' ', n_tup_ins, n_tup_del, last_autoanalyze) FROM pg_stat_user_tables";
+        wait(&mut remote).await;
+        remote.sql("DELETE FROM t WHERE k <= 10").await;
+        remote.sql("SELECT pg_stat_reset_single_table_counters('t'::regclass)").await;
+        remote.sql("DELETE FROM t WHERE k <= 13").await;
+        wait(&mut remote).await;
+        assert_eq!([local.sql(counters).await, remote.sql(counters).await], [["0 3"]; 2]);
+        local.sql("DELETE FROM t WHERE k <= 15").await;
+        wait(&mut remote).await;
+        assert_eq!(remote.sql(counters).await, ["0 5"]);
+        assert_eq!(state(&mut remote).await, "0 2000 1985 15");
+    });
+}
+
+#[test]
 fn cached_plans_follow_new_statistics() {
     with_loaded_table(|_near, mut remote| async move {
         // The order of the rows reveals the plan: the index yields them by descending key.

@@ -1,5 +1,10 @@
 //! Tests that a stored expression prints as text that parses back to the same expression.
 
+use cairn_sql_catalog::cache::CatalogView;
+use cairn_sql_catalog::descriptor::extension;
+use cairn_sql_catalog::{
+    Catalog, DescriptorKind, ExtensionDesc, FIRST_USER_OID, ObjectHeader, SchemaDesc, oids,
+};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::deparse::deparse;
 use cairn_sql_expr::func::{self, Body, Builtin, CastMethod, Volatility};
@@ -99,6 +104,17 @@ fn defaults_round_trip() {
     }
 }
 
+/// Returns a catalog in which every extension is installed in `public`.
+fn with_all_extensions() -> CatalogView {
+    let mut catalog = Catalog::empty();
+    catalog.put(SchemaDesc::new(oids::PUBLIC, catalog.database, "public", 0));
+    for (id, extension) in (FIRST_USER_OID..).zip(&extension::AVAILABLE) {
+        let header = ObjectHeader::new(DescriptorKind::Extension, id, oids::PUBLIC, extension.name);
+        catalog.put(ExtensionDesc { header });
+    }
+    CatalogView { catalog: catalog.into(), search_path: ["public".to_owned()].into() }
+}
+
 /// Builds an expression of type `kind` that constant folding cannot evaluate.
 fn argument(kind: TypeKind) -> Option<Scalar> {
     let version = func::lookup_function("version")[0];
@@ -152,13 +168,20 @@ fn every_function_call_round_trips() {
     cairn_sql_system::install();
     let mut mismatches = Vec::new();
     let mut count = 0;
-    // The catalog of these tests has no extensions.
-    for (_, function) in func::all_functions().filter(|(_, function)| function.extension.is_none()) {
+    let catalog = with_all_extensions();
+    for (_, function) in func::all_functions() {
         // Users cannot call internal functions, so no stored expression contains one.
         let Some(scalar) = call(function).filter(|_| !function.is_internal()) else { continue };
         count += 1;
         let text = deparse(&scalar, &|_| unreachable!("there are no columns"));
-        match plan_sql(&format!("SELECT {text}")) {
+        let sql = format!("SELECT {text}");
+        // An extension can hide a built-in operator, as intarray does for integer arrays.
+        let planned = match function.extension {
+            None => plan_sql(&sql),
+            Some(_) => parse(&sql)
+                .and_then(|parsed| plan(&parsed[0].statement, &catalog, &[], &PlanSettings::default())),
+        };
+        match planned {
             Ok(PlannedStatement::Query(query)) => {
                 let Op::Values { rows } = &query.root.op else { panic!("{text} is not planned as VALUES") };
                 let same =

@@ -150,3 +150,20 @@ proptest! {
         }
     }
 }
+
+/// PostgreSQL's `tsvectorrecv` makes the same checks.
+#[test]
+fn binary_input_checks_counts_and_the_order_of_positions() {
+    let is_accepted = |lexemes: i32, positions: &[u16]| {
+        let mut input = lexemes.to_be_bytes().to_vec();
+        if lexemes > 0 {
+            input.extend(b"a\0");
+            input.extend([positions.len() as u16].iter().chain(positions).flat_map(|n| n.to_be_bytes()));
+        }
+        TsVectorData::read_binary(&input).is_ok()
+    };
+    let many: Vec<u16> = (1..=257).collect();
+    assert!(is_accepted(0, &[]) && is_accepted(1, &many[..256]));
+    assert!(!is_accepted(-1, &[]) && !is_accepted(1, &many));
+    assert!(!is_accepted(1, &[2, 1]) && !is_accepted(1, &[2, 2]));
+}

@@ -393,7 +393,7 @@ impl ArrayParser<'_> {
     }
 }
 
-/// Parses one element. Returns its text, whether it was quoted, and the remaining input.
+/// Parses one element. Returns its text, whether it had quotes or escapes, and the rest of `text`.
 fn take_item<'a>(input: &str, text: &'a str, separator: char) -> Result<(String, bool, &'a str)> {
     let mut item = String::new();
     let mut quoted = false;
@@ -428,7 +428,7 @@ fn take_item<'a>(input: &str, text: &'a str, separator: char) -> Result<(String,
                 if item.is_empty() && !quoted {
                     return Err(malformed(input, &format!("Unexpected \"{c}\" character.")));
                 }
-                return Ok((item, quoted, &text[at..]));
+                return Ok((item, quoted || significant_len > 0, &text[at..]));
             }
             '{' => return Err(malformed(input, "Unexpected \"{\" character.")),
             _ if quoted && !BLANKS.contains(&c) => return Err(malformed(input, "Unexpected array element.")),

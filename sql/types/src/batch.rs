@@ -157,7 +157,7 @@ pub enum ColumnValues {
     Text(Strings),
     /// bytea
     Bytea(Strings),
-    /// numeric, as long as all values fit in 64 bits and have the same scale.
+    /// numeric, as long as all values fit in 64 bits at a common scale.
     Decimal(Decimals),
     /// Everything else.
     Any(Vec<Datum>),
@@ -470,7 +470,8 @@ impl Column {
             (ColumnValues::Text(v), ColumnValues::Text(o))
             | (ColumnValues::Bytea(v), ColumnValues::Bytea(o)) => v.push(o.get(i)),
             (ColumnValues::Decimal(_), ColumnValues::Decimal(o)) => {
-                return self.push_decimal(o.digits()[i], o.scale());
+                let (digits, scale) = o.scaled(i);
+                return self.push_decimal(digits, scale);
             }
             _ => return self.push(&other.get(i)),
         }
@@ -655,7 +656,7 @@ impl Column {
             ColumnValues::F64(v) => v.len() * 8,
             ColumnValues::Uuid(v) => v.len() * 16,
             ColumnValues::Text(v) | ColumnValues::Bytea(v) => v.bytes.len() + v.ends.len() * 8,
-            ColumnValues::Decimal(v) => v.len() * 8,
+            ColumnValues::Decimal(v) => v.len() * 8 + v.display_scales().map_or(0, <[u8]>::len),
             ColumnValues::Any(v) => v.iter().map(|d| d.heap_size() + std::mem::size_of::<Datum>()).sum(),
         };
         values + self.nulls.as_ref().map_or(0, |n| n.len() / 8)

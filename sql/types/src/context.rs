@@ -8,7 +8,7 @@ use std::sync::Arc;
 use jiff::tz::TimeZone;
 
 use crate::regconfig::{Configuration, Dictionary, SearchKind};
-use crate::{Datum, Domain, EnumLabels, Field, Result, Type, TypeKind, name};
+use crate::{Datum, Domain, EnumLabels, Field, Result, SqlError, SqlState, Type, TypeKind, name};
 
 /// Catalog lookups for type input and output. Returned names are schema-qualified unless the object
 /// is visible in the search path.
@@ -29,6 +29,11 @@ pub trait ObjectNames: Send + Sync {
     /// Looks up a user-defined type by name.
     fn type_by_name(&self, schema: Option<&str>, name: &str) -> Option<Type> {
         let _ = (schema, name);
+        None
+    }
+    /// Resolves a type name in any syntax that SQL allows, or returns `None` if the implementor has
+    /// no parser. See [`TextContext::parse_type`].
+    fn parse_type(&self, _text: &str) -> Option<Result<Type>> {
         None
     }
     /// Returns the name of a user-defined type that is not an array type.
@@ -303,6 +308,18 @@ impl TextContext {
     pub fn fields(&self, kind: TypeKind) -> Option<&[Field]> {
         // Exclude arrays: the catalog would resolve an array OID to its element type.
         self.names.as_ref().filter(|_| !kind.is_array())?.fields(kind.oid())
+    }
+
+    /// Resolves a type name that is given as text. Fails with 42704 if there is no such type, and
+    /// as SQL does for bad syntax or a bad modifier.
+    pub fn parse_type(&self, text: &str) -> Result<Type> {
+        let names = self.names.as_deref();
+        let missing = || SqlError::new(SqlState::UNDEFINED_OBJECT, format!("type \"{text}\" does not exist"));
+        match names.filter(|_| !text.trim().is_empty()).and_then(|names| names.parse_type(text)) {
+            Some(Err(error)) if error.state() == SqlState::FEATURE_NOT_SUPPORTED => Err(missing()),
+            Some(found) => found,
+            None => name::parse_type(text, names).ok_or_else(missing),
+        }
     }
 
     /// Returns true if index keys of a type sort like its values. Keys hold `tsvector` and

@@ -322,6 +322,21 @@ impl SqlError {
                 .contains(&self.state())
     }
 
+    /// Like [`SqlError::is_input_error`], for a conversion to `kind`. An object identifier type also
+    /// rejects a name that it cannot resolve.
+    pub fn is_input_error_of(&self, kind: crate::TypeKind) -> bool {
+        use SqlState as S;
+        let unresolved = [
+            S::UNDEFINED_OBJECT,
+            S::UNDEFINED_FUNCTION,
+            S::AMBIGUOUS_FUNCTION,
+            S::INVALID_SCHEMA_NAME,
+            S::INVALID_NAME,
+        ];
+        self.is_input_error()
+            || kind.element().unwrap_or(kind).is_oid_alias() && unresolved.contains(&self.state())
+    }
+
     /// Returns the error "`feature` is not supported" (SQLSTATE 0A000).
     pub fn unsupported(feature: impl fmt::Display) -> SqlError {
         SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, format!("{feature} is not supported"))

@@ -103,6 +103,11 @@ pub fn check() -> Result<()> {
     if is_due() { poll(0) } else { Ok(()) }
 }
 
+/// Like [`check`], but asks the source even if it has done so since the last tick.
+pub fn check_now() -> Result<()> {
+    poll(0)
+}
+
 /// Unwinds to [`catch`] if the statement must stop.
 #[inline]
 pub fn checkpoint() {

@@ -121,8 +121,8 @@ pub fn type_by_name(name: &str) -> Option<TypeKind> {
     })
 }
 
-/// Parses a type name with optional modifiers and `[]`, as `::regtype` and `to_regtype` do.
-pub fn parse_type(input: &str, names: Option<&dyn ObjectNames>) -> Option<Type> {
+/// Parses the type names that [`format_type`] prints, for a context that has no SQL parser.
+pub(crate) fn parse_type(input: &str, names: Option<&dyn ObjectNames>) -> Option<Type> {
     let text = input.trim();
     let (text, array) = match text.strip_suffix("[]") {
         Some(rest) => (rest.trim_end(), true),

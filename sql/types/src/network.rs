@@ -321,8 +321,10 @@ pub fn parse_macaddr(input: &str) -> Result<[u8; 6]> {
         }
     } else {
         let width = parts[0].len();
-        let has_equal_groups = matches!((parts.len(), width), (1, 12) | (2, 6) | (3, 4))
-            && parts.iter().all(|p| p.len() == width);
+        let has_equal_groups = matches!(
+            (parts.len(), width, separator),
+            (1, 12, _) | (2, 6, Some(':' | '-')) | (3, 4, Some('.' | '-'))
+        ) && parts.iter().all(|p| p.len() == width);
         if !has_equal_groups {
             return Err(invalid());
         }

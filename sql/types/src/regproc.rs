@@ -104,7 +104,7 @@ pub fn parse(text: &str, kind: TypeKind, context: &TextContext) -> Result<u32> {
 fn parse_argument_types(text: &str, context: &TextContext) -> Result<Vec<u32>> {
     let type_names =
         text.split(',').map(str::trim).filter(|arg| !arg.is_empty() && !arg.eq_ignore_ascii_case("none"));
-    type_names.map(|name| crate::text::parse_type_oid(name, context)).collect()
+    type_names.map(|name| context.parse_type(name).map(|ty| ty.oid())).collect()
 }
 
 /// Index of function or operator signatures for `regproc`, `regoper` and related types.

@@ -9,7 +9,7 @@ use crate::interrupt::{self, Interruptible};
 use crate::regconfig::SearchKind;
 use crate::{
     Datum, Multirange, Repr, Result, SqlError, SqlState, Type, TypeKind, array, bits, datetime, float,
-    geometry, interval, modifier, name, network, numeric, packed64, range, record, regproc,
+    geometry, interval, modifier, network, numeric, packed64, range, record, regproc,
 };
 
 /// Appends the text form of a value. Appends nothing for NULL.
@@ -199,6 +199,9 @@ pub fn invalid_syntax(type_name: &str, input: &str) -> SqlError {
 }
 
 fn parse_int<T: TryFrom<i64>>(input: &str, type_name: &str) -> Result<T> {
+    if let Some(value) = input.parse::<i64>().ok().and_then(|v| T::try_from(v).ok()) {
+        return Ok(value);
+    }
     let is_plain = |text: &str| {
         let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
         !unsigned.is_empty() && unsigned.bytes().all(|b| b.is_ascii_digit())
@@ -267,7 +270,7 @@ pub fn parse_text(input: &str, ty: Type, context: &TextContext) -> Result<Datum>
         Repr::Geometry => geometry::parse(input, ty.kind)?,
         Repr::Uuid => Datum::Uuid(parse_uuid(input).ok_or_else(|| invalid_syntax("uuid", input))?),
         Repr::Oid => Datum::Oid(match ty.kind {
-            TypeKind::Xid | TypeKind::Cid => packed64::xid8::parse(input) as u32,
+            TypeKind::Xid | TypeKind::Cid => packed64::xid8::parse(input, ty.kind)? as u32,
             TypeKind::Oid => parse_oid(input, ty.kind.name())?,
             kind => parse_oid_alias(input, kind, context)?,
         }),
@@ -308,7 +311,7 @@ pub fn truncate_name(input: &str) -> &str {
 }
 
 /// Parses a `"char"`: the first byte of the input, or an octal escape such as `\377`.
-fn parse_char(input: &str) -> u8 {
+pub fn parse_char(input: &str) -> u8 {
     match input.as_bytes() {
         [b'\\', high @ b'0'..=b'3', middle @ b'0'..=b'7', low @ b'0'..=b'7'] => {
             (high - b'0') << 6 | (middle - b'0') << 3 | (low - b'0')
@@ -374,14 +377,6 @@ pub fn split_name(input: &str) -> Option<Vec<String>> {
     }
 }
 
-/// Resolves a type name to its OID.
-pub(crate) fn parse_type_oid(text: &str, context: &TextContext) -> Result<u32> {
-    match name::parse_type(text, context.names.as_deref()) {
-        Some(ty) => Ok(ty.oid()),
-        None => Err(SqlError::new(SqlState::UNDEFINED_OBJECT, format!("type \"{text}\" does not exist"))),
-    }
-}
-
 fn parse_oid_alias(input: &str, kind: TypeKind, context: &TextContext) -> Result<u32> {
     let text = input.trim_matches(BLANKS);
     if text == "-" && !matches!(kind, TypeKind::Regoper | TypeKind::Regoperator) {
@@ -392,7 +387,7 @@ fn parse_oid_alias(input: &str, kind: TypeKind, context: &TextContext) -> Result
     }
     let undefined = |state, message: String| Err(SqlError::new(state, message));
     if kind == TypeKind::Regtype {
-        return parse_type_oid(text, context);
+        return context.parse_type(text).map(Type::oid);
     }
     if matches!(kind, TypeKind::Regprocedure | TypeKind::Regoper | TypeKind::Regoperator) {
         return regproc::parse(text, kind, context);

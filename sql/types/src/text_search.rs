@@ -31,7 +31,7 @@ pub const MAX_LEXEME_BYTES: usize = 2046;
 /// Largest position in a document. Higher positions are clamped to it.
 pub const MAX_POSITION: u16 = 16383;
 /// Maximum number of positions kept per lexeme.
-const MAX_POSITIONS_PER_LEXEME: usize = 255;
+const MAX_POSITIONS_PER_LEXEME: usize = 256;
 /// Total bytes of query text beyond which a thread's cache is emptied.
 const MAX_CACHED_BYTES: usize = 2048;
 /// Maximum height of a query tree. All operations on a query recurse.
@@ -212,6 +212,14 @@ impl TsVectorData {
             lexeme.positions.truncate(MAX_POSITIONS_PER_LEXEME);
         }
         TsVectorData(all)
+    }
+
+    /// Like [`TsVectorData::new`], for the lexemes of a document. PostgreSQL keeps one position less
+    /// for those.
+    pub fn of_document(lexemes: Vec<Lexeme>) -> TsVectorData {
+        let mut document = TsVectorData::new(lexemes);
+        document.0.iter_mut().for_each(|lexeme| lexeme.positions.truncate(MAX_POSITIONS_PER_LEXEME - 1));
+        document
     }
 
     /// Parses a tsvector literal.
@@ -839,6 +847,10 @@ fn take<const N: usize>(input: &mut &[u8]) -> Option<[u8; N]> {
     Some(*taken)
 }
 
+fn take_count(input: &mut &[u8]) -> Option<u32> {
+    i32::from_be_bytes(take(input)?).try_into().ok()
+}
+
 fn take_text(input: &mut &[u8]) -> Option<String> {
     interrupt::checkpoint();
     let end = input.iter().position(|b| *b == 0).filter(|end| (1..=MAX_LEXEME_BYTES).contains(end))?;
@@ -849,7 +861,7 @@ fn take_text(input: &mut &[u8]) -> Option<String> {
 
 fn read_vector(input: &mut &[u8]) -> Option<TsVectorData> {
     let mut lexemes = Vec::new();
-    for _ in 0..i32::from_be_bytes(take(input)?) {
+    for _ in 0..take_count(input)? {
         let word = take_text(input)?;
         let mut positions = Vec::new();
         for _ in 0..u16::from_be_bytes(take(input)?) {
@@ -857,13 +869,18 @@ fn read_vector(input: &mut &[u8]) -> Option<TsVectorData> {
             positions
                 .push(LexemePosition { position: (pos & MAX_POSITION).max(1), weight: (pos >> 14) as u8 });
         }
+        if positions.len() > MAX_POSITIONS_PER_LEXEME
+            || !positions.is_sorted_by(|a, b| a.position < b.position)
+        {
+            return None;
+        }
         lexemes.push(Lexeme { word, positions });
     }
     Some(TsVectorData::new(lexemes))
 }
 
 fn read_query(input: &mut &[u8]) -> Option<Option<TsQueryExpr>> {
-    let count = i32::from_be_bytes(take(input)?);
+    let count = take_count(input)?;
     // Operators precede their operands, so processing the items in reverse yields the operands
     // first.
     let mut items = Vec::new();

@@ -2,10 +2,11 @@
 //!
 //! | bytes | content |
 //! |---|---|
-//! | 1 | format version, 1 |
+//! | 1 | format: 2 if a lexeme has 256 positions, or else 1 |
 //! | 4 | number of lexemes |
 //! | 4 each | the end of each word, as an offset from the start of the first |
-//! | 1 each | the number of positions of each lexeme |
+//! | 1 each | the number of positions of each lexeme, up to 255 |
+//! | 1 each | only in format 2: the number of further positions of each lexeme |
 //! | | the words, in ascending order |
 //! | 2 each | the positions of all lexemes, with the weight in the 2 highest bits |
 //!
@@ -24,6 +25,7 @@ use crate::text_search::{
 };
 
 const FORMAT: u8 = 1;
+const FORMAT_WITH_EXTRA_COUNTS: u8 = 2;
 const HEADER_BYTES: usize = 5;
 
 /// A `tsvector` in its binary form. Cloning it is cheap.
@@ -42,6 +44,8 @@ pub struct LexemeRef<'a> {
 struct Sections<'a> {
     word_ends: &'a [[u8; 4]],
     position_counts: &'a [u8],
+    /// Empty in format 1.
+    extra_counts: &'a [u8],
     words: &'a [u8],
     positions: &'a [[u8; 2]],
 }
@@ -54,15 +58,19 @@ impl BinaryTsVector {
         let bytes = HEADER_BYTES + lexemes.iter().map(size).sum::<usize>();
         interrupt::reserve(bytes);
         let mut out = Vec::with_capacity(bytes);
-        out.push(FORMAT);
+        let has_extra = lexemes.iter().any(|lexeme| lexeme.positions.len() > 255);
+        out.push(if has_extra { FORMAT_WITH_EXTRA_COUNTS } else { FORMAT });
         out.extend_from_slice(&(lexemes.len() as u32).to_le_bytes());
         let mut end = 0;
         for lexeme in lexemes {
             end += lexeme.word.len();
             out.extend_from_slice(&(end as u32).to_le_bytes());
         }
-        let count = |lexeme: &Lexeme| u8::try_from(lexeme.positions.len()).expect("at most 255 positions");
-        out.extend(lexemes.iter().map(count));
+        out.extend(lexemes.iter().map(|lexeme| lexeme.positions.len().min(255) as u8));
+        if has_extra {
+            let extra = |lexeme: &Lexeme| u8::try_from(lexeme.positions.len().saturating_sub(255));
+            out.extend(lexemes.iter().map(|lexeme| extra(lexeme).expect("at most 256 positions")));
+        }
         lexemes.iter().for_each(|lexeme| out.extend_from_slice(lexeme.word.as_bytes()));
         for found in lexemes.iter().interruptible().flat_map(|lexeme| &lexeme.positions) {
             out.extend_from_slice(&found.to_bits().to_le_bytes());
@@ -72,7 +80,7 @@ impl BinaryTsVector {
 
     /// Reads a stored value in the binary or the text form. Returns `None` if it is malformed.
     pub fn from_stored(bytes: &[u8]) -> Option<BinaryTsVector> {
-        if bytes.first() == Some(&FORMAT) {
+        if let Some(&(FORMAT | FORMAT_WITH_EXTRA_COUNTS)) = bytes.first() {
             return Sections::of(bytes)?.is_valid().then(|| BinaryTsVector(bytes.into()));
         }
         // `array_to_tsvector` does not limit the length of words.
@@ -198,14 +206,15 @@ impl LexemePosition {
 impl<'a> Sections<'a> {
     /// Splits a value. Returns `None` if it is too short or ends within a position.
     fn of(bytes: &'a [u8]) -> Option<Sections<'a>> {
-        let (&[_, a, b, c, d], rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
+        let (&[format, a, b, c, d], rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
         let count = u32::from_le_bytes([a, b, c, d]) as usize;
         let (word_ends, rest) = rest.split_at_checked(count.checked_mul(4)?)?;
         let (word_ends, _) = word_ends.as_chunks::<4>();
         let (position_counts, rest) = rest.split_at_checked(count)?;
+        let (extra_counts, rest) = rest.split_at_checked(if format == FORMAT { 0 } else { count })?;
         let (words, rest) = rest.split_at_checked(word_ends.last().map_or(0, offset))?;
         let (positions, odd) = rest.as_chunks::<2>();
-        odd.is_empty().then_some(Sections { word_ends, position_counts, words, positions })
+        odd.is_empty().then_some(Sections { word_ends, position_counts, extra_counts, words, positions })
     }
 
     /// Checks everything that could make an accessor panic. It does not check the order of words.
@@ -223,7 +232,8 @@ impl<'a> Sections<'a> {
     }
 
     fn positions_before(self, number: usize) -> usize {
-        self.position_counts[..number].iter().map(|count| usize::from(*count)).sum()
+        let sum = |counts: &[u8]| counts.iter().map(|count| usize::from(*count)).sum::<usize>();
+        sum(&self.position_counts[..number]) + self.extra_counts.get(..number).map_or(0, sum)
     }
 
     fn lexemes(self, numbers: std::ops::Range<usize>) -> impl Iterator<Item = LexemeRef<'a>> + use<'a> {
@@ -231,6 +241,7 @@ impl<'a> Sections<'a> {
         numbers.interruptible().map(move |number| {
             let start = end;
             end += usize::from(self.position_counts[number]);
+            end += self.extra_counts.get(number).map_or(0, |extra| usize::from(*extra));
             LexemeRef { word: self.word(number), positions: &self.positions[start..end] }
         })
     }

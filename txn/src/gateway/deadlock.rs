@@ -19,15 +19,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_raft::ShardId;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
-use crate::leaseholder::concurrency::lock_table::LockEntry;
+use crate::leaseholder::concurrency::lock_table::{LockEntry, Requester};
 use crate::rpc::{EmptyRequest, NodeId, RequestBody, ResponseBody};
 use crate::shards::Shard;
-use crate::{CancelToken, Db, DeadlockCycle, TxnError, TxnOptions};
+use crate::{CancelToken, Db, DeadlockCycle, LockStrength, TxnError, TxnOptions};
 
 /// Delay before the first check.
 const INITIAL_DELAY: Duration = Duration::from_millis(50);
@@ -52,6 +54,36 @@ type LockTables = BTreeMap<ShardId, Vec<LockEntry>>;
 /// first.
 #[derive(PartialEq, Eq)]
 struct WaitCycle(Vec<(SessionId, LockEntry)>);
+
+impl Db {
+    /// Searches for a cycle through a session of this node that polls for the end of other
+    /// transactions, which no lock table sees. `polling` has the sessions that each such session in
+    /// the cluster waits for; their numbers must be unique in the cluster. In the result, these
+    /// waits have an empty key.
+    ///
+    /// The tables are not read atomically, so the caller must find the same cycle twice.
+    #[boxed]
+    pub async fn find_deadlock(
+        &self,
+        session: u64,
+        polling: BTreeMap<u64, Vec<u64>>,
+    ) -> Option<DeadlockCycle> {
+        let mut tables = all_wait_queues(self, MAX_CHECK_INTERVAL).await;
+        let queued = tables.iter().flatten().map(|lock| (lock.requester.session, lock.requester.node));
+        let nodes: BTreeMap<u64, NodeId> = queued.chain([(session, self.node)]).collect();
+        let entry = |session: u64, granted: bool| LockEntry {
+            key: Bytes::new(),
+            requester: Requester { owner: session, session, node: nodes.get(&session).map_or(0, |at| *at) },
+            strength: if granted { LockStrength::Exclusive } else { LockStrength::Share },
+            granted,
+        };
+        for (waiter, holders) in polling {
+            let holders = holders.into_iter().map(|holder| entry(holder, true));
+            tables.push(holders.chain([entry(waiter, false)]).collect());
+        }
+        WaitCycle::shortest_through((self.node, session), &tables).map(WaitCycle::into_deadlock)
+    }
+}
 
 /// Awaits a lock request, and fails with [`TxnError::Deadlock`] if this session becomes the victim
 /// of a cycle across shards.
@@ -210,11 +242,7 @@ impl WaitCycle {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
-    use crate::LockStrength;
-    use crate::leaseholder::concurrency::lock_table::Requester;
 
     fn lock(key: &'static str, node: NodeId, session: u64, granted: bool) -> LockEntry {
         let (key, requester) =

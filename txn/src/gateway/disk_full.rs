@@ -43,9 +43,10 @@ impl Db {
         self.current_refusal().is_some()
     }
 
-    /// Fails if a write whose highest key is `last_key` is refused. `None` stands for a bulk load.
+    /// Fails if a write whose highest key is `last_key` is refused. `None` stands for user data at
+    /// any key, such as a bulk load.
     #[inline]
-    pub(crate) fn check_disk_space(&self, last_key: Option<&[u8]>) -> Result<(), TxnError> {
+    pub fn check_disk_space(&self, last_key: Option<&[u8]>) -> Result<(), TxnError> {
         if self.disk_full.is_set.load(Ordering::Relaxed)
             && let Some(Refusal { node, start, .. }) = self.current_refusal()
             && last_key.is_none_or(|key| *key >= start[..])

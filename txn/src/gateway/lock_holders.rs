@@ -1,5 +1,5 @@
-//! Waits for the transactions that hold certain locks, without blocking new ones, like PostgreSQL's
-//! `WaitForLockers`.
+//! Follows the transactions that hold certain locks, so that a caller can wait for them without
+//! blocking new ones, like PostgreSQL's `WaitForLockers`.
 //!
 //! The gateway polls all leaseholders. Their responses prove that they cover all keys
 //! ([`super::all_nodes`]), so no holder is missed. A holder is identified by its lock owner, which
@@ -7,17 +7,12 @@
 //! same sessions then hold.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
 
 use crate::proto::{NodeRequest, Span};
-use crate::{CancelToken, Db, LockEntry, TxnError, unless_canceled};
-
-/// The polling interval doubles from this value to [`MAX_POLL_INTERVAL`].
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
-const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
+use crate::{CancelToken, Db, LockEntry, TxnError};
 
 /// The granted locks in a span of keys, at all shards.
 pub struct LockHolders {
@@ -46,30 +41,25 @@ impl Db {
         Ok(holders)
     }
 
-    /// Waits until the locks in `awaited` have been released. No deadlock detector sees this wait.
+    /// Removes the locks that have been released from `awaited`. Fails like [`Db::lock_holders`].
     #[boxed]
-    pub async fn wait_for_release(
+    pub async fn remove_released(
         &self,
-        mut awaited: LockHolders,
+        awaited: &mut LockHolders,
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
-        let mut pause = MIN_POLL_INTERVAL;
-        while !awaited.locks.is_empty() {
-            unless_canceled(cancel, self.store().env().runtime.sleep(pause)).await?;
-            pause = MAX_POLL_INTERVAL.min(2 * pause);
-            let mut current = self.lock_holders(awaited.span.clone(), cancel).await?;
-            let has_same_owners = current.lease_checksum == awaited.lease_checksum;
-            // A holder is listed without its session once it has validated its commit.
-            let identity = |lock: &LockEntry| {
-                let (owner, session) =
-                    if has_same_owners { (lock.requester.owner, 0) } else { (0, lock.requester.session) };
-                (lock.key.clone(), lock.requester.node, session, owner)
-            };
-            let is_unknown = |lock: &LockEntry| !has_same_owners && lock.requester.session == 0;
-            let earlier: BTreeSet<_> = awaited.locks.iter().map(identity).collect();
-            current.locks.retain(|lock| earlier.contains(&identity(lock)) || is_unknown(lock));
-            awaited = current;
-        }
+        let mut current = self.lock_holders(awaited.span.clone(), cancel).await?;
+        let has_same_owners = current.lease_checksum == awaited.lease_checksum;
+        // A holder is listed without its session once it has validated its commit.
+        let identity = |lock: &LockEntry| {
+            let (owner, session) =
+                if has_same_owners { (lock.requester.owner, 0) } else { (0, lock.requester.session) };
+            (lock.key.clone(), lock.requester.node, session, owner)
+        };
+        let is_unknown = |lock: &LockEntry| !has_same_owners && lock.requester.session == 0;
+        let earlier: BTreeSet<_> = awaited.locks.iter().map(identity).collect();
+        current.locks.retain(|lock| earlier.contains(&identity(lock)) || is_unknown(lock));
+        *awaited = current;
         Ok(())
     }
 }

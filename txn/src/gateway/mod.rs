@@ -16,7 +16,7 @@
 //! - [`moves`]: following keys through lease transfers, splits and merges
 //! - [`catalog`]: catalog locks and catalog versions across shards
 //! - [`partial_changes`]: schema changes while unrelated shards are unavailable
-//! - [`lock_holders`]: waits for the current holders of locks at all shards
+//! - [`lock_holders`]: follows the current holders of locks at all shards
 //! - [`snapshots`]: protects long-lived snapshots from garbage collection in all shards
 //! - [`contention_queue`]: contention queues for read-modify-write transactions
 //! - [`disk_full`]: refuses writes while a node is short of disk space

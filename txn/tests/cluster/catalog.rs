@@ -352,6 +352,37 @@ fn abandoned_multi_shard_schema_change_is_seen_by_the_next_lock_holder() {
     });
 }
 
+/// A remote leaseholder lists the locks of a validated commit without their session.
+#[test]
+fn lock_holder_is_awaited_until_its_multi_shard_commit_ends() {
+    let cluster = Cluster::new(7, config(TestingKnobs::default()));
+    cluster.run(async {
+        let (_, dbs) = setup_shards(&cluster).await;
+        let (mut writer, cancel) = (begin(&dbs[0], 1), CancelToken::default());
+        lock_at(&mut writer, "m", TABLE, RowExclusive).await.expect("free");
+        for key in ["m", "t"] {
+            writer.get_for_update(key.as_bytes()).await.expect("free");
+            writer.put(bytes(key), bytes("new")).await.expect("put");
+        }
+        let mut awaited = dbs[2].lock_holders((bytes("x"), bytes("y")), &cancel).await.expect("listed");
+        let runtime = Arc::clone(&dbs[0].store().env().runtime);
+        on_fault_point(&dbs[0], FaultPoint::VotesCollected, move || runtime.sleep(Duration::from_millis(60)));
+        let mut awaited_sessions = async |after_ms| {
+            cluster.sleep_ms(after_ms).await;
+            dbs[2].remove_released(&mut awaited, &cancel).await.expect("listed");
+            Vec::from_iter(awaited.locks.iter().map(|lock| lock.requester.session))
+        };
+        assert_eq!(awaited_sessions(0).await, [1]);
+        let (committed, during) = futures_util::join!(writer.commit(), awaited_sessions(30));
+        committed.expect("no conflict");
+        assert_eq!(during, [0]);
+        // The session's next transaction is not awaited.
+        let mut next = begin(&dbs[0], 1);
+        lock_at(&mut next, "m", TABLE, RowExclusive).await.expect("free");
+        assert!(awaited_sessions(200).await.is_empty());
+    });
+}
+
 #[test]
 fn deadlock_on_deferred_table_locks_is_broken() {
     let cluster = Cluster::new(8, config(TestingKnobs::default()));

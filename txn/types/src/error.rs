@@ -81,7 +81,7 @@ pub enum RetryReason {
 
 /// The lock requests that form a deadlock, starting with the victim's. Each waits for the session
 /// of the next, and the last waits for the session of the first.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadlockCycle(pub Vec<LockEntry>);
 
 impl DeadlockCycle {

@@ -92,3 +92,19 @@ EXPLAIN (GENERIC_PLAN, ANALYZE) SELECT 1;
 EXPLAIN (WAL) SELECT 1;
 EXPLAIN (SERIALIZE) SELECT 1;
 EXPLAIN (ANALYZE, SERIALIZE other) SELECT 1;
+-- The server log, without a logging collector.
+SELECT setting FROM pg_show_all_settings() WHERE name = 'log_destination';
+SELECT pg_current_logfile() IS NULL, pg_current_logfile('csvlog') IS NULL, pg_current_logfile(NULL) IS NULL;
+SELECT pg_current_logfile('other');
+SELECT pg_stat_file(pg_current_logfile()), (pg_stat_file(pg_current_logfile(), true)).size;
+SELECT * FROM pg_stat_file(pg_current_logfile());
+CREATE VIEW log_file AS SELECT bytes, isdir, ordinality FROM pg_stat_file(pg_current_logfile()) WITH ORDINALITY f (bytes);
+TABLE log_file;
+--! differs: SQL has no access to the server's files
+SELECT isdir FROM pg_stat_file('.');
+SET ROLE pg_monitor;
+SELECT pg_current_logfile() IS NULL;
+SELECT pg_stat_file(NULL);
+SET ROLE pg_read_all_data;
+SELECT pg_current_logfile();
+RESET ROLE;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
-use cairn_sql_types::Result;
+use cairn_sql_types::{Result, SqlError};
 use cairn_txn::{Db, Txn, TxnOptions};
 
 use super::definition::DEFINITIONS;
@@ -66,8 +66,16 @@ impl Settings {
     /// Checks that `name` can be set for the cluster and that `value`, if given, is valid.
     ///
     /// Fails with 42704 for an unknown name, 55P02 for a parameter that is read-only or belongs to
-    /// one session or transaction, and as SET does for an invalid value.
+    /// one session or transaction, 0A000 for a custom parameter, and as SET does for an invalid
+    /// value.
     pub fn check_cluster_setting(name: &str, value: Option<&str>) -> Result<()> {
+        if find(name).is_none()
+            && !name.starts_with("cairn.")
+            && Settings::new("").assign(name, value, false).is_ok()
+        {
+            let error = SqlError::unsupported("a custom parameter as a cluster setting");
+            return value.map_or(Ok(()), |_| Err(error.hint("Use ALTER DATABASE or ALTER ROLE.")));
+        }
         let definition = &DEFINITIONS[find(name).ok_or_else(|| unknown_setting(name))?];
         let mut trial = Settings::new("");
         let is_transaction_mode = trial.default_modes().show(definition.name).is_some();

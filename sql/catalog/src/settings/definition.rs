@@ -706,6 +706,7 @@ static READ_ONLY: &[(&str, &str)] = &[
     ("hot_standby", "off"),
     ("huge_pages", "off"),
     ("huge_pages_status", "off"),
+    ("log_destination", "stderr"),
     ("log_timezone", "UTC"),
     ("logging_collector", "off"),
     ("max_function_args", "100"),

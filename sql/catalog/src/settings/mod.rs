@@ -38,7 +38,7 @@ pub use cluster::bootstrap;
 pub use definition::SettingContext;
 pub use optimizer_rule::{OptimizerRule, OptimizerRules};
 pub use tcp::TcpOptions;
-pub use value::parse_bool;
+pub use value::{parse_bool, parse_kilobytes};
 
 #[derive(Clone, Debug, PartialEq)]
 struct SettingValues {
@@ -510,7 +510,7 @@ impl Settings {
 
     /// Returns a Boolean setting. This is on the path of every message, so `name` must be spelled
     /// exactly as in the definitions.
-    #[inline]
+    #[inline(always)]
     pub fn flag(&self, name: &'static str) -> bool {
         self.number(name) != 0
     }
@@ -521,7 +521,7 @@ impl Settings {
     }
 
     /// Returns a numeric setting in its base unit.
-    #[inline]
+    #[inline(always)]
     pub fn number(&self, name: &'static str) -> i64 {
         self.current.builtin[position(name)].number
     }
@@ -532,7 +532,7 @@ impl Settings {
     }
 
     /// Returns a timeout setting, or `None` if it is 0.
-    #[inline]
+    #[inline(always)]
     pub fn timeout(&self, name: &'static str) -> Option<Duration> {
         let millis = self.number(name);
         (millis > 0).then(|| Duration::from_millis(millis as u64))
@@ -586,36 +586,40 @@ static DEFAULTS: LazyLock<Arc<SettingValues>> = LazyLock::new(|| {
 static POSITIONS: LazyLock<HashMap<&'static str, usize>> =
     LazyLock::new(|| DEFINITIONS.iter().enumerate().map(|(position, d)| (d.name, position)).collect());
 
-/// Settings that are read for every message, statement or transaction.
-const FREQUENT: [&str; 17] = [
-    "plan_cache_mode",
-    "cairn.retry_conflicts",
-    "statement_timeout",
-    "transaction_timeout",
-    "idle_session_timeout",
-    "idle_in_transaction_session_timeout",
-    "lock_timeout",
-    "client_encoding",
-    "default_transaction_isolation",
-    "default_transaction_read_only",
-    "default_transaction_deferrable",
-    "log_duration",
-    "log_lock_waits",
-    "log_min_duration_statement",
-    "log_statement",
-    "work_mem",
-    "temp_file_limit",
-];
-
-/// Looks up a name in [`POSITIONS`]. For a frequent setting the compiler resolves the comparison,
-/// which avoids the hash lookup.
+/// Looks up a name in [`POSITIONS`]. For the settings that are read for every message, statement or
+/// transaction, the compiler resolves the comparisons, provided that it inlines this function into
+/// a caller with a literal name.
 #[inline(always)]
 fn position(name: &'static str) -> usize {
-    static FREQUENT_POSITIONS: LazyLock<[usize; FREQUENT.len()]> =
-        LazyLock::new(|| FREQUENT.map(|name| POSITIONS[name]));
-    match FREQUENT.iter().position(|frequent| *frequent == name) {
-        Some(index) => FREQUENT_POSITIONS[index],
-        None => POSITIONS[name],
+    macro_rules! cached_for {
+        ($($frequent:literal,)*) => {
+            match name {
+                $($frequent => {
+                    static POSITION: LazyLock<usize> = LazyLock::new(|| POSITIONS[$frequent]);
+                    *POSITION
+                })*
+                _ => POSITIONS[name],
+            }
+        };
+    }
+    cached_for! {
+        "plan_cache_mode",
+        "cairn.retry_conflicts",
+        "statement_timeout",
+        "transaction_timeout",
+        "idle_session_timeout",
+        "idle_in_transaction_session_timeout",
+        "lock_timeout",
+        "client_encoding",
+        "default_transaction_isolation",
+        "default_transaction_read_only",
+        "default_transaction_deferrable",
+        "log_duration",
+        "log_lock_waits",
+        "log_min_duration_statement",
+        "log_statement",
+        "work_mem",
+        "temp_file_limit",
     }
 }
 

@@ -164,6 +164,11 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
+/// Parses an amount of memory as for a setting in kilobytes.
+pub fn parse_kilobytes(text: &str) -> Option<i64> {
+    parse_number(text, Unit::Kilobytes)
+}
+
 /// Parses a number with an optional unit, and converts it to the base unit.
 fn parse_number(text: &str, unit: Unit) -> Option<i64> {
     let text = text.trim();

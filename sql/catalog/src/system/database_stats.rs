@@ -44,4 +44,33 @@ pub struct DatabaseStats {
     pub sessions: StatCounter,
     pub sessions_fatal: StatCounter,
     pub sessions_killed: StatCounter,
+    /// When a counter of the database or of one of its relations was last reset, in microseconds
+    /// since the Unix epoch; 0 if never.
+    pub reset_at: AtomicU64,
+}
+
+impl DatabaseStats {
+    /// Sets all counters to 0.
+    pub fn reset(&self) {
+        for counter in [
+            &self.xact_commit,
+            &self.xact_rollback,
+            &self.tup_returned,
+            &self.tup_fetched,
+            &self.tup_inserted,
+            &self.tup_updated,
+            &self.tup_deleted,
+            &self.temp_files,
+            &self.temp_bytes,
+            &self.deadlocks,
+            &self.session_micros,
+            &self.active_micros,
+            &self.idle_in_transaction_micros,
+            &self.sessions,
+            &self.sessions_fatal,
+            &self.sessions_killed,
+        ] {
+            counter.take();
+        }
+    }
 }

@@ -492,6 +492,8 @@ pub trait CatalogSource: Send + Sync {
     fn activity(&self, _table: &TableDesc) -> Activity {
         Activity::default()
     }
+    /// Adds to a table's activity counters, whether or not the open transaction commits.
+    fn add_activity(&self, _table: &TableDesc, _delta: &Activity) {}
     /// Returns the approximate size of an index in bytes. The primary index holds the table's rows.
     fn index_size(&self, index: IndexStorage) -> Option<u64> {
         let _ = index;

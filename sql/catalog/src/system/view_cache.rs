@@ -15,9 +15,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 
 use cairn_kv::engine::{CacheBudget, CacheCharge};
-use cairn_sql_types::batch::{Batch, ColumnValues};
+use cairn_sql_types::batch::{Batch, Column, ColumnValues};
 use cairn_sql_types::{Datum, Oid};
 use parking_lot::Mutex;
+
+use super::{Row, SystemView};
 
 /// Size limit of one catalog version's cache. When it would be exceeded, that cache is cleared.
 const MAX_BYTES: usize = 32 << 20;
@@ -65,6 +67,20 @@ impl CatalogCacheBudget {
         let (mut caches, cache) = (self.view_caches.lock(), Arc::downgrade(cache));
         caches.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&cache));
         caches.push(cache);
+    }
+}
+
+impl SystemView {
+    /// Converts the columns at `positions` of some rows of this view to a batch.
+    pub fn batch(&self, positions: &[usize], rows: &[Row]) -> Batch {
+        let new = |position: &usize| Column::new(self.columns[*position].1, rows.len());
+        let mut columns: Vec<Column> = positions.iter().map(new).collect();
+        for row in rows {
+            for (column, position) in columns.iter_mut().zip(positions) {
+                column.push(&row[*position]);
+            }
+        }
+        Batch::new(columns.into_iter().map(Arc::new).collect(), rows.len())
     }
 }
 
@@ -178,7 +194,6 @@ impl SystemViewCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_sql_types::batch::Column;
     use cairn_sql_types::{Datum, TypeKind};
 
     #[test]

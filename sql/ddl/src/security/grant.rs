@@ -596,12 +596,23 @@ impl Ddl<'_> {
         needs.check(&self.catalog(), self.acting.current.id)
     }
 
-    /// Checks the USAGE privilege on each type that a new descriptor declares and its previous
+    /// Checks the USAGE privilege on each type that a new descriptor uses and its previous
     /// version did not. Using a type prevents its owner from dropping it.
     pub(crate) fn check_type_usage(&self, new: &Descriptor) -> Result<()> {
         let catalog = self.catalog();
-        let before = catalog.get(new.id).map(|old| old.declared_types()).unwrap_or_default();
-        for (_, ty) in new.declared_types().difference(&before) {
+        // Finding the types in expressions is costly, and by default every role may use all types.
+        let may_be_denied =
+            !self.acting.current.is_superuser && catalog.types().any(|ty| !ty.grants.is_empty());
+        let used_types = |object: &Descriptor| {
+            let mut used = object.declared_types();
+            if may_be_denied {
+                let others = object.dependencies().into_iter().filter(|on| on.referenced.object != object.id);
+                used.extend(others.map(|on| (on.dependent, on.referenced.object)));
+            }
+            used
+        };
+        let before = catalog.get(new.id).map(used_types).unwrap_or_default();
+        for (_, ty) in used_types(new).difference(&before) {
             // Every role may use the row type of a table.
             if catalog.get(*ty).is_some_and(|found| found.kind == DescriptorKind::Type) {
                 self.check_privilege(*ty, Privileges::USAGE)?;

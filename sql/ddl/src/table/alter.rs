@@ -78,6 +78,8 @@ fn pass(action: &AlterAction) -> AlterPass {
         | A::SetSchema(_)
         | A::Inherit(_)
         | A::NoInherit(_)
+        | A::OfType(_)
+        | A::SetConstraintInheritance { .. }
         | A::AttachPartition { .. }
         | A::DetachPartition { .. }
         | A::AttachIndex(_) => AlterPass::Misc,
@@ -141,6 +143,7 @@ impl Ddl<'_> {
     #[boxed]
     async fn run_passes(&mut self, table: Oid, actions: &[AlterAction], only: bool) -> Result<()> {
         let actions_in = |current: AlterPass| actions.iter().filter(move |action| pass(action) == current);
+        super::typed::check_actions(&self.locked(table), actions)?;
         let mut queue = ValidationQueue::default();
         for action in actions_in(AlterPass::Drops) {
             self.run_action(table, action, only, &mut queue).await?;
@@ -324,6 +327,10 @@ impl Ddl<'_> {
             AlterAction::SetSchema(schema) => self.set_schema(&table, schema).await,
             AlterAction::Inherit(parent) => self.inherit(&table, parent).await,
             AlterAction::NoInherit(parent) => self.no_inherit(&table, parent).await,
+            AlterAction::OfType(name) => self.set_of_type(&table, name.as_ref()).await,
+            AlterAction::SetConstraintInheritance { name, no_inherit } => {
+                self.set_not_null_inheritance(&table, &name.name, *no_inherit, queue).await
+            }
             AlterAction::AttachPartition { name, values } => {
                 self.attach_partition(&table, name, values).await
             }

@@ -33,9 +33,6 @@ impl Ddl<'_> {
         queue: &mut ValidationQueue,
     ) -> Result<Vec<&'a Constraint>> {
         let old = self.locked(table);
-        if old.of_type.is_some() {
-            return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, "cannot add column to typed table"));
-        }
         if old.is_partition() {
             return Err(wrong_type("cannot add column to a partition"));
         }

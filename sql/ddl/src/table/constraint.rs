@@ -212,10 +212,18 @@ impl Ddl<'_> {
             existing.inherited.inherited_only
                 && Some(&existing.name) == new.name.as_ref()
                 && Definition::is_same(&existing.condition, &new.condition)
-                && existing.not_enforced == new.not_enforced
         });
         if let Some(existing) = same {
-            check_mergeable(existing, new, &table.name)?;
+            check_mergeable(existing, new, &table.name, true)?;
+            if existing.not_enforced && !new.not_enforced {
+                if self.catalog().children(table.id).next().is_some() {
+                    return Err(SqlError::unsupported(
+                        "enforcing an inherited constraint on a table with children",
+                    ));
+                }
+                (existing.not_enforced, existing.validated) = (false, true);
+                queue.add_check(table.id, &existing.name);
+            }
             existing.inherited.inherited_only = table.is_partition();
             let name = existing.name.clone();
             self.notice_merged(&name);

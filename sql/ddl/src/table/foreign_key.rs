@@ -135,7 +135,7 @@ impl Ddl<'_> {
         };
         if let Some(parent_key) = key.parent {
             let message = format!("cannot alter constraint \"{name}\" on relation \"{}\"", table.name);
-            let error = SqlError::new(SqlState::INTERNAL, message)
+            let error = SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message)
                 .hint("You may alter the constraint it derives from instead.");
             let parent = table.partition_of().map(|parent| self.locked(parent));
             let of = |parent: &Arc<TableDesc>| {

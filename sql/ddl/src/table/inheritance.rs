@@ -167,13 +167,11 @@ impl Ddl<'_> {
         let new = NewCheck::inherited(new, parent, &|attnum| child.matching_attnum(parent, attnum));
         let existing = child.checks.iter_mut().find(|in_child| in_child.name == name);
         if let Some(in_child) = existing.filter(|_| step.effect == Effect::Merge) {
-            if !Definition::is_same(&in_child.condition, &new.condition)
-                || in_child.not_enforced && !new.not_enforced
-            {
+            if !Definition::is_same(&in_child.condition, &new.condition) {
                 let message = format!("constraint \"{name}\" for relation \"{}\" already exists", child.name);
                 return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
             }
-            check_mergeable(in_child, &new, &child.header.name)?;
+            check_mergeable(in_child, &new, &child.header.name, false)?;
             in_child.inherited.parents += 1;
             in_child.inherited.inherited_only |= child.bound.is_some();
             self.notice_merged(name);
@@ -259,12 +257,20 @@ impl Ddl<'_> {
 }
 
 /// Fails with 42P17 if a new CHECK constraint cannot be merged with the one of the same name and
-/// condition that `table` already has.
-pub(crate) fn check_mergeable(existing: &CheckDesc, new: &NewCheck, table: &str) -> Result<()> {
+/// condition that `table` already has. `is_local` is false if the new one comes from a parent.
+pub(crate) fn check_mergeable(
+    existing: &CheckDesc,
+    new: &NewCheck,
+    table: &str,
+    is_local: bool,
+) -> Result<()> {
     let conflict = match existing {
         CheckDesc { no_inherit: true, .. } => "non-inherited",
         _ if new.no_inherit => "inherited",
-        CheckDesc { validated: false, .. } if new.validated => "NOT VALID",
+        CheckDesc { validated: false, not_enforced: false, .. } if new.validated => "NOT VALID",
+        // A child may enforce more than its parent, but not less.
+        CheckDesc { not_enforced: false, .. } if new.not_enforced && is_local => "NOT ENFORCED",
+        CheckDesc { not_enforced: true, .. } if !new.not_enforced && !is_local => "NOT ENFORCED",
         _ => return Ok(()),
     };
     let name = &existing.name;

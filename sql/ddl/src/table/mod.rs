@@ -14,6 +14,7 @@ pub(crate) mod persistence;
 mod recursion;
 pub(crate) mod rewrite;
 pub(crate) mod temporary;
+mod typed;
 mod validation;
 
 use std::sync::Arc;

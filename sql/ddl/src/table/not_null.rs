@@ -12,6 +12,7 @@ use cairn_sql_planner::plan::NewColumn;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
 use super::column::column_position;
+use super::constraint::undefined_constraint;
 use super::inheritance::{self, invalid};
 use super::recursion::{Effect, NO_ONLY_HINT, Step};
 use super::validation::ValidationQueue;
@@ -161,6 +162,65 @@ impl Ddl<'_> {
             queue.add_not_null(child.id);
         }
         self.put(child).await.map(drop)
+    }
+
+    /// Executes ALTER CONSTRAINT … INHERIT or NO INHERIT. With the latter, the children keep the
+    /// constraint as their own.
+    #[boxed]
+    pub(super) async fn set_not_null_inheritance(
+        &mut self,
+        table: &TableDesc,
+        name: &str,
+        no_inherit: bool,
+        queue: &mut ValidationQueue,
+    ) -> Result<()> {
+        let (catalog, of) = (self.catalog(), &table.name);
+        if no_inherit && table.is_partitioned() {
+            let message =
+                format!("not-null constraint \"{name}\" on partitioned table \"{of}\" cannot be NO INHERIT");
+            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+        }
+        let Some(column) = table.not_null_column(name) else {
+            let message = format!("constraint \"{name}\" of relation \"{of}\" is not a not-null constraint");
+            return Err(match table.has_constraint(name) {
+                true => SqlError::new(SqlState::WRONG_OBJECT_TYPE, message),
+                false => undefined_constraint(name, table),
+            });
+        };
+        if no_inherit && catalog.not_null_status(table, column).is_some_and(|own| own.parents > 0) {
+            let message = format!("cannot alter inherited constraint \"{name}\" on relation \"{of}\"");
+            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message));
+        }
+        let (mut changed, position) = (table.clone(), column_position(table, &column.name)?);
+        let constraint = changed.columns[position].not_null_constraint.as_mut().expect("the column has it");
+        if std::mem::replace(&mut constraint.no_inherit, no_inherit) == no_inherit {
+            return Ok(());
+        }
+        let in_parent = changed.columns[position].clone();
+        self.put(changed).await?;
+        // Each table's children are listed after it is locked, so that none is added unseen.
+        let (mut pending, mut seen) = (vec![table.id], vec![table.id]);
+        while let Some(parent) = pending.pop() {
+            let children: Vec<Oid> = self.catalog().children(parent).map(|child| child.id).collect();
+            for id in children {
+                let Some(child) = self.lock_owned(id).await?.filter(|_| !seen.contains(&id)) else {
+                    continue;
+                };
+                seen.push(id);
+                if no_inherit {
+                    let (mut child, position) = ((*child).clone(), column_position(&child, &column.name)?);
+                    child.columns[position]
+                        .not_null_constraint
+                        .iter_mut()
+                        .for_each(|own| own.inherited_only = false);
+                    self.put(child).await?;
+                } else {
+                    self.inherit_not_null(&in_parent, id, queue).await?;
+                    pending.push(id);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Executes VALIDATE CONSTRAINT for the constraint `name` of the table `named`.

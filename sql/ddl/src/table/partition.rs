@@ -407,7 +407,7 @@ impl Ddl<'_> {
         if let Some(trigger) = child.triggers.iter().find(|t| t.for_each_row && t.has_transition_tables()) {
             let message =
                 format!("trigger \"{}\" prevents table \"{name}\" from becoming a partition", trigger.name);
-            return Err(not_in_state(message)
+            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
                 .detail("ROW triggers with transition tables are not supported on partitions."));
         }
         let mut changed = (*self.adopt_distribution(child.clone(), parent).await?).clone();

@@ -342,6 +342,8 @@ fn rule<'a>(action: &'a AlterAction, table: &'a TableDesc) -> Rule<'a> {
         | A::SetSchema(_)
         | A::Inherit(_)
         | A::NoInherit(_)
+        | A::OfType(_)
+        | A::SetConstraintInheritance { .. }
         | A::AttachPartition { .. }
         | A::DetachPartition { .. }
         | A::AttachIndex(_) => Rule::LOCAL,

@@ -137,23 +137,18 @@ pub type AggregateInput = (Vec<u32>, Vec<Arc<Column>>, usize);
 impl CompiledAggregate {
     /// Evaluates the arguments for a dense batch. `group_of` is empty if there is only one group.
     fn evaluate_input(&self, batch: &Batch, group_of: &[u32], eval: &EvalContext) -> Result<AggregateInput> {
-        // The rows that pass the FILTER clause, if there is one.
-        let filtered = match &self.filter {
-            None => None,
+        let (filtered, group_ids) = match &self.filter {
+            None => (None, group_of.to_vec()),
             Some(filter) => {
                 let selected = filter.select(eval, batch)?;
-                let mut part = batch.clone();
-                part.selection = Some(selected.clone());
-                Some((part.compact(), selected))
+                let group_ids = selected.iter().filter_map(|i| group_of.get(*i as usize)).copied().collect();
+                // With a selection vector, only the columns that the arguments read are copied.
+                (Some(Batch { selection: Some(selected), ..batch.clone() }), group_ids)
             }
         };
-        let (input, group_ids) = match &filtered {
-            None => (batch, group_of.to_vec()),
-            Some((part, _)) if group_of.is_empty() => (part, Vec::new()),
-            Some((part, selected)) => (part, selected.iter().map(|i| group_of[*i as usize]).collect()),
-        };
+        let input = filtered.as_ref().unwrap_or(batch);
         let args = self.args.iter().map(|p| p.eval(eval, input)).collect::<Result<Vec<_>>>()?;
-        Ok((group_ids, args, input.rows))
+        Ok((group_ids, args, input.len()))
     }
 }
 
@@ -467,9 +462,7 @@ impl Aggregation {
             // With empty input, the states have not been allocated yet.
             state.groups.resize(end);
             let mut column = Column::new(call.ty.kind, rows.len());
-            for group in self.next_group..end {
-                column.push(&state.groups.finalize(group, cx).await?);
-            }
+            state.groups.finalize_into(self.next_group..end, &mut column, cx).await?;
             columns.push(Arc::new(column));
         }
         self.next_group = end;

@@ -5,6 +5,7 @@
 //! an inverse transition function. [`AggregateImpl`] and [`GroupStates`] give built-in and
 //! user-defined aggregates a common interface.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_sql_expr::func::Aggregate;
@@ -216,11 +217,23 @@ impl GroupStates {
         Ok(())
     }
 
-    /// Returns the result for a group.
-    pub async fn finalize(&mut self, group: usize, cx: &mut Context<'_>) -> Result<Datum> {
+    /// Appends the results for some groups to a column.
+    pub async fn finalize_into(
+        &mut self,
+        mut groups: Range<usize>,
+        column: &mut Column,
+        cx: &mut Context<'_>,
+    ) -> Result<()> {
         match self {
-            GroupStates::BuiltIn(accumulator) => interrupt::catch(|| accumulator.finish(group)),
-            GroupStates::Defined(aggregate, states) => aggregate.finalize(&states[group], cx).await,
+            GroupStates::BuiltIn(accumulator) => {
+                interrupt::catch(|| groups.try_for_each(|group| accumulator.finish_into(group, column)))
+            }
+            GroupStates::Defined(aggregate, states) => {
+                for state in &states[groups] {
+                    column.push(&aggregate.finalize(state, cx).await?);
+                }
+                Ok(())
+            }
         }
     }
 

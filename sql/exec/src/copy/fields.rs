@@ -1,7 +1,7 @@
 //! Splits COPY text and CSV input into lines and fields.
 
 use cairn_sql_types::{Result, SqlError, SqlState};
-use memchr::{memchr2, memchr3};
+use memchr::{memchr, memchr2, memchr3};
 
 use super::ResolvedCopyOptions;
 
@@ -22,9 +22,18 @@ impl LineFields {
 
     /// Returns field `i`, or `None` for NULL.
     pub fn get(&self, i: usize) -> Option<&[u8]> {
+        (!self.ends[i].1).then(|| &self.bytes[self.range(i)])
+    }
+
+    /// Returns the position of field `i` in [`LineFields::text`].
+    pub fn range(&self, i: usize) -> std::ops::Range<usize> {
         let start = if i == 0 { 0 } else { self.ends[i - 1].0 };
-        let (end, null) = self.ends[i];
-        (!null).then(|| &self.bytes[start..end])
+        start..self.ends[i].0
+    }
+
+    /// Returns all fields concatenated, if that is valid text. This is faster than validating each.
+    pub fn text(&self) -> Option<&str> {
+        std::str::from_utf8(&self.bytes).ok().filter(|_| memchr(0, &self.bytes).is_none())
     }
 
     fn clear(&mut self) {

@@ -517,6 +517,7 @@ impl CopyIn {
         if self.fields.len() > self.columns.len() && !line.is_empty() {
             return Err(self.bad_line(line, "extra data after last expected column".into()));
         }
+        let valid_text = self.fields.text();
         for (i, position) in self.columns.iter().enumerate() {
             let column = &table.columns[*position];
             if i == self.fields.len() {
@@ -542,7 +543,11 @@ impl CopyIn {
                 self.row[*position] = Datum::Null;
                 continue;
             };
-            let input = validate_utf8(bytes).map_err(|error| error.context(self.error_context()))?;
+            // A field may start or end within a character, and FORCE_NOT_NULL may have replaced it.
+            let input = match valid_text.and_then(|all| all.get(self.fields.range(i))) {
+                Some(input) if input.len() == bytes.len() => input,
+                _ => validate_utf8(bytes).map_err(|error| error.context(self.error_context()))?,
+            };
             match interrupt::catch(|| parse_text(input, column.ty, text)) {
                 Ok(value) => self.row[*position] = value,
                 Err(error) => return Ok(Some((*position, error))),

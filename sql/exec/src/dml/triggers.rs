@@ -13,6 +13,7 @@ use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::routine::RoutineDesc;
 use cairn_sql_catalog::inheritance_tree::TreeMember;
 use cairn_sql_catalog::rowenc::row::xid_of;
+use cairn_sql_catalog::tree::PolicyEvent;
 use cairn_sql_catalog::{ColumnDesc, TableDesc, TriggerDesc};
 use cairn_sql_expr::Program;
 use cairn_sql_parser::ast::TriggerTiming;
@@ -26,6 +27,7 @@ use super::event_queue::{EventQueue, QueuedEvent};
 use super::foreign_key::{DeferredEvent, StatementEvents};
 use super::writer::TableWriter;
 use crate::Context;
+use crate::partitions::WriteTarget;
 use crate::spill::RowBuffer;
 
 /// The triggers of a table that a statement may fire.
@@ -220,7 +222,9 @@ impl TableTriggers {
             let Datum::Record(returned) = cx.fire(firing).await? else { return Ok(false) };
             if let Some(new) = &mut new {
                 for (position, (_, value)) in self.visible_columns.iter().zip(&returned.fields) {
-                    if !self.table.columns[*position].is_virtual() {
+                    // The next trigger of an UPDATE sees NULL in all generated columns again.
+                    let column = &self.table.columns[*position];
+                    if column.generated.is_none() || !column.is_virtual() && old.is_none() {
                         new[*position] = value.clone();
                     }
                 }
@@ -454,20 +458,21 @@ impl TableWriter {
     }
 
     /// Fires the INSTEAD OF triggers of a view. Returns false if there are none or one returned
-    /// NULL.
+    /// NULL. The row that they return must meet the check options of the views above this one.
     pub async fn fire_instead_of(
         &self,
         cx: &mut Context<'_>,
         event: TriggerOp,
         old: Option<&[Datum]>,
-        new: Option<&mut Vec<Datum>>,
+        mut new: Option<&mut Vec<Datum>>,
     ) -> Result<bool> {
-        match &self.triggers {
-            Some(triggers) => {
-                triggers.fire_row_triggers(cx, TriggerTiming::InsteadOf, event, (old, 0), new).await
-            }
-            None => Ok(false),
+        let Some(triggers) = &self.triggers else { return Ok(false) };
+        let timing = TriggerTiming::InsteadOf;
+        let is_done = triggers.fire_row_triggers(cx, timing, event, (old, 0), new.as_deref_mut()).await?;
+        if let Some(new) = new.filter(|_| is_done) {
+            WriteTarget::table(self).check_policies(cx, PolicyEvent::ViewCheck, new).await?;
         }
+        Ok(is_done)
     }
 
     /// Fires the BEFORE UPDATE row triggers, or the BEFORE DELETE ones if `new` is `None`. Returns

@@ -13,7 +13,7 @@ use cairn_sql_catalog::system::lookup::LookupScope;
 use cairn_sql_catalog::system::{CatalogSource, MAX_PARTIAL_BUILDS, Row, Rows, SystemView};
 use cairn_sql_expr::{Program, Scalar};
 use cairn_sql_planner::optimize::required_values;
-use cairn_sql_types::batch::{Batch, Column};
+use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind, interrupt};
 
 use crate::background::compute;
@@ -144,7 +144,7 @@ impl SystemScan {
         let (source, view) = (catalog(cx)?, self.plan.view);
         let (catalog, hints) = (source.objects(), self.hints(cx));
         if hints.0.iter().any(|(_, value)| matches!(value, Datum::Null)) {
-            return Ok(rows_to_batch(view, &self.plan.columns, &[]));
+            return Ok(view.batch(&self.plan.columns, &[]));
         }
         if let Some(cached) = source.cached_view(view.oid) {
             let find = |(name, value): &(&str, Datum)| {
@@ -190,10 +190,10 @@ impl SystemScan {
         }
         let rows = interrupt::catch(|| Ok(rows(&*source)))?;
         if !source.is_cacheable() {
-            return Ok(rows_to_batch(view, &self.plan.columns, &rows));
+            return Ok(view.batch(&self.plan.columns, &rows));
         }
         let all_columns: Vec<usize> = (0..view.columns.len()).collect();
-        let all = rows_to_batch(view, &all_columns, &rows);
+        let all = view.batch(&all_columns, &rows);
         let projected = self.project(&all);
         source.cache_view(view.oid, all);
         Ok(projected)
@@ -216,7 +216,7 @@ impl SystemScan {
         if !rows.is_empty() {
             self.state = SystemScanState::Objects(object_scan);
         }
-        Ok(rows_to_batch(self.plan.view, &self.plan.columns, &rows))
+        Ok(self.plan.view.batch(&self.plan.columns, &rows))
     }
 
     /// Reads the next store rows on a blocking thread, because this may take a long time.
@@ -234,18 +234,6 @@ impl SystemScan {
         };
         let (rows, reader) = compute(&*runtime, "inspection", cx.txn.cancel_token().clone(), read).await?;
         self.state = reader.map_or(SystemScanState::Done, SystemScanState::Reading);
-        Ok(rows_to_batch(self.plan.view, &self.plan.columns, &rows))
+        Ok(self.plan.view.batch(&self.plan.columns, &rows))
     }
-}
-
-/// Builds a batch from the given columns of a view's rows.
-fn rows_to_batch(view: &SystemView, positions: &[usize], rows: &[Row]) -> Batch {
-    let new = |position: &usize| Column::new(view.columns[*position].1, rows.len());
-    let mut columns: Vec<Column> = positions.iter().map(new).collect();
-    for row in rows {
-        for (column, position) in columns.iter_mut().zip(positions) {
-            column.push(&row[*position]);
-        }
-    }
-    Batch::new(columns.into_iter().map(Arc::new).collect(), rows.len())
 }

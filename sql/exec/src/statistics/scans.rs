@@ -92,7 +92,8 @@ impl StatisticsCache {
             counts.database.tup_returned.add(rows);
             counts.database.tup_fetched.add(if *index == SEQUENTIAL { 0 } else { rows });
             if scans > 0 || rows > 0 {
-                collected.push((*table, ScanCount { index: *index, scans: scans as i64, rows: rows as i64 }));
+                let (scans, rows) = (scans as i64, rows as i64);
+                collected.push((*table, ScanCount { index: *index, scans, rows, was_reset: false }));
             }
             is_in_use
         });

@@ -31,8 +31,8 @@ impl RangeOffset {
         let is_negative = match &offset {
             Datum::Float8(offset) => offset.is_nan() || *offset < 0.0,
             Datum::Numeric(offset) => matches!(**offset, Numeric::NaN) || offset.signum() < 0,
-            // For `time`, only the time field of the interval counts.
-            Datum::Interval(offset) if kind == TypeKind::Time => offset.micros < 0,
+            // For a time of day, only the time field of the interval counts.
+            Datum::Interval(offset) if matches!(kind, TypeKind::Time | TypeKind::TimeTz) => offset.micros < 0,
             Datum::Interval(offset) => offset.span() < 0,
             offset => offset.as_i64().is_some_and(|offset| offset < 0),
         };
@@ -82,6 +82,12 @@ impl RangeOffset {
             // within the bound.
             let is_undefined = base.is_infinite() && offset == -base;
             return Ok(if is_undefined { Ordering::Equal } else { compare_f64(value, base + offset) });
+        }
+        if let (Datum::TimeTz(time, west), Datum::Interval(offset)) = (base, &self.offset) {
+            // The bound does not wrap around at midnight. Three days reach beyond every value.
+            let distance = offset.micros.min(3 * MICROS_PER_DAY);
+            let bound = Datum::TimeTz(if self.subtracts { time - distance } else { time + distance }, *west);
+            return Ok(compare(value, &bound, self.kind));
         }
         let number = |datum: &Datum| match datum {
             Datum::Time(micros) => Some(i128::from(*micros)),

@@ -10,8 +10,9 @@ use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, compare};
 
 use super::args::{array, boolean, int4};
 use super::array::make_array;
+use super::comparison::{checked_compare, require_order};
 use super::random::up_to;
-use super::{Body, Builtin, CollationDependence, Comparison, comparison_operator};
+use super::{Body, Builtin, CollationDependence};
 use crate::EvalContext;
 
 pub(super) static LISTS: &[&[Builtin]] = &[&[
@@ -51,18 +52,18 @@ fn join(list: &Array, items: &[&[Datum]], first: Option<Dimension>) -> Datum {
 fn sort(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
     let (list, descending) = (array(&args[0]), args.get(1).is_some_and(boolean));
     let (nulls_first, mut items) = (args.get(2).map_or(descending, boolean), split(list));
-    if items.len() > 1 && comparison_operator(Comparison::Lt, list.element).is_none() {
-        let message = format!(
-            "could not identify a comparison function for type {}",
-            context.text.type_name(list.element)
-        );
-        return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+    if items.len() > 1 {
+        require_order(list.element, SqlState::FEATURE_NOT_SUPPORTED, &context.text)?;
     }
-    let is_flat = list.dimensions().len() == 1;
+    let (is_flat, mut failure) = (list.dimensions().len() == 1, None);
     items.sort_by(|a, b| {
         interrupt::checkpoint();
         let mut orders = a.iter().zip(*b).map(|(a, b)| match (a.is_null(), b.is_null()) {
-            (false, false) => compare(a, b, list.element),
+            (false, false) => checked_compare(a, b, list.element, &context.text).unwrap_or_else(|error| {
+                // A sort may panic unless the order stays total.
+                failure.get_or_insert(error);
+                compare(a, b, list.element)
+            }),
             (a, b) => a.cmp(&b),
         });
         let order = orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal);
@@ -71,7 +72,7 @@ fn sort(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
             if is_flat && (a[0].is_null() || b[0].is_null()) { nulls_first } else { descending };
         if is_reversed { order.reverse() } else { order }
     });
-    Ok(join(list, &items, None))
+    failure.map_or_else(|| Ok(join(list, &items, None)), Err)
 }
 
 /// Draws the given number of items, or all, with a Fisher-Yates shuffle.

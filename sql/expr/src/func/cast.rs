@@ -311,7 +311,7 @@ casts! {
     Numeric => Int4 Assignment None |a| numeric(a).to_i64("integer").and_then(to_int4);
     Numeric => Int8 Assignment None |a| numeric(a).to_i64("bigint").map(Datum::Int8);
     Numeric => Float4 Implicit None |a| numeric_to_float4(numeric(a));
-    Numeric => Float8 Implicit None |a| numeric_to_float8(numeric(a));
+    Numeric => Float8 Implicit ToFloat |a| numeric_to_float8(numeric(a));
     Int2 => Oid Implicit None |a| Ok(Datum::Oid(i32::from(int2(a)) as u32));
     Int4 => Oid Implicit None |a| Ok(Datum::Oid(int4(a) as u32));
     Int8 => Oid Implicit None |a| u32::try_from(int8(a)).map(Datum::Oid).map_err(|_| {
@@ -332,9 +332,9 @@ casts! {
     Bpchar => Name Implicit None |a| Ok(Datum::text(cairn_sql_types::text::truncate_name(order::trim_blanks(text(a)))));
     Text => Name Implicit None |a| Ok(Datum::text(cairn_sql_types::text::truncate_name(text(a))));
     Varchar => Name Implicit None |a| Ok(Datum::text(cairn_sql_types::text::truncate_name(text(a))));
-    Text => InternalChar Assignment None |a| Ok(Datum::Char(text(a).bytes().next().unwrap_or(0)));
-    Varchar => InternalChar Assignment None |a| Ok(Datum::Char(text(a).bytes().next().unwrap_or(0)));
-    Bpchar => InternalChar Assignment None |a| Ok(Datum::Char(text(a).bytes().next().unwrap_or(0)));
+    Text => InternalChar Assignment None |a| Ok(Datum::Char(cairn_sql_types::text::parse_char(text(a))));
+    Varchar => InternalChar Assignment None |a| Ok(Datum::Char(cairn_sql_types::text::parse_char(text(a))));
+    Bpchar => InternalChar Assignment None |a| Ok(Datum::Char(cairn_sql_types::text::parse_char(text(a))));
     InternalChar => Text Implicit None |a| Ok(char_text(a));
     InternalChar => Varchar Assignment None |a| Ok(char_text(a));
     InternalChar => Bpchar Assignment None |a| Ok(char_text(a));

@@ -1,10 +1,15 @@
 //! Comparison operators for all built-in types, and `IS [NOT] DISTINCT FROM`.
 
+use std::cmp::Ordering;
+
 use cairn_sql_types::builtin::*;
-use cairn_sql_types::{Datum, TypeKind, compare};
+use cairn_sql_types::record::{different_field_counts, dissimilar_fields};
+use cairn_sql_types::{
+    Datum, Repr, Result, SqlError, SqlState, TextContext, TypeKind, compare, write_binary,
+};
 
 use super::args::{int4, oid};
-use super::{Body, Builtin, Comparison, Kernel};
+use super::{Body, Builtin, Comparison, Kernel, comparison_operator};
 
 macro_rules! one {
     ($name:expr, $left:ident, $right:ident, $comparison:ident, $symbol:literal) => {
@@ -149,4 +154,99 @@ static OTHERS: &[Builtin] = &[
     .operator("IS NOT DISTINCT FROM"),
 ];
 
-pub(super) static LISTS: &[&[Builtin]] = &[COMPARISONS, OTHERS];
+pub(super) static LISTS: &[&[Builtin]] = &[COMPARISONS, OTHERS, IMAGES];
+
+macro_rules! images {
+    ($($name:literal $comparison:ident $symbol:literal;)*) => {
+        static IMAGES: &[Builtin] = &[$(
+            Builtin::new(
+                $name,
+                &[Record, Record],
+                Bool,
+                Body::Context(|c, a| Ok(Datum::Bool(Comparison::$comparison.holds(compare_images(a, &c.text)?)))),
+            )
+            .operator($symbol),
+        )*];
+    };
+}
+
+images! {
+    "record_image_eq" Eq "*=";
+    "record_image_ne" Ne "*<>";
+    "record_image_lt" Lt "*<";
+    "record_image_le" Le "*<=";
+    "record_image_gt" Gt "*>";
+    "record_image_ge" Ge "*>=";
+}
+
+/// Compares two records by the binary form of their fields, in which 1.0 differs from 1.00. The
+/// order is consistent but has no meaning.
+fn compare_images(args: &[Datum], context: &TextContext) -> Result<Ordering> {
+    let [Datum::Record(x), Datum::Record(y)] = args else { unreachable!("the operands are records") };
+    let image = |(kind, value): &(TypeKind, Datum)| {
+        let mut bytes = Vec::new();
+        if !value.is_null() {
+            write_binary(value, kind.uncollated().into(), context, &mut bytes);
+        }
+        (value.is_null(), bytes)
+    };
+    for (index, (a, b)) in x.fields.iter().zip(&y.fields).enumerate() {
+        if a.0.uncollated() != b.0.uncollated() {
+            return Err(dissimilar_fields(a.0, b.0, index, context));
+        }
+        let order = image(a).cmp(&image(b));
+        if order.is_ne() {
+            return Ok(order);
+        }
+    }
+    if x.fields.len() == y.fields.len() { Ok(Ordering::Equal) } else { Err(different_field_counts()) }
+}
+
+/// Like [`compare`], but fails with 42883 on reaching a field or element whose type has no order.
+/// As in PostgreSQL's `record_cmp`, the fields after the first unequal one do not matter.
+pub(super) fn checked_compare(
+    a: &Datum,
+    b: &Datum,
+    kind: TypeKind,
+    context: &TextContext,
+) -> Result<Ordering> {
+    match (a, b) {
+        (Datum::Record(x), Datum::Record(y)) => {
+            for ((own, p), (_, q)) in x.fields.iter().zip(&y.fields).take_while(|(p, q)| p.0 == q.0) {
+                require_order(*own, SqlState::UNDEFINED_FUNCTION, context)?;
+                if checked_compare(p, q, *own, context)?.is_ne() {
+                    break;
+                }
+            }
+        }
+        (Datum::Array(x), Datum::Array(y)) => {
+            require_order(x.element, SqlState::UNDEFINED_FUNCTION, context)?;
+            for (p, q) in x.items.iter().zip(&y.items).take_while(|_| x.element.repr() == Repr::Record) {
+                if checked_compare(p, q, x.element, context)?.is_ne() {
+                    break;
+                }
+            }
+        }
+        _ => {}
+    }
+    Ok(compare(a, b, kind))
+}
+
+/// Fails with `state` unless the type and all its declared parts have a B-tree operator class.
+pub(super) fn require_order(kind: TypeKind, state: SqlState, context: &TextContext) -> Result<()> {
+    let (mut next, mut pending) = (Some(kind), Vec::new());
+    while let Some(part) = next {
+        if part == Xid || part != Unknown && comparison_operator(Comparison::Eq, part).is_none() {
+            let name = context.type_name(kind);
+            return Err(SqlError::new(
+                state,
+                format!("could not identify a comparison function for type {name}"),
+            ));
+        }
+        if part.repr() == Repr::Record {
+            pending.extend(context.fields(part).unwrap_or_default().iter().map(|field| field.ty.kind));
+        }
+        next = part.element().or_else(|| pending.pop());
+    }
+    Ok(())
+}

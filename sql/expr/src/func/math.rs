@@ -97,7 +97,7 @@ macro_rules! integers {
                     return Err(division_by_zero());
                 }
                 x.checked_div(y).map(Datum::$result).ok_or_else(|| out_of_range($type_name))
-            })).operator("/"),
+            })).operator("/").kernel(Kernel::Div),
         )*];
     };
 }
@@ -334,7 +334,7 @@ static FLOATS: &[Builtin] = &[
     f82!("float8pl", add_f64).operator("+").kernel(Kernel::Add),
     f82!("float8mi", sub_f64).operator("-").kernel(Kernel::Sub),
     f82!("float8mul", mul_f64).operator("*").kernel(Kernel::Mul),
-    f82!("float8div", div_f64).operator("/"),
+    f82!("float8div", div_f64).operator("/").kernel(Kernel::Div),
     f82!("dpow", power_f64).operator("^"),
     f82!("power", power_f64),
     f82!("pow", power_f64),

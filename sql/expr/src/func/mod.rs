@@ -185,12 +185,18 @@ pub enum Kernel {
     Sub,
     /// Checked multiplication of two values of the result type.
     Mul,
+    /// Checked division of two integers or two `float8` values.
+    Div,
     /// Remainder of two integers of the result type.
     Rem,
     /// Converts an integer to a wider integer, `float8` or `numeric`, or a date to a timestamp.
     Widen,
     /// Gives a string another type with the same values.
     Relabel,
+    /// Converts a `numeric` to `float8`.
+    ToFloat,
+    /// Case-sensitive `LIKE`, or `NOT LIKE`.
+    Like { is_negated: bool },
 }
 
 /// The implementation of a builtin. Arguments have the representation of their declared type. A

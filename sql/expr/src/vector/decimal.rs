@@ -11,9 +11,15 @@ use crate::func::{Comparison, Kernel};
 pub(super) struct DecimalOperand<'a> {
     pub digits: KernelOperand<'a, i64>,
     pub scale: u32,
+    /// See [`Decimals::display_scales`].
+    pub display_scales: Option<&'a [u8]>,
 }
 
-impl DecimalOperand<'_> {
+impl<'a> DecimalOperand<'a> {
+    fn scales(self) -> KernelOperand<'a, u8> {
+        self.display_scales.map_or(KernelOperand::Const(self.scale as u8), KernelOperand::Column)
+    }
+
     /// Rescales a constant operand to a scale that is at least its own. Returns `None` for a column
     /// or on overflow.
     fn const_at_scale(self, scale: u32) -> Option<i64> {
@@ -65,7 +71,20 @@ pub(super) fn arithmetic(
             (digits, scale)
         }
     };
-    (!overflow).then(|| Decimals::new(digits, scale))
+    let result = (!overflow).then(|| Decimals::new(digits, scale))?;
+    if a.display_scales.is_none() && b.display_scales.is_none() {
+        return Some(result);
+    }
+    let combine = |s: u8, t: u8| if kernel == Kernel::Mul { s + t } else { s.max(t) };
+    Some(result.with_display_scales(zip(len, a.scales(), b.scales(), combine)))
+}
+
+/// Converts to the nearest `float8` values. Returns `None` if some digits are not exact in a float,
+/// because the division would then round twice.
+pub(super) fn to_floats(values: &Decimals) -> Option<Vec<f64>> {
+    let divisor = 10i64.pow(values.scale()) as f64;
+    let is_exact = values.digits().iter().all(|digits| digits.unsigned_abs() < 1 << f64::MANTISSA_DIGITS);
+    is_exact.then(|| values.digits().iter().map(|digits| *digits as f64 / divisor).collect())
 }
 
 /// Compares two operands, which may have different scales.

@@ -50,6 +50,8 @@ pub enum CallForm {
         document: bool,
     },
     IsDocument,
+    /// CAST, COALESCE or a similar construct as an item of FROM. It is the only argument.
+    Expression,
 }
 
 /// The options of a JSON object or array constructor.

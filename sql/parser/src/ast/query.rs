@@ -173,6 +173,8 @@ pub enum TableRef {
         alias: Option<Alias>,
         /// The types in a column definition list, as in `AS t(a int)`.
         column_types: Vec<TypeName>,
+        /// For ROWS FROM, the column definition list of each call, which may be empty.
+        definitions: Vec<Vec<(Ident, TypeName)>>,
     },
     /// A table with `TABLESAMPLE method (arguments)`.
     Sampled {

@@ -781,6 +781,11 @@ pub enum AlterAction {
         name: Ident,
         change: ForeignKeyChange,
     },
+    /// ALTER CONSTRAINT … INHERIT or NO INHERIT.
+    SetConstraintInheritance {
+        name: Ident,
+        no_inherit: bool,
+    },
     DropConstraint {
         name: Ident,
         if_exists: bool,
@@ -860,6 +865,8 @@ pub enum AlterAction {
     SetSchema(Ident),
     Inherit(ObjectName),
     NoInherit(ObjectName),
+    /// OF type, or NOT OF for `None`.
+    OfType(Option<TypeName>),
     AttachPartition {
         name: ObjectName,
         values: PartitionBoundSpec,
@@ -998,6 +1005,7 @@ pub struct Analyze {
     pub tables: Vec<VacuumRelation>,
     pub verbose: bool,
     pub skip_locked: bool,
+    pub buffer_usage_limit: Option<String>,
 }
 
 /// VACUUM.
@@ -1015,6 +1023,7 @@ pub struct Vacuum {
     /// PROCESS_MAIN FALSE.
     pub skips_main: bool,
     pub only_database_stats: bool,
+    pub buffer_usage_limit: Option<String>,
 }
 
 /// COPY.

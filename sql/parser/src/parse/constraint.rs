@@ -311,8 +311,15 @@ impl Parser<'_> {
     pub(super) fn alter_constraint(&mut self) -> Result<AlterAction> {
         let name = self.ident()?;
         let attributes = self.constraint_attributes(false)?;
-        if attributes.no_inherit || self.is_word("inherit") {
-            return Err(SqlError::unsupported("changing whether a constraint is inherited").at(name.position));
+        if attributes.no_inherit || self.eat_word("inherit")? {
+            if attributes.deferrable.or(attributes.deferred).or(attributes.enforced).is_none()
+                && !attributes.not_valid
+            {
+                return Ok(AlterAction::SetConstraintInheritance { name, no_inherit: attributes.no_inherit });
+            }
+            return Err(
+                SqlError::unsupported("INHERIT together with other constraint attributes").at(name.position)
+            );
         }
         if attributes.not_valid {
             let message = "constraints cannot be altered to be NOT VALID";

@@ -200,7 +200,17 @@ impl Parser<'_> {
             return Ok(Vec::new());
         }
         self.advance()?;
-        self.storage_parameters()
+        let mut options = self.storage_parameters()?;
+        // Dumps of PostgreSQL 11 and older have this option.
+        let is_off = |value: &str| ["false", "off", "0"].iter().any(|off| value.eq_ignore_ascii_case(off));
+        options.retain(|(name, value)| name != "oids" || !is_off(value));
+        if options.iter().any(|(name, _)| name == "oids") {
+            return Err(SqlError::new(
+                SqlState::FEATURE_NOT_SUPPORTED,
+                "tables declared WITH OIDS are not supported",
+            ));
+        }
+        Ok(options)
     }
 
     /// Parses a storage parameter name, which may have a prefix such as `toast.`.
@@ -1078,8 +1088,8 @@ impl Parser<'_> {
         let unsupported_words: &[&str] = match self.text().to_ascii_lowercase().as_str() {
             "set" => &["access", "tablespace"],
             "enable" | "disable" => &["always", "replica", "rule"],
-            "not" => &["of"],
-            "of" => return Err(SqlError::unsupported("ALTER TABLE … OF").at(position)),
+            "not" if self.eat_words(&["not", "of"])? => return Ok(AlterAction::OfType(None)),
+            "of" if self.eat_word("of")? => return Ok(AlterAction::OfType(Some(self.simple_type_name()?))),
             _ => &[],
         };
         let next = self.peek(1)?;

@@ -214,6 +214,12 @@ impl Parser<'_> {
     }
 
     fn merge(&mut self, with: Vec<CommonTableExpr>) -> Result<Statement> {
+        if with.iter().any(|cte| cte.recursive) {
+            return Err(SqlError::new(
+                SqlState::SYNTAX_ERROR,
+                "WITH RECURSIVE is not supported for MERGE statement",
+            ));
+        }
         self.expect_word("into")?;
         let table = self.relation_name()?;
         let alias = self.target_alias()?;

@@ -572,22 +572,26 @@ impl Parser<'_> {
         }
         if self.is_word("rows") && self.peek_is_word(1, "from")? {
             self.expect_words(&["rows", "from"])?;
-            let calls = self.parenthesized(|p| {
-                if let Some(call) = p.special_table_function()? {
-                    return Ok(call);
-                }
-                let first = p.function_name()?;
-                let name = p.object_name_after(first)?;
-                let call = p.call_arguments(name)?;
-                if p.is_word("as") {
-                    return Err(SqlError::unsupported("a column definition list").at(p.token.start));
-                }
-                Ok(call)
+            let items = self.parenthesized(|p| {
+                let call = match p.special_table_function()? {
+                    Some(call) => call,
+                    None => {
+                        let first = p.function_name()?;
+                        let name = p.object_name_after(first)?;
+                        p.call_arguments(name)?
+                    }
+                };
+                let columns = match p.eat_word("as")? {
+                    true => p.parenthesized(|p| Ok((p.ident()?, p.type_name()?)))?,
+                    false => Vec::new(),
+                };
+                Ok((call, columns))
             })?;
-            return self.table_functions(calls);
+            let (calls, definitions) = items.into_iter().unzip();
+            return self.table_functions(calls, definitions);
         }
         if let Some(call) = self.special_table_function()? {
-            return self.table_functions(vec![call]);
+            return self.table_functions(vec![call], Vec::new());
         }
         let name = if self.is_word("only") {
             self.relation_name()?
@@ -597,7 +601,7 @@ impl Parser<'_> {
             let name = self.object_name_after(first)?;
             if self.is("(") {
                 let call = self.call_arguments(name)?;
-                return self.table_functions(vec![call]);
+                return self.table_functions(vec![call], Vec::new());
             }
             if !is_name {
                 return Err(self.unexpected());
@@ -677,7 +681,11 @@ impl Parser<'_> {
         self.ident_if(|word| keyword::is_column_name(word) || keyword::is_function_name(word))
     }
 
-    fn table_functions(&mut self, calls: Vec<FunctionCall>) -> Result<TableRef> {
+    fn table_functions(
+        &mut self,
+        calls: Vec<FunctionCall>,
+        definitions: Vec<Vec<(Ident, TypeName)>>,
+    ) -> Result<TableRef> {
         let ordinality = self.eat_words(&["with", "ordinality"])?;
         let mut column_types = Vec::<TypeName>::new();
         let mut column = |p: &mut Self, columns: &mut Vec<Ident>| {
@@ -696,7 +704,7 @@ impl Parser<'_> {
         } else {
             self.table_alias_with(column)?
         };
-        Ok(TableRef::Functions { calls, ordinality, alias, column_types })
+        Ok(TableRef::Functions { calls, ordinality, alias, column_types, definitions })
     }
 
     fn table_alias(&mut self) -> Result<Option<Alias>> {

@@ -357,14 +357,14 @@ impl Parser<'_> {
 
     pub(super) fn analyze(&mut self) -> Result<Statement> {
         self.advance()?;
-        let (mut verbose, mut skip_locked) = (false, false);
+        let (mut verbose, mut skip_locked, mut buffer_usage_limit) = (false, false, None);
         if self.is("(") {
             self.parenthesized(|p| {
                 let position = p.token.start;
                 match p.option_name()?.as_str() {
                     "verbose" => verbose = p.option_bool()?,
                     "skip_locked" => skip_locked = p.option_bool()?,
-                    "buffer_usage_limit" => p.buffer_usage_limit()?,
+                    "buffer_usage_limit" => buffer_usage_limit = Some(p.option_word()?),
                     option => {
                         return Err(SqlError::new(
                             SqlState::SYNTAX_ERROR,
@@ -379,23 +379,7 @@ impl Parser<'_> {
             verbose = self.eat_word("verbose")?;
         }
         let tables = self.vacuum_relations()?;
-        Ok(Statement::Analyze(Analyze { tables, verbose, skip_locked }))
-    }
-
-    /// Checks the value of BUFFER_USAGE_LIMIT, which sizes a ring in PostgreSQL's buffer pool and
-    /// has no counterpart here.
-    fn buffer_usage_limit(&mut self) -> Result<()> {
-        let value = self.option_word()?;
-        let (number, unit) =
-            value.split_at(value.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(value.len()));
-        let units = [("", 1.0), ("B", 1.0 / 1024.0), ("kB", 1.0), ("MB", 1024.0), ("GB", 1024.0 * 1024.0)];
-        let factor = units.iter().find(|(name, _)| *name == unit.trim()).map(|(_, factor)| *factor);
-        let kilobytes = number.trim().parse::<f64>().ok().zip(factor).map(|(number, factor)| number * factor);
-        if kilobytes.is_some_and(|size| size == 0.0 || (128.0..=16_777_216.0).contains(&size)) {
-            return Ok(());
-        }
-        let message = "BUFFER_USAGE_LIMIT option must be 0 or between 128 kB and 16777216 kB";
-        Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message))
+        Ok(Statement::Analyze(Analyze { tables, verbose, skip_locked, buffer_usage_limit }))
     }
 
     fn vacuum_relations(&mut self) -> Result<Vec<VacuumRelation>> {
@@ -411,7 +395,7 @@ impl Parser<'_> {
 
     pub(super) fn vacuum(&mut self) -> Result<Statement> {
         self.advance()?;
-        let (mut vacuum, mut limits_buffers) = (Vacuum::default(), false);
+        let mut vacuum = Vacuum::default();
         if self.is("(") {
             self.parenthesized(|p| {
                 let position = p.token.start;
@@ -429,10 +413,7 @@ impl Parser<'_> {
                     "index_cleanup" | "parallel" => {
                         p.option_word()?;
                     }
-                    "buffer_usage_limit" => {
-                        limits_buffers = true;
-                        p.buffer_usage_limit()?;
-                    }
+                    "buffer_usage_limit" => vacuum.buffer_usage_limit = Some(p.option_word()?),
                     "process_main" => vacuum.skips_main = !p.option_bool()?,
                     "only_database_stats" => vacuum.only_database_stats = p.option_bool()?,
                     option => {
@@ -460,7 +441,7 @@ impl Parser<'_> {
             true if analyze || full || freeze || skip_locked || purge_history => {
                 "ONLY_DATABASE_STATS cannot be specified with other VACUUM options"
             }
-            _ if limits_buffers && full && !analyze => {
+            _ if vacuum.buffer_usage_limit.is_some() && full && !analyze => {
                 "BUFFER_USAGE_LIMIT cannot be specified for VACUUM FULL"
             }
             _ => "",

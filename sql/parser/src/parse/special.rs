@@ -5,7 +5,7 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 
 use super::Parser;
 use super::lex::TokenKind;
-use crate::ast::{Expr, ExprKind, FunctionCall, Literal};
+use crate::ast::{CallForm, CallSyntax, Expr, ExprKind, FunctionCall, Literal, ObjectName};
 
 impl Parser<'_> {
     /// Parses a special-syntax function if `word` starts one. `has_paren` is true if a parenthesis
@@ -59,6 +59,13 @@ impl Parser<'_> {
         }
         let word = self.text().to_ascii_lowercase();
         let has_paren = self.peek_is(1, "(")?;
+        if has_paren && matches!(word.as_str(), "cast" | "coalesce" | "nullif" | "greatest" | "least") {
+            let name = ObjectName { schema: None, name: word, position: self.token.start, only: false };
+            let form = CallForm::Expression;
+            let syntax = CallSyntax { form, formatted: Vec::new(), passing: Vec::new(), returning: None };
+            let call = FunctionCall::plain(name, vec![self.primary()?]);
+            return Ok(Some(FunctionCall { syntax: Some(Box::new(syntax)), ..call }));
+        }
         Ok(match self.special_function(&word, has_paren)?.map(|call| call.kind) {
             Some(ExprKind::Function(call)) => Some(*call),
             _ => None,

@@ -182,7 +182,7 @@ impl<'a> Binder<'a> {
     }
 
     /// Resolves a type name. A domain has the modifier and collation of its definition.
-    pub(crate) fn resolve_type(&self, name: &TypeName) -> Result<Type> {
+    pub fn resolve_type(&self, name: &TypeName) -> Result<Type> {
         let found = self.lookup_type(name.schema.as_deref(), &name.name);
         let is_domain = found.is_some_and(|ty| ty.domain().is_some());
         let unknown = || {
@@ -190,7 +190,8 @@ impl<'a> Binder<'a> {
                 Some(schema) => format!("{schema}.{}", name.name),
                 None => name.name.clone(),
             };
-            SqlError::new(SqlState::UNDEFINED_OBJECT, format!("type \"{shown}\" does not exist"))
+            let brackets = if name.array { "[]" } else { "" };
+            SqlError::new(SqlState::UNDEFINED_OBJECT, format!("type \"{shown}{brackets}\" does not exist"))
                 .at(name.position)
         };
         if !is_domain && name.schema.as_deref().is_none_or(|schema| schema == "pg_catalog") {
@@ -237,8 +238,12 @@ impl<'a> Binder<'a> {
         }
         match schema {
             Some(TYPES_BY_OID) => self.settings.text.type_of(name.parse().ok()?),
-
-            _ => self.settings.text.names.as_ref()?.type_by_name(schema, name),
+            _ => {
+                let names = self.settings.text.names.as_ref()?;
+                // An array type is named after its element type, with a `_` prefix.
+                let array = || names.type_by_name(schema, name.strip_prefix('_')?)?.array();
+                names.type_by_name(schema, name).or_else(array)
+            }
         }
     }
 

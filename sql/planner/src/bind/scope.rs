@@ -12,6 +12,7 @@ use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::{Repr, Result, Type, TypeKind};
 
 use super::Binder;
+use crate::plan::variables::VariableConflict;
 
 /// A column that is visible through a FROM item.
 #[derive(Clone, Debug)]
@@ -219,11 +220,12 @@ impl Binder<'_> {
 
     fn column_or_variable(&mut self, parts: &[Ident], position: usize) -> Result<Expr> {
         let Some(variables) = self.variables() else { return self.resolve_query_column(parts, position) };
-        let columns_first = variables.columns_first;
+        let conflict = variables.conflict;
         let variable = self.resolve_variable(parts, position);
         match (self.resolve_query_column(parts, position), variable) {
             (Ok(column), Err(_) | Ok(None)) => Ok(column),
-            (Ok(column), _) if columns_first => Ok(column),
+            (Ok(column), _) if conflict == VariableConflict::UseColumn => Ok(column),
+            (_, Ok(Some(variable))) if conflict == VariableConflict::UseVariable => Ok(variable),
             (Ok(_), _) => {
                 let names: Vec<&str> = parts.iter().map(|part| part.name.as_str()).collect();
                 let message = format!("column reference \"{}\" is ambiguous", names.join("."));

@@ -11,7 +11,7 @@ use cairn_sql_expr::func::CollationDependence as Dependence;
 use cairn_sql_expr::func::TableFunction;
 use cairn_sql_expr::func::aggregate::AggregateKind;
 use cairn_sql_expr::func::collation::COLLATE_FIELDS;
-use cairn_sql_types::collation::{Collator, Derivation};
+use cairn_sql_types::collation::{C_UTF8, Collator, Derivation};
 use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::{Datum, Repr, Result, Type, TypeKind, interrupt};
 
@@ -155,7 +155,9 @@ impl Planner<'_> {
             None => return self.build_call(function, args, ty, position),
             Some(Dependence::ConvertsCase) => {
                 self.check_determinate(collation, &format!("{}() function", function.name))?;
-                if collator(self).has_full_case_mapping() {
+                // The provider `libc` cannot fold, and converts to lower case instead.
+                let folds = function.name == "casefold" && text_type(collation).collation_oid() == C_UTF8;
+                if folds || collator(self).has_full_case_mapping() {
                     return self.convert_case(function.name, args.remove(0), collation);
                 }
             }

@@ -202,7 +202,8 @@ impl Planner<'_> {
         let (mut values, mut names, mut numbers, mut next) = (Vec::new(), Vec::new(), Vec::new(), 1);
         for ((call, own), defaults) in calls.iter().zip(&mut scanned).zip(defaults) {
             let fields = self.binder.named_fields(call.value.ty);
-            let is_expanded = own.len() != 1 || fields.is_none() || own[0].ty().kind != call.value.ty.kind;
+            let is_row = fields.is_some() || call.columns.len() > 1;
+            let is_expanded = own.len() != 1 || !is_row || own[0].ty().kind != call.value.ty.kind;
             let listed = || {
                 (1..)
                     .zip(&call.columns)

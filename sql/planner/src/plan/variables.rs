@@ -17,11 +17,18 @@ pub struct Variables {
     pub types: Vec<Option<Type>>,
     /// Transition tables of a trigger.
     pub tables: Vec<TransitionTableRef>,
-    /// If a name matches both a variable and a column: true selects the column, false raises an
-    /// error.
-    pub columns_first: bool,
+    pub conflict: VariableConflict,
     /// Slot of the array whose first subscript is 0 (`TG_ARGV`).
     pub zero_based_slot: Option<usize>,
+}
+
+/// The meaning of a name that matches both a variable and a column (`#variable_conflict`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum VariableConflict {
+    #[default]
+    Error,
+    UseVariable,
+    UseColumn,
 }
 
 #[derive(Clone, Debug)]

@@ -91,7 +91,11 @@ impl Compiler<'_, '_, '_> {
             }
             let text = self.reader.until(&[";"], "expression")?;
             self.check_expression(text)?;
+            let block = self.scope;
+            self.open_scope(None);
+            self.hide_later_variables();
             let value = self.fragment(text, None);
+            self.scope = block;
             self.code.fragments[value].target_type = (!is_row).then_some(ty);
             Some(value)
         };
@@ -100,11 +104,14 @@ impl Compiler<'_, '_, '_> {
                 format!("variable \"{name}\" must have a default value, since it's declared NOT NULL");
             return Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message).at(position));
         }
-        // Declare the variable last, so that its default expression sees the outer meaning of the
-        // name.
         let slot = self.declare_variable(slot, position)?;
         self.emit(Step::Initialize(slot, value));
         self.reader.expect(";")
+    }
+
+    /// Lets the current scope see the outer meaning of the names that the block declares later.
+    fn hide_later_variables(&mut self) {
+        self.code.scopes[self.scope].slot_limit = Some(self.code.slots.len());
     }
 
     /// Compiles `name CURSOR (parameters) FOR query`.
@@ -130,6 +137,7 @@ impl Compiler<'_, '_, '_> {
         }
         let text = self.reader.until(&[";"], "expression")?;
         cairn_sql_parser::parse::parse_one(text).map_err(|error| self.relocate_error(error, text))?;
+        self.hide_later_variables();
         let query = self.code.add_fragment(text, true, None, self.scope);
         self.scope = outer;
         let slot = self.declare_variable(Slot::new(name, TypeKind::Refcursor), position)?;

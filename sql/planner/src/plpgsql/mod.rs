@@ -26,7 +26,7 @@ use cairn_sql_types::{Datum, Field, Result, SqlError, SqlState, TextContext, Typ
 use parse::compile;
 
 use crate::bind::{Binder, without_position};
-use crate::plan::variables::{Variable, Variables};
+use crate::plan::variables::{Variable, VariableConflict, Variables};
 
 pub use conditions::condition_sqlstate;
 pub use loops::LoopState;
@@ -52,8 +52,7 @@ pub struct RoutineCode {
     pub loops: usize,
     /// True for a SQL function, which has no FOUND and a different error context.
     pub is_sql: bool,
-    /// Resolve an ambiguous name as a column rather than a variable.
-    pub columns_first: bool,
+    pub conflict: VariableConflict,
     /// Slot of FOUND.
     pub found: usize,
 }
@@ -108,6 +107,9 @@ pub struct Scope {
     pub label: Option<Arc<str>>,
     /// Variable names and their slots.
     pub names: Vec<(Arc<str>, usize)>,
+    /// For an expression in a DECLARE section, the first slot that is declared after it. It sees
+    /// only the variables before that.
+    pub slot_limit: Option<usize>,
 }
 
 /// A SQL expression or statement inside a routine body.
@@ -492,9 +494,9 @@ impl RoutineCode {
             chain.push(&self.scopes[scope]);
             next = self.scopes[scope].parent;
         }
-        let mut all = Vec::new();
+        let (mut all, limit) = (Vec::new(), self.scopes[scope].slot_limit.unwrap_or(usize::MAX));
         for scope in chain.into_iter().rev() {
-            for (name, slot) in &scope.names {
+            for (name, slot) in scope.names.iter().filter(|(_, slot)| *slot < limit) {
                 let (ty, fields) = type_of(*slot);
                 all.push(Variable {
                     label: scope.label.clone(),
@@ -507,7 +509,7 @@ impl RoutineCode {
         }
         let types = (0..self.slots.len()).map(|slot| Some(type_of(slot).0)).collect();
 
-        Variables { all, types, tables: Vec::new(), columns_first: self.columns_first, zero_based_slot: None }
+        Variables { all, types, tables: Vec::new(), conflict: self.conflict, zero_based_slot: None }
     }
 
     /// Returns the initial values of the slots, all NULL.

@@ -13,6 +13,7 @@ use super::{
     AssignTarget, CompileContext, Diagnostic, ExceptionCondition, ExceptionHandlers, FetchDirection,
     QuerySource, RoutineCode, RowTarget, Scope, Slot, Step, condition_sqlstate,
 };
+use crate::plan::variables::VariableConflict;
 
 /// Maximum nesting depth of blocks, loops and conditionals.
 const MAX_DEPTH: usize = 200;
@@ -56,12 +57,13 @@ pub fn compile(source: &str, context: &CompileContext<'_, '_>) -> Result<Routine
 
 fn compile_body(source: &str, context: &CompileContext<'_, '_>) -> Result<RoutineCode> {
     let mut reader = TokenReader::new(source)?;
-    let mut columns_first = false;
+    let mut conflict = VariableConflict::Error;
     while reader.eat("#")? {
         match reader.name()?.as_str() {
             "variable_conflict" => match reader.name()?.as_str() {
-                "use_column" => columns_first = true,
-                "error" | "use_variable" => {}
+                "error" => conflict = VariableConflict::Error,
+                "use_variable" => conflict = VariableConflict::UseVariable,
+                "use_column" => conflict = VariableConflict::UseColumn,
                 _ => return Err(reader.unexpected()),
             },
             "print_strict_params" => {
@@ -83,8 +85,8 @@ fn compile_body(source: &str, context: &CompileContext<'_, '_>) -> Result<Routin
     }
     code.found = code.add_slot(Slot::new("found", TypeKind::Bool));
     names.push(("found".into(), code.found));
-    code.scopes.push(Scope { parent: None, label: Some(context.name.into()), names });
-    code.columns_first = columns_first;
+    code.scopes.push(Scope { parent: None, label: Some(context.name.into()), names, slot_limit: None });
+    code.conflict = conflict;
     let mut compiler = Compiler {
         code,
         reader,
@@ -270,7 +272,7 @@ impl<'c> Compiler<'c, '_, '_> {
     }
 
     pub fn open_scope(&mut self, label: Option<&str>) {
-        let scope = Scope { parent: Some(self.scope), label: label.map(Arc::from), names: Vec::new() };
+        let scope = Scope { parent: Some(self.scope), label: label.map(Arc::from), ..Scope::default() };
         self.code.scopes.push(scope);
         self.scope = self.code.scopes.len() - 1;
     }
@@ -454,7 +456,7 @@ impl<'c> Compiler<'c, '_, '_> {
     pub fn find(&self, parts: &[String]) -> Option<(usize, usize)> {
         let mut scope = Some(self.scope);
         while let Some(at) = scope {
-            let Scope { parent, label, names } = &self.code.scopes[at];
+            let Scope { parent, label, names, .. } = &self.code.scopes[at];
             let named =
                 |name: &str| names.iter().rev().find(|(other, _)| **other == *name).map(|(_, slot)| *slot);
             if let Some(slot) = named(&parts[0]) {
@@ -1102,7 +1104,7 @@ impl<'c> Compiler<'c, '_, '_> {
         let mut args = Vec::new();
         if self.reader.eat("(")? {
             loop {
-                let mut param = bound.params.get(args.len()).copied();
+                let (start, mut param) = (self.reader.token.start, bound.params.get(args.len()).copied());
                 if self.reader.at_name() && {
                     let next = self.reader.peek()?;
                     matches!(&self.reader.source[next.start..next.end], ":=" | "=>")
@@ -1116,6 +1118,13 @@ impl<'c> Compiler<'c, '_, '_> {
                     let message = format!("too many arguments for cursor \"{}\"", self.code.slots[slot].name);
                     return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(self.reader.token.start));
                 };
+                if args.iter().any(|(other, _)| *other == param) {
+                    let (param, cursor) = (&self.code.slots[param].name, &self.code.slots[slot].name);
+                    let message = format!(
+                        "value for parameter \"{param}\" of cursor \"{cursor}\" specified more than once"
+                    );
+                    return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(start));
+                }
                 args.push((param, self.fragment(text, Some(self.code.slots[param].ty))));
                 if !self.reader.eat(",")? {
                     break;

@@ -127,11 +127,18 @@ impl Raise {
             message = Some(text + rest);
         }
         let mut given = Vec::with_capacity(self.options.len());
-        for ((option, _), text) in self.options.iter().zip(texts) {
+        for (number, ((option, _), text)) in self.options.iter().zip(texts).enumerate() {
             let Some(text) = text.as_deref() else {
                 let message = "RAISE statement option cannot be null";
                 return Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message));
             };
+            let is_repeated = self.options[..number].iter().any(|(other, _)| other == option)
+                || *option == RaiseOption::State && self.condition.is_some()
+                || *option == RaiseOption::Message && self.format.is_some();
+            if let Some((name, _)) = OPTIONS.iter().find(|(_, other)| is_repeated && other == option) {
+                let message = format!("RAISE option already specified: {}", name.to_ascii_uppercase());
+                return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));
+            }
             match option {
                 RaiseOption::State => {
                     let code = text.as_bytes().try_into().ok().map(SqlState);

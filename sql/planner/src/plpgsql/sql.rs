@@ -7,13 +7,15 @@ use cairn_sql_parser::parse;
 use cairn_sql_types::{Result, SqlError, SqlState, TypeKind};
 
 use super::{CompileContext, RoutineCode, Scope, Slot, Step};
+use crate::plan::variables::VariableConflict;
 
 /// Returns the empty code of the routine `name`, with its arguments in scope 0.
 pub(super) fn with_arguments(name: &str, slots: Vec<Slot>) -> RoutineCode {
-    let mut code = RoutineCode { is_sql: true, columns_first: true, slots, ..RoutineCode::default() };
+    let mut code =
+        RoutineCode { is_sql: true, conflict: VariableConflict::UseColumn, slots, ..RoutineCode::default() };
     let names = code.slots.iter().enumerate().map(|(slot, arg)| (arg.name.clone(), slot));
     let names = names.filter(|(name, _)| !name.is_empty()).collect();
-    code.scopes.push(Scope { parent: None, label: Some(name.into()), names });
+    code.scopes.push(Scope { parent: None, label: Some(name.into()), names, slot_limit: None });
     code
 }
 

@@ -1,7 +1,8 @@
 //! Prints FROM clauses, and chooses the names under which relations and their columns appear.
 
 use cairn_sql_catalog::tree::{
-    Call, Column, Cte, Expr, Form, FromItem, Function, Id, Join, Node, Relation, Source, TableCall, relations,
+    Call, CallStyle, Column, Cte, Expr, Form, FromItem, Function, Id, Join, Node, Relation, Source, Syntax,
+    TableCall, relations,
 };
 use cairn_sql_catalog::{DescriptorKind, system};
 use cairn_sql_expr::func::routine_by_oid;
@@ -245,25 +246,17 @@ impl<'a> Printer<'a> {
             }
             Source::Functions { calls, ordinality } => {
                 self.push(if is_lateral() { "LATERAL " } else { "" });
-                self.functions(calls);
+                self.functions(calls, *ordinality);
                 self.push(if *ordinality { " WITH ORDINALITY" } else { "" });
                 lists_columns = true;
             }
         }
         self.out += &self.alias(relation).map_or_else(String::new, |alias| format!(" {alias}"));
         match &relation.source {
-            Source::Functions { calls, .. }
-                if let Some(call) = calls.iter().find(|call| call.has_definitions) =>
+            Source::Functions { calls, ordinality: false }
+                if let [call @ TableCall { has_definitions: true, .. }] = &calls[..] =>
             {
-                self.parenthesized(true, |printer| {
-                    printer.list(&call.columns, ", ", |printer, column| {
-                        printer.out += &format!(
-                            "{} {}",
-                            quote_identifier(&column.name),
-                            printer.context.type_name(column.ty)
-                        );
-                    });
-                })
+                self.column_definitions(call)
             }
             _ if lists_columns => {
                 let columns =
@@ -282,22 +275,40 @@ impl<'a> Printer<'a> {
         }
     }
 
-    fn functions(&mut self, calls: &'a [TableCall]) {
+    fn column_definitions(&mut self, call: &'a TableCall) {
+        self.parenthesized(true, |printer| {
+            printer.list(&call.columns, ", ", |printer, column| {
+                printer.out +=
+                    &format!("{} {}", quote_identifier(&column.name), printer.context.type_name(column.ty));
+            });
+        })
+    }
+
+    fn functions(&mut self, calls: &'a [TableCall], ordinality: bool) {
         let is_unnest = |call: &TableCall| matches!(call.value.form, Form::SetFunction(Call { function: Function::BuiltIn(oid), .. }) if routine_by_oid(oid).is_some_and(|routine| routine.name() == "unnest"));
-        let print = |printer: &mut Self, value: &'a Expr| match value.cast_operand() {
-            // The grammar allows only a call here.
-            Some(operand) => printer.form(&printer.context.type_name(value.ty.unmodified()), [operand]),
-            None => printer.expr(value),
+        let print = |printer: &mut Self, value: &'a Expr| {
+            if looks_like_call(value) {
+                return printer.expr(value);
+            }
+            printer.push("CAST(");
+            printer.expr(value);
+            printer.out += &format!(" AS {})", printer.context.type_name(value.ty));
         };
         match calls {
-            [call] => print(self, &call.value),
-            _ if calls.iter().all(is_unnest) => {
+            [call] if !(ordinality && call.has_definitions) => print(self, &call.value),
+            _ if calls.iter().all(|call| is_unnest(call) && !call.has_definitions) => {
                 self.form("UNNEST", calls.iter().flat_map(|call| &call.value.args))
             }
             _ => {
                 self.push("ROWS FROM");
                 self.parenthesized(true, |printer| {
-                    printer.list(calls.iter().map(|call| &call.value), ", ", print)
+                    printer.list(calls, ", ", |printer, call: &'a TableCall| {
+                        print(printer, &call.value);
+                        if call.has_definitions {
+                            printer.push(" AS ");
+                            printer.column_definitions(call);
+                        }
+                    })
                 });
             }
         }
@@ -334,4 +345,15 @@ pub(super) fn cte_columns(cte: &Cte) -> Vec<String> {
 fn unique(name: &str, is_taken: impl Fn(&str) -> bool) -> String {
     let candidates = std::iter::once(name.to_owned()).chain((1..).map(|n| format!("{name}_{n}")));
     candidates.into_iter().find(|name| !is_taken(name)).expect("some numeric suffix is unused")
+}
+
+/// Returns true if the expression prints in a form that the grammar allows as an item of FROM.
+fn looks_like_call(value: &Expr) -> bool {
+    match &value.form {
+        Form::Call(call) => matches!(call.style, CallStyle::Function | CallStyle::Keywords),
+        Form::Syntax { syntax, .. } => !matches!(**syntax, Syntax::IsJson { .. } | Syntax::IsDocument),
+        Form::SetFunction(_) | Form::JsonRecords(_) | Form::MakeRange => true,
+        Form::Coalesce | Form::NullIf | Form::MinMax { .. } => true,
+        _ => false,
+    }
 }

@@ -32,6 +32,8 @@ use crate::bind::Binder;
 use crate::bind::query::lock_all;
 use crate::plan::with_stack;
 
+pub use target::Updatability;
+
 /// Maximum total depth of the definitions being expanded. Later passes recurse over it.
 const MAX_DEPTH: usize = 1000;
 

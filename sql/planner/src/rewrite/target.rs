@@ -51,6 +51,12 @@ fn commands_of(action: &Action) -> Vec<RuleEvent> {
     commands.collect()
 }
 
+/// Returns true for a MERGE with DO NOTHING. That counts as a read, because it reveals whether rows
+/// match without any other privilege.
+fn skips_rows(action: &Action) -> bool {
+    matches!(action, Action::Merge(clauses) if clauses.iter().any(|clause| clause.action == MergeAction::Nothing))
+}
+
 /// Returns the words for a command in messages about views, as in "insert into" and "inserting
 /// into".
 fn phrases(event: RuleEvent) -> (&'static str, &'static str) {
@@ -165,7 +171,9 @@ impl Rewriter<'_, '_> {
         let mut roots = roots.into_iter();
         for_each_root(&mut modify, &mut |root| *root = roots.next().expect("each root was set aside"));
         let names_constraint = matches!(&modify.action, Action::Insert(_, Some(conflict)) if matches!(conflict.target, ConflictTarget::Constraint(_)));
-        let reads = names_constraint || self.scope[outer..outer + rows.len()].iter().any(|row| row.is_read);
+        let reads = names_constraint
+            || skips_rows(&modify.action)
+            || self.scope[outer..outer + rows.len()].iter().any(|row| row.is_read);
         self.scope.truncate(outer);
         Ok((modify, reads))
     }
@@ -243,10 +251,7 @@ impl Rewriter<'_, '_> {
             }
             _ => false,
         };
-        // Even a MERGE that changes nothing reveals whether rows match.
-        if let Action::Merge(clauses) = &modify.action
-            && clauses.iter().any(|clause| clause.action == MergeAction::Nothing)
-        {
+        if skips_rows(&modify.action) {
             privileges.add(role, table.id, Privileges::SELECT);
         }
         if deletes {
@@ -381,11 +386,11 @@ impl Rewriter<'_, '_> {
             Action::Merge(_) => [
                 (PolicyEvent::MergeUpdate, Update),
                 (PolicyEvent::Update, Update),
-                (PolicyEvent::Update, Select),
                 (PolicyEvent::MergeDelete, Delete),
                 (PolicyEvent::Insert, Insert),
             ]
             .into_iter()
+            .chain(reads.then_some((PolicyEvent::Update, Select)))
             .chain((reads && !modify.returning.is_empty()).then_some((PolicyEvent::Insert, Select)))
             .collect(),
         };
@@ -408,18 +413,20 @@ impl Rewriter<'_, '_> {
 /// Returns the commands whose policies choose the rows that an action can modify.
 pub(super) fn scan_commands(action: &Action, reads: bool) -> Vec<PolicyCommand> {
     let own = match action {
-        Action::Update(_) => PolicyCommand::Update,
-        Action::Delete => PolicyCommand::Delete,
-        Action::Insert(..) | Action::Merge(_) => return vec![PolicyCommand::Select],
+        Action::Update(_) => Some(PolicyCommand::Update),
+        Action::Delete => Some(PolicyCommand::Delete),
+        // MERGE checks the policies of each action when it takes that.
+        Action::Merge(_) => None,
+        Action::Insert(..) => return vec![PolicyCommand::Select],
     };
-    [own].into_iter().chain(reads.then_some(PolicyCommand::Select)).collect()
+    own.into_iter().chain(reads.then_some(PolicyCommand::Select)).collect()
 }
 
 impl Binder<'_> {
-    /// Returns, for each column of a view, whether it is updatable. Returns `None` if the view does
-    /// not even support DELETE.
-    pub fn updatable_columns(&self, view: &TableDesc) -> Option<Vec<bool>> {
-        self.view_updatability(view.view.as_ref()?, 0).ok()?.ok()
+    /// Returns the commands that a view supports automatically, through unconditional INSTEAD
+    /// rules or, with `counts_triggers`, through INSTEAD OF triggers.
+    pub fn updatability(&self, view: &TableDesc, counts_triggers: bool) -> Updatability {
+        self.updatability_at(view, counts_triggers, 0)
     }
 
     /// Fails unless the view is automatically updatable, which WITH CHECK OPTION requires.
@@ -434,26 +441,67 @@ impl Binder<'_> {
         Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).hint(reason))
     }
 
-    fn view_updatability(
-        &self,
-        view: &ViewDesc,
-        depth: usize,
-    ) -> Result<std::result::Result<Vec<bool>, &'static str>> {
-        let query = self.load_view(view)?;
-        let (select, base) = match as_simple_view(self.catalog, &query) {
-            Ok(_) if depth > MAX_OPERATORS => return Ok(Err(NOT_SINGLE_TABLE)),
-            Ok(simple) => simple,
-            Err(reason) => return Ok(Err(reason)),
+    fn updatability_at(&self, view: &TableDesc, counts_triggers: bool, depth: usize) -> Updatability {
+        let bit = |event| match event {
+            RuleEvent::Insert => Updatability::INSERT,
+            RuleEvent::Update => Updatability::UPDATE,
+            _ => Updatability::DELETE,
         };
-        let base = base.oid().and_then(|oid| self.catalog.relation(oid));
-        let below = base
-            .as_ref()
-            .and_then(|base| base.view.as_ref())
-            .map(|base| self.view_updatability(base, depth + 1))
-            .transpose()?;
-        Ok(below.transpose().map(|below| {
-            let is_updatable = |attnum: i16| below.as_ref().is_none_or(|below| below[attnum as usize - 1]);
-            select.items.iter().map(|item| base_column(item).is_ok_and(is_updatable)).collect()
-        }))
+        let rules = view.rules.iter().filter(|rule| rule.is_instead && rule.condition.is_none());
+        let triggers =
+            view.triggers.iter().filter(|one| counts_triggers && one.timing == TriggerTiming::InsteadOf);
+        let of_triggers = triggers.flat_map(|one| {
+            [
+                (one.on_insert, RuleEvent::Insert),
+                (one.on_update, RuleEvent::Update),
+                (one.on_delete, RuleEvent::Delete),
+            ]
+        });
+        let events = of_triggers.filter_map(|(is_set, event)| is_set.then_some(event));
+        let own = events.chain(rules.map(|rule| rule.event)).fold(0, |all, event| all | bit(event));
+        let mut found = Updatability { commands: own, columns: vec![own; view.columns.len()] };
+        let query =
+            view.view.as_ref().filter(|_| depth <= MAX_OPERATORS).and_then(|view| self.load_view(view).ok());
+        let Some((select, base)) = query.as_ref().and_then(|query| as_simple_view(self.catalog, query).ok())
+        else {
+            return found;
+        };
+        let base = base.oid().and_then(|oid| self.catalog.relation(oid)).filter(|base| base.is_view());
+        let below = base.map(|base| self.updatability_at(&base, counts_triggers, depth + 1));
+        let deletes = Updatability::DELETE & below.as_ref().map_or(Updatability::ALL, |below| below.commands);
+        found.commands |= deletes;
+        for (commands, item) in found.columns.iter_mut().zip(&select.items) {
+            *commands |= base_column(item).map_or(deletes, |attnum| {
+                below.as_ref().map_or(Updatability::ALL, |below| below.columns[attnum as usize - 1])
+            });
+            found.commands |= *commands;
+        }
+        found
+    }
+}
+
+/// The commands that a view supports, as the bit mask of `pg_relation_is_updatable`.
+#[derive(Default)]
+pub struct Updatability {
+    pub commands: i32,
+    /// The same for a statement that assigns only one column, for each column.
+    columns: Vec<i32>,
+}
+
+impl Updatability {
+    pub const UPDATE: i32 = 1 << 2;
+    pub const INSERT: i32 = 1 << 3;
+    pub const DELETE: i32 = 1 << 4;
+    pub const ALL: i32 = Self::UPDATE | Self::INSERT | Self::DELETE;
+
+    /// Returns whether the view, or its column at a position, is updatable as the SQL standard
+    /// defines it, which includes DELETE.
+    pub fn is_updatable(&self, column: Option<usize>) -> bool {
+        let commands = column.map_or(Some(&self.commands), |position| self.columns.get(position));
+        commands.is_some_and(|commands| commands | Self::INSERT == Self::ALL)
+    }
+
+    pub fn is_insertable(&self) -> bool {
+        self.commands & Self::INSERT != 0
     }
 }

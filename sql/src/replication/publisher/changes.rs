@@ -46,8 +46,25 @@ pub async fn read(
     moves: &mut SlotMoves,
     sink: &mut OutputSink<'_>,
 ) -> Result<()> {
-    let slot = slot::find_usable(&cx.node, cx.user, request.slot).await?;
-    let mut plugin = cx.open_plugin(&slot, &request.options)?;
+    let seen = slot::find_usable(&cx.node, cx.user, request.slot).await?;
+    let outcome = read_from(cx, &seen, request, moves, sink).await;
+    // The history is gone if another session has moved or dropped the slot during the call.
+    if outcome.as_ref().is_err_and(|error| error.state() == SqlState::SNAPSHOT_TOO_OLD)
+        && slot::find_usable(&cx.node, cx.user, &seen.name).await?.start_lsn() != seen.start_lsn()
+    {
+        return Err(slot::advanced_by_other(&seen.name));
+    }
+    outcome
+}
+
+async fn read_from(
+    cx: &DecodingContext,
+    slot: &ReplicationSlot,
+    request: ChangeRequest<'_>,
+    moves: &mut SlotMoves,
+    sink: &mut OutputSink<'_>,
+) -> Result<()> {
+    let mut plugin = cx.open_plugin(slot, &request.options)?;
     if plugin.is_binary() && !request.is_binary {
         let (name, verb) = (slot.plugin_name(), if request.consumes { "get" } else { "peek" });
         let message = format!(
@@ -58,7 +75,7 @@ pub async fn read(
     }
     cx.node.db().buffer_changes().await;
     let current = slot::current_lsn(&cx.node).await?;
-    let mut after = timestamp_before(moves.start_lsn(&slot));
+    let mut after = timestamp_before(moves.start_lsn(slot));
     let last = timestamp_before(current.min(request.upto_lsn.unwrap_or(u64::MAX)));
     if last <= after {
         return Ok(());
@@ -89,11 +106,11 @@ pub async fn read(
         }
     }
     if request.consumes {
-        return slot::consume(&cx.node, &slot, reached).await.map(|()| moves.record(&slot, reached));
+        return slot::consume(&cx.node, slot, reached).await.map(|()| moves.record(slot, reached));
     }
     if rows == 0
         && is_far_behind
-        && let Err(error) = skip_if_idle(cx, &slot, last).await
+        && let Err(error) = skip_if_idle(cx, slot, last).await
     {
         tracing::debug!(slot = slot.name, %error, "could not release the history of an idle slot");
     }

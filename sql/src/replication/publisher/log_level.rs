@@ -33,12 +33,11 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 /// have no writes ([`cairn_sql_catalog::replication_slot::check_no_writes`]). Fails with 25001 if
 /// it has begun a statement that changes a logged table, because that may run an unlogged plan.
 #[boxed]
-pub async fn start_logging(node: &SqlNode, user: SlotUser, cancel: &CancelToken) -> Result<()> {
-    let options = TxnOptions { cancel: cancel.clone(), ..TxnOptions::default() };
-    store::retry_conflicts(node, || update_level(node, user.database, &options)).await?;
+pub async fn start_logging(node: &SqlNode, user: SlotUser, options: &TxnOptions) -> Result<()> {
+    store::retry_conflicts(node, || update_level(node, user.database, options)).await?;
     // A statement that gets its locks from now on is planned with the new level. The wait is also
     // needed if the level was already right, because a publication may have gained a table.
-    let mut writers = writers(node, user.database, cancel).await?;
+    let mut writers = writers(node, user.database, &options.cancel).await?;
     let (catalog, session) = (node.catalog(), u64::from(user.session.pid));
     let is_own_write = |lock: &LockEntry| {
         // A statement takes no ROW EXCLUSIVE lock if the transaction has a stronger one.
@@ -50,7 +49,7 @@ pub async fn start_logging(node: &SqlNode, user: SlotUser, cancel: &CancelToken)
         return Err(own_writes_error());
     }
     writers.locks.retain(|lock| lock.requester.session != session);
-    Ok(node.db().wait_for_release(writers, cancel).await?)
+    node.wait_for_release(user.session.pid, writers, options).await
 }
 
 /// Lowers the levels that exceed what `slots` need. A failure is left to a later call.

@@ -17,7 +17,7 @@ use cairn_sql_catalog::replication_slot::{
 use cairn_sql_catalog::rowenc::ids::{HISTORY_PINS, REPLICATION_SLOTS};
 use cairn_sql_catalog::store::system_key;
 use cairn_sql_types::Oid;
-use cairn_txn::{CancelToken, history_pin, unless_canceled};
+use cairn_txn::{CancelToken, TxnOptions, history_pin, unless_canceled};
 
 use super::{log_level, plugin};
 use crate::backup::snapshot::Snapshot;
@@ -129,8 +129,9 @@ pub fn lags(node: &SqlNode, slots: &[ReplicationSlot]) -> Vec<Option<SlotLag>> {
 }
 
 /// Creates a slot and returns its position. Its pin protects the snapshot before that position.
-/// Waits for the open transactions that may have written, until `cancel` is canceled.
-pub async fn create(node: &SqlNode, user: SlotUser, new: &NewSlot, cancel: &CancelToken) -> Result<u64> {
+/// Waits for the open transactions that may have written. `options` has the session, its cancel
+/// token and its lock timeout. Fails with 40P01 if one of the transactions waits for the session.
+pub async fn create(node: &SqlNode, user: SlotUser, new: &NewSlot, options: &TxnOptions) -> Result<u64> {
     let is_temporary = new.is_temporary;
     check_name(&new.name)?;
     plugin::check_name(&new.plugin)?;
@@ -143,7 +144,7 @@ pub async fn create(node: &SqlNode, user: SlotUser, new: &NewSlot, cancel: &Canc
     // A pin protects only the snapshots that contain it, so the position is chosen afterwards.
     let slot = store::retry_conflicts(node, || insert(node, user, new)).await?;
     let started = async {
-        log_level::start_logging(node, user, cancel).await?;
+        log_level::start_logging(node, user, options).await?;
         let lsn = current_lsn(node).await?;
         // This second round carries the clock to every leaseholder. One whose clock is behind could
         // otherwise commit a later transaction below the slot's position.
@@ -200,12 +201,17 @@ pub async fn save(
 pub async fn consume(node: &SqlNode, seen: &ReplicationSlot, lsn: u64) -> Result<()> {
     let change = |old: ReplicationSlot| {
         if old.confirmed_lsn != seen.confirmed_lsn {
-            let message = format!("replication slot \"{}\" was advanced by another session", old.name);
-            return Err(SqlError::new(SqlState::OBJECT_IN_USE, message));
+            return Err(advanced_by_other(&old.name));
         }
         Ok(Some(ReplicationSlot { confirmed_lsn: old.confirmed_lsn.max(lsn), ..old }))
     };
     update(node, seen, &change).await.map(drop)
+}
+
+/// Returns the error for a reader whose slot has moved during its call.
+pub fn advanced_by_other(name: &str) -> SqlError {
+    let message = format!("replication slot \"{name}\" was advanced by another session");
+    SqlError::new(SqlState::OBJECT_IN_USE, message)
 }
 
 /// Records that the slot has no change between its start, as it was `seen`, and `lsn`.
@@ -228,12 +234,14 @@ pub async fn advance(
     let (slot, lsn) = (find_unused(node, user, name).await?, lsn.min(current_lsn(node).await?));
     let change = |old: ReplicationSlot| {
         check_usable(&old, user.database)?;
-        if lsn < old.confirmed_lsn {
-            let (lsn, minimum) = (Lsn(lsn), Lsn(old.confirmed_lsn));
+        // An abandoned attempt of the statement may have moved the slot further.
+        let minimum = old.confirmed_lsn.min(moves.start_lsn(&old));
+        if lsn < minimum {
+            let (lsn, minimum) = (Lsn(lsn), Lsn(minimum));
             let message = format!("cannot advance replication slot to {lsn}, minimum is {minimum}");
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message));
         }
-        Ok(Some(ReplicationSlot { confirmed_lsn: lsn, ..old }))
+        Ok(Some(ReplicationSlot { confirmed_lsn: old.confirmed_lsn.max(lsn), ..old }))
     };
     update(node, &slot, &change).await?;
     moves.record(&slot, lsn);

@@ -175,9 +175,12 @@ async fn copy_out(
     let mut writer = CopyWriter::new(options, &plan.columns)?;
     sink.copy_out(plan.columns.len(), format);
     let (mut line, mut row) = (Vec::new(), Vec::new());
-    // Send the header in the same message as the first row, as clients expect for the binary
-    // format.
     writer.begin(&plan.columns, &mut line)?;
+    // Clients expect one line per message. The binary header shares that of the first row.
+    if line.ends_with(b"\n") {
+        sink.copy_data(&line);
+        line.clear();
+    }
     let mut rows = 0;
     while let Some(batch) = session.next_batch(executable, &mut *operator, &mut eval, &memory).await? {
         for i in 0..batch.len() {

@@ -91,14 +91,15 @@ fn summarize_planning(
         return Ok(summary);
     }
     // The plan may come from a cache, so the statement is planned again for the measurement.
-    let types: Vec<_> = compiled.parameter_types().iter().copied().map(Some).collect();
+    let variables = work.variables.clone();
+    let types: Vec<_> = match &variables {
+        Some(variables) => variables.types.clone(),
+        None => compiled.parameter_types().iter().copied().map(Some).collect(),
+    };
     let (start, balance) = (session.monotonic_nanos(), thread_balance());
-    let planned = interrupt::catch(|| session.plan_with_params(&work.statement, &types, &work.params, None));
+    let _planned =
+        interrupt::catch(|| session.plan_with_params(&work.statement, &types, &work.params, variables))?;
     let (nanos, bytes) = (session.monotonic_nanos() - start, thread_balance() - balance);
-    if let Err(error) = planned {
-        // The variables of a routine are not in scope here.
-        return if session.routines.is_nested() { Ok(summary) } else { Err(error) };
-    }
     if options.memory {
         let kilobytes = bytes.max(0).cast_unsigned().div_ceil(1024);
         summary.lines.push("Planning:".into());

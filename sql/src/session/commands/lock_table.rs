@@ -15,7 +15,7 @@ use cairn_txn::LockStrength;
 use super::context::CommandContext;
 use crate::{Result, SqlError, SqlState};
 
-/// Any one of these privileges allows all lock modes above ACCESS SHARE.
+/// Any one of these privileges allows all lock modes.
 const WRITE_PRIVILEGES: Privileges = Privileges::UPDATE.union(Privileges::DELETE).union(Privileges::TRUNCATE);
 
 /// The options of a LOCK TABLE for one relation.
@@ -42,8 +42,8 @@ pub(crate) async fn lock_table(cx: &mut CommandContext<'_>, lock: &LockTable) ->
         return Err(SqlError::new(SqlState::NO_ACTIVE_TRANSACTION, message));
     }
     let privileges = match lock.strength {
-        LockStrength::AccessShare => Privileges::SELECT,
-        LockStrength::RowExclusive => WRITE_PRIVILEGES.union(Privileges::INSERT),
+        LockStrength::AccessShare => WRITE_PRIVILEGES.union(Privileges::INSERT).union(Privileges::SELECT),
+        LockStrength::RowShare | LockStrength::RowExclusive => WRITE_PRIVILEGES.union(Privileges::INSERT),
         _ => WRITE_PRIVILEGES,
     }
     .union(Privileges::MAINTAIN);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_sql_catalog::activity::Activity;
 use cairn_sql_catalog::rowenc::object_lock;
+use cairn_sql_catalog::settings::parse_kilobytes;
 use cairn_sql_catalog::{CatalogReader, TableDesc};
 use cairn_sql_ddl::garbage;
 use cairn_sql_exec::vector_index::maintenance::{MergeOptions, maintain};
@@ -57,6 +58,7 @@ pub(crate) async fn vacuum(
     sink: &mut dyn ResultSink,
 ) -> Result<String> {
     check_not_in_recovery(cx.node(), "VACUUM")?;
+    check_buffer_usage_limit(vacuum.buffer_usage_limit.as_deref())?;
     cx.check_not_in_block("VACUUM")?;
     if vacuum.purge_history {
         cx.view().acting.require_superuser("must be superuser to purge history")?;
@@ -70,6 +72,16 @@ pub(crate) async fn vacuum(
         run_maintenance(cx, MaintenanceCommand::Vacuum(vacuum), MAX_RETRIES, sink).await?;
     }
     Ok("VACUUM".into())
+}
+
+/// Checks the value of BUFFER_USAGE_LIMIT, which sizes a ring in PostgreSQL's buffer pool and has
+/// no counterpart here.
+fn check_buffer_usage_limit(value: Option<&str>) -> Result<()> {
+    if matches!(value.map(parse_kilobytes), None | Some(Some(0 | 128..=16_777_216))) {
+        return Ok(());
+    }
+    let message = "BUFFER_USAGE_LIMIT option must be 0 or between 128 kB and 16777216 kB";
+    Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message))
 }
 
 /// Runs a maintenance command, with up to `max_retries` retries.
@@ -201,6 +213,7 @@ pub(crate) async fn analyze(
     sink: &mut dyn ResultSink,
 ) -> Result<String> {
     check_not_in_recovery(cx.node(), "ANALYZE")?;
+    check_buffer_usage_limit(analyze.buffer_usage_limit.as_deref())?;
     // The statement can be retried on its own only if it is alone in its transaction.
     let is_alone = !cx.in_block() && !cx.is_nested();
     run_maintenance(cx, MaintenanceCommand::Analyze(analyze), if is_alone { MAX_RETRIES } else { 0 }, sink)

@@ -33,7 +33,7 @@ pub(crate) async fn create_schema(
     let owner = schema.expect("the schema was just created").owner;
     let saved = session.settings.save();
     let before = session.settings.text("search_path");
-    let separator = if before.is_empty() { "" } else { ", " };
+    let separator = if before.trim().is_empty() { "" } else { ", " };
     let path = format!("{}{separator}{before}", quote_identifier(&name));
     session.settings.set("search_path", Some(&path), true)?;
     let caller = session.switch_role(owner);

@@ -111,11 +111,15 @@ pub(crate) async fn change_setting(
     local: bool,
 ) -> Result<()> {
     cx.ensure_transaction();
+    let refused = || {
+        let message = format!("parameter \"{}\" cannot be reset", name.to_ascii_lowercase());
+        SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
+    };
     if name.eq_ignore_ascii_case("seed") {
-        let refused = || SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, "parameter \"seed\" cannot be reset");
         return set_seed(cx, value.ok_or_else(refused)?);
     }
     match cx.settings().parse_mode(name, value)? {
+        Some(_) if value.is_none() => Err(refused()),
         Some(modes) => cx.set_modes(&modes).await,
         None if is_identity_setting(name) => set_identity(cx, name, value, local).await,
         None => {

@@ -27,6 +27,7 @@ use crate::proto::{
 pub use crate::proto::{LastWriteResponse, SessionSignal};
 use crate::session::context::SessionContext;
 use crate::session::historical_read::catalog_for_privileges;
+use crate::session::wait_for_lockers::AwaitedTxns;
 use crate::session::{SessionEntry, SqlNode};
 use crate::{Result, SqlError, SqlState};
 
@@ -96,6 +97,7 @@ impl SessionProto {
                 cipher: encryption.cipher.clone(),
                 client: encryption.client.clone(),
             }),
+            awaited_sessions: session.awaited_sessions().to_vec(),
         }
     }
 
@@ -130,7 +132,8 @@ impl SessionProto {
             query_start: self.query_start,
             state_change: self.state_change,
             writes_since: None,
-            waits_for: None,
+            waits_for: (!self.awaited_sessions.is_empty())
+                .then(|| Arc::new(AwaitedTxns::Sessions(self.awaited_sessions))),
         }
     }
 }
@@ -282,8 +285,6 @@ impl SessionContext {
         };
         let roles = &catalog_for_privileges(&self.node, &self.catalog).roles;
         check_signal(roles, &self.acting.as_of(roles).current, &found.user, terminates)?;
-        // A rollback does not undo the signal, so the statement must not be retried.
-        self.effects.lock().volatile_log.mark_unrepeatable();
         let signal = SessionSignal { session, terminates, ..SessionSignal::default() };
         if local.contains_key(&session) {
             self.node.apply_signal(&signal);

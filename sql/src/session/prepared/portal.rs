@@ -517,7 +517,8 @@ impl Session {
         };
         let (params, formats) = (portal.params.clone(), portal.formats.clone());
         let text = portal.prepared.text.clone();
-        let work = StatementToRun { is_simple: false, statement, text, compiled, params, formats };
+        let work =
+            StatementToRun { is_simple: false, statement, text, compiled, params, formats, variables: None };
         run_utility(self, work, sink, false).await
     }
 

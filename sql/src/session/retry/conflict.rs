@@ -157,7 +157,8 @@ impl KeyDescriber {
     /// Describes a lock table key. Returns `None` if it matches no object in this database's
     /// catalog.
     pub(crate) fn describe_lock(&self, key: &[u8]) -> Option<String> {
-        let (&space, rest) = key.split_first()?;
+        // See `Db::find_deadlock`.
+        let Some((&space, rest)) = key.split_first() else { return Some("a transaction".to_owned()) };
         match space {
             EXISTENCE_LOCK => self.describe_lock(rest),
             OBJECT_LOCK => {

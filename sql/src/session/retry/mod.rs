@@ -41,6 +41,7 @@
 
 pub(crate) mod conflict;
 mod corruption;
+pub(crate) mod effect_log;
 pub(crate) mod volatile_log;
 
 use std::collections::BTreeSet;
@@ -63,22 +64,40 @@ use super::{Outcome, ResultSink, Session};
 use crate::{Result, SqlError, SqlState};
 use volatile_log::VolatileValue;
 
-/// Maximum total size of the recorded statements and parameters.
+/// Maximum total size of the recorded statements, parameters and responses.
 const MAX_JOURNAL_BYTES: usize = 1 << 20;
+
+/// Size up to which the journal stores copies of responses. Hashing takes about 100 times as long
+/// as copying, and most transactions are never retried.
+const MAX_COPYING_JOURNAL_BYTES: usize = 128 << 10;
 
 /// Capacity that the journal retains between transactions.
 const RETAINED_CAPACITY: usize = 16;
 
-/// The SHA-256 of a response. It must be collision resistant: an attacker who could make two
-/// responses look alike could make another user's transaction commit based on false results. A
-/// response that is shorter than the hash, as most are, is stored unhashed.
-type Digest = SmallVec<[u8; SHA256_OUTPUT_LEN]>;
+/// What the journal stores to recognize a response.
+#[derive(PartialEq)]
+enum Digest {
+    Copy(SmallVec<[u8; SHA256_OUTPUT_LEN]>),
+    /// SHA-256. The hash must be collision resistant: an attacker who could make two responses look
+    /// alike could make another user's transaction commit based on false results.
+    Hash([u8; SHA256_OUTPUT_LEN]),
+}
+
+impl Digest {
+    /// Returns the size of the copy, or 0 for a hash.
+    fn copied_bytes(&self) -> usize {
+        match self {
+            Digest::Copy(response) => response.len(),
+            Digest::Hash(_) => 0,
+        }
+    }
+}
 
 /// The statements of the open transaction, recorded for a retry.
 #[derive(Default)]
 pub struct RetryJournal {
     steps: Vec<JournalStep>,
-    /// Total size of the recorded statements and parameters.
+    /// Total size of the recorded statements, parameters and responses.
     bytes: usize,
     /// Number of steps whose responses were sent to the client.
     sent: usize,
@@ -335,18 +354,23 @@ fn is_conflict(error: &SqlError) -> bool {
 }
 
 /// Returns the digest of the response that starts at `start`, including its error, if any. Returns
-/// `None` if part of it was already sent.
-fn response_digest(sink: &dyn ResultSink, start: usize, error: Option<&SqlError>) -> Option<Digest> {
+/// `None` if part of it was already sent. A response of up to `max_copied_bytes` is not hashed.
+fn response_digest(
+    sink: &dyn ResultSink,
+    start: usize,
+    error: Option<&SqlError>,
+    max_copied_bytes: usize,
+) -> Option<Digest> {
     let response = sink.output_since(start)?;
-    if error.is_none() && response.len() < SHA256_OUTPUT_LEN {
-        return Some(Digest::from_slice(&response));
+    if error.is_none() && response.len() <= max_copied_bytes.max(SHA256_OUTPUT_LEN) {
+        return Some(Digest::Copy(SmallVec::from_slice(&response)));
     }
     let mut hash = Context::new(&SHA256);
     hash.update(&response);
     if let Some(error) = error {
         hash.update(format!("{:?}", error.fields()).as_bytes());
     }
-    Some(Digest::from_slice(hash.finish().as_ref()))
+    Some(Digest::Hash(*hash.finish().as_ref().first_chunk().expect("the digest has this length")))
 }
 
 /// For each step, returns the output between its response and the next step's response. `output`
@@ -373,7 +397,11 @@ impl Session {
             self.journal.clear();
             self.effects.lock().end_transaction();
         }
-        self.effects.lock().volatile_log.begin(Vec::new());
+        {
+            let mut effects = self.effects.lock();
+            effects.volatile_log.begin(Vec::new());
+            effects.effect_log.clear();
+        }
         self.statement_time = None;
         self.journal.in_block = self.in_block();
         self.journal.running = action;
@@ -429,7 +457,8 @@ impl Session {
             return;
         }
         let txn_continues = error.is_none() || txn.savepoint_count() > 0;
-        let digest = if txn.explicit { response_digest(sink, start, error) } else { None };
+        let room = MAX_COPYING_JOURNAL_BYTES.saturating_sub(self.journal.bytes);
+        let digest = if txn.explicit { response_digest(sink, start, error, room) } else { None };
         let is_verifiable = !txn.explicit || digest.is_some() && txn.changes.is_empty();
         let has_locks = txn.has_client_locks();
         let volatile_values = self.effects.lock().volatile_log.take();
@@ -441,6 +470,7 @@ impl Session {
         };
         journal.bytes += size_of::<JournalStep>()
             + action.size_bytes()
+            + digest.as_ref().map_or(0, Digest::copied_bytes)
             + volatile_values.len() * size_of::<VolatileValue>();
         if !txn_continues || !is_verifiable || journal.bytes > MAX_JOURNAL_BYTES {
             return journal.disable();
@@ -629,8 +659,9 @@ impl Session {
             if error.as_ref().is_some_and(|error| is_conflict(error) || !is_sent) {
                 return Err(error);
             }
-            if step.digest.is_some() {
-                let response = response_digest(sink, start, error.as_ref());
+            if let Some(recorded) = &step.digest {
+                // With this limit, an equal response gets the same kind of digest.
+                let response = response_digest(sink, start, error.as_ref(), recorded.copied_bytes());
                 if is_sent && response != step.digest && !injected!(self.node.db().faults(), unchecked_retry)
                 {
                     return Err(None);

@@ -609,6 +609,7 @@ impl Session {
         self.ensure_transaction();
         // A retry of the new transaction must not repeat the one that just ended.
         self.journal.disable();
+        self.effects.lock().effect_log.clear();
         if let Some(modes) = modes.filter(|_| chain) {
             Box::pin(self.set_modes(&modes)).await?;
         }

@@ -71,7 +71,10 @@ impl Session {
     pub(super) fn compiled_routine(&mut self, called: &ResolvedRoutine) -> Result<Arc<CompiledRoutine>> {
         self.invalidate_stale_routines();
         let described = called.routine();
-        let is_open = described.inputs().any(|arg| is_polymorphic_arg(arg.ty.kind));
+        // The body is compiled for the actual types, also for those of `record` parameters.
+        let is_open = described.inputs().any(|arg| {
+            is_polymorphic_arg(arg.ty.kind) || matches!(arg.ty.kind, TypeKind::Record | TypeKind::RecordArray)
+        });
         let mut types: Vec<Type> = Vec::new();
         if is_open {
             types.extend(called.args.iter().map(|ty| ty.unmodified()));
@@ -354,7 +357,12 @@ impl Session {
     }
 
     /// Returns the parameters of a statement: the values of USING, or the variables in scope.
-    fn params_of(&self, frame: &Frame, scope: usize, prepared: &PreparedFragment) -> Arc<Variables> {
+    pub(super) fn params_of(
+        &self,
+        frame: &Frame,
+        scope: usize,
+        prepared: &PreparedFragment,
+    ) -> Arc<Variables> {
         prepared
             .param_types
             .as_deref()

@@ -69,8 +69,13 @@ impl Session {
         let error = frame.routine.code.add_error_context(error, &frame.routine.context_name, frame.pc);
         // Two errors cannot be caught: a conflict must retry the outermost statement, and a
         // terminated session must not continue.
-        let is_catchable =
-            !error.fields().retryable && error.state() != SqlState::ADMIN_SHUTDOWN && self.may_catch(&error);
+        let is_terminated = match error.state() {
+            SqlState::QUERY_CANCELED | SqlState::TRANSACTION_TIMEOUT => {
+                interrupt::check_now().is_err_and(|cause| cause.state() == SqlState::TRANSACTION_TIMEOUT)
+            }
+            state => state == SqlState::ADMIN_SHUTDOWN,
+        };
+        let is_catchable = !error.fields().retryable && !is_terminated && self.may_catch(&error);
         while let Some(block) = frame.blocks.pop().filter(|_| is_catchable) {
             let handlers = &frame.routine.code.handlers[block.handlers];
             let found = handlers
@@ -248,7 +253,11 @@ impl Session {
             Step::Sql(statement, into) => {
                 let (mut rows, count) = self.run_fragment(frame, *statement).await?;
                 match into {
-                    Some((into, strict)) => self.assign_into(frame, rows, into, *strict, true).await?,
+                    Some((into, strict)) => {
+                        // A data-modifying statement has no order that could choose among its rows.
+                        let strict = *strict || count > 1 && modifies_rows(frame, *statement);
+                        self.assign_into(frame, rows, into, strict, true).await?;
+                    }
                     None if rows.columns.is_empty() || code.is_sql => {
                         while self.next_row(&mut rows).await?.is_some() {}
                         frame.row_count = count;
@@ -861,4 +870,11 @@ fn slices(array: &Array, slice: usize) -> Result<Vec<Datum>> {
     let size: usize = inner.iter().map(|dimension| dimension.length as usize).product();
     let part = |items: &[Datum]| Datum::Array(Array::with_shape(array.element, items.to_vec(), inner).into());
     Ok(array.items.chunks(size).map(part).collect())
+}
+
+/// Returns whether a fragment that has run is an INSERT, UPDATE, DELETE or MERGE.
+fn modifies_rows(frame: &Frame, fragment: usize) -> bool {
+    use cairn_sql_parser::ast::Statement::{Delete, Insert, Merge, Update};
+    let statement = frame.prepared(fragment).and_then(|prepared| prepared.statement.as_ref());
+    matches!(statement, Some((Insert(_) | Update(_) | Delete(_) | Merge(_), _)))
 }

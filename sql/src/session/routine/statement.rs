@@ -11,6 +11,7 @@ use cairn_sql_exec::copy::Format;
 use cairn_sql_exec::{ExecState, MemoryAccount};
 use cairn_sql_expr::EvalContext;
 use cairn_sql_parser::ast::{Execute, Statement};
+use cairn_sql_planner::plan::variables::Variables;
 use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, Utility};
 use cairn_sql_types::{Datum, Field, TextContext, Type};
 
@@ -73,7 +74,7 @@ impl Session {
         self.apply_effects().await?;
         self.prune_read_points(None);
         let (savepoint, mut tries) = (self.push_savepoint(""), 0);
-        let slot_moves = self.effects.lock().slot_moves.clone();
+        let mark = self.effects.lock().effect_log.mark();
         let outcome = loop {
             let attempt = async {
                 let (mut rows, count) =
@@ -102,7 +103,7 @@ impl Session {
             self.node.metrics().statement_retries.inc();
             self.reserve_missing_sequences(tries).await?;
             self.discard_effects().await;
-            self.effects.lock().slot_moves.rewind(&slot_moves);
+            self.effects.lock().effect_log.rewind(&mark);
             // The locks prevent the same conflict in the next attempt.
             self.undo_to_position(savepoint, true).await?;
             self.refresh_frame(frame);
@@ -149,7 +150,9 @@ impl Session {
             self.check_privileges(&query.required_privileges)?;
         }
         if let PlannedStatement::Utility(utility) = &compiled.planned {
-            let outcome = self.run_nested_utility(utility, statement, &compiled, params).await?;
+            let variables = matches!(**utility, Utility::Explain { .. })
+                .then(|| self.params_of(frame, scope, prepared_fragment));
+            let outcome = self.run_nested_utility(utility, statement, &compiled, params, variables).await?;
             // The statement may have changed settings or objects that the routine's expressions
             // use.
             self.refresh_frame(frame);
@@ -363,8 +366,9 @@ impl Session {
         statement: &'a Statement,
         compiled: &'a Arc<Compiled>,
         params: Arc<[Datum]>,
+        variables: Option<Arc<Variables>>,
     ) -> BoxFuture<'a, Result<UtilityResult>> {
-        self.execute_nested_utility(utility, statement, compiled, params)
+        self.execute_nested_utility(utility, statement, compiled, params, variables)
     }
 
     /// Fails if DDL has changed the columns or indexes of a table that an enclosing statement is
@@ -402,6 +406,7 @@ impl Session {
         statement: &Statement,
         compiled: &Arc<Compiled>,
         params: Arc<[Datum]>,
+        variables: Option<Arc<Variables>>,
     ) -> Result<UtilityResult> {
         use Utility as U;
         let forbidden = match utility {
@@ -442,6 +447,7 @@ impl Session {
             compiled: Some(compiled.clone()),
             params,
             formats: Arc::new([]),
+            variables,
         };
         let mut sink = CollectingSink::default();
         run_utility(self, work, &mut sink, false).await?;

@@ -21,6 +21,7 @@ use cairn_sql_expr::func::quote_literal;
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::PlanSettings;
 use cairn_sql_planner::print::{DisplayedExpr, Layout};
+use cairn_sql_planner::rewrite::Updatability;
 use cairn_sql_types::domain::Domain;
 use cairn_sql_types::domain::NOT_NULL_NUMBER;
 use cairn_sql_types::keyword::quote_identifier;
@@ -335,15 +336,10 @@ pub(crate) fn policy(
     with_binder(source, &source.text(), |binder| binder.deparse_policy(table, condition))
 }
 
-/// Returns whether each column of a view is updatable, or `None` if the view does not even support
-/// DELETE.
-pub fn updatable_columns(source: &dyn CatalogSource, view: &Arc<TableDesc>) -> Option<Vec<bool>> {
-    with_binder(source, &source.text(), |binder| Ok(binder.updatable_columns(view)))?
-}
-
-/// Returns whether a view has at least one updatable column.
-pub fn is_updatable(source: &dyn CatalogSource, view: &Arc<TableDesc>) -> bool {
-    updatable_columns(source, view).is_some_and(|columns| columns.contains(&true))
+/// Returns the commands that a view supports, with or without its INSTEAD OF triggers.
+pub fn updatability(source: &dyn CatalogSource, view: &TableDesc, counts_triggers: bool) -> Updatability {
+    with_binder(source, &source.text(), |binder| Ok(binder.updatability(view, counts_triggers)))
+        .unwrap_or_default()
 }
 
 /// Returns a relation's name as `regclass` prints it: schema-qualified unless it is visible in the

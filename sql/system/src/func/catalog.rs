@@ -11,6 +11,7 @@ use cairn_sql_expr::func::args::*;
 use cairn_sql_expr::func::{Body, Builtin, TableFunction, function_by_oid};
 use cairn_sql_expr::readable::readable;
 use cairn_sql_planner::print::Layout;
+use cairn_sql_planner::rewrite::Updatability;
 use cairn_sql_types::builtin::{Bool, Int2, Int4, Int8, Name, PgNodeTree, Regclass, Text};
 use cairn_sql_types::encoding::Encoding;
 use cairn_sql_types::keyword::quote_identifier;
@@ -356,16 +357,11 @@ fn pg_get_viewdef(c: &EvalContext, view: &Datum, layout: Layout) -> Result<Datum
 
 /// Returns a bit mask of the commands that a relation supports: UPDATE (4), INSERT (8) and DELETE
 /// (16).
-fn pg_relation_is_updatable(c: &EvalContext, relation: u32) -> Result<Datum> {
-    const ALL: i32 = (1 << 2) | (1 << 3) | (1 << 4);
+fn pg_relation_is_updatable(c: &EvalContext, relation: u32, counts_triggers: bool) -> Result<Datum> {
     let source = catalog_source(c)?;
     Ok(Datum::Int4(match find_relation(&*source, relation) {
-        Some(Relation::Table(table)) if table.view.is_none() => ALL,
-        Some(Relation::UserView(view)) => match deparse::updatable_columns(&*source, &view) {
-            Some(columns) if columns.contains(&true) => ALL,
-            Some(_) => 1 << 4,
-            None => 0,
-        },
+        Some(Relation::Table(table)) if table.view.is_none() => Updatability::ALL,
+        Some(Relation::UserView(view)) => deparse::updatability(&*source, &view, counts_triggers).commands,
         _ => 0,
     }))
 }
@@ -389,16 +385,15 @@ fn viewdef_wrapped(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
 
 /// `pg_column_is_updatable`: true if the column can be updated and its relation also supports
 /// DELETE.
-fn column_is_updatable(c: &EvalContext, relation: u32, attnum: i16) -> Result<Datum> {
+fn column_is_updatable(c: &EvalContext, relation: u32, attnum: i16, counts_triggers: bool) -> Result<Datum> {
     let source = catalog_source(c)?;
     let is_updatable = match find_relation(&*source, relation) {
         Some(Relation::Table(table)) => {
             table.view.is_none() && table.column_by_client_attnum(attnum).is_some()
         }
         Some(Relation::UserView(view)) => {
-            let updatable = deparse::updatable_columns(&*source, &view);
-            let position = view.position_of(attnum);
-            position.zip(updatable).is_some_and(|(position, columns)| columns.get(position) == Some(&true))
+            let updatability = deparse::updatability(&*source, &view, counts_triggers);
+            view.position_of(attnum).is_some_and(|position| updatability.is_updatable(Some(position)))
         }
         _ => false,
     };
@@ -411,14 +406,14 @@ static DEFINITIONS: &[Builtin] = &[
         "pg_column_is_updatable",
         &[TypeKind::Regclass, Int2, Bool],
         Bool,
-        Body::Context(|c, a| column_is_updatable(c, oid(&a[0]), int2(&a[1]))),
+        Body::Context(|c, a| column_is_updatable(c, oid(&a[0]), int2(&a[1]), boolean(&a[2]))),
     )
     .stable(),
     Builtin::new(
         "pg_relation_is_updatable",
         &[TypeKind::Regclass, Bool],
         Int4,
-        Body::Context(|c, a| pg_relation_is_updatable(c, oid(&a[0]))),
+        Body::Context(|c, a| pg_relation_is_updatable(c, oid(&a[0]), boolean(&a[1]))),
     )
     .stable(),
     Builtin::new("pg_get_viewdef", &[OID], Text, Body::Context(|c, a| pg_get_viewdef(c, &a[0], PLAIN)))

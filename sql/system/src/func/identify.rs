@@ -1,11 +1,12 @@
 //! `pg_identify_object`: the kind and the qualified name of the object at an address of
-//! `pg_depend`. It reads the system catalog that the address names, so it knows the same objects
-//! and OIDs.
+//! `pg_depend`, and `pg_get_acl`: its privileges. They read the system catalog that the address
+//! names, so they know the same objects and OIDs.
 
 use cairn_sql_catalog::system::{self, CatalogSource};
 use cairn_sql_expr::EvalContext;
 use cairn_sql_expr::func::args::{array, int4, oid};
 use cairn_sql_expr::func::table::{Rows, TableFunction};
+use cairn_sql_expr::func::{Body, Builtin};
 use cairn_sql_types::builtin::{Int4, Text};
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, TypeKind, format_type};
@@ -19,6 +20,14 @@ pub(super) static SETS: &[TableFunction] = &[TableFunction::new(
     &[("type", Text), ("schema", Text), ("name", Text), ("identity", Text)],
     identify_object,
 )];
+
+pub(super) static LISTS: &[&[Builtin]] = &[&[Builtin::new(
+    "pg_get_acl",
+    &[TypeKind::Oid, TypeKind::Oid, Int4],
+    TypeKind::AclitemArray,
+    Body::Context(get_acl),
+)
+.stable()]];
 
 /// Each supported catalog with the kind of its objects, and its columns for their name and schema.
 const CATALOGS: &[(&str, &str, &str, &str)] = &[
@@ -64,11 +73,28 @@ fn identify_object(context: &EvalContext, args: &[Datum]) -> Result<Rows> {
     Ok(Box::new(std::iter::once(Ok(row))))
 }
 
+fn get_acl(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let (source, class, id, column) =
+        (catalog_source(context)?, oid(&args[0]), oid(&args[1]), int4(&args[2]));
+    let found = match system::by_oid(class).map_or("", |view| view.name) {
+        "" if class == 0 && id == 0 => None,
+        "pg_class" if column != 0 => find_column(&*source, id, column),
+        catalog if CATALOGS.iter().any(|entry| entry.0 == catalog) => {
+            find_row(&*source, catalog, id, &|_| true)
+        }
+        _ => return Err(SqlError::unsupported(format_args!("pg_get_acl for object class {class}"))),
+    };
+    let acl = |(view, mut row): (&SystemView, Row)| {
+        Some(row.swap_remove(view.columns.iter().position(|column| column.1 == TypeKind::AclitemArray)?))
+    };
+    Ok(found.and_then(acl).unwrap_or(Datum::Null))
+}
+
 /// Identifies an object, or the `column` of a relation. Returns `None` for an unsupported catalog.
 fn identify(source: &dyn CatalogSource, catalog: &str, id: Oid, column: i32) -> Option<ObjectIdentity> {
     let (_, kind, name_column, schema_column) = *CATALOGS.iter().find(|entry| entry.0 == catalog)?;
     let missing = ObjectIdentity { kind: kind.to_owned(), ..ObjectIdentity::default() };
-    let Some((view, row)) = find_row(source, catalog, &|row| oid(&row[0]) == id) else {
+    let Some((view, row)) = find_row(source, catalog, id, &|_| true) else {
         return Some(missing);
     };
     let cell = |name: &str| Some(&row[view.columns.iter().position(|column| column.0 == name)?]);
@@ -145,11 +171,15 @@ fn identify(source: &dyn CatalogSource, catalog: &str, id: Oid, column: i32) -> 
 
 /// Returns the quoted name of a relation's column.
 fn column_name(source: &dyn CatalogSource, relation: Oid, attnum: i32) -> Option<String> {
+    find_column(source, relation, attnum)?.1[1].as_str().map(quote_identifier)
+}
+
+/// Finds the row of `pg_attribute` for a relation's column.
+fn find_column(source: &dyn CatalogSource, relation: Oid, attnum: i32) -> Option<(&'static SystemView, Row)> {
     let position =
         system::lookup(None, "pg_attribute")?.columns.iter().position(|column| column.0 == "attnum")?;
-    let is_wanted = |row: &Row| oid(&row[0]) == relation && row[position].as_i64() == Some(attnum.into());
-    let (_, row) = find_row(source, "pg_attribute", &is_wanted)?;
-    row[1].as_str().map(quote_identifier)
+    let is_wanted = |row: &Row| row[position].as_i64() == Some(attnum.into());
+    find_row(source, "pg_attribute", relation, &is_wanted)
 }
 
 /// Returns the name of a built-in type for which SQL has a keyword.
@@ -161,12 +191,24 @@ fn type_keyword(id: Oid) -> Option<String> {
     is_keyword.then_some(shown)
 }
 
+/// Finds a row of a catalog whose first column is `id`. Like a scan, it uses and fills the cache of
+/// views, because a query usually identifies many objects.
 fn find_row(
     source: &dyn CatalogSource,
     catalog: &str,
+    id: Oid,
     is_wanted: &dyn Fn(&Row) -> bool,
 ) -> Option<(&'static SystemView, Row)> {
     let view = system::lookup(None, catalog)?;
+    if let Some(cached) = source.cached_view(view.oid)
+        && let Some(found) = cached.find(0, &Datum::Oid(id))
+    {
+        return Some((view, found.iter().map(|row| cached.rows.row(*row as usize)).find(is_wanted)?));
+    }
     let system::Rows::Catalog(rows) = view.rows else { return None };
-    Some((view, rows(source).into_iter().find(is_wanted)?))
+    let rows = rows(source);
+    if source.is_cacheable() {
+        source.cache_view(view.oid, view.batch(&Vec::from_iter(0..view.columns.len()), &rows));
+    }
+    Some((view, rows.into_iter().find(|row| oid(&row[0]) == id && is_wanted(row))?))
 }

@@ -8,6 +8,7 @@ mod index_property;
 mod information_schema;
 mod privileges;
 mod replication;
+mod server_files;
 mod session;
 mod table_activity;
 mod temp_files;
@@ -18,12 +19,14 @@ use cairn_sql_expr::func::RoutineList;
 pub(crate) static ROUTINES: &[RoutineList] = &[
     RoutineList::Scalar(session::LISTS),
     RoutineList::Table(&[session::SETS, identify::SETS]),
+    RoutineList::Scalar(identify::LISTS),
     RoutineList::Scalar(catalog::LISTS),
     RoutineList::Scalar(citus::LISTS),
     RoutineList::Scalar(collation::LISTS),
     RoutineList::Scalar(privileges::LISTS),
     RoutineList::Scalar(replication::LISTS),
     RoutineList::Table(&[replication::SETS]),
+    RoutineList::Scalar(server_files::LISTS),
     RoutineList::Scalar(index_property::LISTS),
     RoutineList::Scalar(table_activity::LISTS),
     RoutineList::Scalar(information_schema::LISTS),

@@ -5,7 +5,6 @@ use cairn_sql_expr::func::args::text;
 use cairn_sql_expr::func::table::Rows;
 use cairn_sql_expr::func::{Body, Builtin, TableFunction};
 use cairn_sql_types::builtin::{Bool, Int4, Text};
-use cairn_sql_types::name::parse_type;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, parse_text};
 
 pub(super) static LISTS: &[&[Builtin]] = &[&[
@@ -20,10 +19,11 @@ pub(super) static LISTS: &[&[Builtin]] = &[&[
         "to_regtypemod",
         &[Text],
         Int4,
-        Body::Context(|c, a| {
+        Body::Context(|c, a| match c.text.parse_type(text(&a[0])) {
             // A domain keeps its base type's modifier to itself.
-            let ty = parse_type(text(&a[0]), c.text.names.as_deref());
-            Ok(ty.map_or(Datum::Null, |ty| Datum::Int4(if ty.domain().is_some() { -1 } else { ty.modifier })))
+            Ok(ty) => Ok(Datum::Int4(if ty.domain().is_some() { -1 } else { ty.modifier })),
+            Err(error) if error.state() == SqlState::UNDEFINED_OBJECT => Ok(Datum::Null),
+            Err(error) => Err(error),
         }),
     )
     .stable(),
@@ -51,19 +51,11 @@ fn input_error_info(context: &EvalContext, args: &[Datum]) -> Result<Rows> {
 
 /// Returns the error with which the type named by the second argument rejects the first.
 fn input_error(context: &EvalContext, args: &[Datum]) -> Result<Option<SqlError>> {
-    let (name, settings) = (text(&args[1]), &context.text);
-    let Some(ty) = parse_type(name, settings.names.as_deref()) else {
-        return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, format!("type \"{name}\" does not exist")));
-    };
-    let is_unknown_object = |error: &SqlError| {
-        use SqlState as S;
-        let states =
-            [S::UNDEFINED_OBJECT, S::UNDEFINED_FUNCTION, S::AMBIGUOUS_FUNCTION, S::INVALID_SCHEMA_NAME];
-        ty.kind.is_oid_alias() && states.contains(&error.state())
-    };
+    let settings = &context.text;
+    let ty = settings.parse_type(text(&args[1]))?;
     match parse_text(text(&args[0]), ty, settings).and_then(|value| settings.check_domain(value, ty)) {
         Ok(_) => Ok(None),
-        Err(error) if error.is_input_error() || is_unknown_object(&error) => Ok(Some(error)),
+        Err(error) if error.is_input_error_of(ty.kind) => Ok(Some(error)),
         Err(error) => Err(error),
     }
 }

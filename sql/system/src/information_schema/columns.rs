@@ -34,7 +34,10 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         let updatable = match &relation {
             Relation::Table(table) if table.view.is_some() => continue,
             Relation::Table(table) => vec![true; table.columns.len()],
-            Relation::UserView(view) => deparse::updatable_columns(source, view).unwrap_or_default(),
+            Relation::UserView(view) => {
+                let commands = deparse::updatability(source, view, false);
+                (0..view.columns.len()).map(|position| commands.is_updatable(Some(position))).collect()
+            }
             Relation::SystemView(_) => Vec::new(),
             _ => continue,
         };

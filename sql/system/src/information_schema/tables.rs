@@ -25,7 +25,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             _ => continue,
         };
         let is_insertable = match &relation {
-            Relation::UserView(view) => deparse::is_updatable(source, view),
+            Relation::UserView(view) => deparse::updatability(source, view, false).is_insertable(),
             relation => matches!(relation, Relation::Table(_)),
         };
         let of_type = match &relation {

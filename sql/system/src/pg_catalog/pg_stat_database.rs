@@ -1,8 +1,11 @@
 //! `pg_stat_database` and `pg_stat_database_conflicts`. The counters cover this node since it
-//! started. Those of blocks and checksums, and `sessions_abandoned`, are NULL.
+//! started or reset them. Those of blocks and checksums, and `sessions_abandoned`, are NULL.
+
+use std::sync::atomic::Ordering;
 
 use cairn_sql_catalog::DatabaseDesc;
 use cairn_sql_catalog::system::database_stats::StatCounter;
+use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 
 use crate::cell::*;
 use crate::{CatalogSource, Row, Rows};
@@ -21,6 +24,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         .map(|database| {
             let present = sessions.iter().filter(|session| session.database == database.name).count();
             let stats = source.database_stats(database.id);
+            let reset_at = stats.reset_at.load(Ordering::Relaxed) as i64 - EPOCH_UNIX_MICROS;
             VIEW.row(&[
                 ("datid", oid(database.id)),
                 ("datname", name(&database.name)),
@@ -41,7 +45,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("session_time", millis(&stats.session_micros)),
                 ("active_time", millis(&stats.active_micros)),
                 ("idle_in_transaction_time", millis(&stats.idle_in_transaction_micros)),
-                ("stats_reset", Datum::Timestamp(source.started())),
+                ("stats_reset", Datum::Timestamp(reset_at.max(source.started()))),
                 // Conflicts with recovery occur only on a PostgreSQL standby.
                 ("conflicts", Datum::Int8(0)),
             ])

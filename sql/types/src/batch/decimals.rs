@@ -1,9 +1,11 @@
 //! A compact representation of a `numeric` column: 64-bit integers with a common scale.
 //!
-//! Most `numeric` columns have a declared scale and few digits, and loops over this representation
-//! need no allocation. A column with mixed scales, NaN, infinities or too many digits uses
-//! [`super::ColumnValues::Any`] instead. Values cannot be rescaled, because each one's scale
-//! determines how it is displayed.
+//! Most `numeric` columns have few digits, and loops over this representation need no allocation.
+//! A column with NaN, infinities or too many digits uses [`super::ColumnValues::Any`] instead.
+//!
+//! Values of different scales, as in `CASE WHEN ... THEN price ELSE 0 END`, are stored at the
+//! largest one, so that comparison, hashing and arithmetic can ignore the difference. Each value
+//! then also keeps its own display scale.
 
 use std::cmp::Ordering;
 
@@ -15,6 +17,9 @@ pub struct Decimals {
     digits: Vec<i64>,
     /// At most [`Decimals::MAX_SCALE`]. `None` until a non-NULL value is added.
     scale: Option<u32>,
+    /// The display scale of each value, unless all are `scale`. It is at most `scale`, and the
+    /// digits beyond it are zeroes.
+    display_scales: Option<Vec<u8>>,
 }
 
 impl Decimals {
@@ -22,12 +27,35 @@ impl Decimals {
     pub const MAX_SCALE: u32 = 18;
 
     pub fn with_capacity(capacity: usize) -> Decimals {
-        Decimals { digits: Vec::with_capacity(capacity), scale: None }
+        Decimals { digits: Vec::with_capacity(capacity), scale: None, display_scales: None }
     }
 
     pub fn new(digits: Vec<i64>, scale: u32) -> Decimals {
         assert!(scale <= Decimals::MAX_SCALE, "the power of ten must fit in 64 bits");
-        Decimals { digits, scale: Some(scale) }
+        Decimals { digits, scale: Some(scale), display_scales: None }
+    }
+
+    /// Sets the display scale of each value. The digits beyond it must be zeroes.
+    #[must_use]
+    pub fn with_display_scales(self, scales: Vec<u8>) -> Decimals {
+        assert!(scales.len() == self.len(), "one scale for each value");
+        Decimals { display_scales: Some(scales), ..self }
+    }
+
+    /// Returns the display scale of each value, or `None` if all are [`Decimals::scale`].
+    #[inline]
+    pub fn display_scales(&self) -> Option<&[u8]> {
+        self.display_scales.as_deref()
+    }
+
+    /// Returns the digits of value `i` at its own display scale, and that scale.
+    #[inline]
+    pub fn scaled(&self, i: usize) -> (i64, u32) {
+        let (digits, scale) = (self.digits[i], self.scale());
+        match self.display_scales.as_ref().map(|scales| u32::from(scales[i])) {
+            Some(own) if own < scale => (digits / 10i64.pow(scale - own), own),
+            _ => (digits, scale),
+        }
     }
 
     /// Returns the unscaled values. The value at a NULL position is arbitrary.
@@ -36,7 +64,7 @@ impl Decimals {
         &self.digits
     }
 
-    /// Returns the number of digits after the decimal point.
+    /// Returns the number of [`Decimals::digits`] after the decimal point.
     #[inline]
     pub fn scale(&self) -> u32 {
         self.scale.unwrap_or(0)
@@ -50,20 +78,37 @@ impl Decimals {
         self.digits.is_empty()
     }
 
-    /// Appends a value. Returns false, without appending, if its scale differs.
+    /// Appends a value. Returns false, without appending, if not all values fit at one scale.
     #[inline]
     pub fn push(&mut self, digits: i64, scale: u32) -> bool {
-        let fits = self.scale.is_none_or(|own| own == scale);
-        if fits {
-            self.scale = Some(scale);
-            self.digits.push(digits);
+        if self.display_scales.is_some() || self.scale.is_some_and(|common| common != scale) {
+            return self.push_mixed(digits, scale);
         }
-        fits
+        self.scale = Some(scale);
+        self.digits.push(digits);
+        true
     }
 
-    /// Returns true if both columns can share one scale.
+    fn push_mixed(&mut self, digits: i64, scale: u32) -> bool {
+        let (old_scale, len) = (self.scale(), self.len());
+        let common = old_scale.max(scale);
+        let Some(digits) = digits.checked_mul(10i64.pow(common - scale)) else { return false };
+        if common > old_scale {
+            let factor = 10i64.pow(common - old_scale);
+            let raised = self.digits.iter().map(|digits| digits.checked_mul(factor));
+            let Some(raised) = raised.collect::<Option<Vec<i64>>>() else { return false };
+            (self.digits, self.scale) = (raised, Some(common));
+        }
+        self.display_scales.get_or_insert_with(|| vec![old_scale as u8; len]).push(scale as u8);
+        self.digits.push(digits);
+        true
+    }
+
+    /// Returns true if all values of both columns have one display scale.
     pub fn has_compatible_scale(&self, other: &Decimals) -> bool {
-        self.scale.is_none() || other.scale.is_none() || self.scale == other.scale
+        self.display_scales.is_none()
+            && other.display_scales.is_none()
+            && (self.scale.is_none() || other.scale.is_none() || self.scale == other.scale)
     }
 
     /// Appends all values of `other`, which must have a compatible scale.
@@ -75,16 +120,25 @@ impl Decimals {
     /// Appends a placeholder for a NULL.
     pub fn push_null(&mut self) {
         self.digits.push(0);
+        if let Some(scales) = &mut self.display_scales {
+            scales.push(0);
+        }
     }
 
     pub fn get(&self, i: usize) -> Numeric {
-        Numeric::from_scaled(self.digits[i], self.scale())
+        let (digits, scale) = self.scaled(i);
+        Numeric::from_scaled(digits, scale)
     }
 
     /// Returns the values at `rows`.
     #[must_use]
     pub fn gather(&self, rows: &[u32]) -> Decimals {
-        Decimals { digits: rows.iter().map(|r| self.digits[*r as usize]).collect(), scale: self.scale }
+        let pick = |scales: &[u8]| rows.iter().map(|r| scales[*r as usize]).collect();
+        Decimals {
+            digits: rows.iter().map(|r| self.digits[*r as usize]).collect(),
+            scale: self.scale,
+            display_scales: self.display_scales().map(pick),
+        }
     }
 
     /// Compares value `i` with value `j` of `other`.

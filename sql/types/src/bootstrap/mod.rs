@@ -157,6 +157,13 @@ impl BootstrapEntry {
         types.iter().map(format_arg).collect::<Vec<_>>().join(", ")
     }
 
+    /// Returns the names and types of a function's OUT parameters.
+    pub fn out_parameters(&self) -> impl Iterator<Item = (&'static str, Oid)> + use<> {
+        let types = self.row.items("proallargtypes").filter_map(|oid| oid.parse().ok());
+        let all = self.row.items("proargnames").zip(types).zip(self.row.items("proargmodes"));
+        all.filter(|(_, mode)| *mode == "o").map(|(parameter, _)| parameter)
+    }
+
     /// Formats a function's result type like psql's `\df`.
     pub fn format_result(&self) -> String {
         let set = if self.row.text("proretset") == "t" { "SETOF " } else { "" };

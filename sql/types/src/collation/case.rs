@@ -35,9 +35,13 @@ impl Collator {
         interruptible::to_string(CaseMapper::new().uppercase(text, &self.language()))
     }
 
-    /// Applies full case folding, for caseless matching.
+    /// Applies case folding, for caseless matching. Without full case mapping, each character folds
+    /// to one character.
     pub fn fold_case(self, text: &str) -> String {
         interrupt::reserve(3 * text.len());
+        if !self.has_full_case_mapping() {
+            return text.chars().interruptible().map(|c| CaseMapper::new().simple_fold(c)).collect();
+        }
         match self.language() == langid!("tr") {
             true => interruptible::to_string(CaseMapper::new().fold_turkic(text)),
             false => interruptible::to_string(CaseMapper::new().fold(text)),

@@ -26,8 +26,10 @@ use crate::Oid;
 pub const DEFAULT: Oid = 100;
 /// OID of "C", which is the collation of the type `name`.
 pub const C: Oid = 950;
+/// OID of `pg_c_utf8`.
+pub const C_UTF8: Oid = 811;
 /// OIDs of `pg_c_utf8`, `ucs_basic` and `pg_unicode_fast`, whose provider is `builtin`.
-pub const OF_BUILTIN_PROVIDER: [Oid; 3] = [811, 962, 6411];
+pub const OF_BUILTIN_PROVIDER: [Oid; 3] = [C_UTF8, 962, 6411];
 /// A pseudo-schema by which stored SQL text refers to a collation by OID.
 pub const COLLATIONS_BY_OID: &str = "pg_collation";
 
@@ -49,7 +51,7 @@ pub struct Collation {
 
 static BASIC: LazyLock<Vec<Collation>> = LazyLock::new(|| {
     let named = STORED_BY_NAME.into_iter().zip(["C", "C", "POSIX", "C", "C.utf8"]);
-    let newer = [((811, "pg_c_utf8"), "C.UTF-8"), ((6411, "pg_unicode_fast"), "PG_UNICODE_FAST")];
+    let newer = [((C_UTF8, "pg_c_utf8"), "C.UTF-8"), ((6411, "pg_unicode_fast"), "PG_UNICODE_FAST")];
     let libc =
         named.chain(newer).map(|((oid, name), locale)| predefined(oid, name, Locale::libc(locale, locale)));
     libc.chain([predefined(963, "unicode", Locale::icu("und", true))]).collect()

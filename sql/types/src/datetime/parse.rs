@@ -80,7 +80,6 @@ mod mask {
     pub const WEEKDAY: u32 = 1 << 9;
     pub const MERIDIEM: u32 = 1 << 10;
     pub const ERA: u32 = 1 << 11;
-    pub const SPECIAL: u32 = 1 << 12;
 }
 
 /// The fields parsed so far.
@@ -109,7 +108,7 @@ struct DateTimeFields {
     zone: Option<ZoneSpec>,
     /// The unit of the next number, if a prefix announced one.
     pending_unit: Option<UnitPrefix>,
-    /// Infinity or the epoch, which override the other fields.
+    /// Infinity or the epoch, which exclude a date, a time and a zone.
     special: Option<SpecialValue>,
 }
 
@@ -322,55 +321,16 @@ impl DateTimeFields {
             let found = self.decode_concatenated(text, true)?;
             return if found == mask::TIME { Ok(found) } else { Err(DateTimeError::Syntax) };
         }
-        let (whole, tail) = text.split_once('.').map_or((text, None), |(whole, tail)| (whole, Some(tail)));
-        let value = parse_integer(whole)?;
-        if tail.is_some() && !matches!(label, UnitPrefix::Julian | UnitPrefix::Second) {
+        if label != UnitPrefix::Julian {
             return Err(DateTimeError::Syntax);
         }
-        Ok(match label {
-            UnitPrefix::Year => {
-                self.year = value;
-                mask::YEAR
-            }
-            // Once the month and hour are set, `m` means minutes.
-            UnitPrefix::Month if self.has(mask::MONTH | mask::HOUR) => {
-                self.minute = value;
-                mask::MINUTE
-            }
-            UnitPrefix::Month => {
-                self.month = value;
-                mask::MONTH
-            }
-            UnitPrefix::Day => {
-                self.day = value;
-                mask::DAY
-            }
-            UnitPrefix::Hour => {
-                self.hour = value;
-                mask::HOUR
-            }
-            UnitPrefix::Minute => {
-                self.minute = value;
-                mask::MINUTE
-            }
-            UnitPrefix::Second => {
-                self.second = value;
-                self.micros = tail.map_or(Ok(0), parse_fraction)?;
-                mask::SECOND
-            }
-            UnitPrefix::Julian => {
-                self.set_julian_day(value)?;
-                match tail {
-                    None => mask::DATE,
-                    Some(tail) => {
-                        let part: f64 = format!("0.{tail}0").parse().map_err(|_| DateTimeError::Syntax)?;
-                        self.set_time((part * MICROS_PER_DAY as f64) as i64);
-                        mask::DATE | mask::TIME
-                    }
-                }
-            }
-            UnitPrefix::Time | UnitPrefix::Other => return Err(DateTimeError::Syntax),
-        })
+        let (whole, tail) = text.split_once('.').map_or((text, None), |(whole, tail)| (whole, Some(tail)));
+        let value = parse_integer(whole)?;
+        self.set_julian_day(value)?;
+        let Some(tail) = tail else { return Ok(mask::DATE) };
+        let part: f64 = format!("0.{tail}0").parse().map_err(|_| DateTimeError::Syntax)?;
+        self.set_time((part * MICROS_PER_DAY as f64) as i64);
+        Ok(mask::DATE | mask::TIME)
     }
 
     fn set_julian_day(&mut self, day: i32) -> ParseResult<()> {
@@ -420,8 +380,9 @@ impl DateTimeFields {
         }
         let now = || to_local(context.transaction_time, &context.time_zone);
         let Some(meaning) = DateKeyword::lookup(text) else {
-            let zone = timezone::by_name(text).ok_or(DateTimeError::Syntax)?;
-            self.zone = Some(ZoneSpec::Rules(zone));
+            let zone = ZoneSpec::local_mean_time(text, &context.time_zone)
+                .or_else(|| timezone::by_name(text).map(ZoneSpec::Rules));
+            self.zone = Some(zone.ok_or(DateTimeError::Syntax)?);
             return Ok(Some(mask::ZONE));
         };
         Ok(Some(match meaning {
@@ -453,7 +414,7 @@ impl DateTimeFields {
             }
             DateKeyword::Special(special) => {
                 self.special = Some(special);
-                mask::SPECIAL
+                mask::DATE | mask::TIME | mask::ZONE
             }
             DateKeyword::Month(month) => {
                 // The earlier number was taken as the month but is the day, as in 27 Feb.
@@ -542,6 +503,9 @@ impl DateTimeFields {
 /// Tokenizes and decodes the input. With `only_time`, a date is optional and serves only to resolve
 /// the zone's offset.
 fn decode_datetime(input: &str, context: &TextContext, only_time: bool) -> ParseResult<DateTimeFields> {
+    if !only_time && let Some(fields) = decode_iso(input) {
+        return Ok(fields);
+    }
     let tokens = tokenize(input)?;
     let mut fields = DateTimeFields { order: Some(context.date_order), ..DateTimeFields::default() };
     for (at, token) in tokens.iter().enumerate() {
@@ -604,6 +568,52 @@ fn decode_datetime(input: &str, context: &TextContext, only_time: bool) -> Parse
     Ok(fields)
 }
 
+/// Decodes the form that PostgreSQL writes, `YYYY-MM-DD[ HH:MM:SS[.FFFFFF][offset]]`, without
+/// tokenizing it. Returns `None` for any other input, and for fields that are out of range.
+fn decode_iso(input: &str) -> Option<DateTimeFields> {
+    let number = |digits: &[u8]| {
+        digits
+            .iter()
+            .try_fold(0, |n: i32, byte| byte.is_ascii_digit().then(|| n * 10 + i32::from(byte - b'0')))
+    };
+    let (date, rest) = input.as_bytes().split_first_chunk::<10>()?;
+    if date[4] != b'-' || date[7] != b'-' {
+        return None;
+    }
+    let (year, month, day) = (number(&date[..4])?, number(&date[5..7])?, number(&date[8..])?);
+    let mut fields = DateTimeFields { seen: mask::DATE, year, month, day, ..DateTimeFields::default() };
+    fields.finish_date().ok()?;
+    if rest.is_empty() {
+        return Some(fields);
+    }
+    let (time, mut rest) = rest.split_first_chunk::<9>()?;
+    if !matches!(time, [b' ' | b'T', _, _, b':', _, _, b':', _, _]) {
+        return None;
+    }
+    (fields.hour, fields.minute) = (number(&time[1..3])?, number(&time[4..6])?);
+    fields.second = number(&time[7..])?;
+    fields.seen |= mask::TIME;
+    if let Some(fraction) = rest.strip_prefix(b".") {
+        let digits = fraction.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        if !(1..=6).contains(&digits) {
+            return None;
+        }
+        fields.micros = i64::from(number(&fraction[..digits])?) * 10i64.pow(6 - digits as u32);
+        rest = &fraction[digits..];
+    }
+    fields.check_time().ok()?;
+    let (sign, hours, minutes) = match *rest {
+        [] => return Some(fields),
+        [sign @ (b'+' | b'-'), a, b] => (sign, number(&[a, b])?, 0),
+        [sign @ (b'+' | b'-'), a, b, b':', c, d] => (sign, number(&[a, b])?, number(&[c, d])?),
+        _ => return None,
+    };
+    let offset = (hours * 60 + minutes) * 60;
+    fields.zone = Some(ZoneSpec::Fixed(if sign == b'-' { -offset } else { offset }));
+    fields.seen |= mask::ZONE;
+    (hours <= 15 && minutes < 60).then_some(fields)
+}
+
 fn decode_date_token(
     fields: &mut DateTimeFields,
     tokens: &[DateToken],
@@ -627,7 +637,9 @@ fn decode_date_token(
             fields.zone = Some(ZoneSpec::Fixed(decode_offset(&text[digits..])?));
             Ok(mask::DATE | mask::TIME | mask::ZONE)
         }
-        Some(UnitPrefix::Time) => fields.decode_zoned(text, fields.has(mask::DATE)),
+        Some(UnitPrefix::Time) if text.starts_with(|c: char| c.is_ascii_digit()) => {
+            fields.decode_zoned(text, fields.has(mask::DATE))
+        }
         Some(_) => Err(DateTimeError::Syntax),
         None if fields.has(mask::MONTH | mask::DAY) => fields.decode_zoned(text, fields.has(mask::DATE)),
         None => fields.decode_date(text),

@@ -144,15 +144,9 @@ pub enum SpecialValue {
     NegInfinity,
 }
 
-/// A prefix that gives the unit of the next number, as in `y2001m02d04`.
+/// A prefix that gives the unit of the next number, as in `j2451187`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnitPrefix {
-    Year,
-    Month,
-    Day,
-    Hour,
-    Minute,
-    Second,
     Julian,
     /// `t`: a time follows.
     Time,
@@ -201,15 +195,11 @@ impl DateKeyword {
             "bc" => Era(true),
             "at" | "on" => Filler,
             "dst" => Dst,
-            "y" => Unit(self::UnitPrefix::Year),
-            "m" => Unit(self::UnitPrefix::Month),
-            "d" => Unit(self::UnitPrefix::Day),
-            "h" => Unit(self::UnitPrefix::Hour),
-            "mm" => Unit(self::UnitPrefix::Minute),
-            "s" => Unit(self::UnitPrefix::Second),
             "j" | "jd" | "julian" => Unit(self::UnitPrefix::Julian),
             "t" => Unit(self::UnitPrefix::Time),
-            "dow" | "doy" | "isodow" | "isoyear" => Unit(self::UnitPrefix::Other),
+            "y" | "m" | "d" | "h" | "mm" | "s" | "dow" | "doy" | "isodow" | "isoyear" => {
+                Unit(self::UnitPrefix::Other)
+            }
             "sun" | "sunday" | "mon" | "monday" | "tue" | "tues" | "tuesday" | "wed" | "weds"
             | "wednesday" | "thu" | "thur" | "thurs" | "thursday" | "fri" | "friday" | "sat" | "saturday" => {
                 Weekday

@@ -92,6 +92,19 @@ impl Interval {
         Interval { months, days, micros }.check_finite()
     }
 
+    pub fn minus(self, other: Interval) -> Result<Interval> {
+        if !self.is_finite() || !other.is_finite() {
+            return self.plus(if other.is_finite() { other } else { other.negate()? });
+        }
+        let fields = (
+            self.months.checked_sub(other.months),
+            self.days.checked_sub(other.days),
+            self.micros.checked_sub(other.micros),
+        );
+        let (Some(months), Some(days), Some(micros)) = fields else { return Err(out_of_range()) };
+        Interval { months, days, micros }.check_finite()
+    }
+
     /// Multiplies by `factor`. Fractional months and days carry into the smaller units.
     pub fn multiply(self, factor: f64) -> Result<Interval> {
         self.scale(|v| v * factor)
@@ -129,7 +142,7 @@ impl Interval {
         if micros.is_nan() || micros >= i64::MAX as f64 || micros < i64::MIN as f64 {
             return Err(out_of_range());
         }
-        Ok(Interval { months, days, micros: micros as i64 })
+        Interval { months, days, micros: micros as i64 }.check_finite()
     }
 
     /// Divides by a nonzero `divisor`.
@@ -144,6 +157,11 @@ impl Interval {
             return Ok(self);
         }
         let mut i = self;
+        // Carry the days first if adding the hours to them could overflow.
+        if hours && days && i64::from(i.days.signum()) == i.micros.signum() {
+            i.months = i.months.checked_add(i.days / 30).ok_or_else(out_of_range)?;
+            i.days %= 30;
+        }
         if hours {
             let carry = i.micros / MICROS_PER_DAY;
             i.micros %= MICROS_PER_DAY;

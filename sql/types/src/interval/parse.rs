@@ -210,9 +210,13 @@ fn decode_interval(tokens: &[DateToken], range: i32, context: &TextContext) -> P
     let mut sum = IntervalBuilder::default();
     let mut seen = 0;
     let mut unit = None;
-    let mut is_ago = false;
+    let (mut is_ago, mut lacks_number) = (false, false);
     for token in tokens.iter().rev() {
         let text = token.text.as_str();
+        let is_unit = matches!(token.kind, DateTokenKind::Word | DateTokenKind::SignedWord) && text != "ago";
+        if std::mem::replace(&mut lacks_number, is_unit) && is_unit {
+            return Err(DateTimeError::Syntax);
+        }
         let found = match token.kind {
             DateTokenKind::Time => {
                 let micros = parse_time(text, range)?;
@@ -257,7 +261,7 @@ fn decode_interval(tokens: &[DateToken], range: i32, context: &TextContext) -> P
         }
         seen |= found;
     }
-    if seen == 0 {
+    if seen == 0 || lacks_number {
         return Err(DateTimeError::Syntax);
     }
     if is_ago {

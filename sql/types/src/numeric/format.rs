@@ -16,11 +16,32 @@ const SIGN_NEG_INFINITY: u16 = 0xf000;
 
 /// Parses the text form. Returns `None` for invalid syntax, and an error on overflow.
 pub fn parse(input: &str) -> Result<Option<Numeric>> {
+    if let Some((digits, scale)) = parse_short(input.as_bytes()) {
+        return Ok(Some(Numeric::from_scaled(digits, scale)));
+    }
     let text = input.trim_matches(BLANKS);
     match parse_plain(text)? {
         None => to_plain_decimal(text)?.map_or(Ok(None), |plain| parse_plain(&plain)),
         value => Ok(value),
     }
+}
+
+/// Parses the most common form in one pass: an optional minus sign and at most 18 digits, possibly
+/// with a decimal point among them. Returns the unscaled digits and the scale.
+fn parse_short(text: &[u8]) -> Option<(i64, u32)> {
+    let (sign, unsigned) = text.strip_prefix(b"-").map_or((1, text), |rest| (-1, rest));
+    if unsigned.len() > 18 || !unsigned.last()?.is_ascii_digit() {
+        return None;
+    }
+    let (mut digits, mut scale) = (0, None);
+    for (position, byte) in unsigned.iter().enumerate() {
+        match byte {
+            b'0'..=b'9' => digits = digits * 10 + i64::from(byte - b'0'),
+            b'.' if scale.is_none() => scale = Some((unsigned.len() - position - 1) as u32),
+            _ => return None,
+        }
+    }
+    Some((sign * digits, scale.unwrap_or(0)))
 }
 
 fn parse_plain(text: &str) -> Result<Option<Numeric>> {

@@ -43,7 +43,7 @@ pub fn parse(input: &str, kind: TypeKind) -> Result<i64> {
     let unsigned = match kind {
         builtin::Money => return money::parse(input),
         builtin::PgLsn => pg_lsn::parse(input),
-        builtin::Xid8 => Some(xid8::parse(input)),
+        builtin::Xid8 => Some(xid8::parse(input, kind)?),
         builtin::MacAddr8 => macaddr8::parse(input),
         _ => tid::parse(input),
     };

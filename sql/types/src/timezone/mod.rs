@@ -47,6 +47,19 @@ impl ZoneSpec {
         })
     }
 
+    /// Returns the local mean time of `zone` if `name` is `LMT` and the zone has one. The output
+    /// styles other than ISO print that name for times before the zone's first standard time.
+    pub fn local_mean_time(name: &str, zone: &TimeZone) -> Option<ZoneSpec> {
+        let earliest = name.eq_ignore_ascii_case("lmt").then(|| zone.to_offset_info(Timestamp::MIN))?;
+        (earliest.abbreviation() == "LMT").then(|| ZoneSpec::Fixed(earliest.offset().seconds()))
+    }
+
+    /// Finds the longest abbreviation at the start of `text`. Returns it with the rest of the text.
+    pub fn from_abbreviation_prefix(text: &str) -> Option<(ZoneSpec, &str)> {
+        let letters = text.bytes().take(10).take_while(u8::is_ascii_alphabetic).count();
+        (1..=letters).rev().find_map(|end| Some((ZoneSpec::from_abbreviation(&text[..end])?, &text[end..])))
+    }
+
     /// Returns the offset at an instant.
     pub fn offset_at(&self, instant: i64) -> i32 {
         match self {

@@ -159,6 +159,11 @@ pub trait Accumulator: Send {
     fn merge(&mut self, group: usize, partial: &Datum) -> Result<()>;
     /// Returns the final value of a group.
     fn finish(&self, group: usize) -> Result<Datum>;
+    /// Appends the final value of a group to a column of the result type.
+    fn finish_into(&self, group: usize, column: &mut Column) -> Result<()> {
+        column.push(&self.finish(group)?);
+        Ok(())
+    }
     /// Returns the approximate size of all states, in bytes.
     fn memory(&self) -> usize;
 }

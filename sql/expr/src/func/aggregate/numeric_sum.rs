@@ -51,6 +51,23 @@ impl NumericSumState {
         self.add_slow(digits, scale)
     }
 
+    /// Adds value `i`.
+    #[inline]
+    fn add_row(&mut self, values: &Decimals, i: usize) -> Result<()> {
+        // A value with a smaller display scale is often stored at the scale of the sum already.
+        if let Some(scales) = values.display_scales()
+            && u32::from(scales[i]) < self.scale
+            && values.scale() == self.scale
+            && let Some(sum) = self.digits.checked_add(values.digits()[i].into())
+        {
+            self.digits = sum;
+            self.count += 1;
+            return Ok(());
+        }
+        let (digits, scale) = values.scaled(i);
+        self.add_scaled(digits.into(), scale, 1)
+    }
+
     /// Removes `count` values whose sum is `digits × 10^-scale`. Returns `false` if the remaining
     /// sum would have a smaller display scale or cannot be computed in 128 bits.
     fn subtract(&mut self, digits: i128, scale: u32, count: i64) -> bool {
@@ -160,10 +177,9 @@ impl Accumulator for NumericSum {
         let ColumnValues::Decimal(values) = column.values() else {
             return self.add_each(column, groups.len(), |i| groups[i]);
         };
-        let scale = values.scale();
-        for (i, (group, digits)) in groups.iter().zip(values.digits()).enumerate() {
+        for (i, group) in groups.iter().enumerate() {
             if !column.is_null(i) {
-                self.states[*group as usize].add_scaled((*digits).into(), scale, 1)?;
+                self.states[*group as usize].add_row(values, i)?;
             }
         }
         Ok(())
@@ -174,6 +190,10 @@ impl Accumulator for NumericSum {
         let ColumnValues::Decimal(values) = column.values() else {
             return self.add_each(column, rows, |_| group);
         };
+        if values.display_scales().is_some() {
+            let state = &mut self.states[group as usize];
+            return (0..rows).filter(|i| !column.is_null(*i)).try_for_each(|i| state.add_row(values, i));
+        }
         // A batch has far fewer than 2^63 rows, so a sum of 64-bit values fits in 128 bits.
         let (sum, count) = sum_and_count(values, column);
         match count {
@@ -185,9 +205,7 @@ impl Accumulator for NumericSum {
     fn add_rows(&mut self, _: &EvalContext, args: &[&Column], rows: Range<usize>) -> Result<()> {
         for i in rows.filter(|i| !args[0].is_null(*i)) {
             match args[0].values() {
-                ColumnValues::Decimal(values) => {
-                    self.states[0].add_scaled(values.digits()[i].into(), values.scale(), 1)?;
-                }
+                ColumnValues::Decimal(values) => self.states[0].add_row(values, i)?,
                 _ => {
                     let Datum::Numeric(value) = args[0].get(i) else {
                         unreachable!("NULLs were filtered out")
@@ -201,8 +219,8 @@ impl Accumulator for NumericSum {
 
     fn remove_rows(&mut self, args: &[&Column], rows: Range<usize>) -> Result<bool> {
         let ColumnValues::Decimal(values) = args[0].values() else { return Ok(false) };
-        let mut non_null = rows.filter(|i| !args[0].is_null(*i));
-        Ok(non_null.all(|i| self.states[0].subtract(values.digits()[i].into(), values.scale(), 1)))
+        let mut non_null = rows.filter(|i| !args[0].is_null(*i)).map(|i| values.scaled(i));
+        Ok(non_null.all(|(digits, scale)| self.states[0].subtract(digits.into(), scale, 1)))
     }
 
     fn partial_state(&self, group: usize) -> Datum {
@@ -233,6 +251,17 @@ impl Accumulator for NumericSum {
         }
         let sum = state.sum()?;
         Ok(Datum::numeric(if self.avg { sum.div(&Numeric::from(state.count))? } else { sum }))
+    }
+
+    fn finish_into(&self, group: usize, column: &mut Column) -> Result<()> {
+        let state = &self.states[group];
+        match i64::try_from(state.digits) {
+            Ok(digits) if !self.avg && state.count > 0 && state.overflow.is_none() => {
+                column.push_decimal(digits, state.scale);
+            }
+            _ => column.push(&self.finish(group)?),
+        }
+        Ok(())
     }
 
     fn memory(&self) -> usize {

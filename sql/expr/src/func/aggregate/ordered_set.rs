@@ -4,9 +4,10 @@
 //! accumulators do not buffer their input. They do not support partial aggregation.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 use cairn_sql_types::batch::Column;
-use cairn_sql_types::{Datum, Result, SqlError, SqlState, Type, TypeKind, compare, interrupt};
+use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, Type, TypeKind, compare, interrupt};
 
 use super::state::malformed_state;
 use super::{Accumulator, AggregateKind, SortDirection};
@@ -26,7 +27,8 @@ struct PercentileState {
     size: u64,
     /// Index of the next input row.
     next_row: u64,
-    is_array: bool,
+    /// The fractions if they are an array, whose shape the result has.
+    fractions: Option<Arc<Array>>,
     /// One entry per requested fraction. `None` if the fraction is NULL.
     targets: Vec<Option<PercentileTarget>>,
 }
@@ -92,13 +94,13 @@ impl Accumulator for Percentile {
             let group = *group as usize;
             if self.states[group].next_row == 0 {
                 let size = self.states[group].size;
-                let (is_array, fractions) = match args[0].get(i) {
-                    Datum::Array(fractions) => (true, fractions.items.clone()),
-                    fraction => (false, vec![fraction]),
+                let (items, fractions) = match args[0].get(i) {
+                    Datum::Array(fractions) => (fractions.items.clone(), Some(fractions)),
+                    fraction => (vec![fraction], None),
                 };
-                let targets = fractions.iter().map(|fraction| self.locate(fraction, size));
+                let targets = items.iter().map(|fraction| self.locate(fraction, size));
                 let targets = targets.collect::<Result<_>>()?;
-                self.states[group] = PercentileState { is_array, targets, ..self.states[group] };
+                self.states[group] = PercentileState { fractions, targets, ..self.states[group] };
             }
             let state = &mut self.states[group];
             for place in state.targets.iter_mut().flatten() {
@@ -127,11 +129,11 @@ impl Accumulator for Percentile {
         let value = |place: &Option<PercentileTarget>| {
             place.as_ref().map_or(Ok(Datum::Null), |place| self.interpolate(place))
         };
-        match (state.is_array, state.targets.as_slice()) {
-            (false, [place]) => value(place),
-            (false, _) => Ok(Datum::Null),
-            (true, targets) => {
-                Ok(Datum::array(self.kind, targets.iter().map(value).collect::<Result<Vec<_>>>()?))
+        match (&state.fractions, state.targets.as_slice()) {
+            (None, [place]) => value(place),
+            (None, _) => Ok(Datum::Null),
+            (Some(fractions), targets) => {
+                Ok(fractions.with_items(self.kind, targets.iter().map(value).collect::<Result<Vec<_>>>()?))
             }
         }
     }

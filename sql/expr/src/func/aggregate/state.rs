@@ -2,14 +2,17 @@
 //! bitwise, string and array aggregates, variance), and the encoding of partial states.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use cairn_sql_types::batch::{Column, ColumnValues};
 use cairn_sql_types::numeric::Numeric;
-use cairn_sql_types::{Array, Datum, Interval, Result, SqlError, SqlState, TypeKind, compare, interrupt};
+use cairn_sql_types::{
+    Array, Datum, Interval, Repr, Result, SqlError, SqlState, TextContext, TypeKind, compare, interrupt,
+};
 
 use super::Accumulator;
 use crate::EvalContext;
+use crate::func::comparison::checked_compare;
 use crate::func::math::{add_f64, checked_f64, out_of_range};
 
 /// Returns the error for a partial state that cannot be decoded.
@@ -384,18 +387,32 @@ impl MinMax {
         MinMax { is_max, kind, states: Vec::new() }
     }
 
-    fn accumulate(&mut self, group: usize, value: Datum) {
+    /// Returns whether comparing two values can fail, so that rows must be compared as datums.
+    fn is_composite(&self) -> bool {
+        self.kind.is_array() || self.kind.repr() == Repr::Record
+    }
+
+    fn is_better_row(&self, column: &Column, row: usize, best: usize) -> bool {
+        let order = column.compare_rows(row, column, best);
+        if self.is_max { order.is_gt() } else { order.is_lt() }
+    }
+
+    fn accumulate(&mut self, group: usize, value: Datum, context: &TextContext) -> Result<()> {
         let state = &mut self.states[group];
         if value.is_null() {
-            return;
+            return Ok(());
         }
         let better = state.is_null() || {
-            let order = compare(&value, state, self.kind);
+            let order = match value {
+                Datum::Record(_) | Datum::Array(_) => checked_compare(&value, state, self.kind, context)?,
+                _ => compare(&value, state, self.kind),
+            };
             if self.is_max { order.is_gt() } else { order.is_lt() }
         };
         if better {
             *state = value;
         }
+        Ok(())
     }
 }
 
@@ -404,31 +421,49 @@ impl Accumulator for MinMax {
         self.states.resize(groups.max(self.states.len()), Datum::Null);
     }
 
-    fn update(&mut self, _: &EvalContext, args: &[&Column], groups: &[u32]) -> Result<()> {
-        for (i, group) in groups.iter().enumerate() {
-            self.accumulate(*group as usize, args[0].get(i));
+    fn update(&mut self, context: &EvalContext, args: &[&Column], groups: &[u32]) -> Result<()> {
+        let column = args[0];
+        let mut rows = groups.iter().map(|group| *group as usize).enumerate();
+        if self.is_composite() || self.states.len() > groups.len() {
+            return rows.try_for_each(|(row, group)| self.accumulate(group, column.get(row), &context.text));
+        }
+        // With few groups, find the best row of each first, so that few datums are materialized.
+        let mut best_rows = vec![None; self.states.len()];
+        for (row, group) in rows.filter(|(row, _)| !column.is_null(*row)) {
+            if best_rows[group].is_none_or(|best| self.is_better_row(column, row, best)) {
+                best_rows[group] = Some(row);
+            }
+        }
+        for (group, best) in best_rows.into_iter().enumerate() {
+            if let Some(best) = best {
+                self.accumulate(group, column.get(best), &context.text)?;
+            }
         }
         Ok(())
     }
 
-    fn update_group(&mut self, _: &EvalContext, args: &[&Column], rows: usize, group: u32) -> Result<()> {
+    fn update_group(
+        &mut self,
+        context: &EvalContext,
+        args: &[&Column],
+        rows: usize,
+        group: u32,
+    ) -> Result<()> {
         let column = args[0];
+        if self.is_composite() {
+            return (0..rows).try_for_each(|i| self.accumulate(group as usize, column.get(i), &context.text));
+        }
         let non_null = (0..rows).filter(|i| !column.is_null(*i));
         // Find the best row within the batch first, so that only one datum is materialized.
-        let pick = |a: usize, b: usize| {
-            let order = column.compare_rows(b, column, a);
-            let better = if self.is_max { order.is_gt() } else { order.is_lt() };
-            if better { b } else { a }
-        };
+        let pick = |best: usize, row: usize| if self.is_better_row(column, row, best) { row } else { best };
         if let Some(best) = non_null.reduce(pick) {
-            self.accumulate(group as usize, column.get(best));
+            self.accumulate(group as usize, column.get(best), &context.text)?;
         }
         Ok(())
     }
 
-    fn add_rows(&mut self, _: &EvalContext, args: &[&Column], rows: Range<usize>) -> Result<()> {
-        rows.for_each(|i| self.accumulate(0, args[0].get(i)));
-        Ok(())
+    fn add_rows(&mut self, context: &EvalContext, args: &[&Column], mut rows: Range<usize>) -> Result<()> {
+        rows.try_for_each(|i| self.accumulate(0, args[0].get(i), &context.text))
     }
 
     fn remove_rows(&mut self, args: &[&Column], mut rows: Range<usize>) -> Result<bool> {
@@ -441,8 +476,8 @@ impl Accumulator for MinMax {
     }
 
     fn merge(&mut self, group: usize, partial: &Datum) -> Result<()> {
-        self.accumulate(group, partial.clone());
-        Ok(())
+        static WITHOUT_CATALOG: LazyLock<TextContext> = LazyLock::new(TextContext::default);
+        self.accumulate(group, partial.clone(), &WITHOUT_CATALOG)
     }
 
     fn finish(&self, group: usize) -> Result<Datum> {

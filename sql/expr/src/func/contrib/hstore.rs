@@ -243,7 +243,7 @@ fn is_number(text: &str) -> bool {
 
 /// Formats an `hstore` as a JSON object. If `loose` is set, values that look like numbers or
 /// booleans are written unquoted.
-fn format_json(hstore: &Datum, loose: bool) -> Result<String> {
+pub(crate) fn format_json(hstore: &Datum, loose: bool) -> Result<String> {
     let mut out = vec![b'{'];
     for (i, (key, text)) in parse_hstore(hstore)?.pairs.iter().enumerate() {
         interrupt::checkpoint();

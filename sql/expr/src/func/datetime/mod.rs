@@ -408,7 +408,7 @@ static OPERATORS: &[Builtin] = &[
         "interval_mi",
         &[INTERVAL, INTERVAL],
         INTERVAL,
-        Body::Plain(|a| interval(&a[0]).plus(negate_interval(interval(&a[1]))?).map(Datum::Interval)),
+        Body::Plain(|a| interval(&a[0]).minus(interval(&a[1])).map(Datum::Interval)),
     )
     .operator("-"),
     Builtin::new(

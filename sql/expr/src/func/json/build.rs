@@ -1,6 +1,7 @@
 //! Functions that build JSON from SQL values: `to_json[b]`, `json[b]_build_object`,
 //! `json[b]_build_array`, `json[b]_object`, `array_to_json` and `row_to_json`.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use cairn_sql_types::array::Dimension;
@@ -14,6 +15,7 @@ use cairn_sql_types::{
 use super::{Body, Builtin};
 use crate::EvalContext;
 use crate::func::args::{array, boolean, text};
+use crate::func::contrib::hstore;
 
 /// A SQL value classified by its JSON representation (PostgreSQL's `JsonTypeCategory`).
 enum JsonCategory<'a> {
@@ -21,7 +23,7 @@ enum JsonCategory<'a> {
     Bool(bool),
     Number(Arc<str>),
     String(Arc<str>),
-    Json(&'a str),
+    Json(Cow<'a, str>),
     Jsonb(&'a Jsonb),
     Array(&'a cairn_sql_types::Array),
     Record(&'a cairn_sql_types::Record),
@@ -34,7 +36,12 @@ fn categorize<'a>(value: &'a Datum, ty: Type, context: &EvalContext) -> JsonCate
         Datum::Array(list) => return JsonCategory::Array(list),
         Datum::Record(record) => return JsonCategory::Record(record),
         Datum::Jsonb(value) => return JsonCategory::Jsonb(value),
-        Datum::Text(text) if ty.kind.repr() == Repr::Json => return JsonCategory::Json(text),
+        Datum::Text(text) if ty.kind.repr() == Repr::Json => return JsonCategory::Json(Cow::Borrowed(text)),
+        // PostgreSQL applies the cast to `json` of any type that is not built in.
+        Datum::Text(_) if ty.kind == TypeKind::Hstore => {
+            let object = hstore::format_json(value, false).expect("an hstore value is in canonical form");
+            return JsonCategory::Json(Cow::Owned(object));
+        }
         _ => {}
     }
     if let Some(formatted) = format_iso_datetime(value, ty, context) {
@@ -63,14 +70,16 @@ fn format_iso_datetime(value: &Datum, ty: Type, context: &EvalContext) -> Option
         }
         _ => return None,
     }
-    let mut text = String::from_utf8(out).expect("dates are ASCII").replacen(' ', "T", 1);
+    let text = String::from_utf8(out).expect("dates are ASCII");
+    let (text, era) = text.strip_suffix(" BC").map_or((text.as_str(), ""), |rest| (rest, " BC"));
+    let mut text = text.replacen(' ', "T", 1);
     // The UTC offset always includes minutes.
     if ty.kind.repr() == Repr::TimestampTz
         && text.len().checked_sub(3).is_some_and(|at| matches!(text.as_bytes()[at], b'+' | b'-'))
     {
         text.push_str(":00");
     }
-    Some(text)
+    Some(text + era)
 }
 
 /// Returns the field names of a record: its own, those of its composite type, or else `f1`, `f2`
@@ -140,7 +149,7 @@ pub(super) fn append_jsonb(
                 .put_number(&numeric::parse(&text)?.expect("the text form of a number is a valid numeric"));
         }
         JsonCategory::String(text) => builder.put_string(&text),
-        JsonCategory::Json(text) => builder.put_node(Jsonb::parse(text)?.root()),
+        JsonCategory::Json(text) => builder.put_node(Jsonb::parse(&text)?.root()),
         JsonCategory::Jsonb(value) => builder.put_node(value.root()),
         JsonCategory::Array(list) => {
             builder.begin_array();

@@ -9,7 +9,7 @@ use cairn_sql_types::datetime::{
     write_date, write_time, write_timestamp,
 };
 use cairn_sql_types::jsonpath::PathMethod;
-use cairn_sql_types::timezone::{offset_at, offset_of_local};
+use cairn_sql_types::timezone::{ZoneSpec, offset_at, offset_of_local};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TextContext, TypeKind, text_of};
 
 use crate::EvalContext;
@@ -146,12 +146,13 @@ impl JsonDateTime {
     pub fn compare(self, other: JsonDateTime, zone: Option<&TextContext>) -> Result<Option<Ordering>> {
         let require_zone = |from: &str, to: &str| zone.ok_or_else(|| needs_time_zone(from, to));
         let local = |value: JsonDateTime| match value {
-            JsonDateTime::Date(days) => Some((i64::from(days) * MICROS_PER_DAY, "date")),
+            JsonDateTime::Date(days) => Some((i64::from(days).saturating_mul(MICROS_PER_DAY), "date")),
             JsonDateTime::Timestamp(micros) => Some((micros, "timestamp")),
             _ => None,
         };
         let instant = |micros: i64, offset: i32| micros - i64::from(offset) * MICROS_PER_SECOND;
         Ok(match (self, other) {
+            (JsonDateTime::Date(a), JsonDateTime::Date(b)) => Some(a.cmp(&b)),
             (JsonDateTime::Time(a), JsonDateTime::Time(b)) => Some(a.cmp(&b)),
             // If the UTC times are equal, the value with the more westerly offset is greater.
             (JsonDateTime::TimeTz(a, x), JsonDateTime::TimeTz(b, y)) => {
@@ -173,7 +174,10 @@ impl JsonDateTime {
                 None => None,
                 Some((micros, name)) => {
                     let context = require_zone(name, "timestamptz")?;
-                    Some(from_local(micros, &context.time_zone).cmp(&instant(b, y)))
+                    // A date can lie beyond all timestamps.
+                    let own =
+                        if micros == i64::MAX { micros } else { from_local(micros, &context.time_zone) };
+                    Some(own.cmp(&instant(b, y)))
                 }
             },
             _ => local(self).zip(local(other)).map(|((a, _), (b, _))| a.cmp(&b)),
@@ -222,12 +226,13 @@ impl fmt::Display for JsonDateTime {
     }
 }
 
-/// Parses `2017-03-10`, `12:34:56.789+03:10`, or both separated by a space or `T`.
+/// Parses `2017-03-10`, `12:34:56.789+03:10`, or both separated by a space or `T`. The zone can
+/// also be an abbreviation, such as `Z`.
 fn parse_iso(text: &str) -> Option<JsonDateTime> {
     let mut rest = text.trim_start();
     let mut date = None;
     if rest.find('-').is_some_and(|dash| rest.find(':').is_none_or(|colon| dash < colon)) {
-        let year = take_number(&mut rest, 6)?;
+        let year = take_number(&mut rest, 7).filter(|year| *year <= 5_874_897)?;
         let month = take_separated(&mut rest, '-', 2)?;
         let day = take_separated(&mut rest, '-', 2)?;
         let is_valid =
@@ -248,7 +253,10 @@ fn parse_iso(text: &str) -> Option<JsonDateTime> {
         micros += i64::from(fraction) * 10i64.pow(6 - (before - rest.len()) as u32);
     }
     let mut offset = None;
-    if !rest.trim_start().is_empty() {
+    if let Some((zone, after)) = ZoneSpec::from_abbreviation_prefix(rest) {
+        let local = date.unwrap_or(0).min(100_000_000) * MICROS_PER_DAY + micros;
+        (offset, rest) = (Some(zone.offset_of_local(local)), after);
+    } else if !rest.trim_start().is_empty() {
         let is_west = rest.starts_with('-');
         rest = rest.strip_prefix(['+', '-', ' '])?;
         rest = rest.strip_prefix('+').unwrap_or(rest);
@@ -261,7 +269,10 @@ fn parse_iso(text: &str) -> Option<JsonDateTime> {
     if !rest.trim_start().is_empty() {
         return None;
     }
-    let local = date.map(|days| days * MICROS_PER_DAY + micros);
+    let local = match date {
+        Some(days) => Some(days.checked_mul(MICROS_PER_DAY)?.checked_add(micros)?),
+        None => None,
+    };
     Some(match (local, offset) {
         (Some(local), Some(offset)) => JsonDateTime::TimestampTz(local, offset),
         (Some(local), None) => JsonDateTime::Timestamp(local),

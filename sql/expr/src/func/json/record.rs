@@ -157,6 +157,17 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
     Builtin::new("jsonb_populate_record", &[AnyElement, Jsonb], AnyElement, Body::Typed(populate))
         .stable()
         .non_strict(),
+    Builtin::new(
+        "jsonb_populate_record_valid",
+        &[AnyElement, Jsonb],
+        TypeKind::Bool,
+        Body::Typed(|context, types, a| match populate(context, types, a) {
+            Err(error) if !error.is_input_error() => Err(error),
+            outcome => Ok(Datum::Bool(outcome.is_ok())),
+        }),
+    )
+    .stable()
+    .non_strict(),
 ];
 
 /// Extracts one output column of `json_to_record` and similar functions: the member with the given

@@ -121,7 +121,7 @@ fn run(context: &EvalContext, settings: &TextContext, ty: Type, args: &[Datum]) 
         found => found.and_then(Option::transpose),
     };
     match found.and_then(|found| found.map(|value| settings.check_domain(value, ty)).transpose()) {
-        Err(error) if query.has(option::RAISE_ERROR) || !error.is_input_error() => Err(error),
+        Err(error) if query.has(option::RAISE_ERROR) || !error.is_input_error_of(ty.kind) => Err(error),
         Ok(None) if query.has(option::RAISE_EMPTY) => {
             let column = query.column.map(|name| format!(" of column \"{name}\"")).unwrap_or_default();
             Err(SqlError::new(

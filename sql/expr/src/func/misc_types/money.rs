@@ -129,7 +129,7 @@ fn money_div_float(cents: i64, by: f64) -> Result<Datum> {
 }
 
 fn money_div_int(cents: i64, by: i64) -> Result<Datum> {
-    if by == 0 { Err(division_by_zero()) } else { Ok(Datum::Int8(cents.wrapping_div(by))) }
+    if by == 0 { Err(division_by_zero()) } else { money_or_overflow(cents.checked_div(by)) }
 }
 
 fn money_mul_int(amount: i64, by: i64) -> Result<Datum> {

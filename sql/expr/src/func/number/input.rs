@@ -1,9 +1,11 @@
 //! `to_number`: parses a number according to a template (PostgreSQL's `NUM_numpart_from_char`).
 
 use cairn_sql_types::numeric::{self, Numeric as Num};
-use cairn_sql_types::{Result, SqlError, interrupt};
+use cairn_sql_types::text::invalid_syntax;
+use cairn_sql_types::{Result, SqlError, SqlState, interrupt};
 use num_bigint::BigInt;
 
+use super::output::{ROMAN_LETTERS, to_roman};
 use super::template::{NumberTemplate, NumberToken};
 
 /// Consumes the input while the template is processed token by token.
@@ -24,11 +26,8 @@ pub(super) fn to_number(text: &str, template: &str) -> Result<Option<Num>> {
         return Ok(None);
     }
     let template = NumberTemplate::parse(template)?;
-    for (is_present, name) in [(template.is_scientific, "EEEE"), (template.is_roman, "RN")] {
-        if is_present {
-            let message = format!("\"{name}\" not supported for input");
-            return Err(SqlError::new(cairn_sql_types::SqlState::FEATURE_NOT_SUPPORTED, message));
-        }
+    if template.is_scientific {
+        return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, "\"EEEE\" not supported for input"));
     }
     let mut reader = NumberReader {
         template: &template,
@@ -44,12 +43,14 @@ pub(super) fn to_number(text: &str, template: &str) -> Result<Option<Num>> {
         if reader.position >= reader.text.len() {
             break;
         }
+        if let NumberToken::Pattern("RN", _) = token {
+            return Num::new(reader.read_roman()?.into(), 0).map(Some);
+        }
         reader.read_token(token);
     }
     let sign = if reader.sign == Some(b'-') { "-" } else { "" };
     let number = format!("{sign}{}", reader.digits.trim_end_matches('.'));
-    let value =
-        numeric::parse(&number)?.ok_or_else(|| cairn_sql_types::text::invalid_syntax("numeric", &number))?;
+    let value = numeric::parse(&number)?.ok_or_else(|| invalid_syntax("numeric", &format!("{number:1}")))?;
     let precision = (template.integer_digits + template.shift + reader.fraction_digits) as i32;
     let value = numeric::apply_typmod(&value, precision, reader.fraction_digits as i32)?;
     if template.shift == 0 {
@@ -109,6 +110,24 @@ impl NumberReader<'_> {
         }
     }
 
+    /// Reads a Roman numeral in standard form, after any spaces. Fails with 22P02 otherwise.
+    fn read_roman(&self) -> Result<i64> {
+        const MAX_LETTERS: usize = "MMMDCCCLXXXVIII".len();
+        let rest = self.text[self.position..].trim_ascii_start().iter().take(MAX_LETTERS);
+        let letters = rest.map(|byte| char::from(byte.to_ascii_uppercase()));
+        let numeral: String = letters.take_while(|letter| "IVXLCDM".contains(*letter)).collect();
+        let (mut value, mut rest) = (0, numeral.as_str());
+        for (worth, letters) in ROMAN_LETTERS {
+            while let Some(after) = rest.strip_prefix(letters) {
+                (value, rest) = (value + worth, after);
+            }
+        }
+        let is_standard = (1..4000).contains(&value) && to_roman(value) == numeral;
+        is_standard
+            .then_some(value)
+            .ok_or_else(|| SqlError::new(SqlState::INVALID_TEXT, "invalid Roman numeral"))
+    }
+
     fn consume_sign(&mut self, sign: u8) {
         self.sign = Some(sign);
         self.position += 1;
@@ -158,8 +177,7 @@ impl NumberReader<'_> {
             }
         } else if !is_read
             && template.sign_position.is_none()
-            && !template.has_plus
-            && !template.has_minus
+            && (template.has_plus || template.has_minus)
             && let Some(sign @ (b'-' | b'+')) = self.peek()
         {
             self.sign = Some(sign);

@@ -140,25 +140,26 @@ fn format_roman_or_scientific(template: &NumberTemplate, value: &Num) -> Result<
     Ok(out)
 }
 
-fn to_roman(number: i64) -> String {
-    const LETTERS: [(i64, &str); 13] = [
-        (1000, "M"),
-        (900, "CM"),
-        (500, "D"),
-        (400, "CD"),
-        (100, "C"),
-        (90, "XC"),
-        (50, "L"),
-        (40, "XL"),
-        (10, "X"),
-        (9, "IX"),
-        (5, "V"),
-        (4, "IV"),
-        (1, "I"),
-    ];
+pub(super) const ROMAN_LETTERS: [(i64, &str); 13] = [
+    (1000, "M"),
+    (900, "CM"),
+    (500, "D"),
+    (400, "CD"),
+    (100, "C"),
+    (90, "XC"),
+    (50, "L"),
+    (40, "XL"),
+    (10, "X"),
+    (9, "IX"),
+    (5, "V"),
+    (4, "IV"),
+    (1, "I"),
+];
+
+pub(super) fn to_roman(number: i64) -> String {
     let mut rest = number;
     let mut out = String::new();
-    for (value, letters) in LETTERS {
+    for (value, letters) in ROMAN_LETTERS {
         while rest >= value {
             out.push_str(letters);
             rest -= value;

@@ -103,6 +103,11 @@ impl NumberTemplate {
             }
             rest = characters.as_str();
         }
+        let others = ["0", "B", ".", "D", "S", "MI", "PL", "SG", "PR", "V"];
+        if template.is_roman && others.iter().any(|name| template.has_pattern(name)) {
+            let detail = "\"RN\" may only be used together with \"FM\".";
+            return Err(syntax_error("\"RN\" is incompatible with other formats").detail(detail));
+        }
         if template.sign_position == Some(SignPosition::Before)
             && template.integer_digits == template.digits_before_sign
         {
@@ -166,6 +171,7 @@ impl NumberTemplate {
                 }
                 self.has_brackets = true;
             }
+            "RN" if self.is_roman => return Err(syntax_error("cannot use \"RN\" twice")),
             "RN" => self.is_roman = true,
             "V" if self.has_point => return Err(syntax_error("cannot use \"V\" and decimal point together")),
             "EEEE" => {

@@ -83,7 +83,7 @@ fn build_tsvector(
         // Leave a gap in the positions, so that a phrase cannot span two values.
         last += u16::from(lexemes.len() > before && last < MAX_POSITION);
     })?;
-    tsvector_datum(TsVectorData::new(lexemes))
+    tsvector_datum(TsVectorData::of_document(lexemes))
 }
 
 /// `to_tsvector`, which indexes only the string values.

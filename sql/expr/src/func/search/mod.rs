@@ -155,7 +155,7 @@ fn to_tsvector(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
     let (config, rest) = split_config(context, args)?;
     let (mut last, mut lexemes) = (0, Vec::new());
     config.append_lexemes(text(&rest[0]), &mut last, &mut lexemes);
-    tsvector_datum(TsVectorData::new(lexemes))
+    tsvector_datum(TsVectorData::of_document(lexemes))
 }
 
 fn to_tsquery(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
@@ -598,6 +598,6 @@ pub fn tsvector_update_trigger(
         );
     }
     let mut fields = row.fields.clone();
-    fields[place(column)?].1 = tsvector_datum(TsVectorData::new(lexemes))?;
+    fields[place(column)?].1 = tsvector_datum(TsVectorData::of_document(lexemes))?;
     Ok(Datum::record(fields))
 }

@@ -114,8 +114,9 @@ fn like_escape(args: &[Datum]) -> Result<Datum> {
     bytea_datum(out)
 }
 
-/// Computes a 32-bit cyclic redundancy check with the reflected polynomial `POLYNOMIAL`.
-fn crc<const POLYNOMIAL: u32>(args: &[Datum]) -> Result<Datum> {
+/// Computes the cyclic redundancy check of IEEE 802.3.
+fn crc32(args: &[Datum]) -> Result<Datum> {
+    const POLYNOMIAL: u32 = 0xedb8_8320;
     let table = &const {
         let (mut table, mut step) = ([0_u32; 256], 0);
         while step < 256 * 8 {
@@ -130,9 +131,13 @@ fn crc<const POLYNOMIAL: u32>(args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int8((!sum).into()))
 }
 
+fn crc32c(args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::Int8(interrupt::chunks(bytea(&args[0])).fold(0, crc32c::crc32c_append).into()))
+}
+
 pub(super) static FUNCTIONS: &[Builtin] = &[
-    Builtin::new("crc32", &[Bytea], Int8, Body::Plain(crc::<0xedb8_8320>)),
-    Builtin::new("crc32c", &[Bytea], Int8, Body::Plain(crc::<0x82f6_3b78>)),
+    Builtin::new("crc32", &[Bytea], Int8, Body::Plain(crc32)),
+    Builtin::new("crc32c", &[Bytea], Int8, Body::Plain(crc32c)),
     Builtin::new(
         "reverse",
         &[Bytea],

@@ -1,6 +1,8 @@
 //! Pattern matching operators: `LIKE`, `ILIKE`, `SIMILAR TO`, the POSIX operators (`~`, `~*`) and
 //! the pattern forms of `substring`.
 
+use std::borrow::Cow;
+
 use crate::func::CollationDependence;
 use cairn_sql_types::builtin::{Bool, Bpchar, Bytea, Citext, Name, Text};
 use cairn_sql_types::interrupt::{self, Interruptible};
@@ -8,7 +10,7 @@ use cairn_sql_types::regexp::regex_engine::prepare_search;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, case_mapping};
 
 use super::super::args::*;
-use super::super::{Body, Builtin};
+use super::super::{Body, Builtin, Kernel};
 use crate::EvalContext;
 
 enum LikeToken {
@@ -92,10 +94,24 @@ fn match_like(text: &str, tokens: &[LikeToken], ignore_case: bool) -> Result<boo
 }
 
 fn like(text: &str, pattern: &str, escape: Option<char>, ignore_case: bool) -> Result<bool> {
-    if !ignore_case && escape == Some('\\') && !pattern.bytes().any(|b| matches!(b, b'_' | b'\\')) {
-        return Ok(match_substrings(text, pattern).is_some());
+    if escape == Some('\\') && !pattern.bytes().any(|b| matches!(b, b'_' | b'\\')) {
+        if !ignore_case {
+            return Ok(match_substrings(text, pattern).is_some());
+        }
+        // Some other letters fold to ASCII ones, such as the Kelvin sign.
+        if text.is_ascii() && pattern.is_ascii() {
+            return Ok(match_substrings(&ascii_lowercase(text), &ascii_lowercase(pattern)).is_some());
+        }
     }
     match_like(text, &tokenize_like(pattern, escape), ignore_case)
+}
+
+fn ascii_lowercase(text: &str) -> Cow<'_, str> {
+    if !text.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        return Cow::Borrowed(text);
+    }
+    interrupt::reserve(text.len());
+    Cow::Owned(text.to_ascii_lowercase())
 }
 
 /// Matches a pattern whose only special character is `%`. The leftmost occurrence of each part
@@ -215,10 +231,10 @@ macro_rules! patterns {
         static PER_TYPE: &[Builtin] = &[$(
             Builtin::new(concat!($prefix, "like"), &[$left, $right], Bool, Body::Plain(|a| {
                 Ok(Datum::Bool(like(text(&a[0]), text(&a[1]), Some('\\'), $fold)?))
-            })).operator("~~"),
+            })).operator("~~").kernel(if $fold { Kernel::None } else { Kernel::Like { is_negated: false } }),
             Builtin::new(concat!($prefix, "nlike"), &[$left, $right], Bool, Body::Plain(|a| {
                 Ok(Datum::Bool(!like(text(&a[0]), text(&a[1]), Some('\\'), $fold)?))
-            })).operator("!~~"),
+            })).operator("!~~").kernel(if $fold { Kernel::None } else { Kernel::Like { is_negated: true } }),
             Builtin::new(concat!($prefix, "iclike"), &[$left, $right], Bool, Body::Plain(|a| {
                 Ok(Datum::Bool(like(text(&a[0]), text(&a[1]), Some('\\'), true)?))
             })).operator("~~*"),

@@ -121,15 +121,19 @@ impl InheritedDefs {
                 continue;
             };
             let name = check.name.unwrap_or_default();
-            if !Definition::is_same(&other.condition, &check.condition)
-                || check.not_enforced && !other.not_enforced
-            {
+            if !Definition::is_same(&other.condition, &check.condition) {
                 let message = format!("constraint \"{name}\" for relation \"{table}\" already exists");
                 return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
             }
             if check.no_inherit {
                 let message = format!(
                     "constraint \"{name}\" conflicts with inherited constraint on relation \"{table}\""
+                );
+                return Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message));
+            }
+            if check.not_enforced && !other.not_enforced {
+                let message = format!(
+                    "constraint \"{name}\" conflicts with NOT ENFORCED constraint on relation \"{table}\""
                 );
                 return Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message));
             }
@@ -251,6 +255,7 @@ impl Binder<'_> {
                 Some(other) if Definition::is_same(&other.condition, &new.condition) => {
                     other.inherited.parents += 1;
                     other.not_enforced &= new.not_enforced;
+                    other.validated |= new.validated;
                 }
                 Some(_) => {
                     let message = format!(

@@ -15,7 +15,7 @@ use cairn_sql_parser::ast::{
 use cairn_sql_types::collation::COLLATIONS_BY_OID;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::name::TYPES_BY_OID;
-use cairn_sql_types::{Oid, Repr, Type};
+use cairn_sql_types::{Field, Oid, Repr, Type};
 
 use crate::bind::Binder;
 use crate::bind::statement::to_column_desc;
@@ -183,10 +183,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Returns the composite type of an OF clause and the column definitions derived from it.
-    /// Without OF, returns the columns as written.
-    pub(crate) fn expand_of_type(&mut self, table: &CreateTable) -> Result<(Option<OfType>, Vec<ColumnDef>)> {
-        let Some(name) = &table.of_type else { return Ok((None, table.columns.clone())) };
+    /// Resolves the type of an OF clause. Fails with 42809 unless it is a stand-alone composite type.
+    pub fn resolve_of_type(&self, name: &TypeName) -> Result<(Type, Vec<Field>)> {
         let ty = self.resolve_type(name)?;
         // The row type of a relation has the relation's OID.
         let is_standalone = ty.kind.repr() == Repr::Record && self.catalog.relation(ty.kind.oid()).is_none();
@@ -201,6 +199,14 @@ impl Binder<'_> {
                 false => error("not a composite type"),
             });
         };
+        Ok((ty, fields))
+    }
+
+    /// Returns the composite type of an OF clause and the column definitions derived from it.
+    /// Without OF, returns the columns as written.
+    pub(crate) fn expand_of_type(&mut self, table: &CreateTable) -> Result<(Option<OfType>, Vec<ColumnDef>)> {
+        let Some(name) = &table.of_type else { return Ok((None, table.columns.clone())) };
+        let (ty, fields) = self.resolve_of_type(name)?;
         let mut columns = Vec::with_capacity(fields.len());
         for field in &fields {
             let mut options = table.columns.iter().filter(|column| column.name.name == field.name);

@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::tree::{Expr, Form, Function, Node, ROW};
+use cairn_sql_catalog::inheritance_tree::TABLE_OID_ATTNUM;
+use cairn_sql_catalog::tree::{CTID_ATTNUM, Expr, Form, Function, Node, ROW, XMAX_ATTNUM, XMIN_ATTNUM};
 use cairn_sql_catalog::{ColumnDesc, FIRST_USER_OID, RowExpression, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{self, CastContext, ExprKind};
@@ -16,6 +17,7 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 use crate::bind::Binder;
 use crate::bind::expr::reject_parameters;
 use crate::bind::expr::subquery::reject_subqueries;
+use crate::bind::expr::system_column::system_column;
 use crate::bind::scope::{Clause, QueryLevel, Scope, ScopeItem};
 use crate::lower::Planner;
 use crate::plan::PlanSettings;
@@ -68,6 +70,31 @@ impl RowExprKind {
     /// Returns true if its results are stored, or it is evaluated without a session.
     fn is_persisted(self) -> bool {
         !matches!(self, RowExprKind::Check | RowExprKind::CopyWhere | RowExprKind::Transform)
+    }
+
+    /// Returns the error for a reference to a system column. PostgreSQL allows `tableoid` in CHECK
+    /// constraints and generated columns.
+    fn system_column_error(self, attnum: i16, position: usize) -> SqlError {
+        let (name, _) = system_column(attnum);
+        let invalid =
+            |message: String| SqlError::new(SqlState::INVALID_COLUMN_REFERENCE, message).at(position);
+        match self {
+            RowExprKind::Check if attnum != TABLE_OID_ATTNUM => {
+                invalid(format!("system column \"{name}\" reference in check constraint is invalid"))
+            }
+            RowExprKind::Generation if attnum != TABLE_OID_ATTNUM => {
+                invalid(format!("cannot use system column \"{name}\" in column generation expression"))
+            }
+            RowExprKind::IndexKey | RowExprKind::IndexPredicate => {
+                SqlError::unsupported("index creation on system columns")
+            }
+            RowExprKind::PartitionKey => SqlError::new(
+                INVALID_DEFINITION,
+                "partition key expressions cannot contain system column references",
+            ),
+            _ => SqlError::unsupported(format!("the system column \"{name}\" in {}", self.clause()))
+                .at(position),
+        }
     }
 
     /// Returns the name of the clause if it requires a Boolean, or `None` if any type is allowed.
@@ -127,7 +154,18 @@ impl Binder<'_> {
         columns: &[ColumnDesc],
         purpose: RowExprKind,
     ) -> Result<(Expr, Scalar)> {
-        let value = self.define(|binder| binder.bind_over_row(expr, table, columns, purpose))?;
+        let value = self.define(|binder| {
+            let mut item = binder.row_item(ROW, table, columns, false);
+            for attnum in [TABLE_OID_ATTNUM, CTID_ATTNUM, XMIN_ATTNUM, XMAX_ATTNUM] {
+                item.add_system_column(attnum);
+            }
+            binder.bind_over_item(expr, item, purpose)
+        })?;
+        if let Some(&Expr { form: Form::Column(_, attnum), position, .. }) =
+            value.find(&|part| matches!(part.form, Form::Column(ROW, ..0)))
+        {
+            return Err(purpose.system_column_error(attnum, position));
+        }
         if let Some(row) = value.find(&|part| matches!(part.form, Form::WholeRow(_))) {
             if matches!(purpose, RowExprKind::Generation) {
                 let message = "cannot use whole-row variable in column generation expression";

@@ -65,6 +65,7 @@ impl Binder<'_> {
         let (position, returning) = (call.name.position, clauses.returning.as_ref());
         let (syntax, args, kind) = match clauses.form {
             CallForm::JsonQuery(ref query) => return self.bind_json_query(call, clauses, query),
+            CallForm::Expression => return self.bind_expr(&call.args[0]),
             CallForm::JsonTable { .. } => {
                 return Err(SqlError::new(
                     SqlState::SYNTAX_ERROR,

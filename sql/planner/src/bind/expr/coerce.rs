@@ -9,7 +9,9 @@ use cairn_sql_catalog::unsupported;
 use cairn_sql_expr::func::{Builtin, BuiltinRoutine, cast, lookup_operator};
 use cairn_sql_parser::ast::CastContext;
 use cairn_sql_types::error::{SqlError, SqlState};
-use cairn_sql_types::{Category, Datum, Repr, Result, Type, TypeKind, modifier, parse_text};
+use cairn_sql_types::{
+    Category, Datum, Field, Repr, Result, Type, TypeKind, bootstrap, modifier, parse_text,
+};
 
 use super::casts::UserCasts;
 use super::polymorphic::{
@@ -273,11 +275,9 @@ impl Binder<'_> {
         if from.kind == to.kind {
             let keeps_modifier =
                 to.modifier == from.modifier || to.modifier < 0 && (!is_explicit || is_anonymous(to));
-            return Ok(Ok(match (keeps_modifier, from.domain()) {
-                (true, None) => value,
-                (true, Some(_)) => cast_node(value, from.base(), is_explicit),
-                (false, _) => cast_node(value, to, is_explicit),
-            }));
+            // The modifier of a domain's base type is not part of the value's type.
+            let is_unchanged = keeps_modifier && from.domain().is_none();
+            return Ok(Ok(if is_unchanged { value } else { cast_node(value, to, is_explicit) }));
         }
         if from.kind == TypeKind::Record
             && to.kind.repr() == Repr::Record
@@ -349,8 +349,9 @@ impl Binder<'_> {
             return Ok(first.with_collation(self.common_collation(items.iter().copied())?));
         }
         let mut best = first.base();
-        if items.iter().any(|(ty, _)| ty.kind == TypeKind::Unknown) {
-            // An unknown literal must not be truncated to the length of the other values.
+        if items.iter().any(|(ty, _)| ty.kind == TypeKind::Unknown || ty.domain().is_some()) {
+            // An unknown literal must not be truncated to the length of the other values, and a
+            // domain has no modifier of its own.
             best.modifier = -1;
         }
         for &(ty, position) in known {
@@ -565,8 +566,20 @@ impl Binder<'_> {
         if ty.kind == TypeKind::Numeric || !builtin.symbol.is_empty() {
             ty.modifier = -1;
         }
+        let ty = self.out_parameter_record(builtin).unwrap_or(ty);
         let call = builtin_call(BuiltinRoutine::Scalar(builtin));
         Ok(Expr::new(Form::Call(call), args, ty.with_collation(collation)).at(position))
+    }
+
+    /// Returns the result type of a function that has several OUT parameters in PostgreSQL.
+    fn out_parameter_record(&self, builtin: &Builtin) -> Option<Type> {
+        if builtin.result != TypeKind::Record {
+            return None;
+        }
+        let entry = bootstrap::FUNCTIONS.get(bootstrap::FUNCTIONS.find(builtin.name, builtin.args)?)?;
+        let field = |(name, oid): (&str, _)| Some(Field::new(name, TypeKind::from_oid(oid)?.into()));
+        let fields: Vec<Field> = entry.out_parameters().map(field).collect::<Option<_>>()?;
+        (fields.len() > 1).then(|| self.settings.record_types.register(&fields))
     }
 }
 

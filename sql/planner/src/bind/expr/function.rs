@@ -10,7 +10,7 @@ use cairn_sql_expr::func::{
 };
 use cairn_sql_parser::ast::{CastContext, FunctionCall};
 use cairn_sql_types::error::{SqlError, SqlState};
-use cairn_sql_types::{Datum, Repr, Result, Type, TypeKind};
+use cairn_sql_types::{Category, Datum, Repr, Result, Type, TypeKind};
 
 use super::coerce::{arg_types, builtin_call, expand_signature, select_candidate};
 use crate::bind::Binder;
@@ -107,9 +107,15 @@ impl Binder<'_> {
         if call.variadic {
             return self.bind_variadic_call(name, args, position);
         }
-        let (args, labels) = self.to_positional_args(call, args)?.into_iter().unzip();
+        let (args, labels): (Vec<_>, _) = self.to_positional_args(call, args)?.into_iter().unzip();
         let schema = call.name.schema.as_deref().filter(|_| !builtin_schema);
-        let mut value = self.call_in_schema(schema, name, args, position)?;
+        let as_field = self.as_field_selection(call, &args);
+        let mut value = match (self.call_in_schema(schema, name, args, position), as_field) {
+            (Err(error), Some(field)) if error.state() == SqlState::UNDEFINED_FUNCTION => {
+                return Ok(field.at(position));
+            }
+            (value, _) => value?,
+        };
         if let Form::Call(written) | Form::SetFunction(written) = &mut value.form {
             if call.name.schema.as_deref() == Some("pg_catalog") && call.names.is_empty() {
                 written.style = CallStyle::Keywords;
@@ -117,6 +123,14 @@ impl Binder<'_> {
             label_arguments(&mut value.args, labels);
         }
         Ok(value)
+    }
+
+    /// Returns `row.field` for the call `field(row)`, which means that if no function matches.
+    fn as_field_selection(&self, call: &FunctionCall, args: &[Expr]) -> Option<Expr> {
+        let ([row], None) = (args, &call.name.schema) else { return None };
+        let fields = self.named_fields(row.ty)?;
+        let field = fields.iter().find(|(_, field)| field.name == call.name.name)?;
+        Some(super::composite::select_field(row.clone(), field))
     }
 
     /// Builds the "function does not exist" error for a call, including its argument names.
@@ -167,6 +181,12 @@ impl Binder<'_> {
             {
                 return None;
             }
+        }
+        // `name(row)` selects a field or calls a function, as `row.name` does.
+        if matches!(args, [row] if row.ty.kind.repr() == Repr::Record)
+            && ty.kind.category() == Category::String
+        {
+            return None;
         }
         (args.len() == 1 || ty.domain().is_none() && is_range_constructor(ty.kind, args)).then_some(ty)
     }

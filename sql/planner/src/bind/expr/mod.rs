@@ -395,6 +395,7 @@ impl Binder<'_> {
             }
             kind => Type::new(kind),
         };
+        let ty = if left.ty.domain().is_some() { ty.unmodified() } else { ty };
         let value = self.implicit(left, ty)?;
         let value = self.unknown_to_text(value)?;
         let collation = self.common_collation([(value.ty, value.position), (right.ty, right.position)])?;

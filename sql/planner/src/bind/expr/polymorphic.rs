@@ -10,6 +10,15 @@ use super::coerce::{can_coerce_implicitly, with_position};
 /// The concrete types that a call substitutes for the polymorphic types of a signature.
 #[derive(Clone, Copy, Debug)]
 pub struct PolymorphicTypes {
+    /// Those of the `anyelement` family.
+    same: FamilyTypes,
+    /// Those of the `anycompatible` family, which is independent of the other.
+    compatible: FamilyTypes,
+}
+
+/// The concrete types for one family of polymorphic types.
+#[derive(Clone, Copy, Debug)]
+struct FamilyTypes {
     /// It is a domain if all arguments that determine it have that domain.
     element: Type,
     /// The element, range and multirange type, if an argument determines them. Several range types
@@ -19,11 +28,18 @@ pub struct PolymorphicTypes {
 
 impl From<TypeKind> for PolymorphicTypes {
     fn from(element: TypeKind) -> PolymorphicTypes {
-        PolymorphicTypes { element: element.into(), ranges: None }
+        let types = FamilyTypes { element: element.into(), ranges: None };
+        PolymorphicTypes { same: types, compatible: types }
     }
 }
 
 impl PolymorphicTypes {
+    fn family_of(self, kind: TypeKind) -> FamilyTypes {
+        if form(kind, true).is_some() { self.compatible } else { self.same }
+    }
+}
+
+impl FamilyTypes {
     fn ranges(self) -> Option<[TypeKind; 3]> {
         self.ranges.or_else(|| range::builtin_for_subtype(self.element.kind))
     }
@@ -85,12 +101,20 @@ pub fn is_polymorphic_match<T: Copy + Into<Type>>(
     casts: UserCasts<'_>,
 ) -> bool {
     let same: Vec<_> = implied_elements(candidate, given, false).map(|element| Some(element?.kind)).collect();
-    let mut compatible = implied_elements(candidate, given, true).peekable();
+    let has_compatible = implied_elements(candidate, given, true).next().is_some();
+    let has_one_range = |is_compatible| {
+        let first = ranges_of(candidate, given, is_compatible).next();
+        ranges_of(candidate, given, is_compatible).all(|types| Some(types) == first)
+    };
+    // A range cannot be cast, so its element type must be the common type.
+    let fits_range = |common| ranges_of(candidate, given, true).all(|[element, ..]| element == common);
     // `anyenum` has no default, so an argument must determine it.
     (!same.is_empty() || kinds_of(candidate).all(|kind| kind != TypeKind::AnyEnum))
         && same.iter().all(|element| element.is_some() && *element == same[0])
-        && ranges_of(candidate, given).all(|types| Some(types) == ranges_of(candidate, given).next())
-        && (compatible.peek().is_none() || common_kind(compatible, casts).is_some())
+        && has_one_range(false)
+        && has_one_range(true)
+        && (!has_compatible
+            || common_kind(implied_elements(candidate, given, true), casts).is_some_and(fits_range))
 }
 
 /// Returns the type that all `types` can be cast to implicitly, if they are in one category.
@@ -117,20 +141,28 @@ pub(crate) fn is_wider(kind: TypeKind, than: TypeKind, casts: UserCasts<'_>) -> 
 /// Infers the polymorphic types of a signature from the argument types. Returns `None` if they do
 /// not determine them.
 pub fn infer_polymorphic<T: Copy + Into<Type>>(candidate: &[T], given: &[Type]) -> Option<PolymorphicTypes> {
-    let implied = |is_compatible| implied_elements(candidate, given, is_compatible);
-    let same = implied(false).flatten().next().map(|element| element.kind);
-    let kind = same.or_else(|| common_kind(implied(true), UserCasts::default()))?;
-    let mut domains = implied(false).chain(implied(true)).flatten().map(Type::domain);
-    let domain = domains.next().flatten().filter(|first| domains.all(|other| other == Some(*first)));
-    Some(PolymorphicTypes {
-        element: Type::new(kind).with_domain(domain),
-        ranges: ranges_of(candidate, given).next(),
-    })
+    let [same, compatible] = [false, true].map(|is_compatible| {
+        let implied = || implied_elements(candidate, given, is_compatible);
+        let kind = match is_compatible {
+            true => common_kind(implied(), UserCasts::default())?,
+            false => implied().flatten().next()?.kind,
+        };
+        let mut domains = implied().flatten().map(Type::domain);
+        let domain = domains.next().flatten().filter(|first| domains.all(|other| other == Some(*first)));
+        let ranges = ranges_of(candidate, given, is_compatible).next();
+        Some(FamilyTypes { element: Type::new(kind).with_domain(domain), ranges })
+    });
+    Some(PolymorphicTypes { same: same.or(compatible)?, compatible: compatible.or(same)? })
 }
 
-/// Returns the element, range and multirange type of each polymorphic range or multirange argument.
-fn ranges_of<T: Copy + Into<Type>>(candidate: &[T], given: &[Type]) -> impl Iterator<Item = [TypeKind; 3]> {
-    let over_ranges = kinds_of(candidate).zip(given).filter(|(to, _)| is_polymorphic_range(*to));
+/// Returns the element, range and multirange type of each range or multirange argument of a family.
+fn ranges_of<T: Copy + Into<Type>>(
+    candidate: &[T],
+    given: &[Type],
+    is_compatible: bool,
+) -> impl Iterator<Item = [TypeKind; 3]> {
+    let is_wanted = move |to| is_polymorphic_range(to) && form(to, is_compatible).is_some();
+    let over_ranges = kinds_of(candidate).zip(given).filter(move |(to, _)| is_wanted(*to));
     over_ranges.filter_map(|(_, from)| range::related_types(from.kind))
 }
 
@@ -150,7 +182,7 @@ pub fn resolve_polymorphic(declared: impl Into<Type>, resolved: Option<Polymorph
     let Some(form) = form(kind, false).or_else(|| form(kind, true)) else {
         return if kind == TypeKind::Any && resolved.is_none() { TypeKind::Text.into() } else { declared };
     };
-    Type::new(match (form, resolved) {
+    Type::new(match (form, resolved.map(|resolved| resolved.family_of(kind))) {
         (PolymorphicForm::Element, Some(resolved)) => return resolved.element,
         (PolymorphicForm::Array, Some(resolved)) => return resolved.element.array().unwrap_or(declared),
         (PolymorphicForm::Range, Some(resolved)) => resolved.ranges().map_or(kind, |[_, range, _]| range),
@@ -187,7 +219,7 @@ pub fn array_of(element: Type, position: usize) -> Result<Type> {
 pub fn result_type(declared: TypeKind, resolved: Option<PolymorphicTypes>, position: usize) -> Result<Type> {
     match (declared, resolved) {
         (TypeKind::AnyArray | TypeKind::AnyCompatibleArray, Some(resolved)) => {
-            array_of(resolved.element, position)
+            array_of(resolved.family_of(declared).element, position)
         }
         _ => Ok(resolve_polymorphic(declared, resolved)),
     }

@@ -30,8 +30,8 @@ pub(crate) struct CallMatch {
     pub param_types: Vec<Type>,
     /// The source of each input parameter's value.
     inputs: Vec<ArgSource>,
-    /// Number of parameters that take their default.
-    defaults: usize,
+    /// Another routine of the same schema matches equally well.
+    is_ambiguous: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -87,12 +87,18 @@ impl CallMatch {
             inputs[at] = ArgSource::Given(positional + n);
             param_types.push(params[at].ty);
         }
-        let missing = inputs.iter().zip(&params).filter(|(input, _)| **input == ArgSource::Default);
-        if missing.clone().any(|(_, arg)| arg.default.is_none()) {
+        if inputs
+            .iter()
+            .zip(&params)
+            .any(|(input, arg)| *input == ArgSource::Default && arg.default.is_none())
+        {
             return None;
         }
-        let defaults = missing.count();
-        Some(CallMatch { desc: desc.clone(), param_types, inputs, defaults })
+        Some(CallMatch { desc: desc.clone(), param_types, inputs, is_ambiguous: false })
+    }
+
+    fn is_variadic(&self) -> bool {
+        matches!(self.inputs.last(), Some(ArgSource::Variadic(_)))
     }
 }
 
@@ -146,11 +152,12 @@ impl Binder<'_> {
         for candidate in
             routines.iter().filter_map(|desc| CallMatch::new(desc, given.len(), &call.names, call.variadic))
         {
-            // Among routines with the same parameter types, prefer the one that needs the fewest
-            // defaults.
+            // Among routines with the same parameter types, prefer the one that comes first in the
+            // search path, and then one that is not variadic.
             match matches.iter_mut().find(|other| other.param_types == candidate.param_types) {
-                Some(other) if other.defaults > candidate.defaults => *other = candidate,
-                Some(_) => {}
+                Some(other) if other.desc.schema != candidate.desc.schema => {}
+                Some(other) if other.is_variadic() && !candidate.is_variadic() => *other = candidate,
+                Some(other) => other.is_ambiguous |= other.is_variadic() == candidate.is_variadic(),
                 None => matches.push(candidate),
             }
         }
@@ -166,14 +173,14 @@ impl Binder<'_> {
         candidates.extend(matches.iter().map(|candidate| candidate.param_types.clone()));
         match select_candidate(&candidates, &given, self.user_casts()) {
             Ok(Some(n)) if n < builtin_count => Ok(None),
-            Ok(Some(n)) => {
+            Ok(Some(n)) if !matches[n - builtin_count].is_ambiguous => {
                 let candidate = matches.swap_remove(n - builtin_count);
                 self.require_schema_usage(&call.name, candidate.desc.schema)?;
 
                 self.build_routine_call(candidate, std::mem::take(args), &call.names, position).map(Some)
             }
             Ok(None) => Ok(None),
-            Err(()) => {
+            Ok(Some(_)) | Err(()) => {
                 let types: Vec<String> = given.iter().map(|ty| self.format_type(*ty)).collect();
                 let message = format!("function {}({}) is not unique", call.name, types.join(", "));
                 let hint =

@@ -98,7 +98,7 @@ impl Binder<'_> {
                 )
             }
             // Functions in FROM are implicitly LATERAL.
-            TableRef::Functions { calls, ordinality, alias, column_types } => {
+            TableRef::Functions { calls, ordinality, alias, column_types, definitions } => {
                 let bound = self.with_lateral(true, |binder| {
                     if let ([call], false, []) = (calls.as_slice(), *ordinality, column_types.as_slice())
                         && let Some(syntax) = &call.syntax
@@ -113,7 +113,13 @@ impl Binder<'_> {
                             ScopeItem::new(id, &call.name.name, &columns),
                         ));
                     }
-                    binder.bind_from_functions(id, calls, *ordinality, alias.as_ref(), column_types)
+                    binder.bind_from_functions(
+                        id,
+                        (calls, definitions),
+                        *ordinality,
+                        alias.as_ref(),
+                        column_types,
+                    )
                 })?;
                 (calls[0].name.position, alias.as_ref(), bound)
             }

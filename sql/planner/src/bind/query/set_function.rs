@@ -1,8 +1,8 @@
 //! Set-returning functions, in select lists and in FROM.
 
 use cairn_sql_catalog::tree::{Column, Expr, Form, Function, Id, Source, TableCall};
-use cairn_sql_expr::func::{BuiltinRoutine, TableFunction, lookup_table_function, routine_by_oid};
-use cairn_sql_parser::ast::{Alias, FunctionCall, TypeName};
+use cairn_sql_expr::func::{Builtin, BuiltinRoutine, TableFunction, lookup_table_function, routine_by_oid};
+use cairn_sql_parser::ast::{Alias, CallForm, FunctionCall, Ident, TypeName};
 use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::{Field, Repr, Result, TypeKind};
 
@@ -10,7 +10,7 @@ use crate::bind::expr::coerce::{arg_types, builtin_call, select_candidate};
 use crate::bind::expr::function::{json_record_function, with_record_typmod};
 use crate::bind::expr::polymorphic::{infer_polymorphic, resolve_polymorphic};
 use crate::bind::scope::{Clause, QueryLevel, ScopeItem};
-use crate::bind::{AtPosition, Binder};
+use crate::bind::{AtPosition, Binder, figure_name};
 
 pub(crate) const LATERAL_HINT: &str =
     "You might be able to move the set-returning function into a LATERAL FROM item.";
@@ -19,6 +19,9 @@ pub(crate) const LATERAL_HINT: &str =
 pub(crate) fn returns_set(value: &Expr) -> bool {
     matches!(value.form, Form::SetFunction(_) | Form::JsonRecords(_))
 }
+
+/// The column definition list of one call in ROWS FROM. Empty if it has none.
+type ColumnDefinitions = Vec<(Ident, TypeName)>;
 
 impl Binder<'_> {
     /// Binds a call of a built-in set-returning function. Several columns form one record.
@@ -107,29 +110,36 @@ impl Binder<'_> {
     pub(crate) fn bind_from_functions(
         &mut self,
         id: Id,
-        written: &[FunctionCall],
+        (written, definitions): (&[FunctionCall], &[ColumnDefinitions]),
         ordinality: bool,
         alias: Option<&Alias>,
         types: &[TypeName],
     ) -> Result<(Source, ScopeItem)> {
-        let (first, sets) = (&written[0].name, self.srf_count);
+        let (first, sets) = (&call_name(&written[0]), self.srf_count);
         let level = QueryLevel { allows_srfs: true, ..QueryLevel::of_clause("functions in FROM") };
         let values = self.in_level(level, |binder| {
             written.iter().map(|call| binder.bind_from_call(call)).collect::<Result<Vec<_>>>()
         })?;
         self.srf_count = sets;
-        let calls = values
-            .into_iter()
-            .zip(written)
-            .flat_map(|(values, call)| values.into_iter().map(move |value| (value, call)));
-        let mut calls =
-            calls.map(|(value, call)| self.table_call(value, &call.name.name)).collect::<Result<Vec<_>>>()?;
-        self.define_columns(&mut calls, alias, types, ordinality, first.position)?;
-        let name = alias.map_or(&first.name, |alias| &alias.name.name);
+        let mut calls = Vec::with_capacity(written.len());
+        for (number, (values, written)) in values.into_iter().zip(written).enumerate() {
+            for value in values {
+                let mut call = self.table_call(value, &call_name(written))?;
+                if let Some(own) = definitions.get(number).filter(|own| !own.is_empty()) {
+                    let (columns, types): (Vec<_>, Vec<_>) = own.iter().cloned().unzip();
+                    let alias = Alias { name: columns[0].clone(), columns };
+                    let call = std::slice::from_mut(&mut call);
+                    self.define_columns(call, Some(&alias), &types, false, written.name.position)?;
+                }
+                calls.push(call);
+            }
+        }
+        self.define_columns(&mut calls, alias, types, ordinality, written[0].name.position)?;
+        let name = alias.map_or(first, |alias| &alias.name.name);
         // A single column that is named after the function takes the relation's alias.
         if let [TableCall { columns, fields, has_definitions: false, .. }] = &mut calls[..]
             && let ([column], []) = (&mut columns[..], &fields[..])
-            && column.name == first.name
+            && column.name == *first
         {
             column.name.clone_from(name);
         }
@@ -184,9 +194,15 @@ impl Binder<'_> {
             }
             (_, Some(Function::BuiltIn(oid))) => match routine_by_oid(oid) {
                 Some(BuiltinRoutine::Table(TableFunction { columns: [(name, _)], .. })) => single(name),
-                Some(BuiltinRoutine::Table(_)) => {
-                    self.settings.record_types.fields(value.ty).unwrap_or_default().to_vec()
-                }
+                // Several OUT parameters.
+                Some(
+                    BuiltinRoutine::Table(_)
+                    | BuiltinRoutine::Scalar(Builtin { result: TypeKind::Record, .. }),
+                ) => self
+                    .settings
+                    .record_types
+                    .fields(value.ty)
+                    .map_or_else(|| single(name), |all| all.to_vec()),
                 _ => single(name),
             },
             (_, None) if returns_set(&value) => Vec::new(),
@@ -216,11 +232,11 @@ impl Binder<'_> {
                 )
                 .at(position));
             }
-            (Some(_), None) => {
+            (Some(call), None) => {
                 return Err(syntax(
                     "a column definition list is required for functions returning \"record\"",
                 )
-                .at(position));
+                .at_position(call.value.position));
             }
             (Some(call), Some(alias)) => (call, alias),
         };
@@ -244,6 +260,12 @@ impl Binder<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the default name of a call in FROM, and of its column.
+fn call_name(call: &FunctionCall) -> String {
+    let construct = call.syntax.as_ref().filter(|syntax| syntax.form == CallForm::Expression);
+    construct.and_then(|_| figure_name(&call.args[0])).unwrap_or_else(|| call.name.name.clone())
 }
 
 pub(crate) fn srf_in_aggregate() -> SqlError {

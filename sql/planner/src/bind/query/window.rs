@@ -23,7 +23,9 @@ fn range_offset_type(kind: TypeKind) -> Option<TypeKind> {
         Repr::Int2 | Repr::Int4 | Repr::Int8 => TypeKind::Int8,
         Repr::Float4 | Repr::Float8 => TypeKind::Float8,
         Repr::Numeric => TypeKind::Numeric,
-        Repr::Date | Repr::Time | Repr::Timestamp | Repr::TimestampTz | Repr::Interval => TypeKind::Interval,
+        Repr::Date | Repr::Time | Repr::TimeTz | Repr::Timestamp | Repr::TimestampTz | Repr::Interval => {
+            TypeKind::Interval
+        }
         _ => return None,
     })
 }

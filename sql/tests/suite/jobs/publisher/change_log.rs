@@ -128,6 +128,44 @@ fn a_new_slot_waits_for_open_writers() {
 }
 
 #[test]
+fn the_wait_of_a_new_slot_is_a_lock_wait() {
+    let cluster = Cluster::new(1, config());
+    cluster.run(async {
+        cluster.start_all().await;
+        let (storage, mut sessions) = (MemoryStorage::default(), Vec::new());
+        for node in 0..NODES {
+            sessions.push(connect(&open_node(&cluster, node, &storage).await, "postgres", "postgres"));
+        }
+        let [first, second, observer] = &mut sessions[..] else { unreachable!("there are three nodes") };
+        first.sql(&format!("{TABLE}; CREATE TABLE unpublished (id int)")).await;
+        first.script("ALTER TABLE t SPLIT AT VALUES (5) WITH NEW SHARD\nSELECT pg_advisory_lock(1)").await;
+        second.sql("BEGIN; INSERT INTO t VALUES (7, 0)").await;
+        first.script(&format!("SET lock_timeout = 500\n{CREATE_SLOT} => 55P03\nRESET lock_timeout")).await;
+        let create = format!("{CREATE_SLOT} => 40P01\nSELECT pg_advisory_unlock(1)");
+        let close_cycle = async {
+            cluster.sleep_ms(5000).await;
+            let waiting = "SELECT wait_event_type, wait_event FROM pg_stat_activity WHERE query ~ '_slot[(]'";
+            observer.script(&format!("{waiting} => Lock|transactionid")).await;
+            second.sql("SELECT pg_advisory_xact_lock(1); COMMIT").await;
+        };
+        join(first.script(&create), close_cycle).await;
+        observer.script("SELECT count(*) FROM pg_replication_slots => 0").await;
+
+        // Two new slots wait for each other, and no lock table has a waiter.
+        for session in [&mut *first, &mut *second] {
+            session.sql("BEGIN; LOCK unpublished IN ROW EXCLUSIVE MODE").await;
+        }
+        let other = format!("{} => 40P01\nROLLBACK", CREATE_SLOT.replace("'s'", "'other'"));
+        let later = async {
+            cluster.sleep_ms(1).await;
+            first.sql(CREATE_SLOT).await;
+        };
+        join(second.script(&other), later).await;
+        observer.script("SELECT slot_name FROM pg_replication_slots => s").await;
+    });
+}
+
+#[test]
 fn a_statement_that_changes_a_logged_table_cannot_create_a_slot() {
     with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
         let source = "SELECT 1 FROM pg_create_logical_replication_slot('s', 'pgoutput')";
@@ -153,6 +191,76 @@ fn a_restore_warns_of_rows_that_a_slot_misses() {
         admin.sql("RESTORE TABLE t FROM 'b' WITH (new_name = 'r')").await;
         let job = admin.last_job().await;
         assert!(job.contains("replication slots do not get the rows of table \"r\""), "{job}");
+    });
+}
+
+#[test]
+fn a_restore_keeps_the_log_level_of_its_target() {
+    let storage = MemoryStorage::default();
+    let create_slot = "SELECT pg_create_logical_replication_slot('s', 'test_decoding')";
+    with_cluster(1, &storage, async move |node, mut admin, _| {
+        admin
+            .script(&format!("CREATE TABLE t (id int)\nBACKUP INTO 'a'\n{create_slot}\nBACKUP INTO 'b'"))
+            .await;
+        admin.sql("RESTORE DATABASE postgres FROM 'b' WITH (new_name = 'r')").await;
+        let before = log_keys(&node);
+        connect(&node, "postgres", "r").sql("INSERT INTO t VALUES (1)").await;
+        assert_eq!(log_keys(&node), before);
+    });
+    with_cluster(2, &storage, async move |_, mut admin, _| {
+        let script = format!(
+            "{create_slot}
+             RESTORE FROM 'a'
+             INSERT INTO t VALUES (2)
+             SELECT data FROM pg_logical_slot_get_changes('s', NULL, NULL) WHERE data ~ ':' \
+             => table public.t: INSERT: id[integer]:2"
+        );
+        admin.script(&script).await;
+    });
+}
+
+#[test]
+fn a_retried_statement_repeats_no_effect_outside_its_transaction() {
+    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
+        let create = |name: &str| format!("pg_create_logical_replication_slot('{name}', 'test_decoding')");
+        admin
+            .sql("CREATE UNLOGGED TABLE u (id int PRIMARY KEY, n bigint); INSERT INTO u VALUES (1, 0)")
+            .await;
+        admin.sql(&format!("SELECT {}, {}, {}", create("s"), create("old"), create("moved"))).await;
+        let mut holder = connect(&node, "postgres", "postgres");
+        let update = |calls: &str| {
+            format!(
+                "WITH called AS MATERIALIZED (SELECT {calls}) \
+                 UPDATE u SET n = n + added FROM (SELECT least(count(*), 1) AS added FROM called) c"
+            )
+        };
+        let low = admin.sql("SELECT pg_current_wal_lsn()").await.remove(0);
+        sleep_ms(&node, 10).await;
+        let high = admin.sql("SELECT pg_current_wal_lsn()").await.remove(0);
+        let message = "pg_logical_emit_message(false, 'p', 'same')";
+        let advance = |lsn: &str| format!("pg_replication_slot_advance('moved', '{lsn}')");
+        for sql in [
+            update(&create("new")),
+            update("pg_drop_replication_slot('old')"),
+            update(&format!("{} AS a, {} AS b", advance(&low), advance(&high))),
+            update(&format!("{message} FROM generate_series(1, 2)")),
+            // Only the nested statement is retried.
+            format!("DO $$BEGIN PERFORM {message}; {}; PERFORM {message}; END$$", update(message)),
+        ] {
+            let retries = node.metrics().statement_retries.get();
+            holder.sql("BEGIN; SELECT FROM u FOR UPDATE").await;
+            let conflict = async {
+                sleep_ms(&node, 1000).await;
+                holder.sql("UPDATE u SET n = 100; COMMIT").await;
+                sleep_ms(&node, 1).await;
+            };
+            join(admin.sql(&sql), conflict).await;
+            admin.script("SELECT n FROM u => 101").await;
+            assert!(node.metrics().statement_retries.get() > retries, "{sql}");
+        }
+        let script = "SELECT slot_name FROM pg_replication_slots ORDER BY 1 => moved,new,s
+            SELECT count(*) FROM pg_logical_slot_get_changes('s', NULL, NULL) => 5";
+        admin.script(script).await;
     });
 }
 

@@ -4,7 +4,10 @@
 //! Fields are first collected and then combined into a date and time, as in PostgreSQL's
 //! `DCH_from_char` and `do_to_timestamp`.
 
-use cairn_sql_types::datetime::{MICROS_PER_SECOND, civil_from_days, days_from_civil, days_in_month};
+use cairn_sql_types::datetime::{
+    MICROS_PER_DAY, MICROS_PER_SECOND, civil_from_days, days_from_civil, days_in_month,
+};
+use cairn_sql_types::timezone::ZoneSpec;
 use cairn_sql_types::{Result, SqlError, SqlState, interrupt};
 
 use super::output::{DAYS, MONTHS, ROMAN};
@@ -104,6 +107,8 @@ struct ParsedFields {
     zone_sign: i32,
     zone_hour: i64,
     zone_minute: i64,
+    /// The abbreviation that `TZ` has read. It applies unless `zone_sign` is set.
+    zone: Option<ZoneSpec>,
 }
 
 fn set_field(slot: &mut i64, value: i64, field: &TemplateField) -> Result<()> {
@@ -224,7 +229,7 @@ pub(in crate::func) fn parse_datetime(
 ) -> Result<ParsedDateTime> {
     let tokens = tokenize(template);
     if is_strict {
-        check_separators(&tokens)?;
+        check_separators(template)?;
     }
     let mut values = ParsedFields::default();
     let mut is_fixed = is_strict;
@@ -301,11 +306,12 @@ pub(in crate::func) fn parse_datetime(
 }
 
 /// Checks that a strict template contains only the separators that SQL/JSON allows.
-fn check_separators(tokens: &[TemplateToken]) -> Result<()> {
-    for token in tokens {
+fn check_separators(template: &str) -> Result<()> {
+    // Any text is allowed within double quotes.
+    for token in template.split('"').step_by(2).flat_map(tokenize) {
         interrupt::checkpoint();
         let separator = match token {
-            TemplateToken::Separator(c) if !"-./,':;".contains(*c) => c,
+            TemplateToken::Separator(c) if !"-./,':;".contains(c) => c,
             TemplateToken::Text(c) => c,
             _ => continue,
         };
@@ -353,11 +359,14 @@ fn read_field(
             set_field(&mut values.micros, value * 10i64.pow(6 - length.clamp(1, 6) as u32), field)?;
         }
         "SSSS" | "SSSSS" => set_field(&mut values.seconds_of_day, reader.read_int(field, length)?.0, field)?,
-        "TZ" | "OF" => {
-            let message = format!("formatting field \"{}\" is only supported in to_char", field.spelling());
-            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+        "TZ" if reader.rest.starts_with(|c: char| c.is_ascii_alphabetic()) => {
+            let (zone, rest) = ZoneSpec::from_abbreviation_prefix(reader.rest).ok_or_else(|| {
+                format_error(format!("invalid value \"{}\" for \"{}\"", reader.rest, field.spelling()))
+                    .detail("Time zone abbreviation is not recognized.")
+            })?;
+            (values.zone, values.zone_sign, reader.rest) = (Some(zone), 0, rest);
         }
-        "TZH" => {
+        "TZ" | "OF" | "TZH" => {
             let is_signed = reader.rest.starts_with(['+', '-', ' ']);
             let is_west = if is_signed { reader.rest.starts_with('-') } else { after_minus };
             if is_signed {
@@ -365,6 +374,10 @@ fn read_field(
             }
             values.zone_sign = if is_west { -1 } else { 1 };
             set_field(&mut values.zone_hour, reader.read_int(field, 2)?.0, field)?;
+            if name != "TZH" && reader.rest.starts_with(':') {
+                reader.skip_character();
+                set_field(&mut values.zone_minute, reader.read_int(field, 2)?.0, field)?;
+            }
         }
         "TZM" => {
             if values.zone_sign == 0 {
@@ -551,13 +564,13 @@ fn build_datetime(input: &str, tokens: &[TemplateToken], mut values: ParsedField
     }
     let unit = values.precision.map_or(1, |digits| 10i64.pow(6 - digits));
     let micros = (micros + unit / 2) / unit * unit;
-    Ok(ParsedDateTime {
-        days: days_from_civil(year as i32, month as u32, day as u32),
-        micros: ((hour * 60 + minute) * 60 + second) * MICROS_PER_SECOND + micros,
-        has_date,
-        has_time,
-        offset: (values.zone_sign != 0).then_some(east),
-    })
+    let days = days_from_civil(year as i32, month as u32, day as u32);
+    let micros = ((hour * 60 + minute) * 60 + second) * MICROS_PER_SECOND + micros;
+    // The date can lie far outside the range of timestamps. Here it only selects the offset.
+    let local = days.clamp(-100_000_000, 100_000_000) * MICROS_PER_DAY + micros;
+    let offset =
+        (values.zone_sign != 0).then_some(east).or_else(|| Some(values.zone?.offset_of_local(local)));
+    Ok(ParsedDateTime { days, micros, has_date, has_time, offset })
 }
 
 #[cfg(test)]

@@ -1,0 +1,43 @@
+CREATE TYPE place AS (code varchar(3), height int);
+CREATE TABLE places (code varchar(4), height int, visited bool);
+ALTER TABLE places OF place;
+ALTER TABLE places ALTER code TYPE varchar(3);
+ALTER TABLE places OF place;
+ALTER TABLE places DROP visited, DROP height;
+ALTER TABLE places OF place;
+ALTER TABLE places ADD depth int;
+ALTER TABLE places OF place;
+ALTER TABLE places RENAME depth TO height;
+ALTER TABLE places NOT OF;
+ALTER TABLE places OF place;
+SELECT reloftype::regtype FROM pg_class WHERE oid = 'places'::regclass;
+ALTER TABLE places ADD visited bool;
+ALTER TABLE places DROP height;
+ALTER TABLE places RENAME height TO depth;
+ALTER TABLE places ALTER height TYPE bigint;
+DROP TYPE place;
+CREATE TABLE towns () INHERITS (places);
+ALTER TABLE towns OF place;
+ALTER TABLE towns OF places;
+ALTER TABLE places NOT OF;
+
+-- A role needs USAGE on each type that its definitions use, also in expressions.
+CREATE ROLE type_user;
+GRANT ALL ON SCHEMA public TO PUBLIC;
+SET ROLE type_user;
+CREATE TABLE own (n int CHECK (n <> ('(a,1)'::place).height));
+RESET ROLE;
+REVOKE USAGE ON TYPE place FROM PUBLIC;
+SET ROLE type_user;
+ALTER TABLE own ADD m int DEFAULT 1;
+ALTER TABLE own ALTER m SET DEFAULT ('(a,1)'::place).height;
+CREATE TABLE typed OF place;
+CREATE VIEW constant AS SELECT ('(a,1)'::place).height;
+SELECT has_table_privilege('pg_class', 'INSERT'), has_table_privilege('postgres', 'pg_class', 'INSERT');
+RESET ROLE;
+DROP TABLE own;
+DROP ROLE type_user;
+DROP TYPE place;
+
+CREATE TABLE ancient (n int) WITH (oids = false, fillfactor = 90);
+CREATE TABLE ancient_oids (n int) WITH (oids);
