@@ -3,8 +3,8 @@
 
 Usage: run.py [--no-retries] BINARY FOLDER [SPEC…]
 
-FOLDER is src/test/isolation in the PostgreSQL 15 sources (`apt-get source postgresql-15`). Debian's
-postgresql-15 package provides the tester. Sessions default to READ COMMITTED, as in PostgreSQL.
+FOLDER is src/test/isolation in the sources of the release that `.ci/postgresql` pins, and
+`make postgresql` installs its tester. Sessions default to READ COMMITTED, as in PostgreSQL.
 Output that differs is saved in FOLDER/results, for `diff` with FOLDER/expected.
 
 `differing.txt` lists the specs that differ, with reasons. The run fails if that list is out of
@@ -12,6 +12,7 @@ date. `--no-retries` turns off automatic retries, and then the specs marked `*` 
 """
 
 import contextlib
+import functools
 import os
 import pathlib
 import re
@@ -19,13 +20,21 @@ import subprocess
 import sys
 import tempfile
 
-TESTER = "/usr/lib/postgresql/15/lib/pgxs/src/test/isolation/isolationtester"
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 DIFFERING = pathlib.Path(__file__).with_name("differing.txt")
 # Some specs refer to the database by name.
 DATABASE = "isolation_regression"
 # Timeouts in seconds. A step may wait for twice STEP_LIMIT.
 SPEC_LIMIT = 20
 STEP_LIMIT = 3
+
+
+@functools.cache
+def tester():
+    """Returns the path of the pinned release's isolationtester."""
+    programs = subprocess.check_output([ROOT / ".ci/postgresql"], text=True).strip()
+    libraries = subprocess.check_output([f"{programs}/pg_config", "--pkglibdir"], text=True).strip()
+    return f"{libraries}/pgxs/src/test/isolation/isolationtester"
 
 
 @contextlib.contextmanager
@@ -53,7 +62,7 @@ def output(port, spec, retries):
     }
     streams = {"input": spec.read_bytes(), "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     try:
-        return subprocess.run([TESTER, f"{server} dbname={DATABASE}"], env=environment, timeout=SPEC_LIMIT, **streams).stdout
+        return subprocess.run([tester(), f"{server} dbname={DATABASE}"], env=environment, timeout=SPEC_LIMIT, **streams).stdout
     except subprocess.TimeoutExpired as timeout:
         return (timeout.stdout or b"") + b"timed out\n"
 
