@@ -1,6 +1,8 @@
 # Migration tools that take their own lock: dbmate, node-pg-migrate, Sqitch and yoyo, each run
 # twice.
 set -euo pipefail
+# dbmate runs pg_dump, which refuses a server that is newer than itself.
+export PATH=$PG_BIN:$PATH
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 cd "$folder"

@@ -18,6 +18,14 @@ PORT = int(sys.argv[1])
 # Only the first members of a collection are opened, and fewer in the system schemas.
 MAX_MEMBERS = 12
 MAX_SYSTEM_MEMBERS = 1
+# The pages that have a URL but no handler in pgAdmin. They are missing with PostgreSQL too.
+UNIMPLEMENTED = {
+    "nodes": "catalog_object_column",
+    "sql": "catalog_object catalog_object_column",
+    "stats": """cast catalog check_constraint collation domain domain_constraints event_trigger extension foreign_key
+        fts_configuration fts_dictionary fts_parser fts_template language publication row_security_policy rule schema
+        trigger type view""",
+}
 
 with psycopg.connect(f"host=127.0.0.1 port={PORT} user=postgres", autocommit=True) as connection:
     connection.execute(pathlib.Path(__file__).with_name("schema.sql").read_text())
@@ -50,10 +58,10 @@ def page(name, kind, operation, ids):
     if not routes.test(url, "GET"):
         return None
     response = browser.get(url)
-    if response.status_code == 200:
+    if response.status_code == 200 and not (isinstance(response.json, dict) and response.json.get("errormsg")):
         pages[f"{name} {operation}"] = response.json
         return response.json
-    if "Unimplemented" not in response.text:
+    if response.status_code != 406 or kind not in UNIMPLEMENTED.get(operation, "").split():
         failures.append(f"{name} {operation}: {response.status_code} {response.text[:400]}")
     return None
 
@@ -75,7 +83,7 @@ def visit(node, parent, parents):
     urls[name] = ids
     if kind == "database":
         request("POST", f"/browser/database/connect/{ids}")
-    for operation in ("nodes", "obj", "sql", "stats", "dependency", "dependent"):
+    for operation in "nodes obj sql stats dependency dependent select_sql insert_sql update_sql count_rows".split():
         page(name, kind, operation, ids)
     if node["inode"]:
         for child in (page(name, kind, "children", ids) or {}).get("data", []):
@@ -107,6 +115,11 @@ for panel in ("activity", "locks", "prepared"):
 for scope in (sid, f"{sid}/{did}"):
     request("GET", f"/dashboard/dashboard_stats/{scope}?chart_names=session_stats,tps_stats,ti_stats,to_stats,bio_stats")
 assert any(row["name"] == "work_mem" for row in request("GET", f"/dashboard/config/{sid}"))
+for panel in ("replication_stats", "replication_slots"):
+    assert request("GET", f"/dashboard/{panel}/{sid}") == []
+assert request("GET", f"/dashboard/log_formats/{sid}") == "stderr"
+for form in ("plain", "table"):
+    assert request("GET", f"/dashboard/logs/T/{form}/{sid}") == {"logs_disabled": True}
 if "PGADMIN_PAGES" in os.environ:
     pathlib.Path(os.environ["PGADMIN_PAGES"]).write_text(json.dumps(pages))
 assert not failures, "\n".join(failures)
@@ -119,6 +132,7 @@ for name, fragments in {
         "EXECUTE FUNCTION public.same()",
     ],
     "Tables/person dependent": ["badge_holder_fkey", "public.happy"],
+    "Tables/person count_rows": ['"total_rows": "2000"'],
     "Tables/badge sql": ["FOREIGN KEY (holder)", "REFERENCES public.person (id)", "UNIQUE (holder)"],
     "Tables/booking sql": ["EXCLUDE USING gist", "during WITH &&", "DO INSTEAD NOTHING"],
     "Tables/visit sql": ["PARTITION BY RANGE (day)", "FOR VALUES FROM ('2024-01-01') TO ('2025-01-01')"],
@@ -146,6 +160,11 @@ assert run("SELECT *, obj_description('renamed'::regclass) FROM renamed") == [[1
 options = dict.fromkeys(["analyze", "verbose", "costs", "timing", "buffers", "summary", "settings", "wal"], True)
 plan = json.loads(run("SELECT * FROM renamed", format="json", **options)[0][0])[0]
 assert plan["Plan"]["Actual Rows"] == 1 and "Planning Time" in plan, plan
+run("SELECT pg_stat_force_next_flush()")
+inserted = "SELECT n_tup_ins::int FROM pg_stat_user_tables WHERE relname = 'renamed'"
+assert run(inserted) == [[1]]
+request("DELETE", f"/browser/table/reset/{urls[PUBLIC]}/{made}")
+assert run(inserted) == [[0]]
 request("DELETE", f"/browser/table/obj/{urls[PUBLIC]}/{made}")
 assert run("SELECT to_regclass('renamed') IS NULL") == [[True]]
 print(f"{len(pages)} pages")

@@ -1,7 +1,7 @@
-"""PostgREST: runs the queries with which it loads its configuration and its schema cache.
+"""PostgREST: checks what it reads to load its configuration and its schema cache.
 
-No package registry has the program, so the queries are read from a checkout of its source, version
-16.2, which POSTGREST_SOURCE names. Without one, the test is skipped.
+No package registry has the program. The test always reads the same catalogs with queries of its
+own. If POSTGREST_SOURCE names a checkout of version 16.2, it also runs the queries in that source.
 """
 
 import os
@@ -10,11 +10,6 @@ import re
 import sys
 
 import psycopg
-
-if "POSTGREST_SOURCE" not in os.environ:
-    sys.exit(77)
-modules = pathlib.Path(os.environ["POSTGREST_SOURCE"], "src/library/PostgREST")
-source = (modules / "SchemaCache.hs").read_text() + (modules / "Config/Database.hs").read_text()
 
 
 def query(function):
@@ -29,10 +24,15 @@ def query(function):
 
 
 def rows(function, *lists):
+    """Runs the query in a Haskell function."""
+    return fetch(query(function), *lists)
+
+
+def fetch(sql, *lists):
     """Runs a query as PostgREST does: prepared, with `text[]` parameters and binary results."""
     values = [("{" + ",".join(items) + "}").encode() for items in lists]
-    result = connection.pgconn.exec_params(query(function).encode(), values, [1009] * len(values), None, 1)
-    assert not result.error_message, f"{function}: {result.error_message.decode()}"
+    result = connection.pgconn.exec_params(sql.encode(), values, [1009] * len(values), None, 1)
+    assert not result.error_message, f"{sql}: {result.error_message.decode()}"
     loader = psycopg.adapt.Transformer(connection)
     loader.set_pgresult(result)
     return loader.load_rows(0, result.ntuples, tuple)
@@ -56,10 +56,49 @@ with psycopg.connect(address, user="postgres", autocommit=True) as owner:
 connection = psycopg.connect(address, user="authenticator", autocommit=True)
 connection.execute("LISTEN pgrst")
 connection.execute("BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY")
+schemas = ["public", "shop"]
+check(fetch("""
+    SELECT setrole::regrole::text, option_name, option_value FROM pg_db_role_setting, pg_options_to_table(setconfig)
+    WHERE pg_has_role(setrole, 'MEMBER') ORDER BY 1"""), [
+    ("authenticator", "pgrst.db_max_rows", "7"), ("reader", "statement_timeout", "5s"),
+])
+IN_SCHEMAS = "relnamespace::regnamespace::text = ANY ($1)"
+# The bits stand for UPDATE (4), INSERT (8) and DELETE (16).
+check(fetch(f"""
+    SELECT relname, pg_relation_is_updatable(oid, true) FROM pg_class WHERE relkind = 'v' AND {IN_SCHEMAS} ORDER BY 1""",
+    schemas), [("happy", 28), ("mail", 0)])
+check(fetch("""
+    SELECT array_agg((attname::text, format_type(atttypid, atttypmod), information_schema._pg_char_max_length(atttypid, atttypmod),
+        pg_get_expr(adbin, adrelid), col_description(attrelid, attnum)) ORDER BY attnum)
+    FROM pg_attribute LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+    WHERE attrelid = 'person'::regclass AND attnum IN (2, 3)"""), [
+    ([("name", "character varying(40)", 40, None, "unique"), ("mood", "mood", None, "'ok'::mood", None)],),
+])
+# The origins of a view's columns are in the last target list of its rule.
+check(fetch(rf"""
+    SELECT relname, array_agg((origin[1]::oid::regclass::text, origin[2]::int) ORDER BY place)
+    FROM pg_rewrite JOIN pg_class c ON c.oid = ev_class, regexp_matches(regexp_replace(ev_action, '.*:targetList', ''),
+        ':resorigtbl ([1-9]\d*) :resorigcol (\d+)', 'g') WITH ORDINALITY AS found (origin, place)
+    WHERE relkind IN ('v', 'm') AND {IN_SCHEMAS} GROUP BY 1 ORDER BY 1""", schemas), [
+    ("happy", [("person", 2), ("person", 1)]),
+    ("mail", [("shop.letter", 1), ("shop.letter", 2), ("happy", 1)]),
+    ("totals", [("shop.letter", 2)]),
+])
+check(fetch("SELECT conname, confrelid::regclass::text, conkey, confkey FROM pg_constraint WHERE contype = 'f' ORDER BY 1"), [
+    ("badge_holder_fkey", "person", [2], [1]), ("letter_sender_fkey", "person", [2], [1]),
+])
+check(fetch("SELECT proargnames, pronargdefaults, provolatile::text, proconfig FROM pg_proc WHERE proname = 'twice'"), [
+    (["n"], 1, "i", ["statement_timeout=1s"]),
+])
+check(fetch("SELECT castfunc::regproc::text, castcontext::text FROM pg_cast WHERE castsource = 'positive'::regtype"), [("spell", "i")])
+if "POSTGREST_SOURCE" not in os.environ:
+    sys.exit()
+
+modules = pathlib.Path(os.environ["POSTGREST_SOURCE"], "src/library/PostgREST")
+source = (modules / "SchemaCache.hs").read_text() + (modules / "Config/Database.hs").read_text()
 check(rows("queryDbSettings", ["pgrst.db_max_rows"]), [("db_max_rows", "7")])
 check(rows("queryRoleSettings"), [("reader", None, [("statement_timeout", "5s")])])
 connection.execute("set local schema ''")
-schemas = ["public", "shop"]
 
 tables = {row[1]: row for row in rows("tablesSqlQuery", schemas)}
 check(sorted(tables), ["badge", "booking", "happy", "letter", "mail", "person", "totals", "visit"])

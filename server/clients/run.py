@@ -30,9 +30,8 @@ javassist antlr commons-collections3 geronimo-jta-1.2-spec geronimo-jpa_2.0_spec
 CLASSES = ":".join(f"/usr/share/java/{jar}.jar" for jar in JARS)
 VECTOR_CLIENTS = {"langchain_store", "llama_index_store", "pgvector_codecs"}
 TOOL_CLIENTS = {"liquibase", "pgadmin4_browser", "pgcopydb", "postgrest"}
-# The exit status of a test that cannot run here.
-SKIPPED = 77
 STREAM_CLIENTS = {"clickhouse", "tap_postgres"}
+DATA_CLIENTS = {"dbt_build", "ibis_frames", "pgqueuer_jobs", "postgraphile", "results_dbdiff"}
 PROGRAMS = {
     ".py": ["{clients}/py/bin/python"],
     ".mjs": ["node"],
@@ -87,14 +86,13 @@ def cluster(binary):
 
 
 def run_client(server, path, environment, clients):
-    """Runs one test against `server`. Returns "ok", "skipped", or the output of a failure."""
+    """Runs one test against `server`. Returns "ok", or the output of a failure."""
     try:
         with server as port:
             program = [word.format(clients=clients) if "{clients}" in word else word for word in PROGRAMS[path.suffix]]
             command = [*program, str(path), port]
             done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=900)
-            failure = done.stdout + done.stderr + f"exit status {done.returncode}"
-            return {0: "ok", SKIPPED: "skipped"}.get(done.returncode, failure)
+            return done.stdout + done.stderr + f"exit status {done.returncode}" if done.returncode else "ok"
     except (OSError, subprocess.TimeoutExpired) as error:
         return str(error)
 
@@ -111,7 +109,7 @@ def main():
         if names and name not in names:
             continue
         packages = "vector" if name in VECTOR_CLIENTS else "tools" if name in TOOL_CLIENTS else "all"
-        clients = install("clients", "streams" if name in STREAM_CLIENTS else packages)
+        clients = install("clients", "streams" if name in STREAM_CLIENTS else "data" if name in DATA_CLIENTS else packages)
         environment = os.environ | {
             "CAIRN_CLIENTS": clients,
             "PG_BIN": install("postgresql", "install"),
@@ -121,7 +119,7 @@ def main():
         }
         server = cluster(binary) if "--cluster" in sys.argv else node(binary, "127.0.0.1:0")
         outcome = run_client(server, path, environment, clients)
-        is_failure = outcome not in ("ok", "skipped")
+        is_failure = outcome != "ok"
         print(f"{name}: {'FAILED' if is_failure else outcome}", flush=True)
         if is_failure:
             failed += 1

@@ -25,12 +25,18 @@ public class Capture {
         sql.execute("CREATE TYPE mood AS ENUM ('ok'); CREATE TABLE t (id int PRIMARY KEY, m mood, n numeric(5, 2))");
         sql.execute("INSERT INTO t VALUES (1, 'ok', 1.5)");
         expect(List.of("r1", "u1"), () -> sql.execute("UPDATE t SET n = 2"));
-        sql.execute("BEGIN; DELETE FROM t; INSERT INTO t VALUES (2); COMMIT");
+        // An update of the key is one change, from which Debezium makes two events with the same
+        // position. If it stops between them, it loses the second, also with PostgreSQL.
+        sql.execute("UPDATE t SET id = 2");
         sql.execute("INSERT INTO t SELECT generate_series(3, 3000)");
-        var created = java.util.stream.IntStream.rangeClosed(2, 3000).mapToObj(id -> "c" + id).toList();
-        expect(List.of("d1"), () -> null);
+        sql.execute("BEGIN; UPDATE t SET id = -id WHERE id IN (3, 4); DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (2); COMMIT");
+        var created = java.util.stream.IntStream.rangeClosed(3, 3000).mapToObj(id -> "c" + id).toList();
+        expect(List.of("d1", "c2"), () -> null);
         expect(created.subList(0, 10), () -> null);
         expect(created.subList(10, created.size()), () -> null);
+        expect(List.of("d3", "c-3"), () -> null);
+        expect(List.of("d4", "c-4", "d2"), () -> null);
+        expect(List.of("c2"), () -> null);
         System.exit(0);
     }
 
