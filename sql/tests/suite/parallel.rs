@@ -76,8 +76,6 @@ fn a_worker_loads_the_rows_of_large_fetches() {
             let before = tasks();
             assert_eq!(client.sql(query).await, [expected], "{query}");
             assert_eq!(tasks() > before, uses_worker, "{query}");
-            // The simulator has one thread, so a worker runs and frees its permit only in a wait.
-            node.db().store().env().runtime.sleep(std::time::Duration::from_millis(1)).await;
         }
     });
 }
