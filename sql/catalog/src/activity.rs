@@ -77,7 +77,8 @@ impl Activity {
 
     /// Returns the value of a column of `pg_stat_all_tables`, or NULL if it is not tracked.
     pub fn column(&self, name: &str) -> Datum {
-        // A reset only hides the times, because `last_autoanalyze` identifies the stored statistics.
+        // A reset only hides the times, because `last_autoanalyze` identifies the stored
+        // statistics.
         let time = |micros: u64| match micros > self.reset_at {
             true => Datum::Timestamp(micros as i64 - EPOCH_UNIX_MICROS),
             false => Datum::Null,

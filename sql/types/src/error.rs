@@ -322,8 +322,8 @@ impl SqlError {
                 .contains(&self.state())
     }
 
-    /// Like [`SqlError::is_input_error`], for a conversion to `kind`. An object identifier type also
-    /// rejects a name that it cannot resolve.
+    /// Like [`SqlError::is_input_error`], for a conversion to `kind`. An object identifier type
+    /// also rejects a name that it cannot resolve.
     pub fn is_input_error_of(&self, kind: crate::TypeKind) -> bool {
         use SqlState as S;
         let unresolved = [

@@ -214,8 +214,8 @@ impl TsVectorData {
         TsVectorData(all)
     }
 
-    /// Like [`TsVectorData::new`], for the lexemes of a document. PostgreSQL keeps one position less
-    /// for those.
+    /// Like [`TsVectorData::new`], for the lexemes of a document. PostgreSQL keeps one position
+    /// less for those.
     pub fn of_document(lexemes: Vec<Lexeme>) -> TsVectorData {
         let mut document = TsVectorData::new(lexemes);
         document.0.iter_mut().for_each(|lexeme| lexeme.positions.truncate(MAX_POSITIONS_PER_LEXEME - 1));

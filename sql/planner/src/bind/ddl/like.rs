@@ -183,7 +183,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Resolves the type of an OF clause. Fails with 42809 unless it is a stand-alone composite type.
+    /// Resolves the type of an OF clause. Fails with 42809 unless it is a stand-alone composite
+    /// type.
     pub fn resolve_of_type(&self, name: &TypeName) -> Result<(Type, Vec<Field>)> {
         let ty = self.resolve_type(name)?;
         // The row type of a relation has the relation's OID.
