@@ -28,7 +28,7 @@ SELECT jsonb_path_query('"2000000-01-01"', '$.datetime() > "2021-07-04 09:30:00"
 -- Intervals near the limits.
 SELECT justify_interval('2147483647 days 48 hours');
 SELECT i - i FROM CAST('-2147483648 days' AS interval) i;
-SELECT interval '-1073741824 months -1073741824 days -4611686018427387904 us' * 2;
+SELECT 1024 * CAST('-2097152 mons -2097152 days -9007199254740992 microseconds' AS interval);
 
 -- A frame over times with zones does not wrap around at midnight.
 SELECT t, count(*) OVER (ORDER BY t RANGE BETWEEN '2 hours' PRECEDING AND '1 day 1 hour' FOLLOWING),

@@ -1,5 +1,5 @@
 -- Definitions cannot use system columns.
-CREATE TABLE defined (a int, b bool GENERATED ALWAYS AS (xmin <> 37) STORED);
+CREATE TABLE defined (n int, w bool GENERATED ALWAYS AS (xmin IS NULL) STORED);
 CREATE TABLE defined (a int CHECK (ctid <> '(0,0)'));
 CREATE TABLE defined (a int) PARTITION BY LIST ((ctid::text));
 CREATE TABLE defined (a int);
