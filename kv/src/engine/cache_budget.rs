@@ -1,7 +1,16 @@
-//! The part of an engine's cache memory that is lent to the caches of higher layers.
+//! Accounts for the caches that share an engine's cache memory with its block cache.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+/// The sum of all [`HeapUsage`] values in this process.
+static CACHED_HEAP_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// Returns the bytes in the row and column caches of this process. They are on the Rust heap, but
+/// have limits of their own. Safe to call from a global allocator.
+pub fn cached_heap_bytes() -> usize {
+    CACHED_HEAP_BYTES.load(Relaxed)
+}
 
 /// A limit on the total size of some caches. Clones share the same account.
 #[derive(Clone, Debug)]
@@ -16,6 +25,10 @@ pub struct CacheCharge {
     bytes: usize,
     used: Arc<AtomicUsize>,
 }
+
+/// The size of one cache in bytes, as a part of [`cached_heap_bytes`].
+#[derive(Default)]
+pub(super) struct HeapUsage(AtomicUsize);
 
 impl CacheBudget {
     /// Creates a budget of `capacity` bytes.
@@ -50,5 +63,25 @@ impl CacheCharge {
 impl Drop for CacheCharge {
     fn drop(&mut self) {
         self.used.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+impl HeapUsage {
+    pub fn get(&self) -> usize {
+        self.0.load(Relaxed)
+    }
+
+    /// Adds `bytes`, which is in two's complement if the cache shrinks.
+    pub fn grow(&self, bytes: usize) {
+        if bytes != 0 {
+            self.0.fetch_add(bytes, Relaxed);
+            CACHED_HEAP_BYTES.fetch_add(bytes, Relaxed);
+        }
+    }
+}
+
+impl Drop for HeapUsage {
+    fn drop(&mut self) {
+        CACHED_HEAP_BYTES.fetch_sub(self.get(), Relaxed);
     }
 }

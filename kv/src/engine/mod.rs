@@ -13,6 +13,7 @@ use crate::thresholds::{FilterThresholds, Thresholds};
 
 mod ascending;
 mod cache_budget;
+mod column_cache;
 pub mod mem;
 pub mod overlay;
 pub mod rocks;
@@ -22,7 +23,8 @@ mod rocks_public_iter;
 mod row_cache;
 
 pub use ascending::AscendingReader;
-pub use cache_budget::{CacheBudget, CacheCharge};
+pub use cache_budget::{CacheBudget, CacheCharge, cached_heap_bytes};
+pub use column_cache::{CachedColumn, ColumnCache, ColumnFill, ColumnLookup, ScannedRows};
 pub use mem::MemEngine;
 pub use overlay::OverlayEngine;
 pub use rocks::{IteratorKind, RocksEngine, RocksOptions};
@@ -338,6 +340,10 @@ pub trait Engine: Send + Sync {
     /// what is charged to it. An engine without caches returns a new budget of 64 MiB.
     fn cache_budget(&self) -> CacheBudget {
         CacheBudget::new(64 << 20)
+    }
+    /// Returns the column cache, if the engine has one.
+    fn column_cache(&self) -> Option<&ColumnCache> {
+        None
     }
     /// Deletes a staged SST file.
     fn discard_sst(&self, name: &str) -> Result<()>;

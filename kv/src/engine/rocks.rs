@@ -26,8 +26,8 @@ use rocksdb::{
 use super::rocks_iter::BatchedIter;
 use super::rocks_public_iter::PublicIter;
 use super::{
-    BEYOND_ALL_KEYS, CacheBudget, Cf, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, RowCache,
-    SstWriter, ValueSink, WriteBatch, WriteOp,
+    BEYOND_ALL_KEYS, CacheBudget, Cf, ColumnCache, Engine, EngineIter, EngineSnapshot, EngineStats,
+    EntrySource, RowCache, SstWriter, ValueSink, WriteBatch, WriteOp,
 };
 use crate::damage::DamageFlag;
 use crate::thresholds::{self, FilterThresholds, SharedThresholds, Thresholds};
@@ -45,8 +45,8 @@ pub trait SpaceReserve: std::fmt::Debug + Send + Sync {
 /// Options for opening a [`RocksEngine`].
 #[derive(Clone, Debug)]
 pub struct RocksOptions {
-    /// Capacity of the block cache, which all column families share, and of the row cache. The
-    /// latter takes up to a quarter. Memory is allocated on demand.
+    /// Capacity of the block cache, which all column families share, and of the row and column
+    /// caches. Those take up to 1/4 and 3/8. Memory is allocated on demand.
     pub cache_bytes: usize,
     /// Background threads for flushes and compactions.
     pub background_jobs: i32,
@@ -123,11 +123,12 @@ pub struct RocksEngine {
     path: PathBuf,
     cache: Cache,
     rows: RowCache,
+    columns: ColumnCache,
     /// See [`RocksOptions::cache_bytes`].
     cache_bytes: usize,
     /// See [`Engine::cache_budget`].
     budget: CacheBudget,
-    /// The part of `cache_bytes` that the block cache leaves to `rows` and `budget`.
+    /// The part of `cache_bytes` that the block cache leaves to `rows`, `columns` and `budget`.
     lent_bytes: AtomicUsize,
     thresholds: Arc<SharedThresholds>,
     read: ReadOptions,
@@ -320,6 +321,7 @@ impl RocksEngine {
             path: path.to_path_buf(),
             cache,
             rows: RowCache::new(options.cache_bytes / 4),
+            columns: ColumnCache::new(options.cache_bytes / 8 * 3),
             cache_bytes: options.cache_bytes,
             budget: CacheBudget::new(options.cache_bytes / 4),
             lent_bytes: AtomicUsize::new(0),
@@ -573,6 +575,7 @@ impl RocksEngine {
         self.prepare_file_write()?;
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
+        let _write = self.columns.begin_ingestion(*cf, first, last);
         self.db
             .ingest_external_file_cf_opts(self.handle(*cf), &options, vec![&stage.unfinished])
             .map_err(|error| self.damage.observe(write_error("load", error)))?;
@@ -597,7 +600,7 @@ impl RocksEngine {
 
     /// Resizes the block cache to what the other caches leave, in steps of 1/64 of their capacity.
     fn share_cache(&self) {
-        let used = (self.rows.bytes() + self.budget.used()).min(self.cache_bytes);
+        let used = (self.rows.bytes() + self.columns.bytes() + self.budget.used()).min(self.cache_bytes);
         if used.abs_diff(self.lent_bytes.load(Ordering::Relaxed)) > self.cache_bytes / 64 {
             self.lent_bytes.store(used, Ordering::Relaxed);
             self.cache.clone().set_capacity(self.cache_bytes - used);
@@ -732,6 +735,7 @@ impl Engine for RocksEngine {
             }
         }
         self.share_cache();
+        let _write = self.columns.begin_write(batch);
         self.rows.write(batch, || {
             let written = self.db.write_opt(out, &self.write);
             written.map_err(|error| self.damage.observe(write_error("write", error)))
@@ -842,6 +846,7 @@ impl Engine for RocksEngine {
         }
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
+        let _write = self.columns.begin_ingestion(cf, &[], &[]);
         let ingest = || {
             self.db
                 .ingest_external_file_cf_opts(self.handle(cf), &options, links)
@@ -896,6 +901,11 @@ impl Engine for RocksEngine {
 
     fn cache_budget(&self) -> CacheBudget {
         self.budget.clone()
+    }
+
+    fn column_cache(&self) -> Option<&ColumnCache> {
+        self.share_cache();
+        Some(&self.columns)
     }
 
     fn discard_sst(&self, name: &str) -> Result<()> {

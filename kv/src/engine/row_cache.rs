@@ -29,6 +29,7 @@ use quick_cache::unsync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use smallvec::SmallVec;
 
+use super::cache_budget::HeapUsage;
 use super::{Cf, EntrySource, ValueSink, WriteBatch, WriteOp};
 use crate::Result;
 use crate::mvcc::block::COMMON_PREFIX_LEN;
@@ -69,7 +70,7 @@ pub struct RowCache {
     min_stamps: Box<[AtomicU64]>,
     /// The number of ingestions in progress. No entry is used meanwhile.
     ingestions: AtomicUsize,
-    bytes: AtomicUsize,
+    bytes: HeapUsage,
     capacity: usize,
 }
 
@@ -113,14 +114,14 @@ impl RowCache {
             writing: Mutex::new(()),
             min_stamps: (0..PREFIX_CLASSES).map(|_| AtomicU64::new(0)).collect(),
             ingestions: AtomicUsize::new(0),
-            bytes: AtomicUsize::new(0),
+            bytes: HeapUsage::default(),
             capacity,
         }
     }
 
     /// Returns the memory in use, in bytes.
     pub fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
+        self.bytes.get()
     }
 
     /// Like [`super::Engine::get`] for `data`. Calls `read` if the key is not cached.
@@ -336,10 +337,7 @@ impl RowCache {
             Some(entry) => stripe.entries.insert(id, entry),
             None => drop(stripe.entries.remove(&id)),
         }
-        let growth = stripe.entries.weight().wrapping_sub(before);
-        if growth != 0 {
-            self.bytes.fetch_add(growth as usize, Ordering::Relaxed);
-        }
+        self.bytes.grow(stripe.entries.weight().wrapping_sub(before) as usize);
     }
 }
 

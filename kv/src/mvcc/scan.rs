@@ -219,6 +219,11 @@ impl<'a> Scanner<'a> {
         self.skipped
     }
 
+    /// Returns whether every key visited so far was read at its newest version.
+    pub fn has_read_only_newest(&self) -> bool {
+        self.history.is_none() && self.history_keys.is_none()
+    }
+
     /// Passes the current `data` key's visible version, if any, to `row`. Returns whether to
     /// continue.
     fn visit_data_row(&mut self, row: &mut RowVisitor<'_>) -> Result<bool> {

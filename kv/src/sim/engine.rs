@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::engine::{
-    Cf, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, RowCache, SharedEngine, SstWriter,
-    ValueSink, WriteBatch, WriteOp,
+    Cf, ColumnCache, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, RowCache, SharedEngine,
+    SstWriter, ValueSink, WriteBatch, WriteOp,
 };
 use crate::thresholds::{FilterThresholds, Thresholds};
 use crate::{Error, Result};
@@ -14,22 +14,25 @@ use super::trace::{Digest, Trace, hash_bytes};
 
 /// Small enough for evictions to be common.
 const ROW_CACHE_BYTES: usize = 16 << 10;
+const COLUMN_CACHE_BYTES: usize = 2 << 20;
 
 /// Wraps an engine for one incarnation of a simulated node.
 ///
 /// It hashes every operation and result into the trace, and counts operations for scheduled
 /// crashes. It rejects writes after the incarnation has ended, because destructors that run during
-/// a crash must not reach the engine. Like the production engine, it has a row cache.
+/// a crash must not reach the engine. Like the production engine, it has row and column caches.
 pub struct TracedEngine {
     inner: SharedEngine,
     rows: RowCache,
+    columns: ColumnCache,
     runtime: SimRuntime,
     trace: Trace,
 }
 
 impl TracedEngine {
     pub fn new(inner: SharedEngine, runtime: SimRuntime, trace: Trace) -> TracedEngine {
-        TracedEngine { inner, rows: RowCache::new(ROW_CACHE_BYTES), runtime, trace }
+        let (rows, columns) = (RowCache::new(ROW_CACHE_BYTES), ColumnCache::new(COLUMN_CACHE_BYTES));
+        TracedEngine { inner, rows, columns, runtime, trace }
     }
 
     /// Counts an operation and returns whether it may become durable. Fails if the node has
@@ -116,6 +119,7 @@ impl Engine for TracedEngine {
             let ops: Vec<String> = batch.ops.iter().map(format_op).collect();
             format!("write {}", ops.join("; "))
         });
+        let _write = self.columns.begin_write(batch);
         self.rows.write(batch, || self.inner.write(batch))
     }
 
@@ -170,16 +174,19 @@ impl Engine for TracedEngine {
     fn ingest(&self, cf: Cf, names: &[String]) -> Result<()> {
         let powered = self.operation()?;
         self.trace.event("engine", &[5, cf as u64], || format!("ingest {} {names:?}", cf.name()));
+        let _write = self.columns.begin_ingestion(cf, &[], &[]);
         if powered { self.rows.ingest(&[], &[], || self.inner.ingest(cf, names)) } else { Ok(()) }
     }
 
     fn load(&self, cf: Cf, entries: &mut EntrySource<'_>) -> Result<()> {
         let powered = self.trace_load(cf, entries)?;
+        let _write = self.columns.begin_ingestion(cf, &[], &[]);
         if powered { self.rows.ingest(&[], &[], || self.inner.load(cf, entries)) } else { Ok(()) }
     }
 
     fn load_new_rows(&self, entries: &mut EntrySource<'_>) -> Result<()> {
         let powered = self.trace_load(Cf::Data, entries)?;
+        let _write = self.columns.begin_ingestion(Cf::Data, &[], &[]);
         if powered {
             self.rows.ingest_new(entries, |entries| self.inner.load_new_rows(entries))
         } else {
@@ -189,6 +196,10 @@ impl Engine for TracedEngine {
 
     fn should_bulk_load(&self, entries: usize, bytes: usize) -> bool {
         self.inner.should_bulk_load(entries, bytes)
+    }
+
+    fn column_cache(&self) -> Option<&ColumnCache> {
+        Some(&self.columns)
     }
 
     fn discard_sst(&self, name: &str) -> Result<()> {

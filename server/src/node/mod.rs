@@ -575,6 +575,10 @@ impl http::StatusProvider for HttpStatus {
             metrics.gauge("table_bytes", "Bytes of live SST files", engine.table_bytes);
             metrics.gauge("block_cache_bytes", "Bytes in the block cache", cache.cache_usage() as u64);
             metrics.gauge("row_cache_bytes", "Bytes in the row cache", cache.row_cache_usage() as u64);
+            if let Some(columns) = cache.column_cache() {
+                metrics.gauge("column_cache_bytes", "Bytes in the column cache", columns.bytes() as u64);
+                metrics.counter("column_cache_hits", "Row groups read from the column cache", columns.hits());
+            }
             let catalog_bytes = cache.cache_budget().used() as u64;
             metrics.gauge("catalog_cache_bytes", "Bytes in the caches of catalog data", catalog_bytes);
             opened.store.metrics().register(metrics.registry());

@@ -76,9 +76,10 @@ pub fn budget() -> usize {
     BUDGET.load(Relaxed)
 }
 
-/// Returns the size of the heap in bytes, accurate to 64 KiB per thread.
+/// Returns the size of the heap in bytes, accurate to 64 KiB per thread, less the estimated size
+/// of the storage engine's caches.
 pub fn used() -> usize {
-    USED.load(Relaxed).max(0).cast_unsigned()
+    USED.load(Relaxed).max(0).cast_unsigned().saturating_sub(cairn_kv::engine::cached_heap_bytes())
 }
 
 /// Counts an allocation. Safe to call from a global allocator.
