@@ -10,6 +10,7 @@ mod catalog_scale;
 mod cluster_settings;
 mod collations;
 mod colocation;
+mod column_cache;
 mod commit_timestamps;
 mod dependencies;
 mod distribution;

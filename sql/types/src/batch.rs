@@ -71,6 +71,14 @@ impl Bitmap {
         self.words.iter().any(|w| *w != 0)
     }
 
+    /// Returns the bits at `rows`.
+    #[must_use]
+    pub fn gather(&self, rows: &[u32]) -> Bitmap {
+        let word =
+            |rows: &[u32]| rows.iter().rfold(0, |word, row| word << 1 | u64::from(self.get(*row as usize)));
+        Bitmap { words: rows.chunks(64).map(word).collect(), len: rows.len() }
+    }
+
     /// Returns the bitwise OR of two bitmaps of equal length. `None` stands for all zeroes.
     pub fn union(a: Option<&Bitmap>, b: Option<&Bitmap>) -> Option<Bitmap> {
         match (a, b) {
@@ -110,6 +118,36 @@ impl Strings {
         }
         self.bytes.extend_from_slice(value);
         self.ends.push(self.bytes.len());
+    }
+
+    fn gather(&self, rows: &[u32]) -> Strings {
+        /// Copying this many bytes at once is much cheaper than a copy of variable length.
+        const SHORT: usize = 16;
+        let (mut ends, mut total) = (Vec::with_capacity(rows.len() + 1), 0);
+        ends.push(0);
+        ends.extend(rows.iter().map(|row| {
+            total += self.ends[*row as usize + 1] - self.ends[*row as usize];
+            total
+        }));
+        interrupt::reserve(total);
+        let mut bytes = Vec::with_capacity(total + SHORT);
+        // A dictionary is so short that many of its strings lie near its end.
+        let padded = (self.bytes.len() < rows.len()).then(|| [&self.bytes[..], &[0; SHORT]].concat());
+        let source = padded.as_ref().unwrap_or(&self.bytes);
+        for (row, end) in rows.iter().zip(&ends[1..]) {
+            let (rest, len) = (&source[self.ends[*row as usize]..], end - bytes.len());
+            match rest.first_chunk::<SHORT>() {
+                Some(chunk) if len <= SHORT => {
+                    bytes.extend_from_slice(chunk);
+                    bytes.truncate(*end);
+                }
+                _ => {
+                    interrupt::checkpoint();
+                    bytes.extend_from_slice(&rest[..len]);
+                }
+            }
+        }
+        Strings { ends, bytes }
     }
 
     fn extend(&mut self, other: &Strings) {
@@ -484,12 +522,6 @@ impl Column {
         fn pick<T: Copy>(v: &[T], rows: &[u32]) -> Vec<T> {
             rows.iter().map(|r| v[*r as usize]).collect()
         }
-        fn strings(v: &Strings, rows: &[u32]) -> Strings {
-            let mut out = Strings::default();
-            out.ends.reserve(rows.len());
-            rows.iter().for_each(|r| out.push(v.get(*r as usize)));
-            out
-        }
         let values = match &self.values {
             ColumnValues::Bool(v) => ColumnValues::Bool(pick(v, rows)),
             ColumnValues::I16(v) => ColumnValues::I16(pick(v, rows)),
@@ -499,16 +531,12 @@ impl Column {
             ColumnValues::F32(v) => ColumnValues::F32(pick(v, rows)),
             ColumnValues::F64(v) => ColumnValues::F64(pick(v, rows)),
             ColumnValues::Uuid(v) => ColumnValues::Uuid(pick(v, rows)),
-            ColumnValues::Text(v) => ColumnValues::Text(strings(v, rows)),
-            ColumnValues::Bytea(v) => ColumnValues::Bytea(strings(v, rows)),
+            ColumnValues::Text(v) => ColumnValues::Text(v.gather(rows)),
+            ColumnValues::Bytea(v) => ColumnValues::Bytea(v.gather(rows)),
             ColumnValues::Decimal(v) => ColumnValues::Decimal(v.gather(rows)),
             ColumnValues::Any(v) => ColumnValues::Any(rows.iter().map(|r| v[*r as usize].clone()).collect()),
         };
-        let nulls = self.nulls.as_ref().map(|n| {
-            let mut out = Bitmap::default();
-            rows.iter().for_each(|r| out.push(n.get(*r as usize)));
-            out
-        });
+        let nulls = self.nulls.as_ref().map(|nulls| nulls.gather(rows));
         Column::from_values(self.kind, values, nulls)
     }
 

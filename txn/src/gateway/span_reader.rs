@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_kv::engine::{Cf, Engine};
-use cairn_kv::mvcc::ScanMode;
+use cairn_kv::engine::{Cf, ColumnCache, ColumnLookup, Engine, ScannedRows};
+use cairn_kv::mvcc::{ScanMode, Scanner};
 use cairn_kv::version::in_span;
 
 use super::participant::{Participant, TxnParts};
@@ -20,6 +20,7 @@ use crate::client::LeaseholderClient;
 use crate::client::follower::LocalScan;
 use crate::gateway::moves::following_moves;
 use crate::leaseholder::commands::read::{RowCallback, ScanChunk};
+use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::snapshot_registry::{SnapshotPin, SnapshotRegistry};
 use crate::leaseholder::{Leaseholder, OwnWrites};
 use crate::txn::ParticipantHandle;
@@ -156,6 +157,54 @@ impl SpanReader {
         let chunk =
             leaseholder.scan_chunk((start, end), self.mode, self.read_ts, None, std::iter::empty(), row);
         chunk.map(|ScanChunk { resume, .. }| resume)
+    }
+
+    /// Returns the column cache of the engine that this reads.
+    pub fn column_cache(&self) -> Option<&ColumnCache> {
+        self.source.engine().column_cache()
+    }
+
+    /// Like [`ColumnCache::lookup`] for part of the span. The caller must call
+    /// [`SpanReader::confirm`] before using the columns.
+    pub fn lookup_columns(&self, start: &Bytes, end: &Bytes, ids: &[Bytes]) -> (ColumnLookup, Bytes) {
+        // Check intents first: their resolution removes the row group before they disappear.
+        let has_intents = matches!(&self.source, ReadSource::Leaseholder(leaseholder)
+            if !leaseholder.intent_holders.committed(start, end, self.read_ts).is_empty());
+        match self.column_cache() {
+            Some(cache) if !has_intents && start < end => cache.lookup((start, end), self.read_ts, ids),
+            _ => (ColumnLookup::Miss, end.clone()),
+        }
+    }
+
+    /// Like [`ColumnCache::record_scan`].
+    pub fn record_scan(&self, start: &[u8], end: &[u8], size: ScannedRows) {
+        if let Some(cache) = self.column_cache().filter(|_| start < end) {
+            cache.record_scan((start, end), size, self.read_ts);
+        }
+    }
+
+    /// Like [`SpanReader::scan`], for a part whose lookup has returned [`ColumnLookup::Fill`].
+    /// Returns the end of what it has read, and whether the rows may be cached.
+    pub fn scan_for_fill(
+        &self,
+        start: &Bytes,
+        end: &Bytes,
+        row: &mut RowCallback<'_>,
+    ) -> Result<(Bytes, bool), TxnError> {
+        // The tombstone span cache is not used, because it can hide versions above the snapshot.
+        let mut scanner = Scanner::with_mode(self.source.engine(), start, end, self.read_ts, self.mode)?;
+        if let ReadSource::Leaseholder(leaseholder) = &self.source {
+            leaseholder.check_not_collected(self.read_ts)?;
+        }
+        let mut end = end.clone();
+        scanner.for_each(&mut |key, value, _| {
+            let continues = row(key, value);
+            if !continues {
+                end = next_key(key).into();
+            }
+            continues
+        })?;
+        Ok((end, scanner.has_read_only_newest()))
     }
 
     /// Returns whether the results so far, including errors, are valid. If not, the lease or the

@@ -184,6 +184,12 @@ impl RowLayout {
         self.attributes.get(usize::from(attnum).checked_sub(1)?)?.column
     }
 
+    /// Returns what a stored column's values depend on, apart from the rows and its type: its
+    /// attribute number, and its value in rows that were written before it was added.
+    pub fn identity(&self, column: usize) -> (u16, &Datum) {
+        (self.attnum(column), &self.missing[column])
+    }
+
     /// Precomputes the location of a column, for reading it from many rows.
     pub fn slot(&self, column: usize) -> ColumnSlot {
         let attribute = self.attribute_of[column];

@@ -8,18 +8,25 @@ mod large_values;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use cairn_kv::encoding;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::large_value::value_length;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::row::{self, AttributeLocation, ColumnSlot, RowLayout, RowReader};
-use cairn_sql_catalog::rowenc::value::{ColumnAppender, appender_for, validate_column};
-use cairn_sql_types::batch::{Batch, Column};
+use cairn_sql_catalog::rowenc::value::{ColumnAppender, appender_for, encode_datum, validate_column};
+use cairn_sql_types::batch::{Batch, Column, ColumnValues};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
 
 use self::large_values::DeferredRow;
+use super::packed_column::{PackedColumn, set_positions};
+use super::row_group::{ColumnIds, RowGroup};
 use crate::length_columns::length_source;
+
+/// Limit on the total size of a scan's column ids, which include the defaults of added columns. It
+/// bounds by how much a decoded row can exceed the stored one, and allows about 90 columns.
+const MAX_COLUMN_ID_BYTES: usize = 2048;
 
 /// The source of an output column.
 enum OutputSource {
@@ -219,6 +226,55 @@ impl BatchDecoder {
         !(self.value_columns.is_empty() && self.xids.is_empty() && self.lengths.is_empty())
     }
 
+    /// Returns the ids of the output columns in the column cache, or `None` unless it can hold them
+    /// all. It holds no system columns, and no values that each need an allocation.
+    pub(super) fn column_ids(&self) -> Option<ColumnIds> {
+        let outputs: Vec<usize> = self.read_outputs().collect();
+        let ids: Vec<_> = outputs.iter().map(|output| self.column_id(*output)).collect::<Option<_>>()?;
+        (ids.iter().map(Bytes::len).sum::<usize>() <= MAX_COLUMN_ID_BYTES)
+            .then_some(ColumnIds { outputs, ids })
+    }
+
+    fn column_id(&self, output: usize) -> Option<Bytes> {
+        let kind = self.kinds[output];
+        if matches!(Column::new(kind, 0).values(), ColumnValues::Any(_))
+            || self.omitted_columns.contains(&output)
+        {
+            return None;
+        }
+        let (part, column) = match self.locate(output).map(|(_, location)| location) {
+            Some(EncodedLocation::Key(position)) => {
+                return Some(format!("key {position} type {}", kind.oid()).into());
+            }
+            Some(EncodedLocation::Value(slot)) => ("value", slot.column()),
+            None => ("length", self.lengths.iter().find(|(own, _)| *own == output)?.1),
+        };
+        // A rolled-back ADD COLUMN can have used the same number with another type or default.
+        let ((number, missing), kind) = (self.layout().identity(column), self.layout().kind(column));
+        let mut id = format!("{part} {number} type {} {}", kind.oid(), kind.repr() as u8).into_bytes();
+        if !missing.is_null() {
+            id.extend(b" or ");
+            id.extend(encode_datum(missing, kind).ok()?);
+        }
+        Some(id.into())
+    }
+
+    /// Returns the `surviving` rows of a group that has this decoder's columns.
+    pub(super) fn lazy_group<'a>(&'a self, group: &'a RowGroup, surviving: Vec<u32>) -> LazyBatch<'a> {
+        let columns = self.kinds.iter().map(|kind| Arc::new(Column::new(*kind, 0))).collect();
+        LazyBatch {
+            decoder: self,
+            source: EncodedRows::Packed(group),
+            batch: Batch { columns, rows: surviving.len(), selection: None },
+            surviving,
+            undecoded: self.read_outputs().collect(),
+        }
+    }
+
+    fn read_outputs(&self) -> impl Iterator<Item = usize> {
+        (0..self.kinds.len()).filter(|output| !self.unused_columns.contains(output))
+    }
+
     fn null_column(&self, output: usize, rows: usize) -> Column {
         Column::repeat(self.kinds[output], &Datum::Null, rows)
     }
@@ -353,11 +409,11 @@ impl BatchBuilder<'_> {
         let columns = std::mem::take(&mut self.columns).into_iter().map(Arc::new).collect();
         Ok(LazyBatch {
             decoder: self.decoder,
-            readers: self.readers()?,
+            source: EncodedRows::Stored(self.readers()?),
             surviving: (0..self.rows as u32).collect(),
             // Columns that are not decoded yet have fewer than `rows` values.
             batch: Batch { columns, rows: self.rows, selection: None },
-            undecoded: self.decoder.value_columns.clone(),
+            undecoded: self.decoder.value_columns.iter().map(|stored| stored.output).collect(),
         })
     }
 
@@ -374,13 +430,18 @@ impl BatchBuilder<'_> {
 /// A batch with late materialization: columns are decoded on demand, only for the surviving rows.
 pub struct LazyBatch<'a> {
     decoder: &'a BatchDecoder,
-    readers: Vec<RowReader<'a>>,
+    source: EncodedRows<'a>,
     /// Original positions of the surviving rows.
     surviving: Vec<u32>,
     /// The columns decoded so far, for the surviving rows.
     batch: Batch,
     /// The columns that are not decoded yet.
-    undecoded: Vec<ValueColumn>,
+    undecoded: Vec<usize>,
+}
+
+enum EncodedRows<'a> {
+    Stored(Vec<RowReader<'a>>),
+    Packed(&'a RowGroup),
 }
 
 impl LazyBatch<'_> {
@@ -392,20 +453,47 @@ impl LazyBatch<'_> {
         }
         self.decode(|output| columns.contains(&output))?;
         narrow(&mut self.batch)?;
-        let Some(selected) =
-            self.batch.selection.take().filter(|selected| selected.len() < self.surviving.len())
-        else {
-            return Ok(());
-        };
+        if let Some(selected) = self.batch.selection.take() {
+            self.retain(&selected);
+        }
+        Ok(())
+    }
+
+    /// Like [`LazyBatch::filter`], but tests each distinct value once, even those of discarded
+    /// rows. Returns false and does nothing if the column has no dictionary, or `narrow` fails.
+    pub fn filter_dictionary(
+        &mut self,
+        column: usize,
+        narrow: impl FnOnce(&mut Batch) -> Result<()>,
+    ) -> bool {
+        let EncodedRows::Packed(group) = self.source else { return false };
+        let Some(PackedColumn::Dictionary(values, codes)) = group.column(column) else { return false };
+        let mut distinct = Batch { columns: self.batch.columns.clone(), rows: values.len(), selection: None };
+        distinct.columns[column] = Arc::clone(values);
+        if values.len() > self.surviving.len() || narrow(&mut distinct).is_err() {
+            return false;
+        }
+        let mut passes = [false; 256];
+        (0..distinct.len()).for_each(|i| passes[distinct.physical(i)] = true);
+        self.retain(&set_positions(
+            self.surviving.iter().map(|row| passes[usize::from(codes[*row as usize])]),
+        ));
+        true
+    }
+
+    /// Keeps the rows at these ascending positions among the surviving ones.
+    fn retain(&mut self, selected: &[u32]) {
+        if selected.len() == self.surviving.len() {
+            return;
+        }
         for (output, column) in self.batch.columns.iter_mut().enumerate() {
-            let is_missing = self.undecoded.iter().any(|missing| missing.output == output);
+            let is_missing = self.undecoded.contains(&output);
             if !is_missing && !self.decoder.unused_columns.contains(&output) {
-                *column = Arc::new(column.gather(&selected));
+                *column = Arc::new(column.gather(selected));
             }
         }
         self.surviving = selected.iter().map(|row| self.surviving[*row as usize]).collect();
         self.batch.rows = selected.len();
-        Ok(())
     }
 
     /// Decodes the remaining columns and returns the surviving rows.
@@ -418,16 +506,23 @@ impl LazyBatch<'_> {
     }
 
     fn decode(&mut self, is_needed: impl Fn(usize) -> bool) -> Result<()> {
-        let parts = self.undecoded.drain(..).partition(|stored| is_needed(stored.output));
-        let (needed, missing): (Vec<_>, Vec<_>) = parts;
-        self.undecoded = missing;
-        for stored in needed {
-            let mut column = Column::new(self.batch.columns[stored.output].kind(), self.surviving.len());
-            for row in &self.surviving {
-                stored.decode_into(&self.readers[*row as usize], &mut column)?;
-            }
-            validate_column(&column)?;
-            self.batch.columns[stored.output] = Arc::new(column);
+        for output in self.undecoded.extract_if(.., |output| is_needed(*output)) {
+            self.batch.columns[output] = match &self.source {
+                EncodedRows::Packed(group) => {
+                    let rows = (self.surviving.len() < group.rows).then_some(&self.surviving[..]);
+                    group.column(output).expect("the group has all columns that are read").unpack(rows)
+                }
+                EncodedRows::Stored(readers) => {
+                    let stored = self.decoder.value_columns.iter().find(|stored| stored.output == output);
+                    let stored = stored.expect("only columns of the value are decoded late");
+                    let mut column = Column::new(self.decoder.kinds[output], self.surviving.len());
+                    for row in &self.surviving {
+                        stored.decode_into(&readers[*row as usize], &mut column)?;
+                    }
+                    validate_column(&column)?;
+                    Arc::new(column)
+                }
+            };
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ use cairn_sql_types::batch::{Batch, Column};
 
 use super::decode::{BatchDecoder, EncodedLocation, LazyBatch};
 use super::prefilter::{ColumnComparison, EncodedPredicate, Prefilter, PrefilterPass};
+use super::row_group::RowGroup;
 use super::runtime_filter::{RuntimeFilter, RuntimeFilterKind};
 
 /// The conditions and runtime filters that a scanned row must pass.
@@ -21,6 +22,8 @@ pub struct ScanFilter {
     conditions: Arc<[ScanCondition]>,
     /// Runtime filters from hash joins.
     join_filters: Vec<RuntimeFilter>,
+    /// Those that the prefilter has taken over for stored rows.
+    prefiltered_joins: Vec<RuntimeFilter>,
     /// Runtime filters from top-N sorts. These are applied only by the prefilter.
     top_n_filters: Vec<RuntimeFilter>,
     /// The predicates that are tested on encoded rows.
@@ -48,6 +51,7 @@ impl ScanFilter {
         let compile = |scalar: &Scalar| {
             let mut columns = Vec::new();
             scalar.for_each_column(&mut |column| columns.push(column));
+            columns.dedup();
             Ok(ScanCondition {
                 program: Program::compile(scalar)?,
                 columns,
@@ -82,7 +86,9 @@ impl ScanFilter {
         self.is_prefilter_complete = predicates.len() == self.conditions.len();
         if reached_end {
             let convert = |filter: &RuntimeFilter| EncodedPredicate::for_runtime_filter(filter, decoder);
-            self.join_filters.retain(|filter| convert(filter).map(|own| predicates.push(own)).is_none());
+            let is_converted =
+                |filter: &mut RuntimeFilter| convert(filter).map(|own| predicates.push(own)).is_some();
+            self.prefiltered_joins.extend(self.join_filters.extract_if(.., is_converted));
             predicates.extend(self.top_n_filters.iter().filter_map(convert));
         }
         self.prefilter = Prefilter::new(predicates);
@@ -163,17 +169,34 @@ impl ScanFilter {
 
     /// Filters a lazily decoded batch.
     pub fn filter_lazy(&self, eval: &EvalContext, rows: &mut LazyBatch<'_>) -> Result<()> {
-        for ScanCondition { program, columns, .. } in self.conditions.iter() {
-            rows.filter(columns, |batch| program.filter(eval, batch))?;
+        for ScanCondition { program, columns, may_fail, .. } in self.conditions.iter() {
+            let narrow = |batch: &mut Batch| program.filter(eval, batch);
+            if !matches!(columns[..], [column] if !may_fail && rows.filter_dictionary(column, narrow)) {
+                rows.filter(columns, narrow)?;
+            }
         }
-        for runtime_filter in
-            self.join_filters.iter().filter(|runtime_filter| !runtime_filter.is_ineffective())
-        {
-            rows.filter(&runtime_filter.columns, |batch| {
-                runtime_filter.apply(batch);
-                Ok(())
-            })?;
-        }
-        Ok(())
+        apply_join_filters(&self.join_filters, rows)
     }
+
+    /// Returns the rows of a cached group that pass the filter.
+    pub(super) fn filter_group(
+        &self,
+        eval: &EvalContext,
+        group: &RowGroup,
+        decoder: &BatchDecoder,
+    ) -> Result<Batch> {
+        let mut rows = decoder.lazy_group(group, self.prefilter.select(group));
+        apply_join_filters(&self.prefiltered_joins, &mut rows)?;
+        self.filter_lazy(eval, &mut rows)?;
+        rows.into_batch()
+    }
+}
+
+fn apply_join_filters(filters: &[RuntimeFilter], rows: &mut LazyBatch<'_>) -> Result<()> {
+    filters.iter().filter(|filter| !filter.is_ineffective()).try_for_each(|filter| {
+        rows.filter(&filter.columns, |batch| {
+            filter.apply(batch);
+            Ok(())
+        })
+    })
 }

@@ -10,9 +10,11 @@ pub(crate) mod filter;
 pub(crate) mod function;
 pub(crate) mod index_cursor;
 pub(crate) mod inverted;
+mod packed_column;
 pub(crate) mod parallel;
 pub(crate) mod prefetch;
 pub(crate) mod prefilter;
+mod row_group;
 pub(crate) mod runtime_filter;
 pub(crate) mod system;
 pub(crate) mod warm;
@@ -284,8 +286,11 @@ impl Operator for TableScan {
                                 && !is_restricted
                                 && self.scanned >= LARGE_SCAN_ROWS
                             {
-                                let pipeline =
-                                    ScanPipeline { decoder: decoder.clone(), filter: self.filter.clone() };
+                                let pipeline = ScanPipeline {
+                                    decoder: decoder.clone(),
+                                    filter: self.filter.clone(),
+                                    cached: decoder.column_ids(),
+                                };
                                 let start = start_parallel_scan(cx, plan, pipeline, cursor, first, rows);
                                 self.parallel = start.await?;
                             }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
+use cairn_kv::engine::{ColumnLookup, ScannedRows};
 use cairn_kv::env::Runtime;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::access::Span;
@@ -26,12 +27,16 @@ use tokio::sync::Notify;
 use super::ScanChunk;
 use super::decode::BatchDecoder;
 use super::filter::ScanFilter;
+use super::row_group::{ColumnIds, RowGroup};
 use crate::ExecEnv;
 use crate::background::catch_panic;
 use crate::parallel::run_with_time_limit;
 
 /// Target number of rows per segment.
 const SEGMENT_ROWS: usize = 16_384;
+
+/// Number of row groups per segment, where the column cache knows them.
+const SEGMENT_GROUPS: usize = 6;
 
 /// Limits on rows and value bytes at which a reader ends its segment early.
 const MAX_SEGMENT_ROWS: usize = 2 * SEGMENT_ROWS;
@@ -62,6 +67,8 @@ pub struct ScanPipeline {
     pub decoder: Arc<BatchDecoder>,
     /// The scan's filter. Must not contain volatile expressions.
     pub filter: ScanFilter,
+    /// Set if the scan uses the column cache.
+    pub(super) cached: Option<ColumnIds>,
 }
 
 struct ParallelScanState {
@@ -250,15 +257,8 @@ impl ParallelScanState {
         let ScanSegment::Unclaimed(span, sample) = taken else {
             unreachable!("the segment at this position is unclaimed")
         };
-        let split_key = match sample.estimate_end(&span.start, SEGMENT_ROWS) {
-            // Ignore an error here. The read of that span will fail with it too.
-            Some(estimate) if estimate < span.end => {
-                self.reader.first_key(&estimate, &span.end).unwrap_or(None)
-            }
-            _ => None,
-        };
-        let end = match split_key {
-            Some(split_key) if split_key > span.start => {
+        let end = match self.split_key(&span, &sample) {
+            Some(split_key) if span.start < split_key && split_key < span.end => {
                 let rest = Span { start: split_key.clone(), end: span.end };
                 queue.segments.insert(position + 1, ScanSegment::Unclaimed(rest, sample));
                 self.work_available.notify_waiters();
@@ -267,6 +267,17 @@ impl ParallelScanState {
             _ => span.end,
         };
         ScanTask::Read(number, Span { start: span.start, end })
+    }
+
+    /// Chooses the end of the first segment of `span`, so that it splits no row group.
+    fn split_key(&self, span: &Span, sample: &KeySample) -> Option<Bytes> {
+        let boundary_after = |key: &[u8], groups| self.reader.column_cache()?.boundary_after(key, groups);
+        boundary_after(&span.start, SEGMENT_GROUPS).or_else(|| {
+            let estimate = sample.estimate_end(&span.start, SEGMENT_ROWS).filter(|key| *key < span.end)?;
+            // Ignore an error here. The read of that span will fail with it too.
+            let key = self.reader.first_key(&estimate, &span.end).ok()??;
+            Some(boundary_after(&key, 1).unwrap_or(key))
+        })
     }
 
     /// Reads a segment. Returns false if a worker has put the remainder back and must stop.
@@ -329,6 +340,7 @@ impl ParallelScanState {
         continues
     }
 
+    /// Reads a leading part of a span, and returns the resume key and the filtered rows.
     fn read_chunk(
         &self,
         start: &Bytes,
@@ -337,18 +349,46 @@ impl ParallelScanState {
         bytes: &mut usize,
         is_worker: bool,
     ) -> Result<(Option<Bytes>, Batch)> {
-        let mut chunk = ScanChunk::new(&self.pipeline.decoder, &self.pipeline.filter, usize::MAX);
-        let next = self.reader.scan(start, end, &mut |key, value| chunk.add(key, value))?;
+        let ParallelScanState { pipeline, reader, eval, .. } = self;
+        let resume_at = |key: Bytes| (key != *end).then_some(key);
+        let mut part_end = end.clone();
+        if let Some(needed) = &pipeline.cached {
+            let lookup;
+            (lookup, part_end) = reader.lookup_columns(start, end, &needed.ids);
+            let found = match lookup {
+                ColumnLookup::Hit(rows, columns) => {
+                    Some((RowGroup::cached(needed, rows, columns), part_end.clone()))
+                }
+                ColumnLookup::Fill(fill) => {
+                    RowGroup::fill((reader, fill), (start, &part_end), &pipeline.decoder, needed)?
+                }
+                ColumnLookup::Miss => None,
+            };
+            if let Some((group, group_end)) = found {
+                *rows += group.rows;
+                let batch = limit_time_if(is_worker, || {
+                    pipeline.filter.filter_group(eval, &group, &pipeline.decoder)
+                })?;
+                *bytes += batch.memory();
+                return Ok((resume_at(group_end), batch));
+            }
+        }
+        let mut chunk = ScanChunk::new(&pipeline.decoder, &pipeline.filter, usize::MAX);
+        let next =
+            reader.scan(start, &part_end, &mut |key, value| chunk.add(key, value))?.unwrap_or(part_end);
         *rows += chunk.rows();
         *bytes += chunk.bytes();
         if chunk.needs_load() {
             self.queue.lock().needs_load = true;
+        } else if pipeline.cached.is_some() {
+            reader.record_scan(start, &next, ScannedRows { rows: chunk.rows(), bytes: chunk.bytes() });
         }
-        if !is_worker {
-            return Ok((next, chunk.finish(&self.eval)?));
-        }
-        Ok((next, run_with_time_limit(|| chunk.finish(&self.eval))?))
+        Ok((resume_at(next), limit_time_if(is_worker, || chunk.finish(eval))?))
     }
+}
+
+fn limit_time_if<T>(is_worker: bool, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    if is_worker { run_with_time_limit(work) } else { work() }
 }
 
 impl KeySample {

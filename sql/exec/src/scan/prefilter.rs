@@ -6,6 +6,7 @@
 //! against the scan's conditions again, in batches ([`super::filter`]).
 
 use std::cmp::Ordering;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use cairn_kv::encoding;
@@ -20,6 +21,8 @@ use cairn_sql_types::order::{compare_f64, trim_blank_bytes};
 use cairn_sql_types::{Datum, Repr, Result, TypeKind};
 
 use super::decode::{BatchDecoder, EncodedLocation};
+use super::packed_column::{PackedColumn, set_positions};
+use super::row_group::RowGroup;
 use super::runtime_filter::{FilterStats, KeyBloomFilter, RuntimeFilter, RuntimeFilterKind, TopNBound};
 
 /// A comparison between a scan column and a value that is the same for all rows.
@@ -35,6 +38,8 @@ pub struct Prefilter(Arc<[EncodedPredicate]>);
 
 /// A test of an encoded row.
 pub struct EncodedPredicate {
+    /// The position of the tested column in the scan's output.
+    column: usize,
     location: EncodedLocation,
     test: EncodedTest,
     stats: FilterStats,
@@ -95,6 +100,7 @@ impl ColumnComparison {
             return None;
         }
         Some(EncodedPredicate {
+            column: self.column,
             location,
             test: EncodedTest::Compare(self.comparison, value),
             stats: FilterStats::default(),
@@ -157,6 +163,21 @@ impl EncodedOperand {
         })
     }
 
+    /// Returns a range that includes the digits of all values of this scale whose order relative to
+    /// the operand is admitted, or `None` if the operand is not a number with digits.
+    fn admitted_digits(&self, scale: u32, admits: impl Fn(Ordering) -> bool) -> Option<RangeInclusive<i128>> {
+        let (digits, own_scale) = match *self {
+            EncodedOperand::Integer(value) => (value, 0),
+            EncodedOperand::Scaled(digits, scale) => (digits, scale),
+            _ => return None,
+        };
+        let (product, unit) = (i128::from(digits) * 10_i128.pow(scale), 10_i128.checked_pow(own_scale)?);
+        let (floor, ceil) = (product.div_euclid(unit), -(-product).div_euclid(unit));
+        let (low, high) = if admits(Ordering::Equal) { (ceil, floor) } else { (floor + 1, ceil - 1) };
+        let low = if admits(Ordering::Less) { i128::MIN } else { low };
+        Some(low..=if admits(Ordering::Greater) { i128::MAX } else { high })
+    }
+
     /// Compares a stored value with this operand. Returns `None` if the bytes are inconclusive.
     #[inline]
     fn compare_stored(&self, stored: &[u8]) -> Option<Ordering> {
@@ -175,6 +196,33 @@ impl EncodedOperand {
 impl Prefilter {
     pub fn new(predicates: Vec<EncodedPredicate>) -> Prefilter {
         Prefilter(predicates.into())
+    }
+
+    /// Returns the rows of a cached group that may pass the tests of numbers and times. Applies no
+    /// join filters.
+    pub(super) fn select(&self, group: &RowGroup) -> Vec<u32> {
+        let mut flags = None;
+        for ActivePredicate { predicate, bound, .. } in self.0.iter().filter_map(ActivePredicate::new) {
+            let Some(PackedColumn::Integers(values)) = group.column(predicate.column) else { continue };
+            let range = match (&predicate.test, bound) {
+                (EncodedTest::Compare(comparison, operand), _) => {
+                    operand.admitted_digits(values.scale, |order| comparison.holds(order))
+                }
+                // NULL may sort first.
+                (EncodedTest::TopN(top, _), Some(bound)) if !values.has_nulls() => {
+                    bound.admitted_digits(values.scale, |order| top.admits(order))
+                }
+                _ => None,
+            };
+            if let Some(range) = range {
+                values.retain_range(range, flags.get_or_insert_with(|| vec![true; group.rows]));
+            }
+        }
+        match flags {
+            Some(flags) if !flags.iter().fold(false, |any, flag| any | flag) => Vec::new(),
+            Some(flags) => set_positions(flags.into_iter()),
+            None => (0..group.rows as u32).collect(),
+        }
     }
 
     /// Starts filtering one batch of rows.
@@ -263,7 +311,7 @@ impl EncodedPredicate {
             }
             _ => return None,
         };
-        Some(EncodedPredicate { location, test, stats: FilterStats::default() })
+        Some(EncodedPredicate { column: filter.columns[0], location, test, stats: FilterStats::default() })
     }
 
     fn reads_value(&self) -> bool {
