@@ -36,6 +36,10 @@ const FIRST_OFFSET: u64 = 10_001;
 const OFFSETS_PER_BLOCK: u64 = 32_767 - FIRST_OFFSET;
 const BLOCKS: u64 = (1 << 31) - 1;
 
+/// The lowest page of any `ctid`. It lies beyond a table of 2 TiB, so that a range of pages shows
+/// whether the client has derived it from a `ctid` or from the table's size.
+const FIRST_BLOCK: u64 = 1 << 28;
+
 /// The `ctid`s with lower numbers contain their key: twice the key, plus 1 for a hidden row id.
 /// Negative keys wrap around.
 const FIRST_ASSIGNED: u64 = 1 << 44;
@@ -87,13 +91,17 @@ static TIDS_TO_KEYS: Builtin = Builtin::new(
 
 /// Returns whether a comparison with a TID separates whole pages. The second argument is true if
 /// the comparison puts the TID itself on the upper side, as `ctid >= tid` does.
+///
+/// The pages of `ctid`s do not count, because a client that starts there may never read page 0.
 pub static IS_PAGE_BOUND: Builtin = Builtin::new(
     "is_page_bound",
     &[Tid, Bool],
     Bool,
     Body::Plain(|a| {
         let offsets = 1..FIRST_OFFSET + OFFSETS_PER_BLOCK;
-        Ok(Datum::Bool(is_table_bound(a) || !offsets.contains(&(normalized_bound(a) & 0xffff))))
+        let bound = normalized_bound(a);
+        let is_low_page = bound >> 16 < FIRST_BLOCK;
+        Ok(Datum::Bool(is_table_bound(a) || is_low_page && !offsets.contains(&(bound & 0xffff))))
     }),
 );
 
@@ -312,7 +320,7 @@ fn key_to_tid(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<D
         }
     };
     let (block, offset) = (number / OFFSETS_PER_BLOCK, number % OFFSETS_PER_BLOCK + FIRST_OFFSET);
-    Ok(Datum::Int8(from_unsigned((block << 16) | offset)))
+    Ok(Datum::Int8(from_unsigned(((FIRST_BLOCK + block) << 16) | offset)))
 }
 
 /// `place` has the scope and the index of the value.
@@ -390,7 +398,8 @@ fn session_table(context: &EvalContext) -> Result<SharedCtidTable> {
 /// Returns the number of a `ctid`, or `None` for a page address.
 fn number_of(tid: u64) -> Option<u64> {
     let (block, offset) = (tid >> 16, (tid & 0xffff).checked_sub(FIRST_OFFSET)?);
-    (block < BLOCKS && offset < OFFSETS_PER_BLOCK).then_some(block * OFFSETS_PER_BLOCK + offset)
+    (block < BLOCKS && offset < OFFSETS_PER_BLOCK)
+        .then_some(block.checked_sub(FIRST_BLOCK)? * OFFSETS_PER_BLOCK + offset)
 }
 
 /// Returns the block number of a TID above its 16-bit offset.

@@ -255,6 +255,10 @@ impl Origins {
             Form::Column(_, XMIN_ATTNUM) => Some(Origin::Xmin),
             Form::Column(id, number) => *self.find(id)?.as_ref()?.get(usize::try_from(number - 1).ok()?)?,
             Form::Cast(_) => self.origin(expr.cast_operand()?),
+            // A walk that starts at the page of `min(ctid)` would skip page 0.
+            Form::Aggregate { .. } | Form::Window { .. } if expr.ty.kind == TypeKind::Tid => {
+                self.origin(expr.call_parts().0.first()?)
+            }
             Form::Call(_) if !builtin_of(expr).is_some_and(is_arithmetic) => None,
             Form::Call(_) | Form::Collate(_) | Form::Coalesce => {
                 expr.args.iter().find_map(|arg| self.origin(arg))
