@@ -653,7 +653,7 @@ fn check_plpgsql_value(name: &str, value: &str) -> Result<()> {
     let is_supported = match name {
         "plpgsql.extra_errors" | "plpgsql.extra_warnings" => value.eq_ignore_ascii_case("none"),
         "plpgsql.print_strict_params" => parse_bool(value) == Some(false),
-        "plpgsql.variable_conflict" => !value.eq_ignore_ascii_case("use_column"),
+        "plpgsql.variable_conflict" => value.eq_ignore_ascii_case("error"),
         _ => true,
     };
     if is_supported { Ok(()) } else { Err(SqlError::unsupported(format!("{name} = {value}"))) }
