@@ -167,7 +167,12 @@ impl Planner<'_> {
         if self.orders_ctids(function, expr) {
             return self.ctid_ordering(function, expr);
         }
-        let mut args = self.arguments(&expr.args)?;
+        // `pg_typeof` does not read its argument, so a literal keeps the type `unknown`.
+        let mut args = if function.name == "pg_typeof" {
+            self.scalars(&expr.args)?
+        } else {
+            self.arguments(&expr.args)?
+        };
         if call.variadic {
             args.insert(
                 0,
