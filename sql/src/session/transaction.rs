@@ -59,6 +59,9 @@ pub struct Transaction {
     fatal_conflict: Option<SqlError>,
     /// Number of completed statements. At least 1 if a statement read data and then failed.
     pub(super) statements: u64,
+    /// A procedure has started the transaction with COMMIT or ROLLBACK, and has since run no
+    /// statement other than SET. It counts in `statements`, but can still set the modes.
+    pub(super) is_new_in_procedure: bool,
     /// The client requested locks explicitly and relies on them. This does not count as a
     /// statement, so the modes can still be set.
     pub(super) has_explicit_locks: bool,
@@ -227,6 +230,7 @@ impl Session {
             is_committing: false,
             fatal_conflict: None,
             statements: 0,
+            is_new_in_procedure: false,
             has_explicit_locks: false,
             has_called_setval: false,
             has_reported_error: false,
@@ -314,8 +318,13 @@ impl Session {
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
         }
         let requested = txn.modes.with(modes);
-        let has_begun = txn.statements > 0;
-        if has_begun && as_of.is_some() {
+        // An expression can use the transaction without a statement, as for a large object.
+        let is_unused = txn.is_new_in_procedure
+            && self.routines.is_nested()
+            && txn.txn.current_snapshot().is_none()
+            && !txn.txn.has_writes();
+        let has_begun = txn.statements > 0 && !is_unused;
+        if txn.statements > 0 && as_of.is_some() {
             return reject("AS OF SYSTEM TIME must be set before any query");
         }
         if requested.isolation != txn.modes.isolation {
@@ -342,7 +351,8 @@ impl Session {
         if txn.options.isolation != isolation {
             txn.options.isolation = isolation;
             txn.pending_detach = pending_detach_for(&self.node, isolation);
-            if txn.has_explicit_locks {
+            // A new transaction would lack the locks, or the procedure's running statement.
+            if txn.has_explicit_locks || is_unused {
                 txn.txn.set_isolation(isolation);
             } else {
                 txn.replace_txn(self.node.db().begin(txn.options.clone()));

@@ -62,7 +62,7 @@ pub struct RoutineCode {
 pub struct Slot {
     pub name: Arc<str>,
     pub ty: Type,
-    /// The fields, if it has a specific row type.
+    /// The fields, if it has a specific row type. For a `record` parameter, its initial fields.
     pub fields: Option<Arc<[Field]>>,
     /// Declared as `record`, so it accepts any row type.
     pub is_record: bool,
@@ -561,7 +561,12 @@ fn arguments(binder: &Binder<'_>, called: &ResolvedRoutine) -> Vec<Slot> {
         let input = arg.mode.is_input().then(|| inputs.next().copied()).flatten();
         let output = arg.mode.is_output().then(|| outputs.next().map(|column| column.ty)).flatten();
         let ty = input.or(output.filter(|_| arg.ty.kind.is_polymorphic())).unwrap_or(arg.ty);
-        Slot { fields: binder.fields_of_type(ty), ..Slot::new(&arg.name, ty) }
+        match called.record_types.as_ref().and_then(|types| types.fields(ty)) {
+            Some(fields) if called.routine().language != Language::Sql => {
+                Slot { fields: Some(fields), is_record: true, ..Slot::new(&arg.name, ty) }
+            }
+            _ => Slot { fields: binder.fields_of_type(ty), ..Slot::new(&arg.name, ty) },
+        }
     };
     // A SQL body cannot refer to OUT arguments, and `$n` does not count them.
     let is_variable = |arg: &&ArgDesc| arg.mode.is_input() || called.routine().language != Language::Sql;
@@ -704,6 +709,11 @@ impl Fragment {
 }
 
 impl Slot {
+    /// Returns the fields, unless an assignment can change them.
+    pub fn fixed_fields(&self) -> Option<&[Field]> {
+        self.fields.as_deref().filter(|_| !self.is_record)
+    }
+
     /// Returns whether the variable has a row type or is a `record`.
     pub fn is_row(&self) -> bool {
         self.is_record || self.fields.is_some()

@@ -68,6 +68,7 @@ impl Session {
             around: txn.txn.enter_statement(uses_caller_snapshot),
         };
         (txn.statements, txn.shared) = (txn.statements.max(1), true);
+        txn.is_new_in_procedure = false;
         Ok(before)
     }
 
@@ -616,7 +617,7 @@ impl Session {
         let txn = self.txn.as_deref_mut().expect("just opened");
         txn.txn.begin_statement().await?;
         self.routines.enclosing_statement = Some(txn.txn.enter_statement(false));
-        (txn.statements, txn.shared) = (1, true);
+        (txn.statements, txn.shared, txn.is_new_in_procedure) = (1, true, true);
         Ok(())
     }
 

@@ -87,8 +87,10 @@ impl Frame {
         (environment, generation): (Arc<str>, u64),
     ) -> Frame {
         let code = &routine.code;
-        let runtime_type =
-            |slot: &Slot| (!slot.is_record).then(|| RuntimeType { ty: slot.ty, fields: slot.fields.clone() });
+        let runtime_type = |slot: &Slot| {
+            (!slot.is_record || slot.fields.is_some())
+                .then(|| RuntimeType { ty: slot.ty, fields: slot.fields.clone() })
+        };
         Frame {
             runtime_types: code.slots.iter().map(runtime_type).collect(),
             loops: (0..code.loops).map(|_| LoopState::default()).collect(),

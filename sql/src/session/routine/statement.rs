@@ -126,6 +126,10 @@ impl Session {
             prepared_fragment.statement.as_ref().expect("the fragment is a statement");
         let mut compiled = compiled.lock().clone();
         self.check_isolated_statement(&compiled)?;
+        if let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.is_new_in_procedure) {
+            txn.is_new_in_procedure =
+                matches!(utility_of(&compiled), Some(Utility::Set(_) | Utility::SetTransaction(_)));
+        }
         if !self.has_current_estimates(&compiled) {
             compiled = self.replan_fragment(frame, scope, prepared_fragment)?;
         }

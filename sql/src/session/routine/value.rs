@@ -337,7 +337,7 @@ impl Session {
         match into {
             RowTarget::Row(slot) => {
                 let variable = frame.routine.code.slots[*slot].clone();
-                let Some(fields) = &variable.fields else {
+                let Some(fields) = variable.fixed_fields() else {
                     let ty = Type::new(TypeKind::Record);
                     frame.set_runtime_type(*slot, RuntimeType { ty, fields: Some(columns.clone()) });
                     let row = row.unwrap_or_else(|| vec![Datum::Null; columns.len()]);
