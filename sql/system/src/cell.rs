@@ -161,7 +161,7 @@ pub(crate) fn alignment(kind: TypeKind) -> u8 {
         (_, kind) if matches!(kind.repr(), Repr::Uuid | Repr::Bool | Repr::Char) => b'c',
         (2, _) => b's',
         (8 | 16, _) => b'd',
-        (_, kind) if kind.category() == Category::Composite => b'd',
+        (_, kind) if matches!(kind.category(), Category::Composite | Category::Geometric) => b'd',
         (-1, _) if kind.element().is_some_and(|element| alignment(element) == b'd') => b'd',
         _ => b'i',
     }

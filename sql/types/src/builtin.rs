@@ -141,7 +141,7 @@ types! {
     Float4 700 "float4" "real" 4 Numeric false Float4, Float4Array 1021;
     Float8 701 "float8" "double precision" 8 Numeric true Float8, Float8Array 1022;
     Unknown 705 "unknown" "unknown" -2 Unknown false Text;
-    Aclitem 1033 "aclitem" "aclitem" 12 User false Text, AclitemArray 1034;
+    Aclitem 1033 "aclitem" "aclitem" 16 User false Text, AclitemArray 1034;
     Bpchar 1042 "bpchar" "character" -1 String false Bpchar, BpcharArray 1014;
     Varchar 1043 "varchar" "character varying" -1 String false Text, VarcharArray 1015;
     Citext 16100 "citext" "citext" -1 String false FoldedText, CitextArray 16101 => citext::FUNCTIONS;

@@ -50,6 +50,8 @@ sends! {
     Json "json_send";
     Xml "xml_send";
     Jsonb "jsonb_send";
+    TsVector "tsvectorsend";
+    TsQuery "tsquerysend";
     AnyArray "array_send";
     Record "record_send";
 }

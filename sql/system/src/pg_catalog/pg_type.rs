@@ -255,8 +255,13 @@ fn array_type(kind: TypeKind) -> u32 {
     if kind == TypeKind::Cstring { CSTRING_ARRAY } else { kind.array().map_or(0, TypeKind::oid) }
 }
 
-/// Returns `typelem`. As in PostgreSQL, `name` has the element type `"char"`.
+/// Returns `typelem`. As in PostgreSQL, some types of fixed length have one without being arrays.
 fn element(kind: TypeKind) -> u32 {
-    let element = if kind == Name { Some(InternalChar) } else { kind.element() };
+    let element = match kind {
+        TypeKind::Name => Some(InternalChar),
+        TypeKind::Point | TypeKind::Line => Some(TypeKind::Float8),
+        TypeKind::Lseg | TypeKind::Box => Some(TypeKind::Point),
+        _ => kind.element(),
+    };
     element.map_or(0, TypeKind::oid)
 }
