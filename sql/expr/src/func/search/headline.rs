@@ -1,7 +1,7 @@
 //! `ts_headline`: selects an excerpt of a text and highlights the query's lexemes in it.
 //!
 //! The selection follows PostgreSQL's default parser (`prsd_headline`). It starts from *covers*:
-//! runs of tokens that satisfy the query.
+//! minimal runs of tokens that satisfy the query.
 
 use std::ops::Range;
 
@@ -98,10 +98,10 @@ fn parse_options(input: Option<&Datum>) -> Result<HeadlineOptions> {
     }
     let invalid_option = |message: String| Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
     if !options.highlight_all && options.min_words >= options.max_words {
-        return invalid_option("MinWords should be less than MaxWords".into());
+        return invalid_option("MinWords must be less than MaxWords".into());
     }
     if !options.highlight_all && options.min_words == 0 {
-        return invalid_option("MinWords should be positive".into());
+        return invalid_option("MinWords must be positive".into());
     }
     let texts = [
         ("StartSel", &options.start_sel),
@@ -243,23 +243,19 @@ impl<'a> HeadlineText<'a> {
         self.is_weak(n) && !self.is_match(n)
     }
 
-    /// Returns the first and last token of the first cover that starts at or after `from` and spans
-    /// at most `max_len` tokens.
-    fn next_cover(&self, query: &TsQueryExpr, max_len: usize, from: usize) -> Option<(usize, usize)> {
-        let first = self.matches.partition_point(|(n, _)| *n < from);
-        (first..self.matches.len()).find_map(|first| {
-            let start = self.matches[first].0;
-            let ends = (first..self.matches.len()).take_while(|last| {
-                let end = self.matches[*last].0;
-                end == start || end - start < max_len
-            });
-            let mut ends = ends.map(|last| (last, self.matches[last].0));
-            ends.find_map(|(last, end)| {
-                let words = self.matches[first..=last].iter().map(|(_, lexeme)| lexeme.clone());
-                query.matches(&TsVectorData::new(words.collect())).then_some((start, end))
-            })
-        })
+    /// Returns the first and last token of the cover that ends first among those that start at or
+    /// after `from`.
+    fn next_cover(&self, query: &TsQueryExpr, from: usize) -> Option<(usize, usize)> {
+        let rest = &self.matches[self.matches.partition_point(|(n, _)| *n < from)..];
+        let last = (0..rest.len()).find(|last| satisfies(&rest[..=*last], query))?;
+        let first = (0..=last).rfind(|first| satisfies(&rest[*first..=last], query))?;
+        Some((rest[first].0, rest[last].0))
     }
+}
+
+fn satisfies(matches: &[(usize, Lexeme)], query: &TsQueryExpr) -> bool {
+    interrupt::checkpoint();
+    query.matches(&TsVectorData::new(matches.iter().map(|(_, lexeme)| lexeme.clone()).collect()))
 }
 
 fn build_headline(
@@ -274,14 +270,15 @@ fn build_headline(
     }
     // Weights in the query are ignored for highlighting.
     let query = query.map(without_weights);
-    let max_len = (options.max_words * 10).max(100) * options.max_fragments.max(1);
+    // A part of the text can satisfy a negation that the whole text does not.
+    let query = query.filter(|query| satisfies(&words.matches, query));
     let all = 0..words.tokens.len();
     let parts = if options.highlight_all && options.max_fragments == 0 {
         vec![all]
     } else if options.max_fragments == 0 {
-        vec![best_excerpt(&words, query.as_ref(), max_len, options)]
+        vec![best_excerpt(&words, query.as_ref(), options)]
     } else {
-        select_fragments(&words, query.as_ref(), max_len, options)
+        select_fragments(&words, query.as_ref(), options)
     };
     let mut out = String::new();
     let mut was_in = false;
@@ -342,7 +339,6 @@ fn leading_words(words: &HeadlineText<'_>, count: usize) -> Range<usize> {
 fn best_excerpt(
     words: &HeadlineText<'_>,
     query: Option<&TsQueryExpr>,
-    cover: usize,
     options: &HeadlineOptions,
 ) -> Range<usize> {
     let (min_len, max_len) = (options.min_words, options.max_words);
@@ -351,7 +347,7 @@ fn best_excerpt(
     // then by whether they end well.
     let mut best: Option<((bool, usize, bool), Range<usize>)> = None;
     let mut from = 0;
-    while let Some((p, q)) = query.and_then(|query| words.next_cover(query, cover, from)) {
+    while let Some((p, q)) = query.and_then(|query| words.next_cover(query, from)) {
         interrupt::checkpoint();
         let (mut count, mut matched) = (0, 0);
         let (mut first, mut last) = (p, p);
@@ -440,13 +436,12 @@ fn next_candidate(words: &HeadlineText<'_>, start: usize, end: usize, max_len: u
 fn select_fragments(
     words: &HeadlineText<'_>,
     query: Option<&TsQueryExpr>,
-    cover: usize,
     options: &HeadlineOptions,
 ) -> Vec<Range<usize>> {
     let max_len = options.max_words;
     let mut candidates = Vec::new();
     let mut from = 0;
-    while let Some((p, q)) = query.and_then(|query| words.next_cover(query, cover, from)) {
+    while let Some((p, q)) = query.and_then(|query| words.next_cover(query, from)) {
         let mut start = p;
         while start <= q {
             interrupt::checkpoint();
@@ -463,7 +458,7 @@ fn select_fragments(
             |candidate: &FragmentCandidate| (candidate.match_count, std::cmp::Reverse(candidate.word_count));
         // Iterate in reverse, so that the first of several equal candidates wins.
         let Some(best) = (0..candidates.len()).rev().max_by_key(|n| rank(&candidates[*n])) else { break };
-        let FragmentCandidate { range, word_count, match_count } = candidates.swap_remove(best);
+        let FragmentCandidate { range, word_count, match_count } = candidates.remove(best);
         if match_count == 0 {
             break;
         }
