@@ -8,7 +8,7 @@ use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, Type, TypeKind, 
 use smallvec::SmallVec;
 
 use crate::context::EvalContext;
-use crate::func::{Builtin, Comparison, Kernel};
+use crate::func::{Builtin, Kernel};
 use crate::memo::EvalRequest;
 use crate::program::{AnyArray, Call, Node};
 use crate::vector::check_value;
@@ -309,6 +309,7 @@ pub(crate) fn any_array(any: &AnyArray, context: &EvalContext, left: &Datum, arr
 }
 
 /// Applies a binary operator.
+#[inline]
 pub(crate) fn binary(
     function: &Builtin,
     context: &EvalContext,
@@ -316,18 +317,14 @@ pub(crate) fn binary(
     left: &Datum,
     right: &Datum,
 ) -> Result<Datum> {
-    if let Kernel::Compare(comparison) = function.kernel {
-        return Ok(compare_values(function.compared_type(types[0].kind), comparison, left, right));
+    match function.kernel {
+        Kernel::Compare(_) if left.is_null() || right.is_null() => Ok(Datum::Null),
+        // The call checks that the fields of records can be compared.
+        Kernel::Compare(comparison) if !matches!(left, Datum::Record(_)) => {
+            Ok(Datum::Bool(comparison.holds(compare(left, right, function.compared_type(types[0].kind)))))
+        }
+        _ => function.call(context, types, &[left.clone(), right.clone()]),
     }
-    function.call(context, types, &[left.clone(), right.clone()])
-}
-
-#[inline]
-fn compare_values(kind: TypeKind, comparison: Comparison, left: &Datum, right: &Datum) -> Datum {
-    if left.is_null() || right.is_null() {
-        return Datum::Null;
-    }
-    Datum::Bool(comparison.holds(compare(left, right, kind)))
 }
 
 fn call_row<'a>(call: &'a Call, context: &'a EvalContext, row: &'a [Datum]) -> Result<Cow<'a, Datum>> {
@@ -335,10 +332,10 @@ fn call_row<'a>(call: &'a Call, context: &'a EvalContext, row: &'a [Datum]) -> R
     if let Some(value) = integer::try_eval(call, &context.params, row) {
         return owned(value);
     }
-    if let (Kernel::Compare(comparison), [left, right]) = (function.kernel, call.args.as_slice()) {
+    if let (Kernel::Compare(_), [left, right]) = (function.kernel, call.args.as_slice()) {
         let left = eval(left, context, row)?;
         let right = eval(right, context, row)?;
-        return owned(compare_values(function.compared_type(call.types[0].kind), comparison, &left, &right));
+        return owned(binary(function, context, &call.types, &left, &right)?);
     }
     let value = function.call(context, &call.types, &arguments(call, context, row)?)?;
     check_value(&value)?;

@@ -588,7 +588,8 @@ fn apply(call: &Call, args: &[Vector], context: &EvalContext, len: usize) -> Res
         return Ok(Vector::Const(Datum::Null));
     }
     let fast = match (call.function.kernel, args) {
-        (Kernel::Compare(comparison), [left, right]) => {
+        // The call checks that the fields of records can be compared.
+        (Kernel::Compare(comparison), [left, right]) if call.types[0].kind.repr() != Repr::Record => {
             Some(compare_rows(comparison, left, right, call.function.compared_type(call.types[0].kind), len))
         }
         (Kernel::Add | Kernel::Sub | Kernel::Mul | Kernel::Div | Kernel::Rem, [left, right]) => {
@@ -605,6 +606,7 @@ fn apply(call: &Call, args: &[Vector], context: &EvalContext, len: usize) -> Res
             like::match_all(strings, pattern.as_bytes(), is_negated)
                 .map(|matches| boolean_column(matches, a.nulls().cloned()))
         }
+        (Kernel::Substring, [Vector::Column(a), bounds @ ..]) => substrings(call.kind, a, bounds),
         (Kernel::Relabel, [Vector::Const(value)]) => {
             return call.function.call(context, &call.types, std::slice::from_ref(value)).map(Vector::Const);
         }
@@ -852,6 +854,23 @@ fn arithmetic(call: &Call, left: &Vector, right: &Vector, len: usize) -> Option<
         _ => return None,
     };
     Some(Ok(Column::from_values(call.kind, values, nulls)))
+}
+
+/// Returns `None` unless the position and the count are constants, and valid.
+fn substrings(kind: TypeKind, column: &Column, bounds: &[Vector]) -> Option<Column> {
+    let ColumnValues::Text(strings) = column.values() else { return None };
+    let (start, count) = match bounds {
+        [Vector::Const(Datum::Int4(start))] => (*start, None),
+        [Vector::Const(Datum::Int4(start)), Vector::Const(Datum::Int4(count))] => (*start, Some(*count)),
+        _ => return None,
+    };
+    let mut parts = Strings::default();
+    for row in 0..strings.len() {
+        interrupt::checkpoint();
+        let text = std::str::from_utf8(strings.get(row)).ok()?;
+        parts.push(crate::func::string::substring(text, start, count).ok()?.as_bytes());
+    }
+    Some(Column::from_values(kind, ColumnValues::Text(parts), column.nulls().cloned()))
 }
 
 fn widen(kind: TypeKind, a: &Vector) -> Option<Column> {

@@ -368,3 +368,23 @@ fn smallint_kernels_agree_with_numeric_and_report_overflow() {
         }
     });
 }
+
+#[test]
+fn substring_kernel_agrees_with_variable_bounds() {
+    crate::nodes::with_node(1, |_, node| async move {
+        let mut client = crate::nodes::Client::new(&node, 1);
+        client
+            .sql("CREATE TABLE w AS SELECT s, 0 AS zero FROM unnest(ARRAY['', NULL, 'cairn', 'größer']) s")
+            .await;
+        for bounds in ["3", "-1", "9", "2, 3", "-1, 4", "4, 0", "2, 2147483647"] {
+            let differs = format!("substr(s, {bounds}) IS DISTINCT FROM substr(s, zero + {bounds})");
+            assert_eq!(
+                client.sql(&format!("SELECT count(*) FROM w WHERE {differs}")).await,
+                ["0"],
+                "{bounds}"
+            );
+        }
+        let error = client.run("SELECT substr(s, 1, -1) FROM w").await.expect_err("the count is negative");
+        assert_eq!(error.message(), "negative substring length not allowed");
+    });
+}

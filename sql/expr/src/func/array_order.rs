@@ -10,9 +10,9 @@ use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, compare};
 
 use super::args::{array, boolean, int4};
 use super::array::make_array;
-use super::comparison::{checked_compare, require_order};
+use super::comparison::checked_compare;
 use super::random::up_to;
-use super::{Body, Builtin, CollationDependence};
+use super::{Body, Builtin, CollationDependence, Comparison};
 use crate::EvalContext;
 
 pub(super) static LISTS: &[&[Builtin]] = &[&[
@@ -53,17 +53,18 @@ fn sort(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
     let (list, descending) = (array(&args[0]), args.get(1).is_some_and(boolean));
     let (nulls_first, mut items) = (args.get(2).map_or(descending, boolean), split(list));
     if items.len() > 1 {
-        require_order(list.element, SqlState::FEATURE_NOT_SUPPORTED, &context.text)?;
+        Comparison::Lt.require_support(list.element, SqlState::FEATURE_NOT_SUPPORTED, &context.text)?;
     }
     let (is_flat, mut failure) = (list.dimensions().len() == 1, None);
     items.sort_by(|a, b| {
         interrupt::checkpoint();
         let mut orders = a.iter().zip(*b).map(|(a, b)| match (a.is_null(), b.is_null()) {
-            (false, false) => checked_compare(a, b, list.element, &context.text).unwrap_or_else(|error| {
-                // A sort may panic unless the order stays total.
-                failure.get_or_insert(error);
-                compare(a, b, list.element)
-            }),
+            (false, false) => checked_compare(Comparison::Lt, a, b, list.element, &context.text)
+                .unwrap_or_else(|error| {
+                    // A sort may panic unless the order stays total.
+                    failure.get_or_insert(error);
+                    compare(a, b, list.element)
+                }),
             (a, b) => a.cmp(&b),
         });
         let order = orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal);

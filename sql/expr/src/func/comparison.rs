@@ -1,15 +1,16 @@
 //! Comparison operators for all built-in types, and `IS [NOT] DISTINCT FROM`.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use cairn_sql_types::builtin::*;
 use cairn_sql_types::record::{different_field_counts, dissimilar_fields};
 use cairn_sql_types::{
-    Datum, Repr, Result, SqlError, SqlState, TextContext, TypeKind, compare, write_binary,
+    Category, Datum, Repr, Result, SqlError, SqlState, TextContext, TypeKind, compare, write_binary,
 };
 
 use super::args::{int4, oid};
-use super::{Body, Builtin, Comparison, Kernel, comparison_operator};
+use super::{Body, Builtin, Comparison, Kernel};
 
 macro_rules! one {
     ($name:expr, $left:ident, $right:ident, $comparison:ident, $symbol:literal) => {
@@ -202,27 +203,29 @@ fn compare_images(args: &[Datum], context: &TextContext) -> Result<Ordering> {
     if x.fields.len() == y.fields.len() { Ok(Ordering::Equal) } else { Err(different_field_counts()) }
 }
 
-/// Like [`compare`], but fails with 42883 on reaching a field or element whose type has no order.
-/// As in PostgreSQL's `record_cmp`, the fields after the first unequal one do not matter.
+/// Like [`compare`], but fails with 42883 on reaching a field or element whose type lacks
+/// `comparison`. As in PostgreSQL, the fields after the first unequal one do not matter.
 pub(super) fn checked_compare(
+    comparison: Comparison,
     a: &Datum,
     b: &Datum,
     kind: TypeKind,
     context: &TextContext,
 ) -> Result<Ordering> {
+    let require = |kind| comparison.require_support(kind, SqlState::UNDEFINED_FUNCTION, context);
     match (a, b) {
         (Datum::Record(x), Datum::Record(y)) => {
             for ((own, p), (_, q)) in x.fields.iter().zip(&y.fields).take_while(|(p, q)| p.0 == q.0) {
-                require_order(*own, SqlState::UNDEFINED_FUNCTION, context)?;
-                if checked_compare(p, q, *own, context)?.is_ne() {
+                require(*own)?;
+                if checked_compare(comparison, p, q, *own, context)?.is_ne() {
                     break;
                 }
             }
         }
         (Datum::Array(x), Datum::Array(y)) => {
-            require_order(x.element, SqlState::UNDEFINED_FUNCTION, context)?;
+            require(x.element)?;
             for (p, q) in x.items.iter().zip(&y.items).take_while(|_| x.element.repr() == Repr::Record) {
-                if checked_compare(p, q, x.element, context)?.is_ne() {
+                if checked_compare(comparison, p, q, x.element, context)?.is_ne() {
                     break;
                 }
             }
@@ -232,21 +235,46 @@ pub(super) fn checked_compare(
     Ok(compare(a, b, kind))
 }
 
-/// Fails with `state` unless the type and all its declared parts have a B-tree operator class.
-pub(super) fn require_order(kind: TypeKind, state: SqlState, context: &TextContext) -> Result<()> {
-    let (mut next, mut pending) = (Some(kind), Vec::new());
-    while let Some(part) = next {
-        if part == Xid || part != Unknown && comparison_operator(Comparison::Eq, part).is_none() {
-            let name = context.type_name(kind);
-            return Err(SqlError::new(
-                state,
-                format!("could not identify a comparison function for type {name}"),
-            ));
+impl Comparison {
+    /// Returns whether a type and all its declared parts have an operator class with this
+    /// comparison. The parts of a pseudo-type such as `record` are known only from its values.
+    pub fn supports(self, kind: TypeKind, context: &TextContext) -> bool {
+        // The same composite type can be nested exponentially often.
+        let (mut next, mut pending, mut seen) = (Some(kind), Vec::new(), BTreeSet::new());
+        while let Some(part) = next {
+            let is_supported = match part {
+                TypeKind::Xid | TypeKind::Cid | TypeKind::Aclitem => !self.needs_order(),
+                _ => part.is_ordered() || matches!(part.category(), Category::Pseudo | Category::Unknown),
+            };
+            if !is_supported {
+                return false;
+            }
+            if part.repr() == Repr::Record && seen.insert(part) {
+                pending.extend(context.fields(part).unwrap_or_default().iter().map(|field| field.ty.kind));
+            }
+            next = part.element().or_else(|| pending.pop());
         }
-        if part.repr() == Repr::Record {
-            pending.extend(context.fields(part).unwrap_or_default().iter().map(|field| field.ty.kind));
-        }
-        next = part.element().or_else(|| pending.pop());
+        true
     }
-    Ok(())
+
+    /// Fails with `state` unless [`Comparison::supports`] holds.
+    pub(super) fn require_support(
+        self,
+        kind: TypeKind,
+        state: SqlState,
+        context: &TextContext,
+    ) -> Result<()> {
+        if self.supports(kind, context) {
+            return Ok(());
+        }
+        let missing = if self.needs_order() { "a comparison function" } else { "an equality operator" };
+        Err(SqlError::new(
+            state,
+            format!("could not identify {missing} for type {}", context.type_name(kind)),
+        ))
+    }
+
+    fn needs_order(self) -> bool {
+        !matches!(self, Comparison::Eq | Comparison::Ne)
+    }
 }

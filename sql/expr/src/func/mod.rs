@@ -38,7 +38,7 @@ mod sample;
 mod search;
 mod send;
 mod sequence;
-mod string;
+pub(crate) mod string;
 mod subscript;
 pub mod support;
 mod system_columns;
@@ -50,7 +50,7 @@ mod waiting;
 pub mod window;
 pub mod xml;
 
-use cairn_sql_types::{Datum, Repr, Result, SqlError, Type, TypeKind, compare, interrupt};
+use cairn_sql_types::{Datum, Repr, Result, SqlError, Type, TypeKind, interrupt};
 
 use self::index_support::IndexSupport;
 use crate::EvalContext;
@@ -197,6 +197,8 @@ pub enum Kernel {
     ToFloat,
     /// Case-sensitive `LIKE`, or `NOT LIKE`.
     Like { is_negated: bool },
+    /// The characters of a string from a position on, optionally up to a count.
+    Substring,
 }
 
 /// The implementation of a builtin. Arguments have the representation of their declared type. A
@@ -354,9 +356,10 @@ impl Builtin {
         }
         interrupt::checkpoint();
         if let (Kernel::Compare(comparison), [ty, ..], [a, b]) = (self.kernel, types, args)
-            && ty.kind.collator().is_some()
+            && (ty.kind.collator().is_some() || matches!(a, Datum::Record(_)))
         {
-            return Ok(Datum::Bool(comparison.holds(compare(a, b, ty.kind))));
+            let order = comparison::checked_compare(comparison, a, b, ty.kind, &context.text)?;
+            return Ok(Datum::Bool(comparison.holds(order)));
         }
         match self.body {
             Body::Plain(f) => f(args),

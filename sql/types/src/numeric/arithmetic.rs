@@ -48,14 +48,19 @@ pub(super) fn leading_digit(digits: &BigInt, scale: i64) -> (i64, i64) {
 
 impl Numeric {
     pub fn add(&self, other: &Numeric) -> Result<Numeric> {
-        Ok(match (self, other) {
+        self.add_unbounded(other).bounded()
+    }
+
+    /// Like [`Numeric::add`], for an intermediate result; see [`Numeric::bounded`].
+    pub fn add_unbounded(&self, other: &Numeric) -> Numeric {
+        match (self, other) {
             (Finite(a), Finite(b)) => {
                 let (x, y, scale) = align(a, b);
-                return Numeric::new(x + y, scale);
+                Finite(BigDecimal::new(x + y, scale))
             }
             (NaN, _) | (_, NaN) | (Infinity, NegInfinity) | (NegInfinity, Infinity) => NaN,
             (Finite(_), infinite) | (infinite, _) => infinite.clone(),
-        })
+        }
     }
 
     pub fn sub(&self, other: &Numeric) -> Result<Numeric> {
@@ -76,21 +81,31 @@ impl Numeric {
     }
 
     pub fn mul(&self, other: &Numeric) -> Result<Numeric> {
-        Ok(match (self, other) {
+        self.mul_unbounded(other).bounded()
+    }
+
+    /// Like [`Numeric::mul`], for an intermediate result; see [`Numeric::bounded`].
+    pub fn mul_unbounded(&self, other: &Numeric) -> Numeric {
+        match (self, other) {
             (Finite(a), Finite(b)) => {
                 let ((x, s), (y, t)) = (a.as_bigint_and_scale(), b.as_bigint_and_scale());
-                return Numeric::new(x.as_ref() * y.as_ref(), s + t);
+                Finite(BigDecimal::new(x.as_ref() * y.as_ref(), s + t))
             }
             (NaN, _) | (_, NaN) => NaN,
             _ => match self.signum() * other.signum() {
                 0 => NaN,
                 sign => infinity(sign < 0),
             },
-        })
+        }
     }
 
     /// Divides, choosing a scale that gives at least 16 significant digits.
     pub fn div(&self, other: &Numeric) -> Result<Numeric> {
+        self.div_unbounded(other)?.bounded()
+    }
+
+    /// Like [`Numeric::div`], for an intermediate result; see [`Numeric::bounded`].
+    pub fn div_unbounded(&self, other: &Numeric) -> Result<Numeric> {
         match (self, other) {
             (NaN, _) | (_, NaN) => Ok(NaN),
             (Finite(a), Finite(b)) => {
@@ -101,7 +116,7 @@ impl Numeric {
                 let ((w1, d1), (w2, d2)) = (leading_digit(&x, s), leading_digit(&y, t));
                 let quotient_weight = w1 - w2 - i64::from(d1 <= d2);
                 let scale = (16 - quotient_weight * 4).max(s).max(t).clamp(0, MAX_RESULT_SCALE);
-                Numeric::new(quotient(&x, s, &y, t, scale), scale)
+                Ok(Finite(BigDecimal::new(quotient(&x, s, &y, t, scale), scale)))
             }
             (Finite(_), _) => Ok(Numeric::zero()),
             (_, Finite(_)) => match other.signum() {

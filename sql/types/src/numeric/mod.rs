@@ -131,6 +131,15 @@ impl Numeric {
         Ok(Finite(BigDecimal::new(digits, scale)))
     }
 
+    /// Applies the limits of [`Numeric::new`] to an intermediate result, which may have any number
+    /// of digits.
+    #[inline]
+    pub fn bounded(self) -> Result<Numeric> {
+        let Finite(value) = self else { return Ok(self) };
+        let (digits, scale) = value.into_bigint_and_exponent();
+        Numeric::new(digits, scale)
+    }
+
     /// Creates `digits × 10^-scale`.
     pub fn from_scaled(digits: i64, scale: u32) -> Numeric {
         Finite(BigDecimal::new(digits.into(), scale.into()))

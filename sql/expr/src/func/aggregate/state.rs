@@ -12,6 +12,7 @@ use cairn_sql_types::{
 
 use super::Accumulator;
 use crate::EvalContext;
+use crate::func::Comparison;
 use crate::func::comparison::checked_compare;
 use crate::func::math::{add_f64, checked_f64, out_of_range};
 
@@ -404,7 +405,9 @@ impl MinMax {
         }
         let better = state.is_null() || {
             let order = match value {
-                Datum::Record(_) | Datum::Array(_) => checked_compare(&value, state, self.kind, context)?,
+                Datum::Record(_) | Datum::Array(_) => {
+                    checked_compare(Comparison::Lt, &value, state, self.kind, context)?
+                }
                 _ => compare(&value, state, self.kind),
             };
             if self.is_max { order.is_gt() } else { order.is_lt() }
@@ -821,8 +824,8 @@ impl Accumulator for Variance {
                         other => Arc::new(Numeric::from(other.as_i64().expect("an integer"))),
                     };
                     *count += 1;
-                    *squares = Arc::new(squares.add(&value.mul(&value)?)?);
-                    *sum = Arc::new(sum.add(&value)?);
+                    *squares = Arc::new(squares.add_unbounded(&value.mul_unbounded(&value)));
+                    *sum = Arc::new(sum.add_unbounded(&value));
                 }
                 VarianceState::Float { count, sum, deviations } => {
                     let value = float_at(args[0], i);
@@ -863,8 +866,8 @@ impl Accumulator for Variance {
                 [Datum::Int8(n), Datum::Numeric(s), Datum::Numeric(q)],
             ) => {
                 *count += n;
-                *sum = Arc::new(sum.add(s)?);
-                *squares = Arc::new(squares.add(q)?);
+                *sum = Arc::new(sum.add_unbounded(s));
+                *squares = Arc::new(squares.add_unbounded(q));
             }
             (
                 VarianceState::Float { count, sum, deviations },
@@ -898,15 +901,19 @@ impl Accumulator for Variance {
                 let n = Numeric::from(*count);
                 // variance = (n·Σx² − (Σx)²) / d, where d is n·(n−1) for a sample and n² for a
                 // population.
-                let numerator = n.mul(squares)?.sub(&sum.mul(sum)?)?;
+                let numerator = n.mul_unbounded(squares).add_unbounded(&sum.mul_unbounded(sum).neg());
                 if numerator.signum() <= 0 && !matches!(numerator, Numeric::NaN) {
                     return Ok(Datum::numeric(Numeric::zero()));
                 }
                 let denominator = n.mul(&if self.sample { Numeric::from(*count - 1) } else { n.clone() })?;
-                let variance = numerator.div(&denominator)?;
+                let variance = numerator.div_unbounded(&denominator)?;
                 // The standard deviation has the same display scale as the variance.
                 let scale = variance.scale().unwrap_or(0);
-                Ok(Datum::numeric(if self.is_stddev { variance.sqrt_to(scale)? } else { variance }))
+                Ok(Datum::numeric(if self.is_stddev {
+                    variance.sqrt_to(scale)?
+                } else {
+                    variance.bounded()?
+                }))
             }
             VarianceState::Float { count, deviations, .. } => {
                 let divisor = if self.sample { *count - 1.0 } else { *count };

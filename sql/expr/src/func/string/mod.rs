@@ -66,8 +66,12 @@ fn char_count(s: &str) -> usize {
     if s.is_ascii() { s.len() } else { s.chars().count() }
 }
 
+fn substring_body(args: &[Datum]) -> Result<Datum> {
+    substring(text(&args[0]), int4(&args[1]), args.get(2).map(int4)).map(Datum::text)
+}
+
 /// `substring(s from start for length)`. Positions before 1 count toward the length.
-fn substring(s: &str, start: i32, length: Option<i32>) -> Result<&str> {
+pub(crate) fn substring(s: &str, start: i32, length: Option<i32>) -> Result<&str> {
     let end = match length {
         Some(n) if n < 0 => {
             return Err(SqlError::new(SqlState::SUBSTRING_ERROR, "negative substring length not allowed"));
@@ -503,30 +507,13 @@ static TEXTS: &[Builtin] = &[
     t1!("reverse", Text, |s| text_datum(s.chars().rev().interruptible().collect::<String>())),
     t1!("ascii", Int4, |s| Ok(Datum::Int4(s.chars().next().map_or(0, |c| c as i32)))),
     Builtin::new("chr", &[Int4], Text, Body::Plain(|a| chr(int4(&a[0])))),
-    Builtin::new(
-        "substring",
-        &[Text, Int4],
-        Text,
-        Body::Plain(|a| text_datum(substring(text(&a[0]), int4(&a[1]), None)?)),
-    ),
-    Builtin::new(
-        "substring",
-        &[Text, Int4, Int4],
-        Text,
-        Body::Plain(|a| text_datum(substring(text(&a[0]), int4(&a[1]), Some(int4(&a[2])))?)),
-    ),
-    Builtin::new(
-        "substr",
-        &[Text, Int4],
-        Text,
-        Body::Plain(|a| text_datum(substring(text(&a[0]), int4(&a[1]), None)?)),
-    ),
-    Builtin::new(
-        "substr",
-        &[Text, Int4, Int4],
-        Text,
-        Body::Plain(|a| text_datum(substring(text(&a[0]), int4(&a[1]), Some(int4(&a[2])))?)),
-    ),
+    Builtin::new("substring", &[Text, Int4], Text, Body::Plain(substring_body))
+        .kernel(super::Kernel::Substring),
+    Builtin::new("substring", &[Text, Int4, Int4], Text, Body::Plain(substring_body))
+        .kernel(super::Kernel::Substring),
+    Builtin::new("substr", &[Text, Int4], Text, Body::Plain(substring_body)).kernel(super::Kernel::Substring),
+    Builtin::new("substr", &[Text, Int4, Int4], Text, Body::Plain(substring_body))
+        .kernel(super::Kernel::Substring),
     t2!("position", Int4, |s, t| Ok(Datum::Int4(position(s, t)))).collated(CollationDependence::SUBSTRING),
     t2!("strpos", Int4, |s, t| Ok(Datum::Int4(position(s, t)))).collated(CollationDependence::SUBSTRING),
     Builtin::new("left", &[Text, Int4], Text, Body::Plain(|a| text_datum(left(text(&a[0]), int4(&a[1]))))),

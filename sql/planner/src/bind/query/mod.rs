@@ -9,11 +9,12 @@ pub(crate) mod window;
 use cairn_sql_catalog::tree::{
     Body, Column, Expr, Form, FromItem, Id, Locking, NO_POSITION, Query, Select, SetLink, Source, relations,
 };
+use cairn_sql_expr::func::Comparison;
 use cairn_sql_parser::ast::{
     self, CastContext, Distinct, ExprKind, Literal, OrderItem, QueryBody, SelectItem, SetOperator,
 };
 use cairn_sql_types::error::{SqlError, SqlState};
-use cairn_sql_types::{Result, Type, TypeKind, interrupt};
+use cairn_sql_types::{Repr, Result, Type, TypeKind, interrupt};
 
 use super::expr::{equality_operator, missing_from_entry};
 use super::scope::{Clause, QueryLevel, Scope, ScopeItem};
@@ -264,7 +265,7 @@ impl Binder<'_> {
     /// Builds the [`Form::SortKey`] for an item of ORDER BY whose expression is `key`.
     pub(crate) fn sort_key(&mut self, key: Expr, item: &OrderItem) -> Result<Expr> {
         let (key, position) = (self.unknown_to_text(key)?, item.expr.position);
-        if equality_operator(key.ty.kind).is_none() {
+        if !self.can_compare(Comparison::Lt, key.ty.kind) {
             let message =
                 format!("could not identify an ordering operator for type {}", self.format_type(key.ty));
             return Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, message)
@@ -439,12 +440,19 @@ impl Binder<'_> {
 
     fn check_equality(&self, value: &Expr) -> Result<()> {
         self.check_key_collation(value.ty, value.position)?;
-        if equality_operator(value.ty.kind).is_none() {
+        if !self.can_compare(Comparison::Eq, value.ty.kind) {
             let message =
                 format!("could not identify an equality operator for type {}", self.format_type(value.ty));
             return Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, message).at_position(value.position));
         }
         Ok(())
+    }
+
+    fn can_compare(&self, comparison: Comparison, kind: TypeKind) -> bool {
+        match kind.repr() {
+            Repr::Record => comparison.supports(kind, &self.settings.text),
+            _ => equality_operator(kind).is_some(),
+        }
     }
 
     /// Binds an expression of ORDER BY or DISTINCT ON: an ordinal, an output name, or an expression
