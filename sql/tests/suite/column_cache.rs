@@ -163,6 +163,8 @@ fn scans_are_consistent_during_writes_moves_and_crashes() {
         };
         futures_util::join!(change, read);
         assert!(sessions.hits() > 0);
+        // A follower scans its replica only once the new shard has a closed timestamp.
+        cluster.sleep_ms(4000).await;
         for node in 0..NODES {
             // This cannot be pushed down, so a follower reads its own replica.
             let query = "SELECT md5(string_agg(v::text, ',')) FROM t WHERE id > 3000";
@@ -170,6 +172,9 @@ fn scans_are_consistent_during_writes_moves_and_crashes() {
             assert!(sessions.compare(query).await, "node {node} did not use its cache");
             writer.sql("UPDATE t SET v = v + 1 WHERE id = 30000").await;
             sessions.compare(query).await;
+            // A follower that has not applied the write yet reads from the leaseholder instead.
+            cluster.sleep_ms(1000).await;
+            assert!(sessions.compare(query).await, "node {node} did not use its cache after a write");
         }
     });
 }

@@ -95,6 +95,7 @@ SELECT name, walk(name, $$ctid BETWEEN '(%s,0)'::tid AND '(%s,0)'::tid$$), walk(
 SELECT name, on_table(name, $$SELECT count(DISTINCT (tableoid, ctid)) FROM @ WHERE ctid BETWEEN '(0,0)' AND '(4294967295,0)'$$),
     on_table(name, $$SELECT count(*) FROM @ WHERE ctid BETWEEN '(1000,0)' AND '(4294967295,0)'$$) FROM tables ORDER BY 1;
 SELECT count(*) FROM numbers LEFT JOIN by_text t ON false WHERE t.ctid >= '(0,0)';
+--! differs: the ctids are not on those pages
 SELECT count(DISTINCT ctid) FROM no_key WHERE ctid > '(0,0)' AND ctid <= '(131072,0)';
 --! differs: the ctids are not on those pages
 SELECT count(DISTINCT ctid) FROM by_text WHERE ctid < '(1000,0)';

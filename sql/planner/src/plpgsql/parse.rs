@@ -504,7 +504,8 @@ impl<'c> Compiler<'c, '_, '_> {
         }
         let has_subscripts = ahead.previous_end != self.reader.previous_end;
         if let Some(field) = parts.get(used) {
-            if !variable.is_record && variable.fields.is_none() {
+            // The fields of a `record` parameter are unknown while its function is being created.
+            if !variable.is_row() && ty.kind != TypeKind::Record {
                 let message = format!("\"{}\" is not a known variable", parts.join("."));
                 return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(start_pos.start));
             }
