@@ -155,11 +155,11 @@ impl Txn {
             let ts = self.acquire_local_snapshot(handle).await?;
             if let Some(local) = self.participants[handle].participant.as_local() {
                 local.leaseholder.lease()?;
-                if self.needs_global_snapshot() {
-                    // The first read may go to a shard that a later leaseholder has split off, so
-                    // confirm the lease now.
-                    local.leaseholder.confirm_read(ts, &self.options.cancel).await?;
-                }
+                // Confirm the lease now, and not only after the first read. That read may follow
+                // the lease to another node, or go to a shard that a later leaseholder has split
+                // off, and keeps this snapshot. If the lease had already expired, this node's
+                // clock can be below commits that its successor has acknowledged.
+                local.leaseholder.confirm_read(ts, &self.options.cancel).await?;
                 local.leaseholder.check_catalog_version(self.db.node, self.snapshot.expected_catalog)?;
             }
             self.snapshot.set(ts, handle.shard_id());

@@ -1666,3 +1666,34 @@ fn search_for_the_leaseholder_skips_dead_nodes() {
         assert_eq!(*rpc.targets.lock(), BTreeSet::from([id(0), id(2)]));
     });
 }
+
+/// A transaction keeps its snapshot when it follows the lease, so a node must not issue one under a
+/// lease that has expired without its knowledge.
+#[test]
+fn read_that_begins_at_a_deposed_leaseholder_is_not_stale() {
+    for isolation in [Isolation::Serializable, Isolation::ReadCommitted, Isolation::RepeatableRead] {
+        let cluster = Cluster::new(0, DbConfig::default());
+        cluster.run(async {
+            let old = cluster.start_all().await;
+            let others = [1, 2].map(|step| (old + step) % NODES);
+            let [deposed, connected] = [old, others[0]].map(|node| cluster.db(node).expect("it runs"));
+            let write = async |value: &'static str| {
+                let mut txn = connected.begin(options(isolation));
+                txn.put(bytes("k"), bytes(value)).await.expect("writes");
+                txn.commit().await.expect("commits");
+            };
+            write("old").await;
+            cluster.isolate(old);
+            others.iter().for_each(|node| cluster.set_clock_offset(*node, MAX_CLOCK_SKEW_MICROS));
+            cluster.set_clock_offset(old, 0);
+            write("new").await;
+            let mut reader = deposed.begin(options(isolation));
+            let heal = async {
+                cluster.sleep_ms(10).await;
+                cluster.network.heal();
+            };
+            let (found, ()) = futures_util::join!(reader.get(b"k"), heal);
+            assert_eq!(found.expect("follows the lease"), Some(bytes("new")), "{isolation:?}");
+        });
+    }
+}
