@@ -253,7 +253,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             return Poll::Ready(());
         }
         let target_len = match (&self.skip, frontend::parse_header(&self.buffer)) {
-            (None, Ok(Some((_, length)))) if length > READ_AHEAD && self.may_buffer(length) => 5 + length,
+            (None, Ok(Some((_, length)))) if self.may_buffer(length) => READ_AHEAD.max(5 + length),
             _ => READ_AHEAD,
         };
         if self.buffer.len() >= target_len {
@@ -330,6 +330,19 @@ mod tests {
                 return None;
             }
             poll_fn(|cx| reader.poll_fill(cx)).await;
+        }
+    }
+
+    #[test]
+    fn read_ahead_limit_never_withholds_the_end_of_a_message() {
+        for length in READ_AHEAD - 8..READ_AHEAD + 8 {
+            let bytes = message(b'd', &vec![1; length]);
+            let (head, tail) = bytes.split_at(bytes.len() - 1);
+            let mut reader = Reader::new(AsyncReadExt::chain(head, tail), MessageBudget::new(0));
+            let mut cx = Context::from_waker(std::task::Waker::noop());
+            while reader.take().unwrap().is_none() {
+                assert!(reader.poll_fill(&mut cx).is_ready() && reader.end().is_none(), "{length} bytes");
+            }
         }
     }
 
