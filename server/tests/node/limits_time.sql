@@ -8,7 +8,7 @@ SELECT ltrim(repeat('a', 3000000), repeat('b', 3000000) || 'a')
 SELECT position((repeat('0', 100000) || '1')::varbit IN repeat('0', 1000000)::varbit)
 SELECT max(ln(n + 1e-16383)) FROM numbers
 SELECT crypt('secret', '$2a$31$abcdefghijklmnopqrstuu')
-SELECT ts_headline('simple', repeat('a ', 100000), 'a & b', 'MaxWords=10000')
+SELECT ts_headline('simple', repeat('a b ', 50000), 'a & b', 'MinWords=50000, MaxWords=60000')
 SELECT ('[' || repeat('[1],', 100000) || '[2]]')::jsonb @> ('[' || repeat('[2],', 100000) || '[2]]')::jsonb
 SELECT jsonb_path_exists((repeat('[', 200) || repeat(']', 200))::jsonb, '$.**.**.**.**.**.** ? (@ == 1)')
 -- During execution rather than constant folding: in a parallel scan, and in an index build.

@@ -247,10 +247,33 @@ impl<'a> HeadlineText<'a> {
     /// after `from`.
     fn next_cover(&self, query: &TsQueryExpr, from: usize) -> Option<(usize, usize)> {
         let rest = &self.matches[self.matches.partition_point(|(n, _)| *n < from)..];
-        let last = (0..rest.len()).find(|last| satisfies(&rest[..=*last], query))?;
-        let first = (0..=last).rfind(|first| satisfies(&rest[*first..=last], query))?;
-        Some((rest[first].0, rest[last].0))
+        let end = shortest_run(query, rest.len(), |len| &rest[..len])?;
+        let len = shortest_run(query, end, |len| &rest[end - len..end])?;
+        Some((rest[end - len].0, rest[end - 1].0))
     }
+}
+
+/// Returns the lowest length from 1 to `max_len` at which `run` satisfies the query. Each run must
+/// contain the shorter ones.
+fn shortest_run<'a>(
+    query: &TsQueryExpr,
+    max_len: usize,
+    run: impl Fn(usize) -> &'a [(usize, Lexeme)],
+) -> Option<usize> {
+    let mut has_negation = false;
+    query.visit(&mut |part| has_negation |= matches!(part, TsQueryExpr::Not(_)));
+    // Without a negation, every longer run satisfies the query too, so lengths can be skipped.
+    let next = |len: usize| if has_negation || len == 0 { len + 1 } else { max_len.min(2 * len) };
+    let mut too_short = 0;
+    while too_short < max_len && !satisfies(run(next(too_short)), query) {
+        too_short = next(too_short);
+    }
+    let mut enough = (too_short < max_len).then(|| next(too_short))?;
+    while enough > too_short + 1 {
+        let middle = too_short.midpoint(enough);
+        if satisfies(run(middle), query) { enough = middle } else { too_short = middle }
+    }
+    Some(enough)
 }
 
 fn satisfies(matches: &[(usize, Lexeme)], query: &TsQueryExpr) -> bool {
