@@ -67,6 +67,7 @@ impl Ddl<'_> {
                 oid => self.catalog().locale(oid).cloned().ok_or_else(|| undefined_collation(other))?,
             },
         };
+        locale.check_supported()?;
         if let Some(message) = self.claim_collation_name(schema, &name.name, locale.icu.is_none()).await? {
             if !if_not_exists {
                 return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
@@ -171,7 +172,11 @@ pub(crate) fn database_locale(options: &LocaleOptions, template: &Locale) -> Res
     let missing = |what| {
         SqlError::new(SqlState::INVALID_PARAMETER_VALUE, format!("LOCALE or {what}_LOCALE must be specified"))
     };
-    match options.provider.as_deref().unwrap_or(if template.icu.is_some() { "icu" } else { "libc" }) {
+    let locale = match options.provider.as_deref().unwrap_or(if template.icu.is_some() {
+        "icu"
+    } else {
+        "libc"
+    }) {
         "libc" if options.provider_locale.is_some() => {
             Err(invalid("ICU locale cannot be specified unless locale provider is ICU"))
         }
@@ -186,7 +191,9 @@ pub(crate) fn database_locale(options: &LocaleOptions, template: &Locale) -> Res
             Ok(Locale { collate: collate.clone(), ctype: ctype.clone(), ..locale })
         }
         other => Err(invalid(format!("unrecognized locale provider: {other}"))),
-    }
+    }?;
+    locale.check_supported()?;
+    Ok(locale)
 }
 
 /// Fails with 22023 if the tables of database `template` were built under other rules than those

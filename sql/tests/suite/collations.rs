@@ -98,3 +98,21 @@ fn stale_indexes_are_not_used_until_rebuilt() {
         }
     });
 }
+
+#[test]
+fn languages_without_their_sort_order_are_refused() {
+    with_nodes(1, |_, [node, _]| async move {
+        let mut client = Client::new(&node, 1);
+        for sql in [
+            r#"SELECT 'č' < 'cz' COLLATE "se-x-icu""#,
+            r#"CREATE TABLE t (word text COLLATE "bo-x-icu")"#,
+            "CREATE COLLATION c (provider = icu, locale = 'haw-US-u-kn')",
+            r#"CREATE COLLATION c FROM "smn-x-icu""#,
+            "CREATE DATABASE d LOCALE 'kl_GL.UTF-8' TEMPLATE template0",
+        ] {
+            let state = client.run(sql).await.err().map(|error| error.state());
+            assert_eq!(state, Some(SqlState::FEATURE_NOT_SUPPORTED), "{sql}");
+        }
+        assert_eq!(client.sql(r#"SELECT 'z' < 'ä' COLLATE "sv-SE-x-icu""#).await, ["t"]);
+    });
+}

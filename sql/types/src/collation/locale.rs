@@ -22,6 +22,9 @@ pub(super) static TAILORINGS: LazyLock<Vec<&str>> = LazyLock::new(|| {
         .collect()
 });
 
+/// The languages that have their own rules in ICU, but not in the data compiled into ICU4X.
+const LANGUAGES_WITHOUT_DATA: &str = "bo|haw|kl|lkt|ln|se|smn|yi";
+
 /// The options of an ICU locale, with their choices. `|` separates the spellings of BCP 47 and of
 /// ICU's older syntax.
 const KEYWORDS: [(&str, Setting, &[&str]); 6] = [
@@ -77,6 +80,17 @@ impl Locale {
             .with(FULL_CASE_MAPPING, 1)
             .with(NONDETERMINISTIC, usize::from(!is_deterministic));
         Ok(Locale { icu: Some(name.to_owned()), collator, ..Locale::default() })
+    }
+
+    /// Fails with 0A000 if strings would sort in the root order although the language has its own.
+    /// Such a locale can still be resolved, because stored objects may use it.
+    pub fn check_supported(&self) -> Result<()> {
+        let name = self.icu.as_ref().unwrap_or(&self.collate);
+        let language = name.split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
+        if is_spelling(LANGUAGES_WITHOUT_DATA, language) {
+            return Err(SqlError::unsupported(format!("the sort order of locale \"{name}\"")));
+        }
+        Ok(())
     }
 
     /// Returns `collprovider`. A locale that both `builtin` and `libc` have appears under `libc`.

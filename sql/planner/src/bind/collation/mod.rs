@@ -64,6 +64,10 @@ impl Binder<'_> {
         let predefined =
             (self.is_generated && schema.is_none()).then(|| collation::by_name(&name.name)).flatten();
         let found = predefined.map(|found| found.oid).or_else(|| self.catalog.collation(schema, &name.name));
+        let is_stored = self.is_generated || schema == Some(collation::COLLATIONS_BY_OID);
+        if !is_stored && let Some(found) = found.and_then(collation::by_oid) {
+            found.locale.check_supported().map_err(|error| with_position(error, position))?;
+        }
         found.ok_or_else(|| with_position(undefined_collation(name), position))
     }
 
