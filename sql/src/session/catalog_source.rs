@@ -161,7 +161,8 @@ impl CatalogSource for SessionCatalogSource {
 
     fn fetch_replication_slots(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
-            let slots = crate::replication::publisher::slot::list(&self.0.node).await?;
+            let mut slots = crate::replication::publisher::slot::list(&self.0.node).await?;
+            self.0.effects.lock().effect_log.add_dropped_slots(&mut slots);
             if self.0.slots.get_or_init(|| slots).iter().any(|slot| slot.sender.is_some()) {
                 self.fetch_remote_sessions().await;
             }

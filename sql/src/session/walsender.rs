@@ -213,7 +213,11 @@ impl SessionContext {
             }
             ReplicationOp::DropSlot => {
                 let removal = slot::remove(&self.node, user.await?, text(0), None);
-                let removal = async { removal.await.map(|()| Datum::text("")) };
+                let removal = async {
+                    let dropped = removal.await?;
+                    self.record_dropped_slot(AsyncOp::Replication(op), args, dropped);
+                    Ok::<_, SqlError>(Datum::text(""))
+                };
                 return self.call_once(AsyncOp::Replication(op), args, Box::pin(removal)).await;
             }
         };

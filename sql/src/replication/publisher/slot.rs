@@ -248,23 +248,35 @@ pub async fn advance(
     Ok(lsn)
 }
 
-/// Drops a slot. If another session uses it, waits until `wait` is canceled, or fails with 55006.
-pub async fn remove(node: &SqlNode, user: SlotUser, name: &str, wait: Option<&CancelToken>) -> Result<()> {
-    loop {
-        let outcome = async { update(node, &find_unused(node, user, name).await?, &|_| Ok(None)).await };
+/// Drops a slot and returns it. If another session uses it, waits until `wait` is canceled, or
+/// fails with 55006.
+pub async fn remove(
+    node: &SqlNode,
+    user: SlotUser,
+    name: &str,
+    wait: Option<&CancelToken>,
+) -> Result<ReplicationSlot> {
+    let mut dropped = loop {
+        let outcome = async {
+            let slot = find_unused(node, user, name).await?;
+            update(node, &slot, &|_| Ok(None)).await?;
+            Ok::<_, SqlError>(slot)
+        };
         match (outcome.await, wait) {
             (Err(error), Some(cancel)) if error.state() == SqlState::OBJECT_IN_USE => {
                 unless_canceled(cancel, env(node).runtime.sleep(DROP_POLL_INTERVAL)).await?;
             }
             (Err(error), _) => return Err(error),
-            (Ok(_), _) => break,
+            (Ok(slot), _) => break slot,
         }
-    }
+    };
+    // The slot was unused, so the session of any other owner has ended.
+    dropped.owner.take_if(|owner| *owner != user.session);
     // After an error, the scheduler does this.
     if let Ok(slots) = scan(node).await {
         log_level::stop_unneeded_logging(node, &slots).await;
     }
-    Ok(())
+    Ok(dropped)
 }
 
 /// Drops the temporary slots of ended sessions, and the slots of dropped databases. Returns the

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::replication_slot::ReplicationSlot;
 use cairn_sql_expr::func::AsyncOp;
 use cairn_sql_types::{Datum, Oid, memory};
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
@@ -32,6 +33,8 @@ pub struct EffectLog {
     current: Vec<(CallId, Datum)>,
     /// The results that the current attempt has not used again. The earliest is last.
     abandoned: BTreeMap<CallId, Vec<Datum>>,
+    /// The slots that any attempt has dropped, by the call that did so.
+    dropped_slots: BTreeMap<CallId, ReplicationSlot>,
     pub slot_moves: SlotMoves,
 }
 
@@ -56,11 +59,24 @@ impl EffectLog {
         self.slot_moves.rewind(&mark.slot_moves);
     }
 
+    /// Adds to `slots` those that only an abandoned attempt has dropped. A statement that takes the
+    /// names to drop from `pg_replication_slots` would otherwise lose those rows in a retry.
+    pub fn add_dropped_slots(&self, slots: &mut Vec<ReplicationSlot>) {
+        for (id, dropped) in &self.dropped_slots {
+            let is_abandoned = self.abandoned.get(id).is_some_and(|results| !results.is_empty());
+            if is_abandoned && slots.iter().all(|slot| slot.name != dropped.name) {
+                slots.push(dropped.clone());
+            }
+        }
+        // A LIMIT must select the same slots in each attempt.
+        slots.sort_by_key(|slot| slot.id);
+    }
+
     /// Forgets all effects, once no retry can repeat them.
     #[inline]
     pub fn clear(&mut self) {
         if !self.current.is_empty() || !self.abandoned.is_empty() {
-            (self.current, self.abandoned) = Default::default();
+            (self.current, self.abandoned, self.dropped_slots) = Default::default();
         }
         self.slot_moves.clear();
     }
@@ -93,6 +109,12 @@ impl SessionContext {
         };
         self.effects.lock().effect_log.current.push((id, result.clone()));
         Ok(result)
+    }
+
+    /// Records that the function `op` with `args`, run by [`Self::call_once`], has dropped `slot`.
+    pub(in crate::session) fn record_dropped_slot(&self, op: AsyncOp, args: &[Datum], slot: ReplicationSlot) {
+        let id = call_id(op, self.acting.current.id, args);
+        self.effects.lock().effect_log.dropped_slots.insert(id, slot);
     }
 }
 

@@ -242,6 +242,8 @@ fn a_retried_statement_repeats_no_effect_outside_its_transaction() {
         for sql in [
             update(&create("new")),
             update("pg_drop_replication_slot('old')"),
+            update(&create("listed")),
+            update("pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name ~ 'list'"),
             update(&format!("{} AS a, {} AS b", advance(&low), advance(&high))),
             update(&format!("{message} FROM generate_series(1, 2)")),
             // Only the nested statement is retried.
