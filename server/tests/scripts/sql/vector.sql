@@ -58,6 +58,7 @@ SELECT a + a, a - a, a * a, a || a, vector_dims(a), binary_quantize(a), subvecto
   FROM (VALUES ('[1,-2,0.1]'::halfvec)) v (a);
 SELECT avg(a), sum(a), avg(a) FILTER (WHERE false) FROM (VALUES ('[1,2]'::halfvec), (NULL), ('[2,5]')) v (a);
 SELECT '[2e19]'::vector <-> '[0]', vector_norm('[2e19]'), l2_norm('{1:3,9:4}/9'::sparsevec);
+SELECT max(v <=> v) FROM (SELECT array_agg(sin(n * i))::vector AS v FROM generate_series(1, 70) n, generate_series(1, n) i GROUP BY n) s;
 SELECT '[1]'::vector <=> '[1,2]';
 SELECT '[3e38]'::vector + '[3e38]';
 SELECT '[1e-4]'::halfvec * '[1e-4]';
