@@ -562,6 +562,8 @@ impl RocksEngine {
         }
         // `finish` syncs the file.
         stage.writer.finish().map_err(|error| write_error("load", error))?;
+        #[cfg(target_os = "linux")]
+        prefetch_file(&stage.unfinished, stage.writer.file_size());
         Ok(Some(BulkLoadSst { cf, stage, first, last }))
     }
 
@@ -958,6 +960,24 @@ const LINK_SUFFIX: &str = ".link";
 
 fn staging_error(path: &Path, error: &std::io::Error) -> Error {
     Error::Io(format!("{}: {error}", path.display()))
+}
+
+/// Starts reading a file of `len` bytes into the page cache, without waiting for it.
+///
+/// RocksDB's `SstFileWriter` evicts the file that it has written, and the C API cannot turn that
+/// off. New rows are usually read soon, and would then wait for the disk once per block.
+#[cfg(target_os = "linux")]
+fn prefetch_file(path: &Path, len: u64) {
+    /// Linux cuts each request to the device's readahead window, which defaults to this size.
+    const REQUEST_BYTES: usize = 128 << 10;
+    let Ok(file) = std::fs::File::open(path) else { return };
+    let descriptor = std::os::fd::AsRawFd::as_raw_fd(&file);
+    for offset in (0..len).step_by(REQUEST_BYTES) {
+        // SAFETY: the descriptor is open, and the call accesses no memory.
+        unsafe {
+            libc::posix_fadvise(descriptor, offset as _, REQUEST_BYTES as _, libc::POSIX_FADV_WILLNEED)
+        };
+    }
 }
 
 /// An SST file that is being written.
