@@ -36,9 +36,10 @@ struct Pace {
 }
 
 impl Pace {
-    /// Large enough for a command with new rows to be ingested as an SST file.
-    const IDLE: Pace = Pace { pieces: 16, pause: 0 };
-    const WITH_READERS: Pace = Pace { pieces: 4, pause: 3 };
+    /// New rows are ingested as SST files, of about the size that a bulk load writes.
+    const IDLE: Pace = Pace { pieces: 32, pause: 0 };
+    /// Readers do not queue behind commands, and smaller ones would cost more CPU time per row.
+    const WITH_READERS: Pace = Pace { pause: 3, ..Pace::IDLE };
     const WITH_WRITERS: Pace = Pace { pieces: 1, pause: 3 };
     const URGENT_WITH_WRITERS: Pace = Pace { pieces: 4, pause: 1 };
 }
