@@ -87,17 +87,18 @@ impl Txn {
         Some(ScanResult { rows, resume, read_ts: at })
     }
 
-    /// Reads the leading rows of each of `spans`, given as start and end in any order, and records
-    /// the parts that were read. This is much cheaper than a [`Txn::scan`] of each short span.
+    /// Reads up to `max_rows` leading rows of each of `spans`, given as start and end in any order,
+    /// and records the parts that were read. This is much cheaper than a [`Txn::scan`] of each.
     ///
     /// Returns one result for each span, `None` for those that it has left to [`Txn::scan`].
     #[boxed]
     pub async fn scan_prefixes(
         &mut self,
         spans: &[(Bytes, Bytes)],
+        max_rows: usize,
     ) -> Result<Vec<Option<SpanPrefix>>, TxnError> {
         let is_recorded = !self.statement.reads_speculatively;
-        let read = following_moves!(self, self.scan_prefixes_once(spans, usize::MAX, is_recorded).await);
+        let read = following_moves!(self, self.scan_prefixes_once(spans, max_rows, is_recorded).await);
         read.map(|(_, prefixes)| prefixes)
     }
 

@@ -27,7 +27,7 @@ async fn get_many(txn: &mut Txn, numbers: &[usize], limit: usize) -> Vec<Option<
 /// Formats the rows of each span as [`scan`] does. Also counts the spans that needed no such scan.
 async fn scan_many(txn: &mut Txn, spans: &[(usize, usize)]) -> (Vec<String>, usize) {
     let bounds: Vec<_> = spans.iter().map(|(start, end)| (bytes(&key(*start)), bytes(&key(*end)))).collect();
-    let prefixes = txn.scan_prefixes(&bounds).await.expect("scan");
+    let prefixes = txn.scan_prefixes(&bounds, usize::MAX).await.expect("scan");
     let (mut texts, mut complete) = (Vec::new(), 0);
     for (((start, _), (_, end)), prefix) in bounds.into_iter().zip(spans).zip(prefixes) {
         let (mut text, mut rest) = (String::new(), Some(start));

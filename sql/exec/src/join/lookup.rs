@@ -69,6 +69,16 @@ impl LookupJoinPlan {
         let counter = ScanCounter::new(table, &access);
         LookupJoinPlan { kind, left, layout, access, kinds, decoder, is_index_only, residual, counter }
     }
+
+    /// Returns whether the first index entry decides the result for a left row.
+    fn stops_at_first(&self) -> bool {
+        matches!(self.kind, JoinKind::Semi | JoinKind::Anti) && self.residual.is_none()
+    }
+
+    /// Returns how many index entries to read ahead for a left row.
+    fn max_entries(&self) -> usize {
+        if self.stops_at_first() { 1 } else { usize::MAX }
+    }
 }
 
 struct LookupJoin {
@@ -148,7 +158,7 @@ impl LookupBatch {
             spans += cursor.span_count().max(1);
             cursors.push(cursor);
         }
-        IndexCursor::read_ahead(&mut cursors, cx.txn).await?;
+        IndexCursor::read_ahead(&mut cursors, plan.max_entries(), cx.txn).await?;
         self.cursors = cursors.into();
         Ok(self.cursors.pop_front().expect("the next row has a cursor"))
     }
@@ -162,16 +172,17 @@ impl LookupBatch {
         for i in self.next_row..self.batch.rows {
             read_row(&self.batch, i, &mut row);
             let cursor = IndexCursor::open(&plan.access, &plan.layout, cx.eval, &row);
-            if !cursor.is_ok_and(|cursor| prefetch.add_cursor(i, cursor)) {
+            if !cursor.is_ok_and(|cursor| prefetch.add_cursor(i, cursor, plan.max_entries())) {
                 break;
             }
         }
         Ok(prefetch.run(cx.txn).await?.0)
     }
 
-    /// Advances to the next left row, or saves `cursor` if it has more entries.
-    fn advance(&mut self, cursor: IndexCursor) {
-        if cursor.is_done() {
+    /// Advances to the next left row, or saves `cursor` if more of its entries are needed. `left`
+    /// has the left row of each match so far.
+    fn advance(&mut self, plan: &LookupJoinPlan, cursor: IndexCursor, left: &[u32]) {
+        if cursor.is_done() || plan.stops_at_first() && left.last() == Some(&(self.next_row as u32)) {
             self.next_row += 1;
         } else {
             self.cursors.push_front(cursor);
@@ -196,12 +207,15 @@ impl LookupBatch {
             let mut error_slot = None;
             let mut take = |key: &[u8], value: &[u8]| {
                 error_slot = rows.add(key, value).map(|added| bytes += added + left_bytes).err();
-                error_slot.is_none() && rows.rows() < MAX_PENDING_MATCHES && bytes < BATCH_BYTES
+                error_slot.is_none()
+                    && !plan.stops_at_first()
+                    && rows.rows() < MAX_PENDING_MATCHES
+                    && bytes < BATCH_BYTES
             };
             cursor.visit(cx, &mut take).await?;
             error_slot.map_or(Ok(()), Err)?;
             left.resize(rows.rows(), left_row);
-            self.advance(cursor);
+            self.advance(plan, cursor, &left);
         }
         rows.load(cx.txn).await?;
         Ok((left, rows.finish()?))
@@ -248,12 +262,12 @@ impl LookupBatch {
                     Ok(primary_key) => keys.push(plan.layout.key_of_row(primary_key)),
                     Err(error) => error_slot = Some(error),
                 }
-                error_slot.is_none() && keys.len() < MAX_PENDING_MATCHES
+                error_slot.is_none() && !plan.stops_at_first() && keys.len() < MAX_PENDING_MATCHES
             };
             cursor.visit(cx, &mut find).await?;
             error_slot.map_or(Ok(()), Err)?;
             left.resize(keys.len(), left_row);
-            self.advance(cursor);
+            self.advance(plan, cursor, &left);
         }
         if !points.is_empty() {
             let entries: Vec<Bytes> = points.iter().map(|(_, key)| key.clone()).collect();

@@ -120,7 +120,7 @@ impl IndexCursor {
 
     /// Reads the first entries of several new cursors in one batch, as far as that is possible.
     /// Afterwards the cursors support only [`IndexCursor::visit`] and [`IndexCursor::is_done`].
-    pub async fn read_ahead(cursors: &mut [IndexCursor], txn: &mut Txn) -> Result<()> {
+    pub async fn read_ahead(cursors: &mut [IndexCursor], max_entries: usize, txn: &mut Txn) -> Result<()> {
         let is_plain = |cursor: &IndexCursor| !cursor.reverse && cursor.fan_out.is_none();
         let (mut readers, mut spans) = (Vec::new(), Vec::new());
         for cursor in cursors.iter_mut().filter(|cursor| is_plain(cursor)) {
@@ -134,7 +134,7 @@ impl IndexCursor {
         if spans.len() < 2 {
             return Ok(());
         }
-        for (cursor, prefix) in readers.into_iter().zip(txn.scan_prefixes(&spans).await?) {
+        for (cursor, prefix) in readers.into_iter().zip(txn.scan_prefixes(&spans, max_entries).await?) {
             let Some(mut prefix) = prefix else { continue };
             match prefix.resume.take() {
                 Some(resume) => cursor.spans[0].start = resume,

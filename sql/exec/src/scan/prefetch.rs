@@ -154,9 +154,9 @@ impl<'p> LookupPrefetch<'p> {
     }
 
     /// Like [`LookupPrefetch::add`], for the index entries of a cursor.
-    pub(crate) fn add_cursor(&mut self, outer_row: usize, cursor: IndexCursor) -> bool {
+    pub(crate) fn add_cursor(&mut self, outer_row: usize, cursor: IndexCursor, max_entries: usize) -> bool {
         self.end = outer_row + 1;
-        self.add_reads(cursor, SCAN_ROWS as u32, (outer_row, None));
+        self.add_reads(cursor, max_entries.min(SCAN_ROWS) as u32, (outer_row, None));
         self.has_room()
     }
 

@@ -91,6 +91,15 @@ impl Lookup {
         })
     }
 
+    /// Adjusts the estimates for the kind of join. Without a residual condition, a semi-join or
+    /// anti-join reads only the first entry.
+    pub fn for_join(mut self, kind: JoinKind) -> Lookup {
+        if matches!(kind, JoinKind::Semi | JoinKind::Anti) && self.residual.is_none() {
+            self.entries = self.entries.min(1.0);
+        }
+        self
+    }
+
     /// Returns the cost of `probes` lookups that are known to find at least `matches` rows.
     pub fn cost(&self, probes: f64, matches: f64) -> f64 {
         probes * self.probe_cost + (probes * self.entries).max(matches) * self.entry_cost
@@ -120,6 +129,7 @@ impl PhysicalPlanner<'_> {
     /// Builds a lookup join for which `estimate_lookup` has succeeded.
     pub(super) fn lookup_join(&self, kind: JoinKind, left: Path, right: &IdPlan, on: &[Scalar]) -> Path {
         let (lookup, ids) = self.find_lookup(&left.columns, right, on).expect("an index matched before");
+        let lookup = lookup.for_join(kind);
         let cost = lookup.cost(left.node.rows, 0.0);
         left.then(self.cx, appended_columns(kind, ids), cost, |left, _| lookup.into_op(kind, left))
     }

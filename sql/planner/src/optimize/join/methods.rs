@@ -18,8 +18,8 @@ use crate::optimize::rules::parameterized_join::Parameterized;
 use crate::plan::physical::JoinKind;
 use crate::plan::physical::Op;
 
-/// A lookup join reads all matches. Above this many, a semi-join may do better to stop at the
-/// first.
+/// A lookup join with a residual condition reads all entries. Above this many, a semi-join may do
+/// better to stop at the first match.
 const MAX_SEMI_LOOKUP_ENTRIES: f64 = 10.0;
 /// How many times cheaper its parameters must make an input. Otherwise little is gained, and much
 /// is lost if the left side has more rows than estimated.
@@ -126,10 +126,9 @@ impl JoinPlanner<'_> {
         let (input, full_cost) = (&graph.inputs[n], self.inputs[n].path.node.cost);
         let matches = if input.kind == JoinKind::Inner { self.rows(left.set | (1 << n)) } else { 0.0 };
         let tests_existence = matches!(input.kind, JoinKind::Semi | JoinKind::Anti);
-        let lookup = self
-            .lookups
-            .entry((n, on.to_vec()))
-            .or_insert_with(|| planner.estimate_lookup(&input.plan, &graph.predicates(on)));
+        let lookup = self.lookups.entry((n, on.to_vec())).or_insert_with(|| {
+            Some(planner.estimate_lookup(&input.plan, &graph.predicates(on))?.for_join(input.kind))
+        });
         let is_enough =
             lookup.as_ref().is_some_and(|l| !tests_existence || l.entries <= MAX_SEMI_LOOKUP_ENTRIES);
         let lookup = lookup.as_ref().map(|lookup| (Method::Lookup, lookup.cost(left.rows, matches)));
