@@ -304,6 +304,8 @@ pub struct Ddl<'a> {
     pub eval: &'a EvalContext,
     /// Bytes of memory for building indexes (`maintenance_work_mem`).
     pub memory: usize,
+    /// Accounts for the temporary files of index builds.
+    pub account: &'a cairn_sql_exec::MemoryAccount,
     /// The command's name as used in error messages.
     pub command: &'static str,
     /// The lock strength for objects that the statement changes. All strengths used here conflict

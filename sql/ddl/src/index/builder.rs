@@ -5,7 +5,8 @@
 //!
 //! Entries are encoded and sorted in *parts* on background tasks. The parts that fit in memory form
 //! a *run*, which is merged and written in *chunks* of one command each. The entries of
-//! inverted indexes are kept as posting lists until they are written.
+//! inverted indexes are kept as posting lists until they are written. Unless an index is unique,
+//! several runs go through a temporary file and are merged once more ([`super::spilled_runs`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,11 +18,12 @@ use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch, EntryMerge, SortedEntries};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::posting_lists::{PostingBatch, PostingMerge, SortedPostings};
-use cairn_sql_exec::ExecEnv;
 use cairn_sql_exec::dml::load::{BulkLoader, CHUNK_BYTES, LoadReceiver, MAX_IN_FLIGHT, spawn_load};
 use cairn_sql_exec::dml::writer::describe_key;
 use cairn_sql_exec::node::IndexBuildGuard;
+use cairn_sql_exec::spill::TempFile;
 use cairn_sql_exec::vector_index::SegmentBuilder;
+use cairn_sql_exec::{ExecEnv, MemoryAccount};
 use cairn_sql_expr::{EvalContext, SessionView};
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, interrupt};
@@ -29,6 +31,7 @@ use cairn_txn::{Txn, TxnError, UnavailableCause};
 use tokio::sync::oneshot;
 
 use super::begin_building;
+use super::spilled_runs::{BLOCK_BYTES, SpilledRuns};
 use crate::SchemaChanges;
 
 /// Row and byte limits of a part. A part is small enough to be sorted within the CPU cache.
@@ -53,6 +56,9 @@ pub struct IndexBuilder<'a> {
     vector_indexes: Vec<(usize, SegmentBuilder)>,
     /// Memory limit for a run, in bytes.
     memory: usize,
+    account: &'a MemoryAccount,
+    /// Runs that have not been loaded yet.
+    spilled: Option<SpilledRuns>,
     /// Whether any of the indexes is unique.
     unique: bool,
     /// Size of the input rows at which a part is started, in bytes.
@@ -161,6 +167,7 @@ impl<'a> IndexBuilder<'a> {
         (positions, columns): (&[usize], &[usize]),
         destination: Destination,
         memory: usize,
+        account: &'a MemoryAccount,
         eval: &EvalContext,
     ) -> IndexBuilder<'a> {
         let (vectors, positions): (Vec<usize>, Vec<usize>) =
@@ -186,6 +193,8 @@ impl<'a> IndexBuilder<'a> {
             }),
             destination,
             memory,
+            account,
+            spilled: None,
             unique,
             part_bytes,
             vector_indexes: vectors.into_iter().map(vector_index).collect(),
@@ -225,7 +234,14 @@ impl<'a> IndexBuilder<'a> {
                 self.take_part().await?;
             }
             if self.bytes >= self.memory {
+                // A duplicate key is reported with its row, which only its run has.
+                if !self.unique && !self.encoder.positions.is_empty() && self.spilled.is_none() {
+                    self.spilled = Some(SpilledRuns::new(TempFile::create_for(self.node, self.account)?));
+                }
                 self.write_run(txn).await?;
+                if self.spilled.as_ref().is_some_and(|runs| runs.memory() >= self.memory / 4) {
+                    self.write_spilled(txn).await?;
+                }
             }
         }
         Ok(())
@@ -238,6 +254,7 @@ impl<'a> IndexBuilder<'a> {
             self.write_segment(txn, index).await?;
         }
         self.write_run(txn).await?;
+        self.write_spilled(txn).await?;
         if matches!(self.destination, Destination::Transaction) {
             // The rest of the statement may read the entries.
             txn.advance_command();
@@ -275,7 +292,7 @@ impl<'a> IndexBuilder<'a> {
         Ok(())
     }
 
-    /// Merges the collected parts into a run and starts writing it.
+    /// Merges the collected parts into a run, and spills it or starts writing it.
     async fn write_run(&mut self, txn: &mut Txn) -> Result<()> {
         if !self.next.is_empty() {
             self.spawn_sort();
@@ -297,6 +314,14 @@ impl<'a> IndexBuilder<'a> {
         self.runs += 1;
         let run = Arc::new(run);
         let mut merge = EntryMerge::new(&run.parts);
+        if let Some(mut spilled) = self.spilled.take() {
+            let mut next_block = || {
+                self.session.check_cancel()?;
+                merge.pack(BLOCK_BYTES).map_err(|entry| self.duplicate_key_error(entry, &run))
+            };
+            spilled.add(std::iter::from_fn(|| next_block().transpose()))?;
+            self.spilled = Some(spilled);
+        }
         while let Some(entries) =
             merge.pack(CHUNK_BYTES).map_err(|entry| self.duplicate_key_error(entry, &run))?
         {
@@ -306,6 +331,17 @@ impl<'a> IndexBuilder<'a> {
         let postings = std::mem::take(&mut self.postings);
         let mut merge = PostingMerge::new(&postings);
         while let Some(entries) = merge.pack(CHUNK_BYTES) {
+            self.write_chunk(txn, entries, false, &run).await?;
+        }
+        Ok(())
+    }
+
+    /// Merges the spilled runs and starts writing them.
+    async fn write_spilled(&mut self, txn: &mut Txn) -> Result<()> {
+        let Some(mut spilled) = self.spilled.take() else { return Ok(()) };
+        let run = Arc::new(SortedRun { parts: Vec::new(), rows: None });
+        while let Some(entries) = spilled.pack(CHUNK_BYTES)? {
+            self.session.check_cancel()?;
             self.write_chunk(txn, entries, false, &run).await?;
         }
         Ok(())

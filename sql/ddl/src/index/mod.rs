@@ -18,6 +18,7 @@
 pub mod builder;
 pub mod concurrent;
 pub mod indexed_objects;
+mod spilled_runs;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -156,7 +157,8 @@ impl Ddl<'_> {
         let needed = needed_columns(old, new, positions);
         let read: Vec<usize> = needed.iter().filter_map(|c| from[*c]).collect();
         let targets = (positions, &needed[..]);
-        let mut builder = IndexBuilder::new(self.node, new, targets, destination, self.memory, self.eval);
+        let mut builder =
+            IndexBuilder::new(self.node, new, targets, destination, self.memory, self.account, self.eval);
         let mut rows = match values.order {
             Some(index) => FullTableReader::open_in_index_order(self.txn, old, &read, index).await?,
             None => FullTableReader::open(self.txn, self.node, old, &read).await?,

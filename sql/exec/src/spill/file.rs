@@ -7,7 +7,7 @@ use cairn_kv::env::{Disk, DiskFile};
 use cairn_sql_catalog::system::database_stats::DatabaseStats;
 use cairn_sql_types::{Result, SqlError, SqlState};
 
-use crate::Context;
+use crate::{Context, ExecEnv, MemoryAccount};
 
 /// File name prefix of temporary files.
 const PREFIX: &str = "spill-";
@@ -52,10 +52,15 @@ pub fn remove_stale_files(disk: &dyn Disk) -> cairn_kv::Result<()> {
 impl TempFile {
     /// Creates an empty file.
     pub fn create(cx: &Context<'_>) -> Result<Arc<TempFile>> {
-        let disk = cx.node.db().store().env().temporary.clone();
-        let name = format!("{PREFIX}{}", cx.node.next_temp_file());
+        TempFile::create_for(cx.node, cx.memory)
+    }
+
+    /// Creates an empty file outside of an operator, for the session that `memory` belongs to.
+    pub fn create_for(node: &ExecEnv, memory: &MemoryAccount) -> Result<Arc<TempFile>> {
+        let disk = node.db().store().env().temporary.clone();
+        let name = format!("{PREFIX}{}", node.next_temp_file());
         let file = disk.open(&name, true).map_err(|error| io_error("create", &error))?;
-        let (space, limit) = cx.memory.temp_space();
+        let (space, limit) = memory.temp_space();
         Ok(Arc::new(TempFile { disk, file, name, end: AtomicU64::new(0), space, limit }))
     }
 

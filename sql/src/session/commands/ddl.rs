@@ -46,6 +46,7 @@ pub(crate) struct DdlEnvironment {
     view: Arc<SessionContext>,
     eval: EvalContext,
     memory: usize,
+    account: cairn_sql_exec::MemoryAccount,
 }
 
 impl DdlEnvironment {
@@ -53,7 +54,7 @@ impl DdlEnvironment {
         let view = session.derived().view.clone();
         let eval = session.eval_context(Arc::new([]), 0);
         let memory = (session.settings.number("maintenance_work_mem") as usize).saturating_mul(1024);
-        DdlEnvironment { database: session.database.id, view, eval, memory }
+        DdlEnvironment { database: session.database.id, view, eval, memory, account: session.memory() }
     }
 
     /// Builds a [`Ddl`] that runs in `txn`.
@@ -85,6 +86,7 @@ impl DdlEnvironment {
             search_path: self.view.search_path.clone(),
             eval: &self.eval,
             memory: self.memory,
+            account: &self.account,
             command,
             strength: LockStrength::SchemaChange,
             notices: Vec::new(),
