@@ -25,6 +25,99 @@ impl Client {
 }
 
 #[test]
+fn copy_has_the_same_outcome_with_and_without_workers() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql("CREATE DOMAIN positive AS int CHECK (VALUE > 0)").await;
+        // The options, the text of line 6000, the end of the input, and the rows or the SQLSTATE.
+        let cases = [
+            ("", "6000,\"a,\n\"\"b\"\r", "7001,no terminator", Ok(7001)),
+            (", ON_ERROR ignore", "x,a", "-1,a\n7001,a\n", Ok(7000)),
+            ("", "x,a", "7001,\"open", Err(SqlState::INVALID_TEXT)),
+            ("", "6000,a,b", "", Err(SqlState::BAD_COPY_FORMAT)),
+            ("", "6000,", "", Err(SqlState::NOT_NULL_VIOLATION)),
+            ("", "0,a", "", Err(SqlState::CHECK_VIOLATION)),
+            ("", "5000,a", "", Err(SqlState::UNIQUE_VIOLATION)),
+        ];
+        for (options, special, end, expected) in cases {
+            let line = |n| if n == 6000 { format!("{special}\n") } else { format!("{n},v{n}\n") };
+            let input = (1..=7000).map(line).collect::<String>() + end;
+            let mut outcomes = Vec::new();
+            for workers in [0, 2] {
+                client.sql(&format!("SET max_parallel_workers = {workers}")).await;
+                let columns = "n positive UNIQUE, s text NOT NULL, d int DEFAULT 7, g int GENERATED ALWAYS AS (n + d) STORED";
+                client.sql(&format!("DROP TABLE IF EXISTS t; CREATE TABLE t ({columns})")).await;
+                let tasks = node.env().workers.submitted_tasks();
+                client.sql(&format!("COPY t (n, s) FROM STDIN (FORMAT csv{options})")).await;
+                let copy = async {
+                    for chunk in input.as_bytes().chunks(777) {
+                        client.0.copy_data(chunk).await?;
+                    }
+                    client.0.copy_done(&mut TextSink::default()).await
+                };
+                let error = copy.await.err();
+                assert_eq!(node.env().workers.submitted_tasks() > tasks, workers > 0);
+                let rows = client.sql("SELECT * FROM t").await;
+                assert_eq!(
+                    error.as_ref().map_or(Ok(rows.len()), |error| Err(error.state())),
+                    expected,
+                    "{special}"
+                );
+                let context = error.map(|error| error.fields().context.clone().expect("has a line"));
+                assert!(context.as_ref().is_none_or(|text| text.contains("line 6000")), "{context:?}");
+                outcomes.push((rows, context));
+            }
+            assert!(outcomes[0] == outcomes[1], "{special}");
+        }
+    });
+}
+
+#[test]
+fn index_larger_than_its_memory_is_merged_from_a_temporary_file() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        let rows = "SELECT g, repeat(md5((g % 9000)::text), 12) AS s FROM generate_series(1, 30000) g";
+        client.sql(&format!("CREATE TABLE t AS {rows}")).await;
+        let digest = "SELECT md5(string_agg(s, '')), sum(g) FROM (SELECT * FROM t WHERE s > '' ORDER BY s) r";
+        let expected = client.sql(digest).await;
+        client.sql("SET maintenance_work_mem = '1MB'; SET temp_file_limit = '1MB'").await;
+        let error = client.run("CREATE INDEX i ON t (s)").await.err();
+        assert_eq!(error.map(|error| error.state()), Some(SqlState::CONFIGURATION_LIMIT));
+        client.sql("RESET temp_file_limit; SET enable_seqscan = off").await;
+        for level in ["READ COMMITTED", "REPEATABLE READ"] {
+            client.sql(&format!("BEGIN ISOLATION LEVEL {level}; SELECT FROM t LIMIT 1")).await;
+            client.sql("CREATE INDEX i ON t (s); COMMIT").await;
+            assert!(client.sql(&format!("EXPLAIN {digest}")).await.concat().contains("using i"));
+            assert_eq!(client.sql(digest).await, expected, "{level}");
+            client.sql("DROP INDEX i").await;
+        }
+    });
+}
+
+#[test]
+fn lookup_joins_for_exists_skip_deleted_first_entries() {
+    with_nodes(1, |_, nodes| async move {
+        let mut client = Client::new(&nodes[0], 1);
+        let schema = "CREATE TABLE p AS SELECT generate_series(0, 59) AS k;
+            CREATE TABLE c AS SELECT g, g % 50 AS k FROM generate_series(0, 9999) g";
+        client.sql(schema).await;
+        client.sql("CREATE INDEX ON c (k); ANALYZE").await;
+        client.sql("DELETE FROM c WHERE g < 100 OR k < 5").await;
+        for node in &nodes {
+            let mut client = Client::new(node, 2);
+            client.sql("SET enable_hashjoin = off").await;
+            for (test, expected) in [("EXISTS", "45|1215"), ("NOT EXISTS", "15|555")] {
+                let query =
+                    format!("SELECT count(*), sum(k) FROM p WHERE {test} (SELECT FROM c WHERE k = p.k)");
+                let plan = client.sql(&format!("EXPLAIN {query}")).await.concat();
+                assert!(plan.contains("Lookup"), "{plan}");
+                assert_eq!(client.sql(&query).await, [expected]);
+            }
+        }
+    });
+}
+
+#[test]
 fn extended_protocol_copy_commits_with_its_pipeline() {
     with_node(1, |_, node| async move {
         let (mut client, mut sink) = (Client::new(&node, 1), TextSink::default());

@@ -123,6 +123,17 @@ impl EntryBatch {
         Ok(())
     }
 
+    /// Adds all entries of another batch.
+    pub fn append(&mut self, other: &EntryBatch) -> Result<()> {
+        let base = arena_offset(self.arena.len())?;
+        arena_offset(self.arena.len() + other.arena.len())?;
+        self.arena.extend_from_slice(&other.arena);
+        let moved =
+            |entry: &BatchEntry| BatchEntry { bounds: entry.bounds.map(|bound| base + bound), ..*entry };
+        self.entries.extend(other.entries.iter().map(moved));
+        Ok(())
+    }
+
     /// Adds the chunks of a value of the row whose key was built last.
     fn add_chunks(&mut self, value: &LargeValue<'_>, tag: u64) -> Result<()> {
         cairn_sql_types::memory::check_copy(value.reference.bytes())?;
@@ -138,11 +149,7 @@ impl EntryBatch {
 
     /// Records the entry at the end of the arena.
     fn push(&mut self, [start, value_start]: [usize; 2], index: usize, tag: u64) -> Result<()> {
-        let bound = |bytes: usize| {
-            let too_large = |_| SqlError::new(SqlState::PROGRAM_LIMIT, "batch of index entries is too large");
-            u32::try_from(bytes).map_err(too_large)
-        };
-        let bounds = [bound(start)?, bound(value_start)?, bound(self.arena.len())?];
+        let bounds = [arena_offset(start)?, arena_offset(value_start)?, arena_offset(self.arena.len())?];
         let abbreviated_key = abbreviate_key(&self.arena[start..value_start]);
         self.entries.push(BatchEntry { abbreviated_key, tag, bounds, index: index as u32 });
         Ok(())
@@ -190,6 +197,12 @@ impl EntryBatch {
         });
         SortedEntries { arena, entries }
     }
+}
+
+#[inline]
+fn arena_offset(bytes: usize) -> Result<u32> {
+    u32::try_from(bytes)
+        .map_err(|_| SqlError::new(SqlState::PROGRAM_LIMIT, "batch of index entries is too large"))
 }
 
 #[inline]

@@ -1,131 +1,124 @@
 //! Splits COPY text and CSV input into lines and fields.
 
+use std::ops::Range;
+
 use cairn_sql_types::{Result, SqlError, SqlState};
-use memchr::{memchr, memchr2, memchr3};
+use memchr::{memchr, memchr_iter, memchr2, memchr3};
 
 use super::ResolvedCopyOptions;
 
-/// The decoded fields of one line. `ends` holds each field's end offset in `bytes` and its NULL
-/// flag.
+/// The decoded fields of one line.
 #[derive(Default)]
 pub struct LineFields {
+    /// The decoded fields, some of them with their delimiters.
     bytes: Vec<u8>,
-    ends: Vec<(usize, bool)>,
+    /// Each field's position in `bytes`, and whether it is NULL.
+    fields: Vec<(Range<usize>, bool)>,
     /// The fields that consist of the DEFAULT string.
     pub defaults: Vec<usize>,
 }
 
 impl LineFields {
     pub fn len(&self) -> usize {
-        self.ends.len()
+        self.fields.len()
     }
 
     /// Returns field `i`, or `None` for NULL.
     pub fn get(&self, i: usize) -> Option<&[u8]> {
-        (!self.ends[i].1).then(|| &self.bytes[self.range(i)])
+        (!self.fields[i].1).then(|| &self.bytes[self.range(i)])
     }
 
-    /// Returns the position of field `i` in [`LineFields::text`].
-    pub fn range(&self, i: usize) -> std::ops::Range<usize> {
-        let start = if i == 0 { 0 } else { self.ends[i - 1].0 };
-        start..self.ends[i].0
+    /// Returns the position of field `i` in [`LineFields::text`]. That of a NULL in CSV holds the
+    /// NULL string.
+    pub fn range(&self, i: usize) -> Range<usize> {
+        self.fields[i].0.clone()
     }
 
-    /// Returns all fields concatenated, if that is valid text. This is faster than validating each.
+    /// Returns a string that contains all fields, if it is valid text. This is faster than
+    /// validating each.
     pub fn text(&self) -> Option<&str> {
         std::str::from_utf8(&self.bytes).ok().filter(|_| memchr(0, &self.bytes).is_none())
     }
 
-    fn clear(&mut self) {
-        self.bytes.clear();
-        self.ends.clear();
-        self.defaults.clear();
-    }
-
     /// Parses a line, replacing the previous fields.
-    pub fn split(&mut self, line: &[u8], options: &ResolvedCopyOptions) -> Result<()> {
-        self.clear();
-        if options.csv {
-            self.split_csv(line, options)
-        } else {
-            self.split_text(line, options)
-        }
-        Ok(())
-    }
-
-    fn split_text(&mut self, line: &[u8], options: &ResolvedCopyOptions) {
-        let mut position = 0;
+    pub fn split(&mut self, line: &[u8], options: &ResolvedCopyOptions) {
+        self.bytes.clear();
+        self.fields.clear();
+        self.defaults.clear();
+        let special = if options.csv { options.quote } else { b'\\' };
+        // Most fields need no decoding, and are copied together.
+        let mut start = 0;
         loop {
-            // A field ends at the first delimiter that is not escaped by a backslash.
-            let start = position;
-            let mut escaped = false;
-            loop {
-                position +=
-                    memchr2(options.delimiter, b'\\', &line[position..]).unwrap_or(line.len() - position);
-                if line.get(position).is_none_or(|byte| *byte == options.delimiter) {
-                    break;
-                }
-                (escaped, position) = (true, line.len().min(position + 2));
+            let rest = &line[start..];
+            let plain = &rest[..memchr(special, rest).unwrap_or(rest.len())];
+            let (base, mut copied) = (self.bytes.len(), 0);
+            for end in
+                memchr_iter(options.delimiter, plain).chain((plain.len() == rest.len()).then_some(rest.len()))
+            {
+                self.push(Some(&plain[copied..end]), base + copied..base + end, options);
+                copied = end + 1;
             }
-            let raw = &line[start..position];
-            let null = raw == options.null;
-            if options.default.as_deref() == Some(raw) {
-                self.defaults.push(self.ends.len());
-            }
-            if !null {
-                if escaped { unescape(raw, &mut self.bytes) } else { self.bytes.extend_from_slice(raw) }
-            }
-            self.ends.push((self.bytes.len(), null));
-            if position >= line.len() {
+            self.bytes.extend_from_slice(&plain[..copied.min(plain.len())]);
+            let Some(rest) = rest.get(copied..) else { return };
+            let base = self.bytes.len();
+            let len = match options.csv {
+                true => unquote_field(rest, options, &mut self.bytes),
+                false => unescape_field(rest, options, &mut self.bytes),
+            };
+            self.push((!options.csv).then(|| &rest[..len]), base..self.bytes.len(), options);
+            if len == rest.len() {
                 return;
             }
-            position += 1;
+            start += copied + len + 1;
         }
     }
 
-    fn split_csv(&mut self, line: &[u8], options: &ResolvedCopyOptions) {
-        let mut position = 0;
-        loop {
-            let start = self.bytes.len();
-            let (mut quoted, mut in_quotes) = (false, false);
-            while position < line.len() {
-                let (rest, special) =
-                    (&line[position..], if in_quotes { options.escape } else { options.delimiter });
-                let plain = memchr2(options.quote, special, rest).unwrap_or(rest.len());
-                self.bytes.extend_from_slice(&rest[..plain]);
-                position += plain;
-                let Some(&byte) = line.get(position) else { break };
-                if in_quotes {
-                    let next = line.get(position + 1).copied();
-                    if byte == options.escape
-                        && next.is_some_and(|n| n == options.quote || n == options.escape)
-                    {
-                        self.bytes.extend(next);
-                        position += 2;
-                        continue;
-                    }
-                    if byte == options.quote {
-                        in_quotes = false;
-                    } else {
-                        self.bytes.push(byte);
-                    }
-                } else if byte == options.quote {
-                    (quoted, in_quotes) = (true, true);
-                } else {
-                    break;
-                }
+    /// Adds a field. `raw` is its input, or `None` if it was quoted and so cannot be a marker.
+    #[inline]
+    fn push(&mut self, raw: Option<&[u8]>, range: Range<usize>, options: &ResolvedCopyOptions) {
+        if raw.is_some() && raw == options.default.as_deref() {
+            self.defaults.push(self.fields.len());
+        }
+        self.fields.push((range, raw == Some(&options.null[..])));
+    }
+}
+
+/// Decodes the CSV field at the start of `line`, and returns the length of its input.
+fn unquote_field(line: &[u8], options: &ResolvedCopyOptions, out: &mut Vec<u8>) -> usize {
+    let (mut position, mut in_quotes) = (0, false);
+    loop {
+        let (rest, special) = (&line[position..], if in_quotes { options.escape } else { options.delimiter });
+        let plain = memchr2(options.quote, special, rest).unwrap_or(rest.len());
+        out.extend_from_slice(&rest[..plain]);
+        position += plain;
+        match rest[plain..] {
+            [byte, next, ..]
+                if in_quotes
+                    && byte == options.escape
+                    && (next == options.quote || next == options.escape) =>
+            {
+                out.push(next);
                 position += 1;
             }
-            let null = !quoted && self.bytes[start..] == options.null[..];
-            if !quoted && options.default.as_deref() == Some(&self.bytes[start..]) {
-                self.defaults.push(self.ends.len());
-            }
-            self.ends.push((self.bytes.len(), null));
-            if position >= line.len() {
-                return;
-            }
-            position += 1;
+            [byte, ..] if byte == options.quote => in_quotes = !in_quotes,
+            [byte, ..] if in_quotes => out.push(byte),
+            _ => return position,
         }
+        position += 1;
+    }
+}
+
+/// Decodes the field in text format at the start of `line`, and returns the length of its input.
+fn unescape_field(line: &[u8], options: &ResolvedCopyOptions, out: &mut Vec<u8>) -> usize {
+    // A field ends at the first delimiter that is not escaped by a backslash.
+    let mut position = 0;
+    loop {
+        position += memchr2(options.delimiter, b'\\', &line[position..]).unwrap_or(line.len() - position);
+        if line.get(position).is_none_or(|byte| *byte == options.delimiter) {
+            unescape(&line[..position], out);
+            return position;
+        }
+        position = line.len().min(position + 2);
     }
 }
 
@@ -207,11 +200,7 @@ impl LineReader {
 
     /// Returns the next complete line. If `is_final` is true, a final line without a terminator is
     /// returned too. Lines end with `\n` or `\r\n`.
-    pub fn next(
-        &mut self,
-        options: &ResolvedCopyOptions,
-        is_final: bool,
-    ) -> Result<Option<std::ops::Range<usize>>> {
+    pub fn next(&mut self, options: &ResolvedCopyOptions, is_final: bool) -> Result<Option<Range<usize>>> {
         if self.ended {
             return Ok(None);
         }
@@ -267,7 +256,7 @@ impl LineReader {
         Ok(None)
     }
 
-    fn take(&mut self, end: usize, next: usize) -> Option<std::ops::Range<usize>> {
+    fn take(&mut self, end: usize, next: usize) -> Option<Range<usize>> {
         let line = self.start..end;
         self.start = next;
         self.scanned = next;
@@ -279,8 +268,13 @@ impl LineReader {
         Some(line)
     }
 
+    /// Returns the line that [`LineReader::next`] has just returned, with its terminator.
+    pub fn with_terminator(&self, line: Range<usize>) -> &[u8] {
+        &self.buffer[line.start..self.start]
+    }
+
     /// Returns the bytes of a range returned by [`LineReader::next`].
-    pub fn line(&self, range: std::ops::Range<usize>) -> &[u8] {
+    pub fn line(&self, range: Range<usize>) -> &[u8] {
         &self.buffer[range]
     }
 }

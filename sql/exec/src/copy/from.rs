@@ -1,12 +1,14 @@
 //! COPY FROM STDIN: parses the client's data and inserts the rows.
 //!
 //! There are two paths. If no user-defined routine runs for the rows, they are written without a
-//! session, in bulk after the first ones. If triggers or user-defined functions are involved,
-//! [`CopyChunkOperator`] inserts the rows one at a time inside an execution context.
+//! session, in bulk after the first ones, and workers may encode them ([`super::parallel`]). If
+//! triggers or user-defined functions are involved, [`CopyChunkOperator`] inserts the rows one at a
+//! time inside an execution context.
 
 use std::ops::Range;
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_expr::{EvalContext, Program, Scalar, SequenceRef, collect_sequences};
@@ -20,6 +22,7 @@ use cairn_txn::{CancelToken, Isolation, Txn};
 
 use super::binary::BinaryRowReader;
 use super::fields::{LineFields, LineReader};
+use super::parallel::{LineEncoder, ParallelLines};
 use super::{ResolvedCopyOptions, option_column_flags};
 use crate::dml::bulk::{self, InsertBuffers};
 use crate::dml::expected_locks::ExpectedLocks;
@@ -28,6 +31,7 @@ use crate::dml::load::BulkLoader;
 use crate::dml::pipeline::{finish_insert, insert_row, prepare_insert};
 use crate::dml::triggers::TriggerOp;
 use crate::dml::writer::{TableWriter, WriteOperation, WriteState};
+use crate::parallel::max_workers;
 use crate::partitions::WriteTarget;
 use crate::{Context, ExecEnv, MemoryAccount, Operator};
 
@@ -42,9 +46,12 @@ const MAX_SEQUENCE_BATCH: u64 = 65_536;
 /// for its defaults.
 const MAX_DEFAULT_RETRIES: u32 = 10;
 
+/// A COPY with fewer rows than this would not gain from workers.
+const MIN_PARALLEL_ROWS: u64 = 4096;
+
 /// The state of a running COPY FROM.
 pub struct CopyIn {
-    writer: TableWriter,
+    writer: Arc<TableWriter>,
     foreign_keys: Option<Arc<ForeignKeyChecks>>,
     options: ResolvedCopyOptions,
     /// The table column of each input field.
@@ -56,18 +63,18 @@ pub struct CopyIn {
     /// Notices that the client has yet to receive.
     pub notices: Vec<SqlError>,
     /// Default expressions of the columns for which a line may have no value.
-    defaults: Vec<(usize, Program)>,
+    defaults: Vec<(usize, Arc<Program>)>,
     /// The defaults that call user-defined functions.
-    routine_defaults: Vec<(usize, Program)>,
+    routine_defaults: Vec<(usize, Arc<Program>)>,
     /// Whether user-defined routines run for the rows.
     calls_routines: bool,
     /// Whether the BEFORE STATEMENT triggers have fired.
     started: bool,
     /// For each column of a domain type, an expression over the parsed row that checks the domain's
     /// constraints.
-    domain_checks: Vec<(usize, Program)>,
+    domain_checks: Vec<(usize, Arc<Program>)>,
     /// The domain checks that call user-defined functions.
-    routine_domain_checks: Vec<(usize, Program)>,
+    routine_domain_checks: Vec<(usize, Arc<Program>)>,
     /// The WHERE clause.
     filter: Option<Program>,
     /// For each field, whether FORCE_NOT_NULL and FORCE_NULL apply.
@@ -75,6 +82,8 @@ pub struct CopyIn {
     sequences: Vec<SequenceRef>,
     lines: LineReader,
     fields: LineFields,
+    /// Set once workers parse the lines.
+    parallel: Option<Box<ParallelLines>>,
     /// Used instead of `lines` and `fields` for the binary format.
     binary: BinaryRowReader,
     row: Vec<Datum>,
@@ -114,8 +123,8 @@ impl CopyIn {
         for scalar in defaults.iter().map(|(_, value)| value).chain(filter) {
             collect_sequences(scalar, &mut sequences);
         }
-        let compiled = |values: &[(usize, Scalar)]| -> Result<Vec<(usize, Program)>> {
-            values.iter().map(|(column, scalar)| Ok((*column, Program::compile(scalar)?))).collect()
+        let compiled = |values: &[(usize, Scalar)]| -> Result<Vec<(usize, Arc<Program>)>> {
+            values.iter().map(|(column, scalar)| Ok((*column, Arc::new(Program::compile(scalar)?)))).collect()
         };
         let (routine_defaults, defaults): (Vec<_>, Vec<_>) =
             compiled(defaults)?.into_iter().partition(|(_, value)| value.calls_routines());
@@ -144,7 +153,7 @@ impl CopyIn {
             notices: Vec::new(),
             routine_defaults,
             row: vec![Datum::Null; table.columns.len()],
-            writer: TableWriter::with_members(table, rules, WriteOperation::default())?,
+            writer: Arc::new(TableWriter::with_members(table, rules, WriteOperation::default())?),
             foreign_keys: ForeignKeyChecks::new(rules)?,
             expects_header: options.header,
             options,
@@ -157,6 +166,7 @@ impl CopyIn {
             sequences,
             lines: LineReader::default(),
             fields: LineFields::default(),
+            parallel: None,
             binary: BinaryRowReader::default(),
             state: WriteState::new(false),
             bulk: InsertBuffers::default(),
@@ -285,7 +295,10 @@ impl CopyIn {
         if self.options.binary {
             self.binary.push(data)
         } else {
-            self.lines.push(&self.options.encoding.convert_text(data, ConversionDirection::FromClient)?)
+            match self.options.encoding.convert_text(data, ConversionDirection::FromClient) {
+                Ok(text) => self.lines.push(&text),
+                Err(error) => return self.exchange_groups(node, txn, true).await.and(Err(error)),
+            }
         }
         let outcome = self.run(node, txn, false).await;
         if outcome.is_err() {
@@ -349,6 +362,78 @@ impl CopyIn {
     /// Inserts the complete rows received so far. Most clients send one line per message, and this
     /// future is moved for each, so it must stay small. Rarely used futures are therefore boxed.
     async fn run(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn, is_final: bool) -> Result<()> {
+        if self.parallel.is_none() {
+            self.insert_serially(node, txn, is_final).await?;
+        }
+        while let Some(parallel) = &mut self.parallel {
+            match self.lines.next(&self.options, is_final) {
+                Ok(Some(line)) => {
+                    if parallel.add(&self.lines, line) {
+                        self.exchange_groups(node, txn, false).await?;
+                    }
+                }
+                Ok(None) if is_final => return self.exchange_groups(node, txn, true).await,
+                Ok(None) => break,
+                Err(error) => {
+                    // The error of an earlier row takes precedence.
+                    self.exchange_groups(node, txn, true).await?;
+                    return Err(error.context(self.error_context()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Submits the lines read so far to the workers. Then inserts the rows of earlier groups until
+    /// there is room for another, or all of them if `drains` is set.
+    #[boxed]
+    async fn exchange_groups(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn, drains: bool) -> Result<()> {
+        let Some(mut parallel) = self.parallel.take() else { return Ok(()) };
+        parallel.submit(&self.context_and_events(node, txn).0).await?;
+        while drains || parallel.is_full() {
+            let taken = parallel.take(&self.context_and_events(node, txn).0).await;
+            match taken.map_err(|error| error.context(self.error_context()))? {
+                None => break,
+                Some((group, Some(entries))) => {
+                    self.bulk.add_encoded(&entries, group.rows())?;
+                    self.rows += group.rows();
+                    if self.bulk.is_full() {
+                        self.write_bulk(txn).await?;
+                    }
+                }
+                Some((group, None)) => {
+                    let later = std::mem::replace(&mut self.lines, group.reader());
+                    self.row_ids = group.row_ids.clone();
+                    self.insert_serially(node, txn, true).await?;
+                    self.lines = later;
+                }
+            }
+        }
+        self.parallel = Some(parallel);
+        Ok(())
+    }
+
+    /// Leaves the remaining lines to workers, unless they need the session. Returns whether it has.
+    fn start_workers(&mut self) -> bool {
+        let checks = self.domain_checks.iter().filter(|(column, _)| self.is_given[*column]);
+        let computed = checks.chain(self.defaults.iter().filter(|(column, _)| !self.is_given[*column]));
+        let is_safe = !self.options.binary
+            && self.options.default.is_none()
+            && !self.force_flags.as_flattened().contains(&true)
+            && self.filter.is_none()
+            && self.writer.is_parallel_safe()
+            && !computed.clone().any(|(_, value)| value.is_volatile());
+        if is_safe && max_workers(&self.eval) > 0 {
+            let (writer, options, columns) =
+                (self.writer.clone(), self.options.clone(), self.columns.clone());
+            let encoder = LineEncoder { writer, options, columns, computed: computed.cloned().collect() };
+            self.parallel = Some(Box::new(ParallelLines::new(encoder, &self.eval)));
+        }
+        self.parallel.is_some()
+    }
+
+    /// Parses and inserts rows on this thread, until there are no more or workers have started.
+    async fn insert_serially(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn, is_final: bool) -> Result<()> {
         let text = self.eval.text.clone();
         while self.read_row(is_final, &text)? {
             self.fill_defaults(node).await?;
@@ -368,6 +453,9 @@ impl CopyIn {
                 Box::pin(self.writer.check_references_early(txn, &mut self.state)).await?;
                 let (cx, events) = self.context_and_events(node, txn);
                 events.spill_if_full(&cx)?;
+            }
+            if self.rows == txn.bulk_threshold_rows().max(MIN_PARALLEL_ROWS) && self.start_workers() {
+                break;
             }
         }
         Ok(())
@@ -404,7 +492,7 @@ impl CopyIn {
                 Err(error) => return Err(error.context(self.error_context())),
             };
             let line = self.lines.line(range.clone());
-            self.fields.split(line, &self.options)?;
+            self.fields.split(line, &self.options);
             if std::mem::replace(&mut self.expects_header, false) {
                 self.check_header(range)?;
                 continue;

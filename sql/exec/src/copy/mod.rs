@@ -4,6 +4,7 @@
 mod binary;
 mod fields;
 mod from;
+mod parallel;
 mod to;
 
 pub use from::{CopyChunkOperator, CopyIn};

@@ -215,6 +215,12 @@ impl InsertBuffers {
         buffer.add(cx.txn, target.writer, state, row, cx.eval, tag)
     }
 
+    /// Buffers `rows` rows of the table itself, encoded by [`TableWriter::encode_insert`].
+    pub(crate) fn add_encoded(&mut self, entries: &EntryBatch, rows: u64) -> Result<()> {
+        self.root.rows += rows;
+        self.root.entries.append(entries)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.root.is_empty() && self.partitions.values().all(InsertBuffer::is_empty)
     }

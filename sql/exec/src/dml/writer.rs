@@ -12,6 +12,7 @@ use cairn_sql_catalog::activity::{RowChange, TableKey};
 use cairn_sql_catalog::change_log::LogTopic;
 use cairn_sql_catalog::inheritance_tree::{InheritanceTree, TreeMember};
 use cairn_sql_catalog::key_text::format_key_column;
+use cairn_sql_catalog::rowenc::entry_batch::EntryBatch;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::large_value::has_references;
 use cairn_sql_catalog::rowenc::layout::{EntryKind, IndexLayout, TableLayout};
@@ -318,6 +319,35 @@ impl TableWriter {
             row[*position] = value.eval_row(eval, row)?;
         }
         Ok(())
+    }
+
+    /// Returns whether a new row has no effect but its index entries, so that any thread may call
+    /// [`TableWriter::encode_insert`] for it, even twice.
+    pub(crate) fn is_parallel_safe(&self) -> bool {
+        !self.table.is_partitioned()
+            && self.log_topic.is_none()
+            && self.policies.is_none()
+            && self.key_constraints.is_none()
+            && self.triggers.is_none()
+            && self.routine_checks.is_empty()
+            && !self.checks.iter().any(|(_, condition)| condition.is_volatile())
+    }
+
+    /// Completes and checks a new row, and adds its entries with `tag` to `entries`. Requires
+    /// [`TableWriter::is_parallel_safe`].
+    pub(crate) fn encode_insert(
+        &self,
+        row: &mut Vec<Datum>,
+        row_id: u64,
+        eval: &EvalContext,
+        tag: u64,
+        entries: &mut EntryBatch,
+    ) -> Result<()> {
+        WriteTarget::new(self, None)?.adopt_row(row, row_id);
+        self.compute_generated(row, eval)?;
+        self.check_row(row, eval)?;
+        self.assert_storable(row);
+        entries.add(&self.layout, 0..self.layout.indexes.len(), row, (eval.xid(), &eval.text), tag)
     }
 
     /// Creates a writer for a table and its partitions or child tables.
