@@ -73,6 +73,20 @@ fn copy_has_the_same_outcome_with_and_without_workers() {
 }
 
 #[test]
+fn copy_keeps_an_escaped_carriage_return_at_the_end_of_a_line() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql("CREATE TABLE t (s text)").await;
+        for line in ["a\\\r\n", "b\\\\\r\n"] {
+            client.sql("COPY t FROM STDIN").await;
+            client.0.copy_data(line.as_bytes()).await.expect("a row");
+            client.0.copy_done(&mut TextSink::default()).await.expect("copied");
+        }
+        assert_eq!(client.sql("SELECT s FROM t ORDER BY s").await, ["a\r", "b\\"]);
+    });
+}
+
+#[test]
 fn index_larger_than_its_memory_is_merged_from_a_temporary_file() {
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);

@@ -231,7 +231,11 @@ impl LineReader {
             }
             if byte == b'\n' && !self.quoted {
                 let mut end = position;
-                if end > self.start && self.buffer[end - 1] == b'\r' {
+                // In the text format, an escaped carriage return is data.
+                if let Some(before) = self.buffer[self.start..end].strip_suffix(b"\r")
+                    && (options.csv
+                        || before.iter().rev().take_while(|byte| **byte == b'\\').count().is_multiple_of(2))
+                {
                     end -= 1;
                 }
                 return Ok(self.take(end, position + 1));

@@ -390,9 +390,11 @@ impl CopyIn {
     async fn exchange_groups(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn, drains: bool) -> Result<()> {
         let Some(mut parallel) = self.parallel.take() else { return Ok(()) };
         parallel.submit(&self.context_and_events(node, txn).0).await?;
-        while drains || parallel.is_full() {
+        while drains || parallel.must_take() {
             let taken = parallel.take(&self.context_and_events(node, txn).0).await;
-            match taken.map_err(|error| error.context(self.error_context()))? {
+            match taken
+                .map_err(|error| error.context(self.error_context_at(parallel.first_pending_line())))?
+            {
                 None => break,
                 Some((group, Some(entries))) => {
                     self.bulk.add_encoded(&entries, group.rows())?;

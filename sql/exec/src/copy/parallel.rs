@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use cairn_sql_catalog::rowenc::entry_batch::EntryBatch;
 use cairn_sql_expr::{EvalContext, Program};
@@ -60,6 +61,7 @@ pub(super) struct LineGroup {
     /// The position of each line in `bytes`, without its terminator.
     lines: Vec<Range<usize>>,
     first_number: u64,
+    has_failed: AtomicBool,
     /// One ID for each line. Empty if the table has no hidden row ID.
     pub row_ids: Range<u64>,
 }
@@ -98,14 +100,25 @@ impl ParallelLines {
         }
         let (encoder, group) = (self.encoder.clone(), Arc::new(std::mem::take(&mut self.next)));
         self.pending.push_back(group.clone());
-        self.tasks.submit(cx.node, move |eval| Ok(encoder.encode(&group, eval)));
+        self.tasks.submit(cx.node, move |eval| {
+            let entries = encoder.encode(&group, eval);
+            group.has_failed.store(!matches!(entries, Ok(Some(_))), Relaxed);
+            entries
+        });
         Ok(())
     }
 
-    /// Returns true if the leader must take a group before it submits another.
-    pub fn is_full(&self) -> bool {
+    /// Returns true if the leader must take a group before it submits another: there are too many,
+    /// or the client should learn of an error.
+    pub fn must_take(&self) -> bool {
         let weight = |group: &Arc<LineGroup>| (group.bytes.len() / GROUP_BYTES).max(1);
         self.pending.iter().map(weight).sum::<usize>() >= MAX_PENDING_GROUPS
+            || self.pending.iter().any(|group| group.has_failed.load(Relaxed))
+    }
+
+    /// Returns the number of the first line that has not been taken.
+    pub fn first_pending_line(&self) -> u64 {
+        self.pending.front().map_or(self.next.first_number, |group| group.first_number)
     }
 
     /// Returns the oldest submitted group, with its entries unless it has failed.
@@ -123,32 +136,32 @@ impl ParallelLines {
 }
 
 impl LineEncoder {
-    /// Returns the entries of all lines, tagged with their numbers, or `None` after any problem.
-    fn encode(&self, group: &LineGroup, eval: &EvalContext) -> Option<EntryBatch> {
+    /// Returns the entries of all lines, tagged with their numbers, or `None` if a line is
+    /// malformed or the entries are too large.
+    fn encode(&self, group: &LineGroup, eval: &EvalContext) -> Result<Option<EntryBatch>> {
         let table = &self.writer.table;
         let (mut fields, mut row) = (LineFields::default(), vec![Datum::Null; table.columns.len()]);
         let mut entries = EntryBatch::with_capacity(group.lines.len(), 2 * GROUP_BYTES);
         for (offset, line) in (0..).zip(&group.lines) {
             fields.split(&group.bytes[line.clone()], &self.options);
             if fields.len() != self.columns.len() || entries.bytes() > MAX_ENTRY_BYTES {
-                return None;
+                return Ok(None);
             }
-            let text = fields.text()?;
+            let Some(text) = fields.text() else { return Ok(None) };
             for (i, column) in self.columns.iter().enumerate() {
-                row[*column] = match fields.get(i) {
-                    None => Datum::Null,
-                    Some(_) => {
-                        parse_text(text.get(fields.range(i))?, table.columns[*column].ty, &eval.text).ok()?
-                    }
+                row[*column] = match (fields.get(i), text.get(fields.range(i))) {
+                    (None, _) => Datum::Null,
+                    (_, Some(input)) => parse_text(input, table.columns[*column].ty, &eval.text)?,
+                    (_, None) => return Ok(None),
                 };
             }
             for (column, value) in &self.computed {
-                row[*column] = value.eval_row(eval, &row).ok()?;
+                row[*column] = value.eval_row(eval, &row)?;
             }
             let (row_id, number) = (group.row_ids.start + offset, group.first_number + offset);
-            self.writer.encode_insert(&mut row, row_id, eval, number, &mut entries).ok()?;
+            self.writer.encode_insert(&mut row, row_id, eval, number, &mut entries)?;
         }
-        Some(entries)
+        Ok(Some(entries))
     }
 }
 
