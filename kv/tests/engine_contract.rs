@@ -428,6 +428,30 @@ fn bulk_load_survives_a_crash_and_can_be_repeated() {
     }
 }
 
+/// RocksDB flushes before it ingests a file that overlaps a range tombstone in the memtable. That
+/// flush must include `local`, which records the log position up to which the data is applied.
+#[test]
+fn bulk_load_over_an_unflushed_range_deletion_flushes_all_families() {
+    for mut subject in IteratorKind::AVAILABLE.iter().copied().map(TestEngine::rocks) {
+        let engine = subject.engine();
+        put(engine, Cf::Data, &[("a", "old"), ("m", "old"), ("n", "old")]);
+        engine.flush().unwrap();
+        let mut batch = WriteBatch::default();
+        batch.delete_range(Cf::Data, "b", "z");
+        engine.write(&batch).unwrap();
+        put(engine, Cf::Local, &[("applied", "deletion")]);
+        engine.load(Cf::Data, &mut |put: &mut EntrySink<'_>| put(b"n", b"loaded")).unwrap();
+        let check = |engine: &dyn Engine| {
+            assert_eq!(keys(engine, Cf::Data, "", ""), "a n");
+            assert_eq!(get(engine, Cf::Data, "n").as_deref(), Some("loaded"));
+            assert_eq!(get(engine, Cf::Local, "applied").as_deref(), Some("deletion"));
+        };
+        check(engine);
+        subject.crash();
+        check(subject.engine());
+    }
+}
+
 #[test]
 fn prepared_load_is_visible_only_after_ingestion() {
     for subject in TestEngine::all() {

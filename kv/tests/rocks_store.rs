@@ -292,7 +292,11 @@ fn only_compactions_that_fit_run_while_space_is_short() {
     let ops = vec![cairn_kv::engine::WriteOp::DeleteRange { cf: Cf::Data, start, end }];
     engine.write(&WriteBatch { ops }).unwrap();
     engine.flush().unwrap();
+    // A node finds the space of dropped tables by their size, so deleted keys must still count.
+    assert!(engine.approximate_size(Cf::Data, b"a", b"c").unwrap() > 768 << 10);
+    assert!(engine.stats().table_bytes > 768 << 10);
     engine.compact(Cf::Data, b"a", b"c").unwrap();
+    assert!(engine.approximate_size(Cf::Data, b"a", b"c").unwrap() < 64 << 10);
     assert!(engine.stats().table_bytes < 64 << 10);
 }
 

@@ -347,7 +347,8 @@ pub trait Engine: Send + Sync {
     }
     /// Deletes a staged SST file.
     fn discard_sst(&self, name: &str) -> Result<()>;
-    /// Estimates the on-disk size of `[start, end)` in bytes.
+    /// Estimates the on-disk size of `[start, end)` in bytes. Deleted keys count for as long as
+    /// they occupy files, also after a range deletion.
     fn approximate_size(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64>;
     fn stats(&self) -> EngineStats;
 }
