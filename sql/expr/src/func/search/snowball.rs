@@ -12,10 +12,10 @@ use rust_stemmers::{Algorithm, Stemmer};
 pub(super) fn stem(language: &Language, word: String) -> String {
     let stem = match language.name {
         "arabic" => base(Algorithm::Arabic, &word),
-        "danish" => base(Algorithm::Danish, &word),
+        "danish" => danish(&word),
         "dutch" => base(Algorithm::Dutch, &word),
         "english" => english(&word),
-        "finnish" => base(Algorithm::Finnish, &word),
+        "finnish" => finnish(&word),
         "french" => french(&word),
         "german" => german(&word),
         "greek" if matches!(word.as_str(), "ίσα" | "ισα") => "ισ".to_owned(),
@@ -38,6 +38,14 @@ fn base(algorithm: Algorithm, word: &str) -> String {
     Stemmer::create(algorithm).stem(word).into_owned()
 }
 
+/// Keeps a doubled digit or foreign letter, which the crate takes for a consonant.
+fn danish(word: &str) -> String {
+    match word.rmatch_indices(|letter| !matches!(letter, 'a'..='z' | 'æ' | 'å' | 'ø')).next() {
+        Some((at, foreign)) => with_placeholder(Algorithm::Danish, word, at, foreign, "H"),
+        None => base(Algorithm::Danish, word),
+    }
+}
+
 /// Keeps the double consonant of *added*, *ebbing* and *erred*.
 fn english(word: &str) -> String {
     let mut stem = base(Algorithm::English, word);
@@ -49,6 +57,18 @@ fn english(word: &str) -> String {
         stem.push(char::from(second));
     }
     stem
+}
+
+/// Like [`danish`], and also keeps the vowel after such a character, as in *garcía*.
+fn finnish(word: &str) -> String {
+    let Some((at, foreign)) = word.rmatch_indices(|letter| !matches!(letter, 'a'..='z' | 'ä' | 'ö')).next()
+    else {
+        return base(Algorithm::Finnish, word);
+    };
+    // The rules look for a consonant up to 2 letters before a vowel. No suffix contains a y, and a
+    // longer run of vowels does not move the regions.
+    let precedes_vowel = word[at + foreign.len()..].starts_with(|next| "aeiouyäö".contains(next));
+    with_placeholder(Algorithm::Finnish, word, at, foreign, if precedes_vowel { "Hyy" } else { "H" })
 }
 
 /// Treats ë and ï as a silent consonant, written H, that is followed by e or i.
@@ -140,6 +160,12 @@ fn turkish(word: &str) -> String {
     let end =
         word.char_indices().skip(1).find(|(_, letter)| *letter == '\'').map_or(word.len(), |(at, _)| at);
     base(Algorithm::Turkish, &word[..end])
+}
+
+/// Stems a word with `placeholder` instead of `part`, which starts at byte `at`. The placeholder
+/// must contain a capital letter, so that it differs from the rest of the word.
+fn with_placeholder(algorithm: Algorithm, word: &str, at: usize, part: &str, placeholder: &str) -> String {
+    base(algorithm, &[&word[..at], placeholder, &word[at + part.len()..]].concat()).replace(placeholder, part)
 }
 
 /// Returns the byte offset of R1, which in German and Swedish starts after at least 3 letters.
