@@ -43,6 +43,23 @@ fn keys_sort_like_comparisons() {
     assert!(failures.is_empty(), "{failures:#?}");
 }
 
+/// ICU4X's compiled data lacks the radical-stroke order of ICU4C's root collation.
+#[test]
+fn han_characters_without_a_rule_sort_by_code_point() {
+    for (language, expected) in [
+        ("und", "丧丽埂城射将"), // PostgreSQL: 丽丧城埂将射
+        ("ja", "射将城丧丽埂"),  // PostgreSQL: 射将城丽丧埂
+        ("ko", "射城丧丽埂将"),  // PostgreSQL: 射城丽丧埂将
+        ("zh", "城埂将丽丧射"),  // As in PostgreSQL
+    ] {
+        let collator = Locale::icu(language, true).unwrap().collator;
+        let mut characters = ["丽", "丧", "城", "埂", "将", "射"];
+        characters.sort_by_key(|text| collator.key(text.as_bytes()));
+        assert_eq!(characters.concat(), expected, "{language}");
+        assert!(characters.is_sorted_by(|a, b| collator.compare(a.as_bytes(), b.as_bytes()).is_lt()));
+    }
+}
+
 #[test]
 fn keys_match_the_collation_version() {
     let (mut hasher, sample) = (StableHasher::default(), strings().concat());
@@ -107,6 +124,7 @@ fn languages_without_their_sort_order_are_refused() {
             r#"SELECT 'č' < 'cz' COLLATE "se-x-icu""#,
             r#"CREATE TABLE t (word text COLLATE "bo-x-icu")"#,
             "CREATE COLLATION c (provider = icu, locale = 'haw-US-u-kn')",
+            "CREATE COLLATION c (provider = icu, locale = 'lkt')",
             r#"CREATE COLLATION c FROM "smn-x-icu""#,
             "CREATE DATABASE d LOCALE 'kl_GL.UTF-8' TEMPLATE template0",
         ] {
