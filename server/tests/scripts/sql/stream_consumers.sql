@@ -28,3 +28,7 @@ SELECT count(pg_drop_replication_slot(slot_name)) FROM pg_replication_slots WHER
 
 -- Transaction managers look for prepared transactions when they recover.
 SELECT count(*) FROM (SELECT gid, prepared, owner, database FROM pg_prepared_xacts) prepared;
+
+-- Zero lists the columns of a key with an aggregate of the outer query in a set-returning function.
+SELECT ARRAY(SELECT json_object_keys(json_strip_nulls(json_object_agg(DISTINCT name, place ORDER BY place)))) AS names
+    FROM (VALUES (1, 'a', 2), (1, 'b', 1), (1, 'b', 1), (1, 'c', NULL)) v (id, name, place) GROUP BY id;

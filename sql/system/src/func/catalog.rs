@@ -630,7 +630,8 @@ static DEFINITIONS: &[Builtin] = &[
         Body::Context(|c, a| text_or_null(pg_statistic_ext::column_list(&*catalog_source(c)?, oid(&a[0])))),
     )
     .stable(),
-    // Relations have no files of their own, and Cairn has no tablespace directories.
+    // Relations have no files of their own, and Cairn has no tablespace directories. Given a file
+    // node, Zero would resume a copy after the last `ctid` that it read, and could skip rows.
     null!("pg_relation_filenode"(Regclass) -> OID),
     null!("pg_relation_filepath"(Regclass) -> Text),
     null!("pg_tablespace_location"(OID) -> Text),

@@ -17,6 +17,7 @@ use crate::jobs::faults::{collect_garbage, open_node, seeds};
 use crate::jobs::storage::MemoryStorage;
 use crate::jobs::{column, connect, sleep_ms, with_cluster, with_configured_cluster};
 use crate::nodes::config;
+use crate::sink::TextSink;
 use crate::world::SeededRng;
 
 const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY); CREATE PUBLICATION p FOR TABLE t";
@@ -85,6 +86,43 @@ fn a_snapshot_and_its_stream_have_each_commit_once() {
         assert_eq!(failure(&mut consumer).await, "42704");
         exporter.sql("DROP_REPLICATION_SLOT s WAIT").await;
     });
+}
+
+/// Follows the backfill of Zero 1.11.3. If a table has a file node, Zero requires ascending `ctid`s
+/// and resumes after the last one, which here would skip the keys that follow the negative ones.
+#[test]
+fn a_backfill_reads_all_rows_after_its_slot_is_gone() {
+    for key in ["int", "text"] {
+        with_cluster(1, &MemoryStorage::default(), async move |node, mut admin, _| {
+            let setup = format!(
+                "CREATE TABLE t (id {key} PRIMARY KEY, n int)
+                INSERT INTO t SELECT g - 3, g FROM generate_series(1, 5) g
+                CREATE ROLE r LOGIN REPLICATION; GRANT SELECT ON t TO r"
+            );
+            admin.script(&setup).await;
+            let mut exporter = consumer::connect(&node, "r").unwrap();
+            let slot = exporter.sql("CREATE_REPLICATION_SLOT s TEMPORARY LOGICAL pgoutput").await.remove(0);
+            let mut reader = connect(&node, "r", "postgres");
+            reader.sql("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY").await;
+            reader.sql("SET LOCAL statement_timeout = 0").await;
+            reader.sql(&format!("SET TRANSACTION SNAPSHOT '{}'", column(&slot, 2))).await;
+            exporter.0.close().await;
+            admin.sql("DELETE FROM t WHERE n > 3").await;
+            let script = "LOCK TABLE t IN ACCESS SHARE MODE
+                SELECT relkind, pg_relation_filenode(oid) IS NULL FROM pg_class WHERE oid = to_regclass('t') => r|t
+                SELECT count(*), sum(pg_column_size(n)) FROM t => 5|20
+                SET LOCAL synchronize_seqscans = off; SET LOCAL max_parallel_workers_per_gather = 0
+                SET LOCAL enable_indexscan = off; SET LOCAL enable_indexonlyscan = off
+                SET LOCAL enable_bitmapscan = off";
+            reader.script(script).await;
+            let mut output = TextSink::default();
+            reader.0.simple_query("COPY (SELECT n, ctid::text FROM t) TO STDOUT", &mut output).await.unwrap();
+            let rows = String::from_utf8(output.copy_data.concat()).unwrap();
+            let mut numbers: Vec<_> = rows.lines().map(|row| row.split_once("\t(").unwrap().0).collect();
+            numbers.sort_unstable();
+            assert_eq!(numbers, ["1", "2", "3", "4", "5"], "{key}");
+        });
+    }
 }
 
 /// Returns the SQLSTATE with which a stream ends.
