@@ -31,6 +31,10 @@ setup: ## install missing build and test dependencies
 tools:
 	@.ci/setup build
 
+.PHONY: setup-test
+setup-test: ## as root: make run and test, or TARGETS, as a user of a fresh Debian 12; needs debootstrap
+	.ci/fresh-debian $(TARGETS)
+
 postgresql: ## install the pinned PostgreSQL release from conda-forge; needs micromamba
 	@.ci/postgresql install > /dev/null
 
@@ -39,7 +43,8 @@ postgresql: ## install the pinned PostgreSQL release from conda-forge; needs mic
 build: tools
 	.ci/cargo build -p cairn-server --lib
 	.ci/cargo build -p cairn-server
-	install -D $(BUILT)/cairn $(CARGO_TARGET_DIR)/bin/cairn
+	mkdir -p $(CARGO_TARGET_DIR)/bin
+	install $(BUILT)/cairn $(CARGO_TARGET_DIR)/bin/cairn
 
 run: build ## start a durable single node on 127.0.0.1:26432
 	$(CARGO_TARGET_DIR)/bin/cairn start --store $(STORE)
@@ -73,7 +78,8 @@ clippy: setup
 	.ci/cargo clippy --workspace --all-targets -- -D warnings
 
 # Skips the advisories check, which needs network access to the advisory database.
-deny: setup ## check the licenses and sources of all dependencies
+deny: ## check the licenses and sources of all dependencies
+	@.ci/setup deny
 	.ci/cargo deny --locked --workspace check licenses sources
 
 doc: setup ## build the API documentation, and fail on broken links

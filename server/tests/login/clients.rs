@@ -84,6 +84,8 @@ server_tls_ca_file = {}
     let file = dir.path().join("pgbouncer.ini");
     std::fs::write(&file, settings).unwrap();
     let mut command = Command::new("pgbouncer");
+    // Debian installs it in a directory that only root has in its path.
+    command.env("PATH", std::env::var("PATH").unwrap() + ":/usr/sbin");
     if rustix::process::geteuid().is_root() {
         // PgBouncer refuses to run as root, and the other user needs access to the private test
         // directories.
