@@ -39,7 +39,7 @@ fn raise_open_file_limit() {
 /// bulk update. With 2 arenas, and `mmap` for large allocations (mainly memtables), the node
 /// retains 0.4 GB, most of which is the block cache.
 fn tune_malloc() {
-    #[cfg(target_env = "gnu")]
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
     // SAFETY: only sets allocator parameters, and no other thread exists yet.
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 2);

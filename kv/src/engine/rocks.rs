@@ -1220,7 +1220,7 @@ fn check_unlocked(path: &Path) -> Result<()> {
     lock.l_whence = libc::SEEK_SET as _;
     // SAFETY: the descriptor is open and `lock` outlives the call, which only fills it in.
     let status = unsafe { libc::fcntl(std::os::fd::AsRawFd::as_raw_fd(&file), libc::F_GETLK, &mut lock) };
-    if status == 0 && i32::from(lock.l_type) != libc::F_UNLCK {
+    if status == 0 && lock.l_type != libc::F_UNLCK as libc::c_short {
         return Err(in_use(path));
     }
     Ok(())

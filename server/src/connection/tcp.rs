@@ -39,7 +39,13 @@ pub(super) fn set_options(socket: impl AsFd, options: TcpOptions) {
         sockopt::set_tcp_keepidle(&socket, options.idle)?;
         sockopt::set_tcp_keepintvl(&socket, options.interval)?;
         sockopt::set_tcp_keepcnt(&socket, options.count)?;
-        Ok(sockopt::set_tcp_user_timeout(&socket, options.user_timeout_millis)?)
+        #[cfg(target_os = "linux")]
+        sockopt::set_tcp_user_timeout(&socket, options.user_timeout_millis)?;
+        #[cfg(not(target_os = "linux"))]
+        if options.user_timeout_millis != 0 {
+            return Err(io::Error::other("tcp_user_timeout is not supported on this platform"));
+        }
+        Ok(())
     };
     if let Err(error) = set() {
         tracing::debug!(%error, "cannot set socket options");
