@@ -57,10 +57,14 @@ measure: tools ## build an optimized binary that rebuilds quickly, to measure a 
 
 .PHONY: dist dist-test console-test drill drill-smoke
 
-dist: release ## write a tarball and a Debian package to target/dist
+dist: release ## write a tarball, a wheel and a Debian package to target/dist
+	@.ci/setup dist
 	server/deploy/dist.sh $(CARGO_TARGET_DIR)/release/cairn target/dist
 
-dist-test: dist ## as root: install, run and remove the package in a chroot
+dist-test: setup dist ## as root: install, run and remove the package in a chroot; install the wheel
+	python3 -m venv --clear target/wheel-test
+	target/wheel-test/bin/pip install --no-index target/dist/*.whl
+	target/wheel-test/bin/cairn version
 	server/deploy/test-package.sh target/dist/*.deb
 
 console-test: setup build ## test the web console in Chromium; writes screenshots to target/console

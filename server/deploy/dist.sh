@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Packages a binary built from this checkout as a tarball and a Debian package. Needs dpkg-dev.
+# Packages a binary built from this checkout as a tarball, a wheel and a Debian package. Needs
+# dpkg-dev and Python.
 #
 # Usage: dist.sh BINARY OUTPUT_DIRECTORY
 set -euo pipefail
@@ -52,6 +53,9 @@ cp -rl $root/usr "$name"
 cp "$repository/LICENSE" "$deploy"/cairn.{service,toml} "$name/share/doc/cairn"
 tar --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 -czf "$out/$name.tar.gz" "$name"
 
+wheel=$(python3 "$deploy/build_wheel.py" $root/usr/bin/cairn "$version" "$out" \
+  "$repository/LICENSE" $share/doc/cairn/third-party-licenses.gz)
+
 write $root/lib/systemd/system/cairn.service < "$deploy/cairn.service"
 write $root/etc/cairn/cairn.toml < "$deploy/cairn.toml"
 echo /etc/cairn/cairn.toml > $root/DEBIAN/conffiles
@@ -74,4 +78,4 @@ package=cairn_${debian_version}_$(dpkg --print-architecture).deb
 dpkg-deb --root-owner-group -Zgzip -z6 --build $root "$out/$package"
 
 cd "$out"
-sha256sum "$name.tar.gz" "$package" | tee SHA256SUMS
+sha256sum "$name.tar.gz" "$wheel" "$package" | tee SHA256SUMS
