@@ -37,7 +37,6 @@ use crate::node::{Node, NodeConfig, TestHooks};
 use crate::tls::{Keyring, create};
 use crate::transport::{NodeConnector, NodeIdentity};
 use config::{ConfigFile, Locality, parse_bytes, parse_duration, parse_locality, parse_setting};
-use demo::Demo;
 
 /// Default RPC address of a node.
 const DEFAULT_HOST: &str = "127.0.0.1:26433";
@@ -91,15 +90,8 @@ enum Command {
     /// Create certificates for --certs-dir.
     #[command(subcommand)]
     Cert(CertCommand),
-    /// Run a whole cluster in this process, on temporary stores, until Ctrl-C.
-    Demo {
-        /// Number of nodes.
-        #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
-        nodes: u8,
-        /// Verbosity of the log on standard error
-        #[arg(long, value_name = "LEVEL", default_value = "error")]
-        log_level: LogLevel,
-    },
+    /// Run a temporary cluster with sample data in this process, until Ctrl-C.
+    Demo(demo::DemoArgs),
     /// Inspect the store of a stopped node without modifying it.
     #[command(subcommand)]
     Debug(DebugCommand),
@@ -426,10 +418,7 @@ pub fn main() -> ExitCode {
         }
         Command::Migrate(args) => run_admin_command(None, |_| migrate::run(*args)),
         Command::Cert(command) => create_certificate(command),
-        Command::Demo { nodes, log_level } => {
-            log_to_stderr(log_level);
-            build_runtime().and_then(|runtime| runtime.block_on(demo(nodes.into())))
-        }
+        Command::Demo(args) => demo::run(&args),
         Command::Debug(command) => run_debug(command),
         Command::Recover(command) => recover::run(command),
         Command::Generate(command) => generate::run(command),
@@ -699,40 +688,6 @@ async fn init(links: &NodeConnector, host: &str) -> Result<()> {
             let _ = writeln!(io::stderr(), "cairn: {host}: {last}; trying again");
         }
         tokio::time::sleep(INIT_RETRY_INTERVAL).await;
-    }
-}
-
-async fn demo(count: usize) -> Result<()> {
-    // The nodes share this process, and therefore one memory budget.
-    cairn_sql_types::memory::set_budget(default_budget(
-        count.saturating_mul(NodeConfig::default().cache_bytes),
-    ));
-    let mut signals = ShutdownSignals::new()?;
-    let demo = tokio::select! {
-        biased;
-        () = signals.next() => return Ok(()),
-        demo = Demo::start(count) => demo?,
-    };
-    let mut text = format!("Cairn {}: a cluster of {count}, until Ctrl-C\n", crate::VERSION);
-    for (node, number) in demo.nodes().iter().zip(1..) {
-        text += &format!("  node {number}  {}\n", psql_command(node.sql_addr()));
-    }
-    if let Some(node) = demo.nodes().first() {
-        text += &format!("  status  cairn node status --host {}\n", node.rpc_address());
-        text.extend(node.http_addr().map(|http| format!("  console http://{http}/\n")));
-    }
-    print_stdout(&text);
-    let failed =
-        futures_util::future::select_all(demo.nodes().iter().map(|node| Box::pin(node.wait_for_failure())));
-    let failure = tokio::select! {
-        biased;
-        () = signals.next() => None,
-        (error, ..) = failed => Some(error),
-    };
-    let stopped = demo.stop(Duration::from_secs(1)).await;
-    match failure {
-        Some(error) => Err(error),
-        None => stopped,
     }
 }
 

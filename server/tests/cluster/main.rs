@@ -4,6 +4,7 @@
 mod addresses;
 mod auto_split;
 mod decommission;
+mod demo;
 mod monitoring;
 mod process;
 mod repair;
@@ -538,25 +539,6 @@ fn cli_command_waits_for_a_paused_node() {
     std::thread::sleep(Duration::from_millis(800));
     node.signal("-CONT");
     assert_eq!(command.join().unwrap().unwrap().lines().count(), 2);
-}
-
-#[test]
-fn demo_starts_a_cluster_and_cleans_up() {
-    let mut demo = process::cairn(&["demo", "--nodes", "3"]);
-    let mut child = demo.stdout(std::process::Stdio::piped()).spawn().unwrap();
-    let mut lines = std::io::BufRead::lines(std::io::BufReader::new(child.stdout.take().unwrap()));
-    let output: Vec<String> = lines.by_ref().map(Result::unwrap).take(5).collect();
-    assert_eq!(output.iter().filter(|line| line.contains("psql -h 127.0.0.1 -p ")).count(), 3, "{output:#?}");
-    let host =
-        output.iter().find_map(|line| line.split("--host ").nth(1)).expect("demo prints a status command");
-    let (success, table, error) = run(&["node", "status", "--host", host]);
-    assert!(success && table.lines().count() == 4, "{table}{error}");
-    let id = child.id().to_string();
-    assert!(std::process::Command::new("kill").args(["-INT", &id]).status().unwrap().success());
-    assert!(child.wait().unwrap().success());
-    let left = std::fs::read_dir(std::env::temp_dir()).unwrap();
-    let left = left.map(|entry| entry.unwrap().file_name().into_string().unwrap_or_default());
-    assert_eq!(left.filter(|name| name.starts_with(&format!("cairn-demo-{id}-"))).count(), 0);
 }
 
 /// A dead follower's store contains what it knew to be committed, and reports the timestamp up to

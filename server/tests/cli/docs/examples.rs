@@ -24,8 +24,8 @@
 //! - `$ psql` with no `-c` or `-f` opens a session that lasts until the next shell command. SQL
 //!   outside such a session goes to the default port, where a node is started if the page has not
 //!   started one.
-//! - `cairn start` and `cairn debug open` run in the background. The page continues when the server
-//!   accepts clients, or at once if the same block runs `cairn init`.
+//! - `cairn start`, `cairn demo` and `cairn debug open` run in the background. The page continues
+//!   when the server accepts clients, or at once if the same block runs `cairn init`.
 //! - Ports 26400 to 26999 are replaced by free ones. Only `cairn start` may rely on default ports.
 //!
 //! `CAIRN_SCRIPT=quickstart` selects the pages whose path contains that text.
@@ -239,7 +239,8 @@ impl Page {
     }
 
     fn run_command(&mut self, command: &str, block: &Block) -> Result<String, String> {
-        if command.starts_with("cairn start") || command.starts_with("cairn debug open") {
+        if ["cairn start", "cairn demo", "cairn debug open"].iter().any(|server| command.starts_with(server))
+        {
             self.has_server = true;
             let function = if block.text.contains("cairn init") { "launch" } else { "serve" };
             self.terminal.run(&format!("{function} {}", command.trim_end_matches('&')))

@@ -26,7 +26,7 @@ trap 'builtin kill -9 $(jobs -p)' EXIT
 launch() { log=~/server-$((++servers)).log; : >"$log"; "$@" >>"$log" 2>&1 </dev/null & }
 serve() {
   launch "$@"
-  until grep -q '^  connect ' "$log"; do
+  until grep -q -e '^  connect ' -e '^  node 1  psql ' "$log"; do
     builtin kill -0 $! || { cat "$log"; return 1; }
     sleep 0.02
   done
