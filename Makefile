@@ -90,6 +90,11 @@ doc: setup ## build the API documentation, and fail on broken links
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" \
 		.ci/cargo doc --workspace --no-deps --lib --document-private-items
 
+.PHONY: manual
+manual: ## build the manual as a searchable site in target/manual, and fail on broken links
+	@.ci/setup manual
+	PATH="$$PATH:$${CARGO_HOME:-$$HOME/.cargo}/bin" python3 docs/build.py
+
 test: suite ## run the test suite; `make check` adds the long simulations and smoke tests
 
 suite: setup

@@ -459,6 +459,17 @@ fn documents_refer_to_existing_files() {
     assert!(violations.is_empty(), "{violations:#?}");
 }
 
+/// mdBook silently omits a page that its table of contents does not list.
+#[test]
+fn the_manual_lists_every_page() {
+    let docs = workspace_root().join("docs");
+    let summary = docs.join("SUMMARY.md");
+    let (_, links) = markdown_references(&fs::read_to_string(&summary).unwrap());
+    let mut missing = repository_files(&docs, "md");
+    missing.retain(|page| *page != summary && !links.iter().any(|link| docs.join(link) == *page));
+    assert!(missing.is_empty(), "add these pages to docs/SUMMARY.md: {missing:#?}");
+}
+
 /// Returns the files below `directory` that have `extension`, except hidden and untracked ones.
 fn repository_files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
