@@ -229,6 +229,31 @@ fn retransmissions_do_not_stall_a_snapshot_on_a_slow_link() {
 }
 
 #[test]
+fn hung_snapshot_receiver_does_not_delay_another() {
+    let mut world = with_small_snapshots(World::joining(1, StoreTestingKnobs::default(), 3));
+    world.config.snapshot.bytes_per_second = 20_000;
+    world.run(async {
+        world.start_all().await;
+        fill(&world, 0, 150).await;
+        let store = world.store(0).expect("node is running");
+        let hang = async {
+            while store.stats().snapshot_bytes_sent == 0 {
+                world.sleep(1).await;
+            }
+            world.stalls[1].process.close();
+        };
+        let (added, ()) = futures_util::join!(store.add_learner(FIRST_SHARD, 2), hang);
+        added.expect("the learner is added");
+        // The sender gives up on the first receiver only after 20 s.
+        reconfigure(&world, &[1, 3], 8_000).await;
+        assert!(progress_of(&store, 2).await.is_some_and(|progress| progress.needs_snapshot));
+        world.stalls[1].process.open();
+        world.sleep(3_000).await;
+        assert_converged(&world, &[0, 1, 2]).await;
+    });
+}
+
+#[test]
 fn long_isolated_follower_catches_up_by_snapshot() {
     for seed in 0..20 {
         let world = with_small_snapshots(World::new(seed, StoreTestingKnobs::default()));

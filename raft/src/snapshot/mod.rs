@@ -10,6 +10,9 @@
 //! lowest network priority ([`send`]). The receiver stages the chunks as SST files of about 32 MiB
 //! ([`receive`]).
 //!
+//! A store sends to several receivers at once, but only one snapshot to each, so a receiver that
+//! hangs delays only its own snapshots. The transfers share the rate limit.
+//!
 //! Lost chunks are resent. A receiver that restarts resumes after its last finished file. If the
 //! sender restarts or loses leadership, its engine snapshot is gone and the next transfer starts
 //! from the beginning.
@@ -69,7 +72,7 @@ mod receive;
 mod send;
 mod wire;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -92,6 +95,9 @@ use crate::store::open::LocalState;
 use crate::wal::record::SnapshotId;
 
 pub(crate) use install::{clear_gaps, redo};
+
+/// Limit on the snapshots that a store sends at once. Each pins engine data and log entries.
+const MAX_OUTGOING_SNAPSHOTS: usize = 4;
 
 /// Size and rate limits for snapshot transfers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -277,10 +283,9 @@ pub(crate) struct SnapshotQueue {
 #[derive(Default)]
 struct SnapshotQueueState {
     last_number: u64,
-    /// True while a snapshot is being sent. Only one is sent at a time, because each pins engine
-    /// data.
-    is_sending: bool,
-    to_send: Option<SnapshotJob>,
+    /// The stores for which a snapshot is queued or being sent.
+    receivers: BTreeSet<NodeId>,
+    to_send: Vec<SnapshotJob>,
     /// Snapshots whose staged files must not be deleted.
     pinned: BTreeSet<(ShardId, SnapshotId)>,
 }
@@ -308,19 +313,24 @@ impl SnapshotQueue {
         state.last_number
     }
 
+    fn can_send_to(&self, store: NodeId) -> bool {
+        let state = self.state.lock();
+        state.receivers.len() < MAX_OUTGOING_SNAPSHOTS && !state.receivers.contains(&store)
+    }
+
     fn is_pinned(&self, shard: ShardId, snapshot: SnapshotId) -> bool {
         self.state.lock().pinned.contains(&(shard, snapshot))
     }
 }
 
 impl RaftLoop {
-    /// Starts sending a snapshot to a follower that needs one, unless another is being sent.
+    /// Starts sending snapshots to the followers that need one and can receive it now.
     pub(crate) fn start_snapshots(&mut self, inner: &StoreInner) -> Result<()> {
         for shard in &self.touched {
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
             for (to, store) in replica.take_snapshot_requests() {
                 // raft-rs repeats the request after the follower's next response.
-                if inner.snapshot_queue.state.lock().is_sending || inner.config.damage.is_set() {
+                if !inner.snapshot_queue.can_send_to(store) || inner.config.damage.is_set() {
                     continue;
                 }
                 let id = SnapshotId {
@@ -345,9 +355,17 @@ impl RaftLoop {
                 let shard = replica.shard;
                 tracing::info!(shard, store, index, base, "started sending a snapshot");
                 let mut state = inner.snapshot_queue.state.lock();
-                state.is_sending = true;
-                state.to_send =
-                    Some(SnapshotJob { shard, replica: to, store, id, snapshot, view, spans, cancelled });
+                state.receivers.insert(store);
+                state.to_send.push(SnapshotJob {
+                    shard,
+                    replica: to,
+                    store,
+                    id,
+                    snapshot,
+                    view,
+                    spans,
+                    cancelled,
+                });
                 inner.snapshot_queue.job_queued.notify_one();
             }
         }
@@ -358,30 +376,32 @@ impl RaftLoop {
 /// Wake-up interval of the snapshot task when it has nothing to send.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The snapshot task. It sends one snapshot at a time and receives any number.
+/// The snapshot task. It sends the queued snapshots and receives any number.
 pub(crate) async fn run(weak: Weak<StoreInner>) {
     let Some(env) = weak.upgrade().map(|inner| inner.env.clone()) else { return };
-    let mut sender: Option<send::SnapshotSender> = None;
+    let mut senders: BTreeMap<NodeId, send::SnapshotSender> = BTreeMap::new();
     let mut receiver = receive::SnapshotReceiver::new(env.clock.monotonic_nanos());
     loop {
         let Some(inner) = weak.upgrade() else { return };
         if inner.queue.lock().failed {
             return;
         }
-        if sender.is_none() {
-            let next = inner.snapshot_queue.state.lock().to_send.take();
-            sender = next.map(|job| send::SnapshotSender::new(job, inner.config.snapshot));
+        let jobs = std::mem::take(&mut inner.snapshot_queue.state.lock().to_send);
+        for job in jobs {
+            senders.insert(job.store, send::SnapshotSender::new(job, inner.config.snapshot));
         }
-        let mut wait = IDLE_INTERVAL;
-        if let Some(active) = &mut sender {
-            match active.step(&inner, env.clock.monotonic_nanos()) {
-                Ok(send::SendStatus::Wait(pause)) => wait = pause,
+        let (mut wait, now) = (IDLE_INTERVAL, env.clock.monotonic_nanos());
+        let transfers = senders.values().filter(|sender| sender.can_send_chunk()).count() as u64;
+        for (store, mut sender) in std::mem::take(&mut senders) {
+            match sender.step(&inner, now, transfers) {
+                Ok(send::SendStatus::Wait(pause)) => {
+                    wait = wait.min(pause);
+                    senders.insert(store, sender);
+                }
                 Ok(send::SendStatus::Ended { staged }) => {
-                    let job = sender.take().expect("a snapshot is being sent").into_job();
-                    inner.snapshot_queue.state.lock().is_sending = false;
-                    inner.enqueue([job.outcome(staged)]);
+                    inner.snapshot_queue.state.lock().receivers.remove(&store);
+                    inner.enqueue([sender.into_job().outcome(staged)]);
                     inner.cluster.work_queued.notify_one();
-                    continue;
                 }
                 Err(error) => {
                     inner.fail(&format!("snapshot of the engine: {error}"));
@@ -415,8 +435,8 @@ pub(crate) async fn run(weak: Weak<StoreInner>) {
                 }
             };
             if let Some(ack) = frame.ack {
-                if let Some(active) = &mut sender {
-                    active.handle_ack(from, frame.id(), ack, env.clock.monotonic_nanos());
+                if let Some(active) = senders.get_mut(&from) {
+                    active.handle_ack(frame.id(), ack, env.clock.monotonic_nanos());
                 }
                 continue;
             }

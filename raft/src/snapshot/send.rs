@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Result;
 use cairn_kv::engine::Cf;
-use cairn_kv::env::{Channel, NodeId};
+use cairn_kv::env::Channel;
 use prost::Message as _;
 
 use super::wire::{Ack, Chunk, ClearedSpan, SnapshotFrame, WINDOW_CHUNKS, put_entry};
@@ -98,8 +98,17 @@ impl SnapshotSender {
         inner.env.transport.send(self.job.store, Channel::Snapshot, frame);
     }
 
+    /// Returns whether only the rate limit can hold back the next chunk.
+    pub(super) fn can_send_chunk(&self) -> bool {
+        self.incarnation != 0
+            && self.unacknowledged_bytes < self.config.window_bytes
+            && self.unacknowledged.len() < WINDOW_CHUNKS
+            && self.next.is_some()
+    }
+
     /// Sends the next chunk or retransmissions, as far as the window and rate limit allow.
-    pub(super) fn step(&mut self, inner: &StoreInner, now: u64) -> Result<SendStatus> {
+    /// `transfers` is the number of senders that share that limit.
+    pub(super) fn step(&mut self, inner: &StoreInner, now: u64, transfers: u64) -> Result<SendStatus> {
         if let Some(staged) = self.outcome {
             return Ok(SendStatus::Ended { staged });
         }
@@ -119,11 +128,7 @@ impl SnapshotSender {
                 self.send(inner, frame.clone());
             }
         }
-        if self.incarnation != 0
-            && self.unacknowledged_bytes < self.config.window_bytes
-            && self.unacknowledged.len() < WINDOW_CHUNKS
-            && self.next.is_some()
-        {
+        if self.can_send_chunk() {
             if now < self.pace_nanos {
                 return Ok(SendStatus::Wait(Duration::from_nanos(self.pace_nanos - now)));
             }
@@ -133,7 +138,8 @@ impl SnapshotSender {
                 frame => frame?,
             };
             inner.stats.snapshot_bytes_sent.fetch_add(frame.len() as u64, Ordering::Relaxed);
-            self.pace_nanos = now + frame.len() as u64 * 1_000_000_000 / self.config.bytes_per_second.max(1);
+            self.pace_nanos =
+                now + transfers * frame.len() as u64 * 1_000_000_000 / self.config.bytes_per_second.max(1);
             self.last_activity_nanos = Some(now);
             self.send(inner, frame);
             // Yield to other tasks before the next chunk.
@@ -143,8 +149,8 @@ impl SnapshotSender {
     }
 
     /// Handles an acknowledgement from the receiver.
-    pub(super) fn handle_ack(&mut self, from: NodeId, id: SnapshotId, ack: Ack, now: u64) {
-        if from != self.job.store || id != self.job.id {
+    pub(super) fn handle_ack(&mut self, id: SnapshotId, ack: Ack, now: u64) {
+        if id != self.job.id {
             return;
         }
         // Duplicate acknowledgements also reset the timer. On a slow link, resending a window takes
