@@ -39,6 +39,7 @@ pub mod wal;
 pub use command::SplitReason;
 pub use lease::changes::LeaseChanges;
 pub use lease::closed_timestamp::ClosedTimestamp;
+pub use proto::DiskStatus;
 pub use snapshot::SnapshotConfig;
 pub use store::checksum::ReplicaChecksum;
 pub use store::fault_points::FaultPoint;

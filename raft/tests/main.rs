@@ -1,6 +1,7 @@
 //! The integration tests of `cairn-raft`.
 
 mod cluster;
+mod disk_health;
 mod latency;
 mod log;
 mod membership;

@@ -36,8 +36,8 @@ use cairn_kv::{Error, Result, Timestamp};
 use prost::Message as _;
 
 use self::round_trip::{MAX_EXTENSION_MICROS, RoundTrips, support_extension_micros};
+use crate::proto::{DiskStatus, PersistedLiveness, PersistedSupport};
 pub use crate::proto::{LivenessMessage, Support};
-use crate::proto::{PersistedLiveness, PersistedSupport};
 
 /// Newest format of liveness messages and of the support file's content.
 const FORMAT: u32 = 1;
@@ -160,6 +160,10 @@ pub struct StoreLiveness {
     received: BTreeMap<NodeId, ReceivedSupport>,
     offsets: BTreeMap<NodeId, ClockOffset>,
     round_trips: BTreeMap<NodeId, RoundTrips>,
+    /// The status that this store's messages report. It has no effect on support.
+    pub(crate) own_disk: DiskStatus,
+    /// The status that each other store last reported.
+    pub(crate) peer_disks: BTreeMap<NodeId, DiskStatus>,
     /// Number of times that support for this store has started, with a new supporter incarnation or
     /// epoch.
     support_starts: u64,
@@ -213,6 +217,8 @@ impl StoreLiveness {
             received: BTreeMap::new(),
             offsets: BTreeMap::new(),
             round_trips: BTreeMap::new(),
+            own_disk: DiskStatus::default(),
+            peer_disks: BTreeMap::new(),
             support_starts: 0,
             has_all_tombstones: persisted.has_all_tombstones,
         })
@@ -298,6 +304,7 @@ impl StoreLiveness {
             incarnation: self.incarnation,
             max_offset_micros: self.config.max_offset_micros,
             wall_micros: now.wall_micros,
+            disk: self.own_disk,
             ..LivenessMessage::default()
         }
     }
@@ -313,6 +320,7 @@ impl StoreLiveness {
         if message.format > FORMAT {
             return None;
         }
+        self.peer_disks.insert(from, message.disk);
         if message.echo_nanos != 0 {
             self.measure_offset(from, message, now);
         }
@@ -491,6 +499,11 @@ impl StoreLiveness {
     /// Returns the epoch in which this store supports `store`, if it does.
     pub fn supports(&self, store: NodeId) -> Option<u64> {
         self.granted.get(&store).filter(|granted| !granted.until.is_zero()).map(|granted| granted.epoch)
+    }
+
+    /// Returns the disk status of another store, or `None` if this store does not support it.
+    pub(crate) fn disk_of(&self, store: NodeId) -> Option<DiskStatus> {
+        self.supports(store).and(self.peer_disks.get(&store).copied())
     }
 
     /// Returns whether this incarnation has granted support to `store`.

@@ -94,7 +94,9 @@ impl RaftLoop {
             // Safety needs every replica to exist ([`RaftLoop::handle_merge_notice`]). The other
             // conditions avoid a freeze that would only time out.
             let is_behind = |(id, store): &(&u64, &NodeId)| {
-                !replica.is_caught_up(**id) || inner.cluster.is_unresponsive(**store, &*inner.env.clock)
+                !replica.is_caught_up(**id)
+                    || inner.cluster.is_unresponsive(**store, &*inner.env.clock)
+                    || inner.cluster.liveness.read().disk_of(**store).is_some_and(|disk| disk.is_exhausted())
             };
             let behind = replica.peers.iter().find(is_behind).map(|(_, store)| *store);
             if let Some(store) = replica.store_lacking(1).or(behind) {

@@ -25,6 +25,7 @@ mod lease;
 pub(crate) mod membership;
 mod merge;
 mod outgoing_snapshots;
+pub(crate) mod pausing;
 mod proposals;
 mod split;
 
@@ -293,6 +294,10 @@ impl Replica {
                         liveness,
                     );
                 }
+                if self.is_leader() && term == self.raw.raft.term && self.should_pause(from, liveness) {
+                    self.pause_follower(sender);
+                    return Ok(());
+                }
             }
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
                 if !self.may_vote_for(from, &message, liveness, now) {
@@ -399,8 +404,8 @@ impl Replica {
     }
 
     /// Sends heartbeats to the followers that need one. Their responses trigger any missing
-    /// appends. Unresponsive followers are probed less often. Returns whether the replica must keep
-    /// ticking.
+    /// appends. Unresponsive and paused followers are probed less often. Returns whether the
+    /// replica must keep ticking.
     fn send_heartbeats(&mut self, liveness: &StoreLiveness, now: ClockReading) -> bool {
         let raft = &self.raw.raft;
         let (committed, term) = (raft.raft_log.committed, raft.term);
@@ -408,7 +413,8 @@ impl Replica {
         for (&replica, &store) in &self.peers {
             let Some(progress) = raft.prs().get(replica) else { continue };
             let needs_heartbeat = self.needs_heartbeat(store, progress, liveness);
-            let is_reachable = liveness.support_from(store).is_some_and(|support| support.until > now.hlc);
+            let is_reachable = liveness.support_from(store).is_some_and(|support| support.until > now.hlc)
+                && !self.should_pause(store, liveness);
             keep_ticking |= needs_heartbeat;
             if needs_heartbeat && (is_reachable || self.ticks.is_multiple_of(UNRESPONSIVE_PROBE_TICKS)) {
                 heartbeats.push((replica, progress.matched.min(committed)));

@@ -94,7 +94,7 @@ impl Replica {
         }
     }
 
-    fn end_snapshot(&mut self, replica: u64) {
+    pub(super) fn end_snapshot(&mut self, replica: u64) {
         self.outgoing_snapshots.remove(&replica);
         self.raw.store().set_staged(replica, None);
         self.raw.report_snapshot(replica, SnapshotStatus::Failure);

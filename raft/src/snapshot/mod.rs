@@ -286,6 +286,8 @@ struct SnapshotQueueState {
     /// The stores for which a snapshot is queued or being sent.
     receivers: BTreeSet<NodeId>,
     to_send: Vec<SnapshotJob>,
+    /// The snapshots that last did not fit on their receiver, so that each is logged once.
+    postponed: BTreeSet<(ShardId, NodeId)>,
     /// Snapshots whose staged files must not be deleted.
     pinned: BTreeSet<(ShardId, SnapshotId)>,
 }
@@ -333,12 +335,15 @@ impl RaftLoop {
                 if !inner.snapshot_queue.can_send_to(store) || inner.config.damage.is_set() {
                     continue;
                 }
+                let (versions, base) = replica.spans_to_send(to);
+                if !receiver_has_room(inner, store, *shard, &versions) {
+                    continue;
+                }
                 let id = SnapshotId {
                     term: replica.raw.raft.term,
                     number: inner.snapshot_queue.next_number(inner.hlc.reading().0),
                 };
                 let view = Arc::clone(&inner.engine).snapshot()?;
-                let (versions, base) = replica.spans_to_send(to);
                 let (index, term, cancelled) = replica.begin_snapshot(to, base);
                 let descriptor = replica.descriptor();
                 let mut spans = engine_spans(&descriptor.spans(), &versions, &metadata_keys(descriptor));
@@ -371,6 +376,22 @@ impl RaftLoop {
         }
         Ok(())
     }
+}
+
+/// Returns whether `store` has the disk space to stage the versions in `spans`. A store stops if it
+/// runs out of space meanwhile.
+fn receiver_has_room(inner: &StoreInner, store: NodeId, shard: ShardId, spans: &[(Bytes, Bytes)]) -> bool {
+    let disk = inner.cluster.liveness.read().peer_disks.get(&store).copied().unwrap_or_default();
+    let Some(limit) = disk.max_snapshot_bytes() else { return true };
+    let size = |span: CfSpan| inner.engine.approximate_size(span.cf, &span.start, &span.end).ok();
+    let bytes: u64 = engine_spans(&[], spans, &[]).into_iter().filter_map(size).sum();
+    let mut state = inner.snapshot_queue.state.lock();
+    if bytes < limit {
+        state.postponed.remove(&(shard, store));
+    } else if state.postponed.insert((shard, store)) {
+        tracing::warn!(shard, store, bytes, limit, "postponed a snapshot: the receiver lacks disk space");
+    }
+    bytes < limit
 }
 
 /// Wake-up interval of the snapshot task when it has nothing to send.

@@ -14,10 +14,11 @@ use cairn_kv::env::{Channel, Clock, Disk, Env, NodeId};
 use cairn_kv::hlc::Hlc;
 use cairn_kv::{Result, Timestamp, boxed};
 use futures_util::FutureExt;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use tokio::sync::Notify;
 
+use super::disk_health::DiskMonitor;
 use super::driver::WorkItem;
 use super::message_handling::TickScope;
 use crate::liveness::support_file::SupportFile;
@@ -54,6 +55,7 @@ const LIVENESS_BATCH_INTERVAL: Duration = Duration::from_millis(10);
 /// A store's state about its peers, shared with the background tasks.
 pub(crate) struct Cluster {
     pub(crate) liveness: RwLock<StoreLiveness>,
+    pub(super) disk: Mutex<DiskMonitor>,
     /// The other stores that have replicas of this store's shards.
     pub(crate) peers: RwLock<BTreeSet<NodeId>>,
     /// See [`crate::Store::set_members`].
@@ -84,6 +86,7 @@ impl Cluster {
     pub(crate) fn new(liveness: StoreLiveness) -> Cluster {
         Cluster {
             liveness: RwLock::new(liveness),
+            disk: Mutex::default(),
             peers: RwLock::default(),
             members: RwLock::default(),
             has_peers: AtomicBool::new(false),
@@ -148,9 +151,13 @@ impl Cluster {
                 || shares_shard && clock.monotonic_nanos() >= self.grace_ends_nanos.load(Ordering::Relaxed))
     }
 
+    /// Returns the monotonic time at which the running log sync began, if there is one.
+    pub(super) fn sync_began_nanos(&self) -> Option<u64> {
+        self.sync_began.load(Ordering::Relaxed).checked_sub(1)
+    }
+
     fn is_disk_stalled(&self, nanos: u64) -> bool {
-        let began = self.sync_began.load(Ordering::Relaxed);
-        began != 0 && nanos + 1 >= began + DISK_STALL_NANOS
+        self.sync_began_nanos().is_some_and(|began| nanos >= began + DISK_STALL_NANOS)
     }
 }
 
@@ -297,6 +304,7 @@ async fn step_liveness(
 ) -> Result<(), String> {
     let now = inner.read_clocks();
     let mut liveness = inner.cluster.liveness.read().clone();
+    liveness.own_disk = inner.cluster.disk.lock().status;
     let before = liveness.encode_durable_state();
     let has_withdrawn = liveness.withdraw(now);
     if has_withdrawn {
@@ -346,7 +354,9 @@ async fn step_liveness(
     let after = liveness.encode_durable_state();
     if after != before {
         let faults = inner.config.faults;
+        inner.cluster.disk.lock().sync_started(inner.env.clock.monotonic_nanos());
         let written = file.write(&after, injected!(faults, skip_support_sync)).await;
+        inner.cluster.disk.lock().sync_ended(inner.env.clock.monotonic_nanos(), &liveness);
         written.map_err(|error| format!("the support file: {error}"))?;
     }
     *inner.cluster.liveness.write() = liveness;

@@ -5,6 +5,7 @@
 
 pub(crate) mod checksum;
 pub(crate) mod cluster;
+mod disk_health;
 pub(crate) mod driver;
 mod early_apply;
 pub mod fault_points;

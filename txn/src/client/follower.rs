@@ -175,8 +175,11 @@ pub struct LocalScan {
 
 impl LocalScan {
     /// Captures the state of the local replicas of `span`, before the leaseholder is asked. Returns
-    /// `None` if they do not cover the span.
+    /// `None` if they do not cover the span, or may be paused and would then never catch up.
     pub fn prepare(store: &Store, span: &Span) -> Option<LocalScan> {
+        if store.own_disk().is_exhausted() {
+            return None;
+        }
         let ranges = store.ranges();
         let over = ranges.covering(&span.start, &span.end)?;
         let shards = over.chunk_by(|a, b| a.shard == b.shard).map(|ranges| ranges[0].shard);

@@ -1,4 +1,4 @@
-//! Refuses writes while a node is short of disk space.
+//! Refuses writes while a node that a quorum needs is short of disk space.
 //!
 //! A store stops if it cannot write its log, and a replica cannot refuse a committed entry. The
 //! gateways therefore refuse new writes while there is still room. Writes that are already buffered

@@ -58,9 +58,11 @@ impl Txn {
             && !self.is_skip_locked_scan()
     }
 
-    /// Returns whether this node has a replica or a leased copy of all of `[start, end)`.
+    /// Returns whether this node has an unpaused replica or a leased copy of all of `[start, end)`.
     pub fn has_local_copy(&self, start: &[u8], end: &[u8]) -> bool {
-        self.read_lease_for(start).is_some() || self.db.store().ranges().covering(start, end).is_some()
+        let store = self.db.store();
+        self.read_lease_for(start).is_some()
+            || store.ranges().covering(start, end).is_some() && !store.own_disk().is_exhausted()
     }
 
     /// Returns whether the transaction reads at a timestamp that it was given.

@@ -38,7 +38,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Router {
     /// Updates the range cache from all nodes that respond. Does nothing if this node has replicas
-    /// of all ranges.
+    /// of all ranges, and they are not paused.
     pub async fn refresh_range_cache(&self) {
         self.poll_gossip(usize::MAX).await;
     }
@@ -46,7 +46,8 @@ impl Router {
     /// Like [`Router::refresh_range_cache`], but asks at most `max_nodes` nodes, chosen at random.
     async fn poll_gossip(&self, max_nodes: usize) {
         let (store, client) = (self.store(), &self.first_shard.client);
-        if store.ranges().cover_all_keys() {
+        // Paused replicas miss splits and moves.
+        if store.ranges().cover_all_keys() && !store.own_disk().is_exhausted() {
             return;
         }
         let digest = digest(&store.cached_ranges());

@@ -1,0 +1,141 @@
+//! Disk health: whether a store's disk is full, slow or stalled.
+//!
+//! Every liveness message carries the sender's [`DiskStatus`]. The layer above measures the free
+//! space. The latency is that of the support file, which every store syncs several times a second,
+//! with the same size whatever its load. The values of different stores are therefore comparable,
+//! and a slow disk does not appear to recover merely because its leases have left.
+//!
+//! No safety property depends on these values. They decide only where leases and replicas go, which
+//! followers are paused, and whether new writes are refused.
+
+use std::collections::VecDeque;
+
+use cairn_kv::env::NodeId;
+
+use crate::liveness::StoreLiveness;
+use crate::replica::pausing::{is_quorum, voter_sets};
+use crate::{DiskStatus, Store};
+
+/// Number of syncs from which the latency is computed.
+const SYNC_SAMPLES: usize = 24;
+
+/// A disk is slow if its latency is at least this, and [`SLOW_FACTOR`] times the median of the
+/// other stores. A load that slows down all disks thus marks none of them.
+const MIN_SLOW_MICROS: u64 = 100_000;
+const SLOW_FACTOR: u64 = 5;
+
+/// Duration of one sync after which operators are told of a stall. The leases leave much sooner
+/// ([`super::cluster::DISK_STALL_NANOS`]).
+const REPORTED_STALL_NANOS: u64 = 10_000_000_000;
+
+/// The measurements of this store's disk.
+#[derive(Default)]
+pub(super) struct DiskMonitor {
+    pub(super) status: DiskStatus,
+    /// The latest sync latencies, oldest first.
+    samples_micros: VecDeque<u64>,
+    /// Number of consecutive syncs after which the latency was above the limit.
+    slow_verdicts: usize,
+    /// Monotonic start time of the running sync of the support file.
+    sync_began_nanos: Option<u64>,
+}
+
+impl DiskStatus {
+    /// Returns whether the free space is below the reserve.
+    pub fn is_full(self) -> bool {
+        self.available_bytes < self.reserve_bytes
+    }
+
+    /// Returns whether a quarter of the reserve is used up, so that leaders pause the store's
+    /// replicas. Until then they stay current, and dropping data frees space on this store too.
+    pub fn is_exhausted(self) -> bool {
+        self.available_bytes < self.reserve_bytes / 4 * 3
+    }
+
+    /// Returns whether the disk is full or slow, so that the store should hold no lease.
+    pub fn is_impaired(self) -> bool {
+        self.is_full() || self.is_slow
+    }
+
+    /// Returns the size of the largest snapshot that the store can stage, if there is a limit.
+    pub(crate) fn max_snapshot_bytes(self) -> Option<u64> {
+        let kept = self.reserve_bytes.min(self.available_bytes) / 4 * 3;
+        (self.reserve_bytes > 0).then_some(self.available_bytes - kept)
+    }
+}
+
+impl Store {
+    /// Records the free space of this store's file system, and how much of it should stay free.
+    pub fn set_disk_space(&self, available_bytes: u64, reserve_bytes: u64) {
+        let mut disk = self.inner.cluster.disk.lock();
+        disk.status = DiskStatus { available_bytes, reserve_bytes, ..disk.status };
+    }
+
+    /// Returns the status of this store's disk.
+    pub fn own_disk(&self) -> DiskStatus {
+        self.inner.cluster.disk.lock().status
+    }
+
+    /// Returns the disk status of this or another node, or `None` if that node is unresponsive.
+    pub fn disk_of(&self, node: NodeId) -> Option<DiskStatus> {
+        if node == self.identity().store {
+            return Some(self.own_disk());
+        }
+        self.inner.cluster.liveness.read().disk_of(node)
+    }
+
+    /// Returns whether a sync of this store has been running for 10 s.
+    pub fn is_disk_stalled(&self) -> bool {
+        let (cluster, now) = (&self.inner.cluster, self.inner.env.clock.monotonic_nanos());
+        let running = [cluster.sync_began_nanos(), cluster.disk.lock().sync_began_nanos];
+        running.into_iter().flatten().any(|began| now >= began + REPORTED_STALL_NANOS)
+    }
+
+    /// Returns a node whose disk is full, and without which a shard that this store leads has no
+    /// quorum. Such a node is not paused, so the caller must refuse new writes.
+    pub fn find_full_quorum_member(&self) -> Option<NodeId> {
+        let is_peer_full = self.inner.cluster.liveness.read().peer_disks.values().any(|disk| disk.is_full());
+        if !is_peer_full && !self.own_disk().is_full() {
+            return None;
+        }
+        let is_full = |node: NodeId| self.disk_of(node).map(DiskStatus::is_full);
+        let descriptors = self.leased_shards().into_iter().filter_map(|shard| self.descriptor(shard));
+        descriptors
+            .flat_map(|descriptor| voter_sets(&descriptor))
+            .filter(|voters| !is_quorum(voters, |node| is_full(node) == Some(false)))
+            .flatten()
+            .find(|node| is_full(*node) == Some(true))
+    }
+}
+
+impl DiskMonitor {
+    pub(super) fn sync_started(&mut self, nanos: u64) {
+        self.sync_began_nanos = Some(nanos);
+    }
+
+    /// Records the latency of a sync, and decides whether the disk is slow.
+    pub(super) fn sync_ended(&mut self, nanos: u64, liveness: &StoreLiveness) {
+        let began = self.sync_began_nanos.take().unwrap_or(nanos);
+        self.samples_micros.push_back(nanos.saturating_sub(began) / 1000);
+        if self.samples_micros.len() < SYNC_SAMPLES {
+            return;
+        }
+        let mut own: Vec<u64> = self.samples_micros.iter().copied().collect();
+        self.samples_micros.pop_front();
+        own.sort_unstable();
+        // The lower quartile ignores bursts of I/O and pauses of the process.
+        let sync_micros = own[SYNC_SAMPLES / 4].max(1);
+
+        let mut others: Vec<u64> = liveness.peer_disks.values().map(|disk| disk.sync_micros).collect();
+        others.retain(|micros| *micros > 0);
+        others.sort_unstable();
+        let is_slow = others.get(others.len() / 2).is_some_and(|median| {
+            let limit = median.saturating_mul(SLOW_FACTOR).max(MIN_SLOW_MICROS);
+            sync_micros >= if self.status.is_slow { limit / 2 } else { limit }
+        });
+        // When all disks slow down together, some store is the first to notice.
+        self.slow_verdicts = if is_slow { self.slow_verdicts + 1 } else { 0 };
+        let is_slow = self.slow_verdicts >= SYNC_SAMPLES / 2;
+        self.status = DiskStatus { sync_micros, is_slow, ..self.status };
+    }
+}
