@@ -71,7 +71,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The cluster refuses writes because the disk of {{ $labels.instance }} is full."
+          summary: "The disk of {{ $labels.instance }} is full."
 
       - alert: CairnDiskSlow
         expr: rate(cairn_log_sync_seconds_sum[5m]) / rate(cairn_log_sync_seconds_count[5m]) > 0.05

@@ -305,7 +305,7 @@ struct StartArgs {
     #[arg(long, value_name = "URL", env = "CAIRN_OTLP_ENDPOINT", hide_env_values = true)]
     otlp_endpoint: Option<String>,
 
-    /// Refuse writes in the whole cluster while this node has less free disk space [default: 1GiB,
+    /// Treat the disk of this node as full while it has less free space than this [default: 1GiB,
     /// or half of the file system if that is less]
     #[arg(long, value_name = "SIZE", env = "CAIRN_DISK_RESERVE", hide_env_values = true, value_parser = parse_bytes)]
     disk_reserve: Option<usize>,

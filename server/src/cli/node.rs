@@ -27,7 +27,8 @@ pub enum NodeCommand {
     /// Print a table of all nodes: addresses, liveness, decommissioning state, leases and
     /// replication progress.
     ///
-    /// Exits with 1 if the node at --host is not ready to serve clients.
+    /// Exits with 1 if the node at --host is not ready to serve clients, or if the disk of any node
+    /// is full, slow or stalled.
     Status {
         /// Format of the output.
         #[arg(long, value_name = "FORMAT", default_value = "table")]
@@ -136,9 +137,12 @@ async fn print_status(links: &NodeConnector, host: &str, format: StatusFormat) -
         StatusFormat::Json => status::format_json(&nodes),
     });
     let own = admin::node_status(links, host).await.map_err(|status| rpc_error(host, &status))?;
-    match own.unready_reason {
+    if let Some(reason) = own.unready_reason {
+        return Err(Error::new(format!("{host}: the node is not ready: {reason}")));
+    }
+    match nodes.iter().find_map(|node| Some((node.peer.node, node.disk_problem.as_ref()?))) {
         None => Ok(()),
-        Some(reason) => Err(Error::new(format!("{host}: the node is not ready: {reason}"))),
+        Some((node, problem)) => Err(Error::new(format!("node {node} is unhealthy: {problem}"))),
     }
 }
 

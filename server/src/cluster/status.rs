@@ -13,6 +13,7 @@ use super::allocator::reconciler::leased_shards;
 use super::message::{NodeStatus, Peer, ReplicaStatus};
 use super::{NodeStage, NodeState, admin, registry};
 use crate::connection::registry::ShutdownPhase;
+use crate::monitoring::disk::disk_problem;
 use crate::monitoring::health::unready_reason;
 
 /// A node that does not respond within this time is reported as not live.
@@ -35,7 +36,9 @@ pub async fn local_status(node_state: &NodeState) -> NodeStatus {
     let stage = node_state.stage();
     let identity = stage.identity();
     let store = node_state.storage().map(|storage| &storage.store);
-    let leased = store.map(|store| leased_shards(store)).unwrap_or_default();
+    // A stalled store serves no lease, and would not respond to a request for its progress.
+    let leased =
+        store.filter(|store| !store.is_disk_stalled()).map(|store| leased_shards(store)).unwrap_or_default();
     let mut replicas = Vec::new();
     if let Some(store) = store {
         for &shard_id in &leased {
@@ -68,6 +71,8 @@ pub async fn local_status(node_state: &NodeState) -> NodeStatus {
         is_serving: matches!(stage, NodeStage::Serving(_)),
         has_lease: !leased.is_empty(),
         is_damaged: node_state.repair.damage.is_set(),
+        disk_problem: store.and_then(|store| disk_problem(store)).map(str::to_owned),
+        is_refusing_writes: node_state.storage().is_some_and(|storage| storage.db.is_refusing_writes()),
         replicas,
         uptime_seconds: node_state.started.elapsed().as_secs(),
         version: crate::VERSION.to_owned(),
@@ -127,11 +132,13 @@ pub fn max_voter_count(nodes: &[NodeStatus]) -> Option<usize> {
 }
 
 /// If stopping `node` would leave a shard without a quorum, returns one of that shard's unavailable
-/// voters. A drained or damaged node counts as unavailable, because it may stop at any time.
+/// voters. A drained or damaged node counts as unavailable, because it may stop at any time. So
+/// does a node with an unhealthy disk.
 pub fn find_drain_blocker(node: u64, nodes: &[NodeStatus]) -> Option<u64> {
     let is_available = |voter: u64| {
         nodes
             .iter()
+            .filter(|entry| entry.disk_problem.is_none())
             .any(|entry| entry.peer.node == voter && entry.is_live && !entry.is_draining && !entry.is_damaged)
     };
     for replicas in nodes.iter().flat_map(|entry| entry.replicas.chunk_by(|a, b| a.shard_id == b.shard_id)) {
@@ -169,7 +176,7 @@ pub fn replicas_on(node: u64, nodes: &[NodeStatus]) -> Vec<&ReplicaStatus> {
 }
 
 /// Returns the value of the `membership` column.
-pub fn membership(node: &NodeStatus, nodes: &[NodeStatus]) -> &'static str {
+pub fn membership<'a>(node: &'a NodeStatus, nodes: &[NodeStatus]) -> &'a str {
     let has_left = all_shards_reported(nodes) && replicas_on(node.peer.node, nodes).is_empty();
     match (node.peer.is_leaving, node.is_draining) {
         (true, _) if has_left => "decommissioned",
@@ -177,7 +184,7 @@ pub fn membership(node: &NodeStatus, nodes: &[NodeStatus]) -> &'static str {
         (false, _) if node.is_damaged => "damaged",
         (false, true) => "draining",
         (false, false) if node.peer.node == 0 => "-",
-        (false, false) => "active",
+        (false, false) => node.disk_problem.as_deref().unwrap_or("active"),
     }
 }
 

@@ -1,5 +1,6 @@
-//! Watches the free space of the store's file system, and has the cluster refuse writes while it is
-//! below the reserve. The reserve is for the log, flushes and compactions, which must not fail.
+//! Reports the free space of the file system to the store, and has the cluster refuse writes while
+//! a shard depends on a node that is below its reserve. The reserve is for the log, flushes and
+//! compactions, which must not fail.
 //! Also allocates the store's [`Ballast`] whenever there is room for it.
 
 use std::io;
@@ -12,14 +13,19 @@ use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::rocks::SpaceReserve;
 use cairn_kv::engine::{BEYOND_ALL_KEYS, Cf, Engine};
 use cairn_kv::env::blocking;
+use cairn_raft::Store;
 use cairn_sql::session::SqlNode;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::cluster::NodeState;
 use crate::env::ballast::Ballast;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A leaseholder cannot be paused. If its disk is exhausted and its leases have not left after this
+/// time, writes are refused.
+const LEASE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause between two searches for dropped data while the disk is full.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(5);
@@ -83,22 +89,46 @@ impl SpaceReserve for EngineSpace {
     }
 }
 
-/// Checks the space of the store in `path` periodically. Never returns.
-pub async fn watch(
-    state: Arc<NodeState>,
-    sql: Arc<SqlNode>,
-    path: PathBuf,
-    reserve: Option<u64>,
-    ballast: Arc<Ballast>,
-) {
-    tokio::join!(
-        report_space(&state, &sql, &path, reserve),
-        reclaim_space(&state, &sql),
-        maintain_ballast(&state, &sql, &ballast)
-    );
+/// Returns what is wrong with the store's disk, as shown by `cairn node status`.
+pub fn disk_problem(store: &Store) -> Option<&'static str> {
+    match store.own_disk() {
+        _ if store.is_disk_stalled() => Some("disk-stalled"),
+        disk if disk.is_full() => Some("disk-full"),
+        disk => disk.is_slow.then_some("disk-slow"),
+    }
 }
 
-/// Allocates a ballast of a quarter of the reserve, unless that would make the node refuse writes.
+/// Measures the space of the store in `path` periodically. Never returns. It must start before the
+/// node waits for the cluster, because the replicas are already catching up by then.
+pub async fn measure(state: Arc<NodeState>, store: Arc<Store>, path: PathBuf, reserve: Option<u64>) {
+    let mut last_problem = None;
+    loop {
+        match DiskSpace::measure(&path, reserve) {
+            Ok(space) => *state.health.disk.lock() = space,
+            Err(error) => tracing::debug!(%error, "could not measure the free disk space"),
+        }
+        let DiskSpace { available, reserve, .. } = *state.health.disk.lock();
+        store.set_disk_space(available, reserve);
+        let (problem, sync_micros) = (disk_problem(&store), store.own_disk().sync_micros);
+        if std::mem::replace(&mut last_problem, problem) != problem {
+            match problem {
+                Some(problem) => {
+                    tracing::warn!(problem, available, reserve, sync_micros, "the disk became unhealthy")
+                }
+                None => tracing::info!(available, reserve, sync_micros, "the disk recovered"),
+            }
+            state.wake_reconciler.notify_one();
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Acts on the results of [`measure`]. Never returns.
+pub async fn watch(state: Arc<NodeState>, sql: Arc<SqlNode>, ballast: Arc<Ballast>) {
+    tokio::join!(refuse_writes(&sql), reclaim_space(&state, &sql), maintain_ballast(&state, &sql, &ballast));
+}
+
+/// Allocates a ballast of a quarter of the reserve, unless that would make the disk full.
 async fn maintain_ballast(state: &NodeState, sql: &SqlNode, ballast: &Arc<Ballast>) {
     let store = sql.db().store();
     let mut has_warned = false;
@@ -120,25 +150,23 @@ async fn maintain_ballast(state: &NodeState, sql: &SqlNode, ballast: &Arc<Ballas
     }
 }
 
-async fn report_space(state: &NodeState, sql: &SqlNode, path: &Path, reserve: Option<u64>) {
-    let mut was_full = false;
+async fn refuse_writes(sql: &SqlNode) {
+    let store = sql.db().store();
+    let (mut last_full_node, mut last_safe) = (None, Instant::now());
     loop {
-        match DiskSpace::measure(path, reserve) {
-            Ok(space) => *state.health.disk.lock() = space,
-            Err(error) => tracing::debug!(%error, "could not measure the free disk space"),
+        let disk = store.own_disk();
+        sql.is_disk_low.store(disk.available_bytes / 2 < disk.reserve_bytes, Ordering::Relaxed);
+        if !disk.is_exhausted() || store.leased_shards().is_empty() {
+            last_safe = Instant::now();
         }
-        let space @ DiskSpace { available, reserve, .. } = *state.health.disk.lock();
-        sql.is_disk_low.store(available / 2 < reserve, Ordering::Relaxed);
-        let is_full = space.is_full();
-        match (std::mem::replace(&mut was_full, is_full), is_full) {
-            (false, true) => {
-                tracing::warn!(available, reserve, "disk space fell below the reserve; refusing writes")
+        let is_overdue = last_safe.elapsed() >= LEASE_TRANSFER_TIMEOUT;
+        let full_node = store.find_full_quorum_member().or(is_overdue.then_some(store.identity().store));
+        let has_changed = std::mem::replace(&mut last_full_node, full_node) != full_node;
+        if let Some(node) = full_node {
+            if has_changed {
+                tracing::warn!(node, "started refusing writes: a shard depends on a node with a full disk");
             }
-            (true, false) => tracing::info!(available, reserve, "disk space rose above the reserve"),
-            _ => {}
-        }
-        if is_full {
-            sql.report_disk_full().await;
+            sql.report_disk_full(node).await;
         }
         sleep(CHECK_INTERVAL).await;
     }

@@ -50,6 +50,7 @@ pub fn unready_reason(state: &NodeState) -> Option<&'static str> {
         _ if has_failed(state) => "failed",
         NodeStage::Decommissioned(_) => "decommissioned",
         _ if state.sessions.phase() != ShutdownPhase::Serving => "draining",
+        _ if state.storage().is_some_and(|opened| opened.store.is_disk_stalled()) => "disk stalled",
         NodeStage::Waiting if state.file.identity().is_none() => "waiting for a cluster",
         NodeStage::Serving(_) if state.health.is_catalog_unavailable.load(Ordering::Relaxed) => {
             "no quorum for the catalog"

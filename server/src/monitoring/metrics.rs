@@ -43,8 +43,8 @@ pub fn register(state: &NodeState, metrics: &mut Metrics) {
     let disk = *state.health.disk.lock();
     metrics.gauge("disk_capacity_bytes", "Size of the file system of the store", disk.capacity);
     metrics.gauge("disk_available_bytes", "Free space on the file system of the store", disk.available);
-    metrics.gauge("disk_reserve_bytes", "Free space below which writes are refused", disk.reserve);
-    let help = "1 if this node refuses writes because some node is short of disk space";
+    metrics.gauge("disk_reserve_bytes", "Free space below which the disk counts as full", disk.reserve);
+    let help = "1 if this node refuses writes because a shard depends on a full disk";
     metrics.gauge("writes_refused", help, db.is_refusing_writes().into());
 
     let lag = state.job_node.get().and_then(Weak::upgrade).and_then(|node| archive_lag(&node));

@@ -100,7 +100,7 @@ pub struct NodeConfig {
     pub shard_max_bytes: Option<usize>,
     /// Reads and commits per second above which a shard that this node leads may be split.
     pub shard_max_load: u64,
-    /// Free disk space below which the cluster refuses writes. `None` chooses it from the size of
+    /// Free disk space below which the disk counts as full. `None` chooses it from the size of
     /// the file system.
     pub disk_reserve_bytes: Option<usize>,
     /// Time between two consistency checks by this node. Zero disables them.

@@ -164,6 +164,8 @@ impl NodeStartup {
         // The health probes resume it once they have reached all shards.
         db.pause_gc(!store.is_alone());
         env.runtime.spawn("closed timestamps", Box::pin(save_closed_timestamps(Arc::clone(&store))));
+        let measure_disk = disk::measure(Arc::clone(&state), Arc::clone(&store), path.clone(), reserve);
+        env.runtime.spawn("disk measurement", Box::pin(measure_disk));
         state.set_storage(NodeStorage { store, db: Arc::clone(&db) });
         env.runtime.spawn("replication", Box::pin(reconciler::run(Arc::clone(&state))));
         let synchronized = retry_until_available(&db, || version::synchronize(&db, &*state));
@@ -177,7 +179,7 @@ impl NodeStartup {
         let _ = state.sql_metrics.set(sql.metrics().clone());
         let directory = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
         let _ = sql.data_directory.set(directory.display().to_string());
-        let watch_disk = disk::watch(Arc::clone(&state), Arc::clone(&sql), directory, reserve, ballast);
+        let watch_disk = disk::watch(Arc::clone(&state), Arc::clone(&sql), ballast);
         env.runtime.spawn("disk space", Box::pin(watch_disk));
         env.runtime.spawn("health", Box::pin(health::run(Arc::clone(&state), Arc::clone(&sql))));
         let member = Member { peer: state.peer(), token: state.file.token().to_vec().into() };

@@ -93,10 +93,10 @@ async fn try_begin_quarantine(state: &NodeState, config: &NodeConfig) -> Result<
     let mut nodes = fetch_statuses(state, &config.join).await;
     nodes.retain(|node| node.cluster[..] == own.cluster);
     let others = nodes.iter().filter(|node| node.peer.node != own.node);
-    // A drained node may be stopped at any time.
+    // A drained node may be stopped at any time, and a full one may lack recent commits.
     let intact: Vec<NodeId> = others
         .clone()
-        .filter(|node| !node.is_damaged && !node.is_draining)
+        .filter(|node| !node.is_damaged && !node.is_draining && node.disk_problem.is_none())
         .map(|node| node.peer.node)
         .collect();
     let leases = match state.storage() {

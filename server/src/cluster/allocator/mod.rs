@@ -13,6 +13,10 @@
 //! 4. Diversity is unchanged, and the source, even without this replica, has clearly more load than
 //!    the target. The replica that has or awaits the lease never moves for this reason.
 //!
+//! Free disk space overrides the load (`free_space.rs`). A node that is low on space gives away
+//! just enough replicas, if diversity does not suffer. That ends, because only a move of the first
+//! kind can make its target low on space.
+//!
 //! A node's *load* is the sum, over its voting replicas, of [`VOTER_BASE_LOAD`] plus the shard's
 //! weight ([`weights`]). For small, idle shards this reduces to the replica count: the
 //! source must have at least 2 more replicas than the target. Such shards move only to even out the
@@ -43,6 +47,7 @@
 //! A shard that is about to be merged into another first moves to that shard's nodes, in the same
 //! way.
 
+mod free_space;
 pub mod lease_rebalancer;
 pub mod placement;
 pub mod reconciler;
@@ -57,6 +62,7 @@ use cairn_kv::env::NodeId;
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::{ReplicaProgress, ShardId};
 
+use free_space::FreeSpace;
 use placement::{ClusterView, ReplicaChanges, is_config_stable};
 
 /// Load of a voting replica, in addition to its shard's weight.
@@ -81,6 +87,8 @@ pub struct ShardPlacement {
     pub lease_target: Option<NodeId>,
     /// Combined load and size; close to 0 for a small, idle shard.
     pub weight: u64,
+    /// Approximate size of one replica, or 0 if it is unknown.
+    pub bytes: u64,
     /// Its buckets, as a percentage of the mean per node.
     pub bucket_share: u64,
 }
@@ -113,6 +121,9 @@ struct NodeLoad {
     votes: u64,
     /// Total weight of their shards.
     weight: u64,
+    /// Total size of the replicas in planned moves: those that leave the node in a lower bound of
+    /// its load, and those that arrive in an upper bound.
+    moving_bytes: u64,
 }
 
 impl NodeLoad {
@@ -145,14 +156,18 @@ impl NodeLoads {
         self.0.get(&node).copied().unwrap_or_default()
     }
 
-    fn add(&mut self, node: NodeId, shard: &ShardPlacement) {
-        let NodeLoad { votes, weight } = self.get(node);
-        self.0.insert(node, NodeLoad { votes: votes + shard.votes(), weight: weight + shard.weight });
+    fn add(&mut self, node: NodeId, shard: &ShardPlacement, moving_bytes: u64) {
+        let load = self.0.entry(node).or_default();
+        load.votes += shard.votes();
+        load.weight += shard.weight;
+        load.moving_bytes += moving_bytes;
     }
 
     fn remove(&mut self, node: NodeId, shard: &ShardPlacement) {
-        let NodeLoad { votes, weight } = self.get(node);
-        self.0.insert(node, NodeLoad { votes: votes - shard.votes(), weight: weight - shard.weight });
+        let load = self.0.entry(node).or_default();
+        load.votes -= shard.votes();
+        load.weight -= shard.weight;
+        load.moving_bytes += shard.bytes;
     }
 }
 
@@ -173,7 +188,7 @@ impl ClusterView<'_> {
     pub fn plan_moves(&self, shards: &[ShardPlacement]) -> BTreeMap<ShardId, ReplicaMove> {
         let mut min_loads = NodeLoads::default();
         for shard in shards {
-            shard.voters.iter().for_each(|node| min_loads.add(*node, shard));
+            shard.voters.iter().for_each(|node| min_loads.add(*node, shard, 0));
         }
         // Plan first for the shards that follow their lease, or have already started a copy.
         let mut shards: Vec<&ShardPlacement> = shards.iter().collect();
@@ -190,14 +205,16 @@ impl ClusterView<'_> {
         for shard in shards {
             let mut targets: Vec<NodeId> =
                 shard.learners.iter().copied().filter(|node| self.can_hold_lease(*node)).collect();
+            targets.retain(|node| self.has_space_for(shard, *node, &max_loads));
             for nodes in by_locality.values() {
                 let spares = nodes.iter().map(|(_, node)| *node).filter(|node| !shard.voters.contains(node));
-                targets.extend(spares.take(TARGETS_PER_LOCALITY));
+                let with_space = spares.filter(|node| self.has_space_for(shard, *node, &max_loads));
+                targets.extend(with_space.take(TARGETS_PER_LOCALITY));
             }
             if let Some(replica_move) = self.choose_move(shard, &targets, &min_loads, &max_loads) {
                 let (target, before) = (replica_move.target, max_loads.get(replica_move.target).total());
                 min_loads.remove(replica_move.source, shard);
-                max_loads.add(target, shard);
+                max_loads.add(target, shard, shard.bytes);
                 for nodes in by_locality.values_mut() {
                     if nodes.remove(&(before, target)) {
                         nodes.insert((max_loads.get(target).total(), target));
@@ -207,6 +224,23 @@ impl ClusterView<'_> {
             }
         }
         moves
+    }
+
+    /// Returns the free space that `target` would have with a replica of `shard`.
+    fn space_after_move(&self, shard: &ShardPlacement, target: NodeId, max_loads: &NodeLoads) -> FreeSpace {
+        let needs_copy = !shard.learners.contains(&target);
+        let gained = if needs_copy { max_loads.get(target).moving_bytes + shard.bytes } else { 0 };
+        self.free_space(target, gained, 0)
+    }
+
+    /// Returns true if the free space of `target` allows a replica of `shard` to move there.
+    fn has_space_for(&self, shard: &ShardPlacement, target: NodeId, max_loads: &NodeLoads) -> bool {
+        match self.space_after_move(shard, target, max_loads) {
+            FreeSpace::Ample => true,
+            FreeSpace::Full => false,
+            FreeSpace::Sufficient if shard.learners.contains(&target) => true,
+            _ => shard.voters.iter().any(|node| self.must_vacate(*node)),
+        }
     }
 
     /// Chooses the next move of one shard. `min_loads` and `max_loads` bound each node's load,
@@ -221,7 +255,8 @@ impl ClusterView<'_> {
         let voters = &shard.voters;
         // A node that still responds keeps its vote longer than one that is down.
         let vacating = voters.iter().filter(|node| self.must_vacate(**node));
-        let vacating = vacating.copied().min_by_key(|node| !self.downtime.is_down(*node));
+        let vacating =
+            vacating.copied().min_by_key(|node| Reverse(self.downtime.replacement_priority(*node)));
         if vacating.is_none() && !voters.iter().all(|node| self.can_hold_lease(*node)) {
             // Make no optional move while a voter is unreliable: the others are needed for the
             // quorum.
@@ -229,6 +264,7 @@ impl ClusterView<'_> {
         }
         let for_lease =
             shard.lease_target.filter(|node| !voters.contains(node) && self.can_hold_lease(*node));
+        let for_lease = for_lease.filter(|node| self.has_space_for(shard, *node, max_loads));
         let all = targets
             .iter()
             .chain(&for_lease)
@@ -241,13 +277,21 @@ impl ClusterView<'_> {
             let needs_copy = !shard.learners.contains(&target);
             let improves_balance =
                 !leads && min_loads.get(source).should_move_to(max_loads.get(target), shard, needs_copy);
+            let frees_space = shard.bytes > 0
+                && self.free_space(source, 0, min_loads.get(source).moving_bytes) <= FreeSpace::Low;
             let is_needed = match (vacating, for_lease) {
                 (Some(vacating), _) => source == vacating,
                 (None, Some(node)) => target == node && overlap <= current_overlap,
-                (None, None) => overlap < current_overlap || overlap == current_overlap && improves_balance,
+                (None, None) => {
+                    overlap < current_overlap
+                        || overlap == current_overlap && (improves_balance || frees_space)
+                }
             };
             let loads = (max_loads.get(target).total(), Reverse(min_loads.get(source).total()));
-            is_needed.then_some((overlap, needs_copy, leads, loads, replica_move))
+            is_needed.then(|| {
+                let space = Reverse((frees_space, self.space_after_move(shard, target, max_loads)));
+                (overlap, needs_copy, space, leads, loads, replica_move)
+            })
         });
         ranked.min().map(|(.., replica_move)| replica_move)
     }
@@ -462,6 +506,30 @@ mod tests {
         assert!(moved <= shards.len(), "{moved} votes have moved");
         assert_eq!([1, 2, 3, 4].map(|node| count_votes(&shards, node)), [6; 4]);
         assert!(shards.iter().all(|shard| shard.voters.contains(&(1 + shard.shard_id % 3))), "{shards:?}");
+    }
+
+    /// Plans for shards of 20 bytes on nodes 1 to 3 of 5, whose reserves are 100 bytes.
+    fn plan_with_space(shards: u64, available: [u64; 5], dead: &[NodeId]) -> Vec<(NodeId, NodeId)> {
+        let (members, mut downtime) = (members(5, 1), downtime_with_dead(5, dead));
+        let disk = |available_bytes| cairn_raft::DiskStatus {
+            available_bytes,
+            reserve_bytes: 100,
+            ..Default::default()
+        };
+        downtime.set_disks((1..).zip(available.map(disk)));
+        let mut shards = new_shards(shards, 3);
+        shards.iter_mut().for_each(|shard| shard.bytes = 20);
+        let nodes = ClusterView { members: &members, downtime: &downtime, replication_factor: 3 };
+        nodes.plan_moves(&shards).values().map(|planned| (planned.source, planned.target)).collect()
+    }
+
+    #[test]
+    fn replicas_are_placed_by_free_space() {
+        assert!(plan_with_space(1, [900, 160, 900, 900, 900], &[]).is_empty());
+        assert_eq!(plan_with_space(1, [900, 140, 900, 210, 900], &[]), [(2, 5)]);
+        assert_eq!(plan_with_space(9, [900, 900, 900, 210, 245], &[]).len(), 2, "no more fit");
+        assert_eq!(plan_with_space(1, [900, 900, 900, 130, 900], &[3]), [(3, 5)]);
+        assert_eq!(plan_with_space(2, [900, 900, 900, 110, 130], &[3]), [(3, 5)], "a repair needs less");
     }
 
     #[test]

@@ -20,9 +20,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_kv::env::NodeId;
-use cairn_raft::ReplicaProgress;
 use cairn_raft::command::ReplicaRole;
+use cairn_raft::{DiskStatus, ReplicaProgress};
 
+use super::free_space::FreeSpace;
 use crate::cluster::message::Peer;
 
 /// The default and lowest number of voters per shard, if there are enough nodes.
@@ -39,12 +40,13 @@ const MAX_OBSERVATION_GAP: Duration = Duration::from_secs(2);
 ///
 /// Downtime adds up, and uptime reduces it at the same rate. A flapping node that is down more than
 /// it is up is therefore eventually declared dead, and a node that returns must stay up for a while
-/// before it counts as reliable.
+/// before it counts as reliable. Time with a full or slow disk counts as downtime.
 #[derive(Debug)]
 pub struct DowntimeTracker {
     dead_timeout: Duration,
     last_observed_nanos: Option<u64>,
     nodes: BTreeMap<NodeId, Downtime>,
+    disks: BTreeMap<NodeId, DiskStatus>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +59,21 @@ struct Downtime {
 impl DowntimeTracker {
     /// Creates a tracker that declares a node dead after `dead_timeout` of accumulated downtime.
     pub fn new(dead_timeout: Duration) -> DowntimeTracker {
-        DowntimeTracker { dead_timeout, last_observed_nanos: None, nodes: BTreeMap::new() }
+        DowntimeTracker {
+            dead_timeout,
+            last_observed_nanos: None,
+            nodes: BTreeMap::new(),
+            disks: BTreeMap::new(),
+        }
+    }
+
+    /// Records the disk status of the responsive nodes, for the following observations.
+    pub fn set_disks(&mut self, disks: impl IntoIterator<Item = (NodeId, DiskStatus)>) {
+        self.disks = disks.into_iter().collect();
+    }
+
+    pub(super) fn disk(&self, node: NodeId) -> DiskStatus {
+        self.disks.get(&node).copied().unwrap_or_default()
     }
 
     /// Records whether each node is up at monotonic time `nanos`. If `has_quorum` is false, this
@@ -67,7 +83,7 @@ impl DowntimeTracker {
         let elapsed = Duration::from_nanos(nanos.saturating_sub(before)).min(MAX_OBSERVATION_GAP);
         let observed = nodes.into_iter().map(|(node, is_up)| {
             let total = self.nodes.get(&node).map_or(Duration::ZERO, |downtime| downtime.total);
-            let total = match (is_up, has_quorum) {
+            let total = match (is_up && !self.disk(node).is_impaired(), has_quorum) {
                 (true, _) => total.saturating_sub(elapsed),
                 (false, true) => (total + elapsed).min(self.dead_timeout),
                 (false, false) => total,
@@ -77,9 +93,10 @@ impl DowntimeTracker {
         self.nodes = observed.collect();
     }
 
-    /// Returns true if the node is down and its downtime has reached the timeout.
+    /// Returns true if the node is unhealthy and its downtime has reached the timeout.
     fn is_dead(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|downtime| downtime.is_down && downtime.total >= self.dead_timeout)
+        !self.is_healthy(node)
+            && self.nodes.get(&node).is_some_and(|downtime| downtime.total >= self.dead_timeout)
     }
 
     /// Returns true if the node is currently down, or has never been observed.
@@ -87,9 +104,20 @@ impl DowntimeTracker {
         self.nodes.get(&node).is_none_or(|downtime| downtime.is_down)
     }
 
-    /// Returns true if the node is up and has no accumulated downtime left.
+    /// Returns true if the node is up, and its disk is neither full nor slow.
+    pub(super) fn is_healthy(&self, node: NodeId) -> bool {
+        !self.is_down(node) && !self.disk(node).is_impaired()
+    }
+
+    /// Returns a key that is highest for the voter to replace first. A change of voters requires
+    /// those that stay to be caught up, which one that is down or paused is not.
+    pub(super) fn replacement_priority(&self, node: NodeId) -> (bool, bool) {
+        (self.is_down(node), self.disk(node).is_exhausted())
+    }
+
+    /// Returns true if the node is healthy and has no accumulated downtime left.
     fn is_reliable(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|downtime| !downtime.is_down && downtime.total.is_zero())
+        self.is_healthy(node) && self.nodes.get(&node).is_some_and(|downtime| downtime.total.is_zero())
     }
 }
 
@@ -172,7 +200,11 @@ impl ClusterView<'_> {
                 self.members.iter().map(|peer| peer.node).filter(|node| self.can_hold_lease(*node));
             let candidates = learners.iter().copied().chain(reliable).filter(|node| !wanted.contains(node));
             let overlap_with = |node: &NodeId| self.locality_overlap(&[&wanted[..], &[*node]].concat());
-            let Some(next) = candidates.min_by_key(overlap_with) else { break };
+            let is_short =
+                |node: &NodeId| !learners.contains(node) && self.free_space(*node, 0, 0) != FreeSpace::Ample;
+            let Some(next) = candidates.min_by_key(|node| (overlap_with(node), is_short(node))) else {
+                break;
+            };
             wanted.push(next);
         }
         wanted
@@ -213,7 +245,7 @@ impl ClusterView<'_> {
             best.push(farthest);
         }
         // A node that still responds keeps its vote longer than one that is down.
-        to_replace.sort_by_key(|node| self.downtime.is_down(*node));
+        to_replace.sort_by_key(|node| self.downtime.replacement_priority(*node));
         best.append(&mut to_replace);
         // With 2 voters, the failure of either blocks the range. So the second voter waits for a
         // third, and likewise the fourth for a fifth.

@@ -22,6 +22,7 @@ use cairn_txn::Db;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::free_space::FreeSpace;
 use super::lease_rebalancer::{LeaseCandidate, LoadTracker, ShardLease, plan_transfers};
 use super::placement::{ClusterView, DowntimeTracker, MAX_REPLICAS, ReplicaChanges, is_config_stable};
 use super::weights::{ShardSample, ShardWeights};
@@ -168,6 +169,7 @@ impl ReplicaReconciler {
             leader: self.store.leaseholder_hint(shard_id),
             lease_target: self.lease_target(shard_id),
             weight: self.weights.get(shard_id),
+            bytes: self.weights.bytes(shard_id),
             bucket_share: 0,
         })
     }
@@ -213,6 +215,7 @@ impl ReplicaReconciler {
             voters.map(|replica| replica.store).partition(|node| is_up(*node));
         let nodes = members.iter().map(|peer| peer.node).chain(replicas.iter().map(|replica| replica.store));
         let nodes: BTreeSet<NodeId> = nodes.collect();
+        self.downtime.set_disks(nodes.iter().filter_map(|node| Some((*node, self.store.disk_of(*node)?))));
         let observed: Vec<_> = nodes.into_iter().map(|node| (node, is_up(node))).collect();
         let nanos = self.store.env().clock.monotonic_nanos();
         self.downtime.observe(nanos, up.len() > down.len(), observed);
@@ -345,8 +348,12 @@ impl ReplicaReconciler {
             return Vec::new();
         }
         let may_copy = may_copy && voters.iter().all(|node| nodes.can_hold_lease(*node));
-        let is_eligible =
-            |node: &NodeId| voters.contains(node) || may_copy && nodes.can_replace_a_voter(voters, *node);
+        let has_space = |node: NodeId| {
+            learners.contains(&node) || nodes.free_space(node, shard.bytes, 0) == FreeSpace::Ample
+        };
+        let is_eligible = |node: &NodeId| {
+            voters.contains(node) || may_copy && has_space(*node) && nodes.can_replace_a_voter(voters, *node)
+        };
         let candidate = |node: NodeId| LeaseCandidate {
             node,
             closeness: self.loads.closeness(*shard_id, node, node == own_id, nodes),
@@ -402,6 +409,10 @@ impl ReplicaReconciler {
     ) -> Result<bool, ProposeError> {
         let store = &self.store;
         let Some(progress) = store.progress(shard_id).await else { return Ok(false) };
+        if let Some(to) = self.evacuation_target(&progress).await {
+            tracing::info!(shard = shard_id, node = to, "started a lease transfer: the disk is unhealthy");
+            return self.db.transfer_lease(shard_id, to).await.map(|()| true);
+        }
         if let Some(to) = self.lease_target(shard_id)
             && is_config_stable(&progress)
             && nodes.lease_candidates(&progress).contains(&to)
@@ -435,6 +446,30 @@ impl ReplicaReconciler {
             }
         }
         Ok(!added.is_empty() || !removed.is_empty() || voters.is_some())
+    }
+
+    /// If this node's disk is full or slow, returns the voter that should take a shard's lease.
+    async fn evacuation_target(&self, progress: &[ReplicaProgress]) -> Option<NodeId> {
+        let disk = self.downtime.disk(self.store.identity().store);
+        if !disk.is_impaired() || !is_config_stable(progress) {
+            return None;
+        }
+        // A transfer could abort a schema change, which is better only than running out of space.
+        if !disk.is_exhausted() && self.db.is_changing_schema().await {
+            return None;
+        }
+        let mut replicas = progress.to_vec();
+        replicas.sort_by_key(|replica| std::cmp::Reverse(replica.matched));
+        for replica in replicas {
+            if replica.role == ReplicaRole::Voter
+                && replica.is_caught_up
+                && self.downtime.is_healthy(replica.store)
+                && !self.db.is_drained(replica.store).await
+            {
+                return Some(replica.store);
+            }
+        }
+        None
     }
 
     /// Returns the next membership changes for a shard, given the progress of its replicas.
@@ -591,7 +626,11 @@ async fn fetch_peer_statuses(state: &NodeState) -> Vec<NodeStatus> {
 /// Returns the nodes that would keep a lease. A drained node would transfer it away again.
 fn nodes_accepting_leases(nodes: &[NodeStatus]) -> Vec<NodeId> {
     let keeps = |node: &&NodeStatus| {
-        node.is_serving && !node.is_draining && !node.is_damaged && !node.peer.is_leaving
+        node.is_serving
+            && !node.is_draining
+            && !node.is_damaged
+            && node.disk_problem.is_none()
+            && !node.peer.is_leaving
     };
     nodes.iter().filter(keeps).map(|node| node.peer.node).collect()
 }

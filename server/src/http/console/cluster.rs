@@ -45,6 +45,7 @@ async fn describe_node(state: &NodeState, node: &NodeStatus, all: &[NodeStatus])
         "is_live": node.is_live,
         "is_serving": node.is_serving,
         "membership": status::membership(node, all),
+        "is_refusing_writes": node.is_refusing_writes,
         "sessions": node.sessions,
         "uptime_seconds": node.uptime_seconds,
         "version": node.version,

@@ -9,6 +9,7 @@ use cairn_server::env::ballast::Ballast;
 use cairn_server::env::disk::DirectoryDisk;
 
 use super::*;
+use crate::process::{Cluster, run};
 
 /// A tmpfs of 64 MiB. It is mounted in the namespaces of a child process, which needs no
 /// privileges, and disappears with that process.
@@ -90,7 +91,7 @@ async fn node_runs_and_starts_when_another_program_has_filled_the_disk() {
 }
 
 #[tokio::test]
-async fn full_node_stops_writes_on_all_nodes_but_not_reads_or_drops() {
+async fn only_a_full_quorum_stops_writes_but_not_reads_or_drops() {
     let root = tempfile::tempdir().unwrap();
     let (first, http) = start(&root.path().join("n1"), &[], &[]);
     let client = first.connect().await;
@@ -101,9 +102,30 @@ async fn full_node_stops_writes_on_all_nodes_but_not_reads_or_drops() {
     ]).await;
     let before = format!("SELECT a FROM old AS OF SYSTEM TIME '{}'", query(&client, "SELECT now()").await);
 
-    let (mut full, _) = start(&root.path().join("n2"), &[first.rpc_port], &["--disk-reserve=100000000GiB"]);
+    let [second, third] = ["n2", "n3"].map(|name| start(&root.path().join(name), &[first.rpc_port], &[]).0);
+    let mut cluster = Cluster { nodes: vec![first, second, third] };
+    cluster.wait_for_status(|rows| rows.iter().filter(|row| row.replica == "voter").count() == 3);
+    let [first, full, third] = &mut cluster.nodes[..] else { unreachable!("there are three nodes") };
+    let restart = |node: &mut Node, options: &[&'static str]| {
+        node.stop();
+        *node = start(&node.store, &[first.rpc_port], options).0;
+    };
+
+    restart(full, &["--disk-reserve=100000000GiB"]);
+    let is_reported = async || {
+        let (success, table, _) = run(&["node", "status", "--host", &first.rpc_address()]);
+        !success && table.contains("disk-full")
+    };
+    wait_until("the status reports the disk", is_reported).await;
+    for client in [&client, &full.connect().await] {
+        wait_until("a write succeeds", async || query(client, "UPDATE t SET b = 1").await.is_empty()).await;
+    }
+
+    restart(third, &["--disk-reserve=100000000GiB"]);
     wait_until("writes are refused", async || metric(http, "cairn_writes_refused") == Some(1.0)).await;
     for client in [&client, &full.connect().await] {
+        wait_until("the gateway refuses", async || query(client, "UPDATE t SET b = 1").await == "53100")
+            .await;
         for sql in [
             "INSERT INTO t VALUES (2, 2)",
             "INSERT INTO t SELECT g, g FROM generate_series(2, 5000) g",
@@ -120,20 +142,16 @@ async fn full_node_stops_writes_on_all_nodes_but_not_reads_or_drops() {
     assert_eq!(get(http, "/ready").0, 200);
     execute(&client, &["TRUNCATE t", "DROP TABLE old", "DROP DATABASE other", "VACUUM"]).await;
 
-    assert_eq!(
-        query(&connect_as(&first, "user=app").await.unwrap(), "VACUUM (PURGE_HISTORY)").await,
-        "42501"
-    );
+    assert_eq!(query(&connect_as(first, "user=app").await.unwrap(), "VACUUM (PURGE_HISTORY)").await, "42501");
     assert_eq!(query(&client, &before).await, "1");
-    // The other node reports with a delay that it no longer uses old snapshots.
+    // The other nodes report with a delay that they no longer use old snapshots.
     let is_purged = async || {
         execute(&client, &["VACUUM (PURGE_HISTORY)"]).await;
         query(&client, &before).await == "72000"
     };
     wait_until("the history is purged", is_purged).await;
 
-    full.stop();
-    let _restarted = start(&full.store, &[first.rpc_port], &[]);
+    restart(full, &[]);
     wait_until("writes resume", async || query(&client, "INSERT INTO t VALUES (2, 2)").await.is_empty())
         .await;
 }

@@ -1,8 +1,8 @@
-//! Stops writes of user data in the whole cluster while a node is short of disk space.
+//! Stops writes of user data in the whole cluster while a shard depends on a node with a full disk.
 //!
-//! That node repeats a report to all others, and each report expires. Writes therefore resume by
-//! themselves when the node has space again or has stopped. The catalog stays writable, which is
-//! all that DROP and TRUNCATE need.
+//! The shard's leaseholder repeats a report to all other nodes, and each report expires. Writes
+//! therefore resume by themselves when a quorum has space again. The catalog stays writable, which
+//! is all that DROP and TRUNCATE need.
 
 use std::time::Duration;
 
@@ -22,11 +22,11 @@ const FIRST_DATA_ID: Oid = 8_000;
 
 impl SqlNode {
     /// Makes all reachable nodes refuse writes of user data with 53100 for the next 3 s, because
-    /// this node is short of disk space.
-    pub fn report_disk_full(&self) -> BoxFuture<'_, ()> {
+    /// `node` is short of disk space.
+    pub fn report_disk_full(&self, node: NodeId) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            self.refuse_user_writes(self.db().node());
-            let request = SessionsRequest { full_node: Some(self.db().node()), ..Default::default() };
+            self.refuse_user_writes(node);
+            let request = SessionsRequest { full_node: Some(node), ..Default::default() };
             self.db().broadcast(request.encode_to_vec().into()).await;
         })
     }

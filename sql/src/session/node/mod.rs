@@ -62,7 +62,7 @@ pub struct SqlNode {
     pub(crate) job_env: OnceLock<Arc<dyn crate::jobs::JobEnv>>,
     /// The path of the node's store.
     pub data_directory: OnceLock<String>,
-    /// Set while the disk is close to refusing writes. Lagging replication slots are then
+    /// Set while the disk is close to its reserve. Lagging replication slots are then
     /// invalidated.
     pub is_disk_low: AtomicBool,
 }

@@ -50,6 +50,7 @@ function assess({ nodes, shards, shardCount, availableCount }) {
   const impaired = nodes.filter(node => stateOf(node) !== 'active');
   if (impaired.length) {
     const list = impaired.map(node => `node ${node.id} is ${stateOf(node)}`).join(', ');
+    if (nodes.some(node => node.is_refusing_writes)) return ['bad', `Writes are refused: ${list}.`];
     return ['warn', `Degraded: ${list}. All shards are available.`];
   }
   return shards.every(shard => votersOf(shard).filter(voter => !voter.needs_snapshot).length >= 3)
