@@ -36,7 +36,7 @@ pub struct NodeArgs {
     /// RPC addresses of the nodes of the cluster to join.
     #[arg(long, value_delimiter = ',')]
     join: Vec<String>,
-    /// Free disk space, in bytes, below which the cluster refuses writes.
+    /// Free disk space, in bytes, below which the disk counts as full.
     #[arg(long)]
     disk_reserve: Option<usize>,
     /// Claim support for the next cluster version too.

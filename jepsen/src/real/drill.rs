@@ -49,7 +49,7 @@ pub enum Runbook {
     Corruption,
     /// Destroy two of the three stores, and recover a new cluster from the third.
     LostQuorum,
-    /// Fill a node's disk beyond its reserve with a 2 GiB file, and free the space again.
+    /// Fill the disks of one node and then of two with a 2 GiB file, and free the space again.
     FullDisk,
     /// Stop and restart one node at a time.
     RollingRestart,
@@ -105,7 +105,7 @@ pub async fn run(
         Runbook::LostStore => replace_lost_store(&mut cluster).await?,
         Runbook::Corruption => damage::corrupt_a_file(&mut cluster, &bank).await?,
         Runbook::LostQuorum => damage::recover_lost_quorum(&mut cluster, &bank).await?,
-        Runbook::FullDisk => damage::fill_a_disk(&mut cluster).await?,
+        Runbook::FullDisk => damage::fill_disks(&mut cluster, &bank).await?,
         Runbook::RollingRestart => restart_each_node(&mut cluster).await?,
         Runbook::Upgrade => upgrade::perform(&mut cluster, releases, &bank).await?,
     }

@@ -2,6 +2,7 @@
 //! all.
 
 mod determinism;
+mod disk_health;
 mod dropped_statement;
 mod injected_bugs;
 mod multi_shard;

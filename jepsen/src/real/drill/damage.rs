@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use cairn_kv::env::Clock;
+use cairn_server::cluster::admin;
 use cairn_server::env::SystemClock;
 use cairn_server::monitoring::disk::DiskSpace;
 use cairn_server::recover::{self, RecoveryOptions, RecoveryPlan};
@@ -96,20 +97,26 @@ pub(super) async fn recover_lost_quorum(
     fs::remove_dir_all(&survivor).map_err(|error| error.to_string())
 }
 
-/// Fills the file system beyond one node's reserve, drops a table, and frees the space again.
-pub(super) async fn fill_a_disk(cluster: &mut ProcessCluster) -> Result<(), String> {
+/// Fills the file system beyond one node's reserve, which must not stop writes, and then beyond
+/// that of a second node, which must. Drops a table, and frees the space again.
+pub(super) async fn fill_disks(cluster: &mut ProcessCluster, bank: &WorkloadRun) -> Result<(), String> {
     const WRITE: &str = "INSERT INTO probe VALUES (1)";
-    let store = cluster.locations().remove(0).store;
     run_sql(cluster, 1, "CREATE TABLE probe (a int); CREATE TABLE old AS SELECT generate_series(1, 100)")
         .await?;
-    cluster.drain(0).await?;
-    let available = DiskSpace::measure(&store, None).map_err(|error| error.to_string())?.available;
-    cluster.set_disk_reserve(0, available.saturating_sub(FILLER_BYTES / 2));
-    cluster.launch_joining(0, NODES)?;
-    wait_until_replicated(cluster).await?;
-    run_sql(cluster, 0, WRITE).await?;
+    let filler = fill_disk_of(cluster, 0).await?;
+    let host = cluster.locations()[0].rpc.to_string();
+    wait_until("the node reports its disk and has no lease", async || {
+        let status = admin::node_status(&NodeConnector::default(), &host).await.unwrap_or_default();
+        status.disk_problem.is_some() && !status.has_lease
+    })
+    .await?;
+    wait_for_commits(bank).await?;
+    for node in 0..NODES {
+        wait_until("a write succeeds", async || run_sql(cluster, node, WRITE).await.is_ok()).await?;
+    }
+    drop(filler);
 
-    let filler = allocate_filler(&store).map_err(|error| format!("cannot fill the disk: {error}"))?;
+    let filler = fill_disk_of(cluster, 1).await?;
     for node in 0..NODES {
         let is_refused =
             async || run_sql(cluster, node, WRITE).await.is_err_and(|error| error.contains("53100"));
@@ -121,6 +128,18 @@ pub(super) async fn fill_a_disk(cluster: &mut ProcessCluster) -> Result<(), Stri
     drop(filler);
     wait_until("writes resume", async || run_sql(cluster, 0, WRITE).await.is_ok()).await?;
     check_consistency(cluster).await
+}
+
+/// Restarts a node with a reserve close to the free space, and returns a file that fills the rest.
+/// The nodes share a file system, so the nodes of earlier calls become full again too.
+async fn fill_disk_of(cluster: &mut ProcessCluster, node: usize) -> Result<File, String> {
+    let store = cluster.locations().remove(node).store;
+    cluster.drain(node).await?;
+    let available = DiskSpace::measure(&store, None).map_err(|error| error.to_string())?.available;
+    cluster.set_disk_reserve(node, available.saturating_sub(FILLER_BYTES / 2));
+    cluster.launch_joining(node, NODES)?;
+    wait_until_replicated(cluster).await?;
+    allocate_filler(&store).map_err(|error| format!("cannot fill the disk: {error}"))
 }
 
 /// Fails if a store is damaged or two replicas differ.

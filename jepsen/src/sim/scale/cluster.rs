@@ -126,6 +126,11 @@ impl ScaleCluster {
         self.members.lock()[node].is_leaving = true;
     }
 
+    /// Makes each sync of a node's disk take `ms` milliseconds.
+    pub fn set_sync_latency(&self, node: usize, ms: u64) {
+        self.machines[node].env.disk.set_sync_nanos(ms * 1_000_000, ms * 1_000_000);
+    }
+
     /// Crashes a node for good.
     pub fn crash(&self, node: usize) {
         self.machines[node].env.crash();
