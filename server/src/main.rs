@@ -18,6 +18,7 @@ fn main() {
 /// Ends the process without running the destructors of RocksDB's global objects. A background
 /// thread may still be closing an engine, and would abort the process if it used one of them.
 fn exit_without_destructors(code: ExitCode) -> ! {
+    cairn_server::monitoring::log::flush();
     let _ = std::io::stdout().flush();
     // `ExitCode` does not expose its number.
     let status = (0..=u8::MAX).find(|number| ExitCode::from(*number) == code).unwrap_or(1);

@@ -121,6 +121,7 @@ fn run_control_loop(injector: &FaultInjector, store: &OnceLock<Arc<Store>>) {
             break;
         }
     }
+    cairn_server::monitoring::log::flush();
     std::process::exit(2);
 }
 

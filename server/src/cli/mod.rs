@@ -30,7 +30,7 @@ use crate::cluster::format_cluster_id;
 use crate::debug;
 use crate::debug::stopped::StoppedNode;
 use crate::error::{Error, Result, describe_io_error};
-use crate::monitoring::log::{self, LogFormat};
+use crate::monitoring::log::{self, LogFormat, print_stdout};
 use crate::monitoring::trace::TraceExporter;
 use crate::node::memory::{MIN_BUDGET, default_budget, default_cache_size};
 use crate::node::{Node, NodeConfig, TestHooks};
@@ -663,12 +663,6 @@ fn psql_command(sql: SocketAddr) -> String {
     format!("psql -h {host} -p {} -U postgres", sql.port())
 }
 
-/// Writes to standard output. Errors are ignored: a closed stdout must not stop the node.
-fn print_stdout(text: &str) {
-    let mut out = io::stdout();
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
-}
-
 async fn init(links: &NodeConnector, host: &str) -> Result<()> {
     let start = tokio::time::Instant::now();
     let mut last = String::new();
@@ -719,6 +713,7 @@ pub fn run_node(node: impl Future<Output = Result<()>>) -> Result<()> {
     let Err(error) = runtime.block_on(node) else {
         let started = std::time::Instant::now();
         runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);
+        log::flush();
         if started.elapsed() >= BLOCKING_WORK_TIMEOUT {
             // SAFETY: `_exit` ends the process and accesses no memory.
             unsafe { libc::_exit(0) }
@@ -727,6 +722,7 @@ pub fn run_node(node: impl Future<Output = Result<()>>) -> Result<()> {
     };
     if error.is_restart() {
         tracing::warn!(reason = %error, "restarting");
+        log::flush();
         let exec = |program| std::process::Command::new(program).args(std::env::args_os().skip(1)).exec();
         let cause = std::env::current_exe().map_or_else(|cause| cause, exec);
         tracing::error!(%cause, "could not restart the process");
@@ -737,8 +733,7 @@ pub fn run_node(node: impl Future<Output = Result<()>>) -> Result<()> {
 }
 
 fn print_error(error: &Error) {
-    // Ignore errors: standard error may be closed, or redirected to a full disk.
-    let _ = writeln!(io::stderr(), "cairn: {error}");
+    log::print_stderr(&format!("cairn: {error}\n"));
 }
 
 /// Runs a command that sends admin RPCs to a node.
@@ -772,12 +767,15 @@ fn start_logging(level: LogLevel, format: LogFormat, exporter: Option<&TraceExpo
         let location = panic.location().map(ToString::to_string).unwrap_or_default();
         let message = panic.payload_as_str().unwrap_or("panic");
         let backtrace = std::backtrace::Backtrace::capture();
+        // Make room for the entry, and write it before the panic can end the process.
+        log::flush();
         match backtrace.status() {
             std::backtrace::BacktraceStatus::Captured => {
                 tracing::error!(location, reason = message, "panicked\n{backtrace}");
             }
             _ => tracing::error!(location, reason = message, "panicked"),
         }
+        log::flush();
     }));
 }
 

@@ -1,6 +1,11 @@
 //! Installs the process's `tracing` subscriber: events go to the log, and spans to the exporter.
+//!
+//! From then on, the standard streams are written through queues, so that a blocked pipe cannot
+//! stop the node. Call [`flush`] before the process ends.
 
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::sync::{Arc, OnceLock};
 
 use clap::ValueEnum;
 use tracing::Level;
@@ -9,7 +14,14 @@ use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use super::log_queue::{Delivery, LogQueue};
 use super::trace::TraceExporter;
+use crate::http::metrics::Metrics;
+
+static STDERR: OnceLock<Arc<LogQueue>> = OnceLock::new();
+
+/// Standard output is often the same pipe as standard error.
+static STDOUT: OnceLock<Arc<LogQueue>> = OnceLock::new();
 
 /// The format of log entries. Both have one line per entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, serde::Deserialize)]
@@ -22,9 +34,12 @@ pub enum LogFormat {
 
 /// Sends events up to `level` to standard error. Panics if a subscriber is already installed.
 pub fn install(level: Level, format: LogFormat, exporter: Option<&TraceExporter>) {
+    STDOUT.get_or_init(|| LogQueue::start("stdout", Delivery::Asynchronous, Unlocked(io::stdout())));
+    let stderr =
+        STDERR.get_or_init(|| LogQueue::start("stderr", Delivery::Asynchronous, Unlocked(io::stderr())));
     let log = tracing_subscriber::fmt::layer()
-        .with_writer(io::stderr)
-        // Otherwise a failed log write is reported on standard error, which fails too and panics.
+        .with_writer(Arc::clone(stderr))
+        // Internal errors would bypass the queue.
         .log_internal_errors(false);
     let log = match format {
         LogFormat::Text => log.with_ansi(io::stderr().is_terminal()).boxed(),
@@ -36,4 +51,55 @@ pub fn install(level: Level, format: LogFormat, exporter: Option<&TraceExporter>
     let mut layers = vec![log.with_filter(is_logged.with_max_level_hint(level)).boxed()];
     layers.extend(exporter.map(TraceExporter::layer));
     tracing_subscriber::registry().with(layers).init();
+}
+
+/// Waits until everything logged so far is written. Gives up on a destination after 5 s, or once it
+/// has accepted nothing for 2 s.
+pub fn flush() {
+    for queue in [&STDERR, &STDOUT].into_iter().filter_map(OnceLock::get) {
+        queue.drain();
+    }
+}
+
+/// Writes to standard output, waiting as [`flush`] does. Ignores errors.
+pub(crate) fn print_stdout(text: &str) {
+    print(&STDOUT, &mut io::stdout(), text);
+}
+
+/// Writes to standard error, waiting as [`flush`] does. Ignores errors.
+pub(crate) fn print_stderr(text: &str) {
+    print(&STDERR, &mut io::stderr(), text);
+}
+
+pub(super) fn register_metrics(metrics: &mut Metrics) {
+    let dropped = |queue: &OnceLock<Arc<LogQueue>>| queue.get().map_or(0, |queue| queue.dropped());
+    metrics.counter(
+        "log_entries_dropped",
+        "Entries that could not be written to standard error",
+        dropped(&STDERR),
+    );
+}
+
+fn print(queue: &OnceLock<Arc<LogQueue>>, stream: &mut dyn Write, text: &str) {
+    let Some(queue) = queue.get() else {
+        let _ = stream.write_all(text.as_bytes()).and_then(|()| stream.flush());
+        return;
+    };
+    // The first flush makes room, and keeps the order between the two streams.
+    flush();
+    queue.push(text.as_bytes());
+    flush();
+}
+
+/// Writes to a standard stream without its lock, which a blocked write would never release.
+struct Unlocked<S>(S);
+
+impl<S: AsFd> Write for Unlocked<S> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        rustix::io::write(&self.0, data).map_err(io::Error::from)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }

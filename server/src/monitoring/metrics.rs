@@ -26,6 +26,7 @@ pub fn register(state: &NodeState, metrics: &mut Metrics) {
     let help = "Newest cluster version that the binary supports";
     metrics.gauge("cluster_version_supported", help, state.supported_versions.max.into());
     state.repair.register(metrics);
+    super::log::register_metrics(metrics);
     if let Some(bytes) = resident_bytes() {
         metrics.gauge("memory_resident_bytes", "Resident memory of the process", bytes);
     }

@@ -3,5 +3,6 @@
 pub mod disk;
 pub mod health;
 pub mod log;
+mod log_queue;
 pub(crate) mod metrics;
 pub mod trace;

@@ -2,6 +2,7 @@
 //! `cairn debug`, and the documentation.
 
 mod backup;
+mod blocked_log;
 mod cairn;
 mod conversion;
 mod debug_open;

@@ -17,7 +17,7 @@ pub use self::port::free_port;
 /// A node in a child process, which is killed on drop.
 pub struct Node {
     child: Child,
-    /// Collects the log. The node would block if nothing read it.
+    /// Collects the log.
     log: Option<JoinHandle<String>>,
     pub port: u16,
     /// The output that the node printed at startup.

@@ -6,7 +6,7 @@ use super::*;
 
 /// Returns one field of all entries with this message.
 fn logged(node: &Node, message: &str, field: &str) -> Vec<Value> {
-    let log = node.log();
+    let log = complete_log(node);
     let lines = log.split_inclusive('\n').filter(|line| line.ends_with('\n'));
     let entries = lines.map(|line| serde_json::from_str::<Value>(line).expect("each line is JSON"));
     entries.filter(|entry| entry["message"] == message).map(|entry| entry[field].clone()).collect()
@@ -91,7 +91,7 @@ async fn credentials_are_not_logged() {
     ] {
         let _ = admin.batch_execute(sql).await;
         let _ = admin.execute(sql, &[]).await;
-        assert!(!node.log().contains("hunter2"), "{sql}");
+        assert!(!complete_log(&node).contains("hunter2"), "{sql}");
     }
     assert_eq!(logged(&node, "statement started", "statement")[1], "CREATE ROLE ann PASSWORD ***");
 }

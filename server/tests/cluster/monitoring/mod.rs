@@ -55,6 +55,20 @@ pub(crate) async fn execute(client: &Client, statements: &[&str]) {
     }
 }
 
+/// Returns the log with all entries that the node has queued so far. It writes them in order, so
+/// this causes one more entry and waits for it.
+fn complete_log(node: &Node) -> String {
+    let markers = || node.log().matches("invalid length of startup packet").count();
+    let (before, start) = (markers(), Instant::now());
+    let mut stream = TcpStream::connect(("127.0.0.1", node.sql_port)).unwrap();
+    stream.write_all(&[0; 4]).unwrap();
+    while markers() == before {
+        assert!(start.elapsed() < Duration::from_secs(30), "timed out waiting for the log");
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    node.log()
+}
+
 /// Returns the status and the body of the response.
 fn get(port: u16, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();

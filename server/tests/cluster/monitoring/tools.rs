@@ -75,5 +75,5 @@ async fn postgres_exporter_scrapes_without_error() {
     for line in ["\npg_up 1\n", "\npg_exporter_last_scrape_error 0\n", "\npg_stat_database_xact_commit{"] {
         assert!(metrics.contains(line), "{line}");
     }
-    assert!(!node.log().contains("reported an error"));
+    assert!(!complete_log(&node).contains("reported an error"));
 }
