@@ -34,7 +34,7 @@ use crate::monitoring::log::{self, LogFormat, print_stdout};
 use crate::monitoring::trace::TraceExporter;
 use crate::node::memory::{MIN_BUDGET, default_budget, default_cache_size};
 use crate::node::{Node, NodeConfig, TestHooks};
-use crate::tls::{Keyring, create};
+use crate::tls::{Keyring, create, revoke};
 use crate::transport::{NodeConnector, NodeIdentity};
 use config::{ConfigFile, Locality, parse_bytes, parse_duration, parse_locality, parse_setting};
 
@@ -87,7 +87,7 @@ enum Command {
     Backup(backup::BackupCommand),
     /// Move a live database from PostgreSQL to Cairn, or back.
     Migrate(Box<migrate::MigrateArgs>),
-    /// Create certificates for --certs-dir.
+    /// Create and revoke certificates for --certs-dir.
     #[command(subcommand)]
     Cert(CertCommand),
     /// Run a temporary cluster with sample data in this process, until Ctrl-C.
@@ -132,6 +132,16 @@ enum CertCommand {
         /// Name of the role.
         #[arg(value_name = "ROLE")]
         role: String,
+        #[command(flatten)]
+        folder: CertsDirArgs,
+    },
+    /// Revoke a node or client certificate by adding it to ca.crl.
+    ///
+    /// Copy ca.crl to the certificate directory of every node afterwards.
+    Revoke {
+        /// The certificate, such as cairn-certs/client.ann.crt.
+        #[arg(value_name = "FILE")]
+        certificate: PathBuf,
         #[command(flatten)]
         folder: CertsDirArgs,
     },
@@ -442,6 +452,10 @@ fn create_certificate(command: CertCommand) -> Result<()> {
         CertCommand::Authority { folder } => create::authority(&folder.path),
         CertCommand::Node { hosts, folder } => create::node(&folder.path, &hosts),
         CertCommand::Client { role, folder } => create::client(&folder.path, &role),
+        CertCommand::Revoke { certificate, folder } => {
+            print_stdout(&format!("{}\n", revoke(&folder.path, &certificate)?.display()));
+            return Ok(());
+        }
     };
     files?.iter().for_each(|file| print_stdout(&format!("{}\n", file.display())));
     Ok(())

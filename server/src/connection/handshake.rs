@@ -43,6 +43,17 @@ impl Handshake {
         self.insecure || peer.ip().to_canonical().is_loopback()
     }
 
+    /// Fails with 28000 if the client presented a revoked certificate.
+    pub(crate) fn check_revocation(&self, stream: &Stream) -> Result<()> {
+        if self.keyring.as_ref().is_some_and(|keyring| keyring.is_peer_revoked(stream)) {
+            return Err(SqlError::new(
+                SqlState::INVALID_AUTHORIZATION,
+                "the client certificate has been revoked",
+            ));
+        }
+        Ok(())
+    }
+
     /// Performs the handshake. Returns `None` if no session results: the client was rejected,
     /// disconnected or only sent a cancel request.
     pub async fn accept<C: SessionFactory>(
@@ -106,6 +117,7 @@ impl Handshake {
         sql: &C,
         registry: &Arc<SessionRegistry>,
     ) -> Result<Option<(StartupParams, Registration, Option<String>)>> {
+        self.check_revocation(stream)?;
         let is_trusted = self.trusts(peer);
         if !self.allows_plaintext(peer) && stream.encryption().is_none() {
             let message = format!("a connection from {} must be encrypted", peer.ip());

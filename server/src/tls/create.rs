@@ -71,6 +71,18 @@ fn sign(
     hosts: &[String],
     usages: &[ExtendedKeyUsagePurpose],
 ) -> Result<CertFiles> {
+    let issuer = read_issuer(dir)?;
+    let mut params = params(name, hosts, CERT_LIFETIME)?;
+    params.use_authority_key_identifier_extension = true;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = usages.to_vec();
+    let key = new_key().map_err(generation_error)?;
+    let certificate = params.signed_by(&key, &issuer).map_err(generation_error)?;
+    write(dir, file, &certificate.pem(), &key)
+}
+
+/// Reads the directory's CA and its key.
+pub(super) fn read_issuer(dir: &CertsDir) -> Result<Issuer<'static, KeyPair>> {
     let read = |path: &Path| {
         std::fs::read_to_string(path).map_err(|error| {
             let advice = match error.kind() {
@@ -81,14 +93,7 @@ fn sign(
         })
     };
     let key = KeyPair::from_pem(&read(&dir.key(CA_FILE_STEM))?).map_err(generation_error)?;
-    let issuer = Issuer::from_ca_cert_pem(&read(&dir.ca_certificate())?, key).map_err(generation_error)?;
-    let mut params = params(name, hosts, CERT_LIFETIME)?;
-    params.use_authority_key_identifier_extension = true;
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages = usages.to_vec();
-    let key = new_key().map_err(generation_error)?;
-    let certificate = params.signed_by(&key, &issuer).map_err(generation_error)?;
-    write(dir, file, &certificate.pem(), &key)
+    Issuer::from_ca_cert_pem(&read(&dir.ca_certificate())?, key).map_err(generation_error)
 }
 
 fn params(name: &str, hosts: &[String], lifetime: Duration) -> Result<CertificateParams> {

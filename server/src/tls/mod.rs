@@ -3,12 +3,14 @@
 //! The certificate directory holds the cluster's CA certificate (`ca.crt`) and the node's
 //! certificate and key (`node.crt`, `node.key`), created by `cairn cert` ([`create`]) or any other
 //! tool. A CA-signed certificate with the common name `node` identifies a node of the cluster. Any
-//! other common name identifies the SQL role of that name.
+//! other common name identifies the SQL role of that name. The optional `ca.crl` lists the
+//! certificates that identify no one any more ([`revoke`]).
 
 mod blocking;
 pub mod client;
 pub mod create;
 mod keyring;
+mod revocation;
 mod stream;
 
 use std::io;
@@ -31,6 +33,8 @@ use x509_parser::prelude::FromDer;
 use crate::error::{Error, Result, describe_io_error};
 pub use blocking::BlockingReads;
 pub use keyring::Keyring;
+use revocation::RevokedCertificates;
+pub use revocation::revoke;
 pub use stream::{DetachedStream, Stream};
 
 /// Common name of node certificates. It never authenticates a SQL role.
@@ -52,7 +56,8 @@ pub enum NodeProtocol {
     Admin,
 }
 
-/// The TLS configurations built from a node's certificates.
+/// The TLS configurations built from a node's certificates. Their handshakes do not check
+/// revocation: [`Keyring`] does, with the list that is current once the handshake has ended.
 pub struct Certificates {
     /// For SQL clients. A client certificate is optional.
     for_clients: Arc<ServerConfig>,
@@ -63,6 +68,9 @@ pub struct Certificates {
     to_nodes: Arc<ClientConfig>,
     binding_hash: Option<Vec<u8>>,
     valid_until: SystemTime,
+    revoked: RevokedCertificates,
+    /// Whether the node's own certificate is revoked.
+    is_revoked: bool,
 }
 
 /// Paths of the files in a certificate directory.
@@ -72,6 +80,11 @@ impl CertsDir {
     /// Returns the path of the CA certificate.
     pub fn ca_certificate(&self) -> PathBuf {
         self.0.join("ca.crt")
+    }
+
+    /// Returns the path of the certificate revocation list.
+    pub fn revocation_list(&self) -> PathBuf {
+        self.0.join("ca.crl")
     }
 
     /// Returns the path of the certificate with this file stem.
@@ -131,6 +144,7 @@ impl Certificates {
             .with_root_certificates(roots.clone())
             .with_client_auth_cert(chain.clone(), read_key(&key)?)
             .map_err(|error| unusable(&certificate, &error))?;
+        let revoked = RevokedCertificates::load(&dir)?;
         Ok(Certificates {
             for_clients: server(false, &[SQL_ALPN])?,
             for_http: server(false, &[b"http/1.1"])?,
@@ -138,6 +152,8 @@ impl Certificates {
             to_nodes: Arc::new(to_nodes),
             binding_hash,
             valid_until,
+            is_revoked: revoked.contains_any(&chain),
+            revoked,
         })
     }
 

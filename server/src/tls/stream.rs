@@ -1,14 +1,14 @@
 //! A TCP connection, plain or encrypted by `tokio-rustls`, that can move between runtimes.
 
 use std::io::{self, IoSlice};
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use cairn_sql_expr::TlsInfo;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, CommonState, Connection, ProtocolVersion, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -28,7 +28,13 @@ pub struct DetachedStream {
 
 enum Io {
     Plain(Socket),
-    Tls(Box<TlsStream<Socket>>, Box<TlsInfo>),
+    Tls(Box<TlsStream<Socket>>, Box<TlsDetails>),
+}
+
+struct TlsDetails {
+    info: TlsInfo,
+    /// See [`Stream::shutdown_handle`].
+    duplicate: Option<Arc<std::net::TcpStream>>,
 }
 
 /// A removable socket, empty only inside [`DetachedStream`]. A `TlsStream` cannot be rebuilt from
@@ -75,8 +81,8 @@ impl Stream {
     }
 
     fn encrypted(tls: TlsStream<Socket>) -> Stream {
-        let encryption = describe(tls.get_ref().1);
-        Stream(Io::Tls(Box::new(tls), Box::new(encryption)))
+        let details = TlsDetails { info: describe(tls.get_ref().1), duplicate: None };
+        Stream(Io::Tls(Box::new(tls), Box::new(details)))
     }
 
     /// Returns the socket and, if the stream is encrypted, its TLS state.
@@ -115,14 +121,31 @@ impl Stream {
 
     /// Returns the negotiated TLS parameters, or `None` for a plain stream.
     pub fn encryption(&self) -> Option<&TlsInfo> {
-        let Io::Tls(_, encryption) = &self.0 else { return None };
-        Some(encryption)
+        let Io::Tls(_, details) = &self.0 else { return None };
+        Some(&details.info)
     }
 
     /// Returns the application protocol negotiated in the TLS handshake, if any.
     pub(super) fn alpn_protocol(&self) -> Option<&[u8]> {
         let Io::Tls(tls, _) = &self.0 else { return None };
         tls.get_ref().1.alpn_protocol()
+    }
+
+    /// Returns the certificates that the peer presented, its own first.
+    pub(super) fn peer_chain(&self) -> &[CertificateDer<'static>] {
+        let Io::Tls(tls, _) = &self.0 else { return &[] };
+        tls.get_ref().1.peer_certificates().unwrap_or_default()
+    }
+
+    /// Returns a handle with which any thread can shut down an encrypted stream, until the stream
+    /// is dropped or taken apart. It costs a file descriptor.
+    pub(super) fn shutdown_handle(&mut self) -> io::Result<Weak<std::net::TcpStream>> {
+        let descriptor = self.0.socket().pinned().as_fd().try_clone_to_owned()?;
+        let Io::Tls(_, details) = &mut self.0 else { return Err(io::ErrorKind::Unsupported.into()) };
+        let duplicate = Arc::new(std::net::TcpStream::from(descriptor));
+        let handle = Arc::downgrade(&duplicate);
+        details.duplicate = Some(duplicate);
+        Ok(handle)
     }
 
     /// Returns the common name of the peer's verified certificate, if it presented one.

@@ -35,7 +35,9 @@ impl NodeConnector {
             socket.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out"))??;
         socket.set_nodelay(true)?;
         match &self.0 {
-            Some(keyring) => keyring.current().connect_node(socket, address, purpose).await,
+            Some(keyring) => {
+                keyring.admit_node(keyring.current().connect_node(socket, address, purpose).await?)
+            }
             None => Ok(Stream::plain(socket)),
         }
     }
@@ -43,7 +45,8 @@ impl NodeConnector {
     /// Performs the TLS handshake, if any, on an accepted socket and determines its protocol.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<(Stream, NodeProtocol)> {
         if let Some(keyring) = &self.0 {
-            return keyring.current().accept_node(socket).await;
+            let (stream, purpose) = keyring.current().accept_node(socket).await?;
+            return Ok((keyring.admit_node(stream)?, purpose));
         }
         let is_for_frames = wire::is_frame_stream(&socket).await?;
         let purpose = if is_for_frames { NodeProtocol::Frames } else { NodeProtocol::Admin };

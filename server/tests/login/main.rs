@@ -135,6 +135,12 @@ impl SecureNode {
         self.root.path().join("certs").join(name)
     }
 
+    /// Returns the connection parameters that present the client certificate of `user`.
+    fn certificate_of(&self, user: &str) -> String {
+        let stem = self.file(&format!("client.{user}"));
+        format!("sslmode=verify-full sslcert={0}.crt sslkey={0}.key", stem.display())
+    }
+
     /// Connects with psql as `user`, with the additional connection parameters `options`. Returns
     /// the result of `SELECT current_user` or the error.
     fn psql(&self, host: IpAddr, port: u16, user: &str, options: &str) -> Result<String, String> {
@@ -232,6 +238,25 @@ async fn certificates_are_reloaded() {
     admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
     assert_eq!(psql().as_deref(), Ok("ann"));
     secure.node.stop();
+}
+
+#[tokio::test]
+async fn a_revoked_client_certificate_is_refused() {
+    let secure = SecureNode::start("127.0.0.1").await;
+    let psql = |user: &str| secure.psql(LOCALHOST, secure.node.port, user, &secure.certificate_of(user));
+    let admin = log_in(secure.node.port, "postgres", Some("admin")).await.unwrap();
+    for user in ["ann", "postgres"] {
+        assert_eq!(psql(user).as_deref(), Ok(user));
+        cert(&secure.file(""), &["revoke", secure.file(&format!("client.{user}.crt")).to_str().unwrap()]);
+        admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+        assert!(psql(user).unwrap_err().contains("has been revoked"));
+    }
+    assert!(psql("ann").unwrap_err().contains("has been revoked"), "the list keeps earlier entries");
+    for name in ["client.ann.crt", "client.ann.key"] {
+        std::fs::remove_file(secure.file(name)).unwrap();
+    }
+    cert(&secure.file(""), &["create-client", "ann"]);
+    assert_eq!(psql("ann").as_deref(), Ok("ann"));
 }
 
 /// Returns this machine's non-loopback address, if it has one.

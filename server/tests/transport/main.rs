@@ -3,6 +3,7 @@
 
 #[path = "../node/port.rs"]
 mod port;
+mod revocation;
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -94,6 +94,9 @@ impl Console {
             encryption: stream.encryption().cloned(),
             system_user: None,
         });
+        if self.security.check_revocation(&stream).is_err() {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
         Ok((stream, Extension(HttpClient { address, connection })))
     }
 }
