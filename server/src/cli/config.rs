@@ -33,6 +33,8 @@ pub struct ConfigFile {
     pub http_addr: Option<String>,
     /// `--certs-dir`
     pub certs_dir: Option<PathBuf>,
+    /// `--hba-file`
+    pub hba_file: Option<PathBuf>,
     /// `--insecure`
     pub insecure: Option<bool>,
     /// `--cache-size`

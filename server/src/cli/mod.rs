@@ -171,8 +171,8 @@ struct CertsDirArgs {
 /// then the defaults. The keys in that file are the option names, such as
 /// `sql-addr = "127.0.0.1:26432"`.
 ///
-/// SIGHUP reloads the certificates. The node also reloads them automatically within a minute of a
-/// change.
+/// SIGHUP reloads the host rules, the certificates and their revocation list. The node also reloads
+/// the last two automatically within a minute of a change.
 ///
 /// SIGTERM and SIGINT shut the node down gracefully: idle sessions are closed, open transactions
 /// get 10 seconds to finish, all data is flushed, and the exit code is 0. A second signal stops the
@@ -221,6 +221,10 @@ struct StartArgs {
     /// client to authenticate
     #[arg(long, value_name = "DIR", env = "CAIRN_CERTS_DIR", hide_env_values = true)]
     certs_dir: Option<PathBuf>,
+
+    /// File of host rules in the syntax of pg_hba.conf. A client that matches no rule is refused
+    #[arg(long, value_name = "FILE", env = "CAIRN_HBA_FILE", hide_env_values = true)]
+    hba_file: Option<PathBuf>,
 
     /// Trust every client: do not require encryption, and let roles without a password log in
     #[arg(
@@ -480,6 +484,7 @@ fn start(args: StartArgs) -> Result<()> {
         locality: args.locality.or(file.locality).map_or(defaults.locality, |locality| locality.0),
         http_addr: http_addr.filter(|addr| addr != "none"),
         certs_dir: args.certs_dir.or(file.certs_dir),
+        hba_file: args.hba_file.or(file.hba_file),
         insecure: args.insecure.or(file.insecure).unwrap_or(defaults.insecure),
         cache_bytes: args
             .cache_size
@@ -550,10 +555,10 @@ fn start(args: StartArgs) -> Result<()> {
 async fn serve(config: &NodeConfig) -> Result<()> {
     let mut signals = ShutdownSignals::new()?;
     let node = Node::launch(config, TestHooks::default()).await?;
-    let (mut hangup, keyring) = (install_signal_handler(SignalKind::hangup())?, node.keyring());
+    let (mut hangup, handshake) = (install_signal_handler(SignalKind::hangup())?, node.handshake());
     tokio::spawn(async move {
         while hangup.recv().await.is_some() {
-            keyring.iter().for_each(|keyring| keyring.reload());
+            handshake.reload();
         }
     });
     let startup = async {

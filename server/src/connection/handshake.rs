@@ -12,13 +12,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::auth::{ConnectionSecurity, authenticate};
+use super::auth::hba::HostRules;
+use super::auth::{AuthMethod, LoginAttempt, authenticate};
 use super::backend::SessionFactory;
 use super::listener::CLOSE_TIMEOUT;
 use super::output;
 use super::registry::{Registration, SessionRegistry};
 use super::startup::{self, StartupParams, StartupRequest};
-use crate::tls::{Certificates, Keyring, NODE_COMMON_NAME, Stream};
+use crate::tls::{Certificates, Keyring, Stream};
 
 /// First byte of a TLS handshake record. It identifies a direct TLS connection, without SSLRequest.
 pub(crate) const TLS_HANDSHAKE_RECORD: u8 = 0x16;
@@ -30,12 +31,27 @@ pub struct Handshake {
     pub keyring: Option<Arc<Keyring>>,
     /// Every client may connect unencrypted, and roles without a password need not authenticate.
     pub insecure: bool,
+    /// If set, only these rules decide who may log in, and by which method.
+    pub host_rules: Option<Arc<HostRules>>,
 }
 
 impl Handshake {
-    /// Whether a client at `peer` may log in as a role that has no password without authenticating.
-    pub(crate) fn trusts(&self, peer: SocketAddr) -> bool {
-        self.insecure || self.keyring.is_none() && peer.ip().to_canonical().is_loopback()
+    /// Reloads the certificates and the host rules. Keeps those whose files cannot be used.
+    pub fn reload(&self) {
+        self.keyring.iter().for_each(|keyring| keyring.reload());
+        self.host_rules.iter().for_each(|rules| rules.reload());
+    }
+
+    /// Chooses how a client authenticates. Fails with 28000 if the host rules refuse it.
+    pub(crate) fn method_for(&self, attempt: &LoginAttempt<'_>) -> Result<AuthMethod> {
+        let is_trusted =
+            self.insecure || self.keyring.is_none() && attempt.peer.ip().to_canonical().is_loopback();
+        match &self.host_rules {
+            Some(rules) => rules.method_for(attempt),
+            None if attempt.certificate_role() == Some(attempt.user) => Ok(AuthMethod::Certificate),
+            None if is_trusted && !attempt.credentials.has_password => Ok(AuthMethod::Trust),
+            None => Ok(AuthMethod::Password),
+        }
     }
 
     /// Whether a client at `peer` may connect without TLS.
@@ -118,28 +134,23 @@ impl Handshake {
         registry: &Arc<SessionRegistry>,
     ) -> Result<Option<(StartupParams, Registration, Option<String>)>> {
         self.check_revocation(stream)?;
-        let is_trusted = self.trusts(peer);
         if !self.allows_plaintext(peer) && stream.encryption().is_none() {
             let message = format!("a connection from {} must be encrypted", peer.ip());
             let error = SqlError::new(SqlState::INVALID_AUTHORIZATION, message);
             return Err(error.hint("Connect with sslmode=verify-full, or at least sslmode=require."));
         }
         let binding_certs = certificates.filter(|_| stream.encryption().is_some());
-        let security = ConnectionSecurity {
-            is_trusted,
-            channel_binding: binding_certs
-                .and_then(|certificates| certificates.binding_hash())
-                .map(<[u8]>::to_vec),
-            certificate_role: stream.peer_name().filter(|name| *name != NODE_COMMON_NAME).map(str::to_owned),
-        };
-        let user = &startup_params.client.user;
+        let binding = binding_certs.and_then(Certificates::binding_hash);
+        let (user, database) = (&startup_params.client.user, &startup_params.client.database);
         let credentials = sql.credentials(user).await?;
         let is_superuser = credentials.is_superuser;
-        let system_user = match security.needs_password(user, &credentials) {
-            true => Some(format!("scram-sha-256:{user}")),
-            false => (security.certificate_role.as_ref() == Some(user)).then(|| format!("cert:CN={user}")),
-        };
-        if !authenticate(stream, user, &security, credentials, registry.rng()).await? {
+        let tls = stream.encryption();
+        let method =
+            self.method_for(&LoginAttempt { user, database, peer, tls, credentials: &credentials })?;
+        let system_user = method.system_user(user);
+        if method == AuthMethod::Password
+            && !authenticate(stream, user, binding, credentials, registry.rng()).await?
+        {
             return Ok(None);
         }
         Ok(Some((startup_params, registry.register(is_superuser)?, system_user)))

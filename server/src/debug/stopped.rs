@@ -158,7 +158,7 @@ impl StoppedNode {
         readiness.set_ready(sql);
         let registry =
             SessionRegistry::new(MAX_CONNECTIONS.min(ConnectionThreads::max_sessions()), Arc::new(SystemRng));
-        let handshake = Handshake { keyring: None, insecure };
+        let handshake = Handshake { insecure, ..Handshake::default() };
         let listener = Listener::new(readiness, registry, MessageBudget::new(MESSAGE_BUDGET), handshake);
         let (stop_sql, stopped) = oneshot::channel();
         let listener = tokio::spawn(listener.serve(socket, stopped));

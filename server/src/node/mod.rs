@@ -28,6 +28,7 @@ use crate::cluster::allocator::reconciler;
 use crate::cluster::node_file::NodeFile;
 use crate::cluster::{NodeStage, NodeState, admin, format_cluster_id};
 use crate::connection::MessageBudget;
+use crate::connection::auth::hba::HostRules;
 use crate::connection::handshake::Handshake;
 use crate::connection::listener::Listener;
 use crate::connection::readiness::Readiness;
@@ -72,6 +73,8 @@ pub struct NodeConfig {
     pub http_addr: Option<String>,
     /// Certificate directory. `None` disables TLS.
     pub certs_dir: Option<PathBuf>,
+    /// File of host rules in the syntax of `pg_hba.conf`.
+    pub hba_file: Option<PathBuf>,
     /// Whether every client may connect unencrypted, and log in as a role that has no password.
     pub insecure: bool,
     /// Names and values of the cluster settings of a new cluster. An existing cluster ignores them.
@@ -121,6 +124,7 @@ impl Default for NodeConfig {
             locality: String::new(),
             http_addr: Some("127.0.0.1:26434".into()),
             certs_dir: None,
+            hba_file: None,
             insecure: false,
             bootstrap_settings: Vec::new(),
             cache_bytes: 256 << 20,
@@ -165,6 +169,7 @@ pub type Wrapper<T> = Box<dyn FnOnce(Arc<T>) -> Arc<T> + Send>;
 pub struct Node {
     sql_addr: SocketAddr,
     http_addr: Option<SocketAddr>,
+    handshake: Handshake,
     state: Arc<NodeState>,
     transport: Arc<TcpTransport>,
     runtime: Arc<TokioRuntime>,
@@ -208,6 +213,7 @@ impl Node {
     pub async fn launch(config: &NodeConfig, hooks: TestHooks) -> Result<Node> {
         // Do the cheap checks first, because recovery may take a second.
         let keyring = config.certs_dir.as_deref().map(Keyring::load).transpose()?.map(Arc::new);
+        let host_rules = config.hba_file.as_deref().map(HostRules::load).transpose()?.map(Arc::new);
         let registry = session_registry(config)?;
         let links = NodeConnector(keyring.clone());
         let is_safe = config.insecure || keyring.is_some();
@@ -280,13 +286,13 @@ impl Node {
         if let Some(keyring) = keyring.clone() {
             runtime.spawn("certificates", Box::pin(async move { keyring.watch().await }));
         }
-        let handshake = Handshake { keyring, insecure: config.insecure };
+        let handshake = Handshake { keyring, insecure: config.insecure, host_rules };
         let console = http::console::Console::new(Arc::clone(&state), readiness.clone(), handshake.clone());
         let listener = Listener::new(
             readiness.clone(),
             Arc::clone(&registry),
             MessageBudget::new(MIN_MESSAGE_BUDGET.max(cairn_sql_types::memory::budget() / 4)),
-            handshake,
+            handshake.clone(),
         );
         let (stop_sql, stopped) = oneshot::channel();
         let sql_listener = {
@@ -313,6 +319,7 @@ impl Node {
             runtime: Arc::clone(&runtime),
             engine,
             readiness,
+            handshake: handshake.clone(),
         };
         let (outcome, startup_result) = watch::channel(None);
         let startup_task = tokio::spawn(async move {
@@ -326,6 +333,7 @@ impl Node {
         Ok(Node {
             sql_addr,
             http_addr,
+            handshake,
             state,
             transport,
             runtime,
@@ -349,9 +357,9 @@ impl Node {
         outcome.clone().expect("wait_for saw a result")
     }
 
-    /// Returns the node's certificates, or `None` if TLS is disabled.
-    pub fn keyring(&self) -> Option<Arc<Keyring>> {
-        self.state.links.0.clone()
+    /// Returns the node's certificates and host rules.
+    pub fn handshake(&self) -> Handshake {
+        self.handshake.clone()
     }
 
     /// Returns the bound address of the SQL listener.

@@ -25,6 +25,7 @@ use crate::cluster::version;
 use crate::cluster::{
     FIRST_NODE, InitCommand, NodeState, NodeStorage, admin, discovery, format_cluster_id, join, registry,
 };
+use crate::connection::handshake::Handshake;
 use crate::connection::readiness::Readiness;
 use crate::env::ballast::Ballast;
 use crate::env::disk::DirectoryDisk;
@@ -61,6 +62,8 @@ pub struct NodeStartup {
     pub engine: Arc<OnceLock<Arc<RocksEngine>>>,
     /// Marked ready when startup completes.
     pub readiness: Readiness,
+    /// Reloaded by `pg_reload_conf`.
+    pub handshake: Handshake,
 }
 
 impl NodeStartup {
@@ -209,9 +212,8 @@ impl NodeStartup {
             let mut peers = state.peers().into_iter().chain([state.peer()]);
             peers.find(|peer| peer.node == node).map(|peer| peer.sql_address)
         }));
-        if let Some(keyring) = state.links.0.clone() {
-            sql.on_reload(Box::new(move || keyring.reload()));
-        }
+        let handshake = self.handshake.clone();
+        sql.on_reload(Box::new(move || handshake.reload()));
         cairn_sql::jobs::start(&sql, crate::env::jobs::SystemJobEnv::current());
         start_maintenance(&sql);
         let _ = state.job_node.set(Arc::downgrade(&sql));

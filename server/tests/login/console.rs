@@ -204,3 +204,40 @@ fn certificates_protect_the_console_but_not_the_probes() {
     assert_eq!(remote.sign_in("postgres", "").unwrap_err(), 403);
     assert_eq!(remote.request("/health").0, 200);
 }
+
+#[tokio::test]
+async fn host_rules_govern_sql_replication_and_the_console() {
+    let root = tempfile::tempdir().unwrap();
+    let (file, address) = (root.path().join("pg_hba.conf"), format!("127.0.0.1:{}", free_port()));
+    std::fs::write(&file, "host all postgres all trust\nhost postgres +staff 127.0.0.0/8 md5").unwrap();
+    let flags = ["--http-addr", &address, "--hba-file", file.to_str().unwrap()];
+    let node = Node::start(&root.path().join("store"), &flags);
+    let browser = Browser::new(format!("http://{address}"));
+    let admitted = |password: &str| {
+        let psql = |replication: &str| {
+            let target = format!("dbname=postgres password={password} replication={replication}");
+            let mut psql = Command::new("psql");
+            psql.args(["-Xw", "-h127.0.0.1", "-Uann", "-cSELECT 1", "-p", &node.port.to_string(), &target]);
+            psql.output().unwrap().status.success()
+        };
+        [psql("off"), psql("database"), browser.sign_in("ann", password).is_ok()]
+    };
+    let admin = log_in(node.port, "postgres", None).await.unwrap();
+    admin.batch_execute("CREATE ROLE ann LOGIN REPLICATION PASSWORD 'secret'").await.unwrap();
+    assert_eq!(admitted("secret"), [false; 3]);
+    admin.batch_execute("CREATE ROLE team ROLE ann; CREATE ROLE staff ROLE team").await.unwrap();
+    assert_eq!(admitted("secret"), [true; 3]);
+    assert_eq!(admitted("wrong"), [false; 3]);
+
+    // The second file is invalid, so the first stays in force.
+    for rules in ["host ann,postgres ann all reject\nhost all all all trust", "host all all all trust\nhost"]
+    {
+        std::fs::write(&file, rules).unwrap();
+        admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+        assert_eq!(admitted("secret"), [false; 3], "{rules}");
+    }
+    let login = json!({ "user": "ann", "database": "" }).to_string();
+    let (_, body) =
+        browser.with(&["-H", "Content-Type: application/json", "-d", &login]).request("/api/login");
+    assert!(body.contains("pg_hba.conf rejects connection"), "{body}");
+}

@@ -40,7 +40,12 @@ impl SessionFactory for MockConnector {
     type Session = MockSession;
 
     async fn credentials(&self, user: &str) -> Result<Credentials> {
-        Ok(Credentials { has_password: false, is_superuser: false, verifier: Verifier::mock(b"", user) })
+        Ok(Credentials {
+            has_password: false,
+            is_superuser: false,
+            member_of: Vec::new(),
+            verifier: Verifier::mock(b"", user),
+        })
     }
 
     fn connect(&self, _: u32, client: ClientInfo) -> Result<MockSession> {

@@ -29,6 +29,9 @@ pub struct Credentials {
     pub verifier: Verifier,
     /// Whether the role may take a reserved connection slot once it has authenticated.
     pub is_superuser: bool,
+    /// The names of the role and of all roles that it is a member of. Being a superuser does not
+    /// count as a membership. Empty for an unknown role.
+    pub member_of: Vec<String>,
 }
 
 impl SqlNode {
@@ -51,6 +54,7 @@ impl SqlNode {
         Ok(Credentials {
             has_password,
             is_superuser,
+            member_of: role.map(|role| catalog.roles.membership_names(role.id)).unwrap_or_default(),
             verifier: password.filter(|_| !has_expired).unwrap_or(mock),
         })
     }

@@ -4,9 +4,13 @@
 //! SCRAM that it knows the role's password. A role without a password can log in only on a trusted
 //! connection: any connection with `--insecure`, or a loopback connection to a node without
 //! certificates. An unknown user gets the same exchange, error and delay as a known one.
+//!
+//! If the node has host rules ([`hba`]), they choose the method instead.
 
+pub(crate) mod hba;
 pub(crate) mod scram;
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -14,6 +18,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_kv::env::Rng;
 use cairn_sql::session::Credentials;
 use cairn_sql::{Result, SqlError, SqlState};
+use cairn_sql_expr::TlsInfo;
 use pgwire::messages::startup::Authentication;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::sleep;
@@ -21,6 +26,7 @@ use tokio::time::sleep;
 use self::scram::{SCRAM, SCRAM_PLUS, ScramExchange};
 use super::frontend::protocol_violation;
 use super::output::encode_message;
+use crate::tls::NODE_COMMON_NAME;
 
 /// Maximum size of a SASL message. PostgreSQL's clients send about 200 bytes.
 const MAX_MESSAGE_BYTES: usize = 1024;
@@ -28,38 +34,56 @@ const MAX_MESSAGE_BYTES: usize = 1024;
 /// Delay after a wrong password, to slow down guessing.
 const FAILURE_DELAY: Duration = Duration::from_millis(500);
 
-/// The properties of a connection that affect authentication.
-#[derive(Clone, Debug, Default)]
-pub struct ConnectionSecurity {
-    /// If true, a role without a password can log in without authenticating.
-    pub is_trusted: bool,
-    /// Hash of the server certificate (`tls-server-end-point`, RFC 5929), if the connection uses
-    /// TLS.
-    pub channel_binding: Option<Vec<u8>>,
-    /// The role named by the client's certificate.
-    pub certificate_role: Option<String>,
+/// What is known about a client before it has authenticated.
+pub struct LoginAttempt<'a> {
+    pub user: &'a str,
+    pub database: &'a str,
+    pub peer: SocketAddr,
+    /// `None` if the connection is not encrypted.
+    pub tls: Option<&'a TlsInfo>,
+    /// The credentials of `user`.
+    pub credentials: &'a Credentials,
 }
 
-impl ConnectionSecurity {
-    /// Returns true if the client must know the password to log in as `user`.
-    pub fn needs_password(&self, user: &str, credentials: &Credentials) -> bool {
-        self.certificate_role.as_deref() != Some(user) && (credentials.has_password || !self.is_trusted)
+impl LoginAttempt<'_> {
+    /// Returns the role that the client's verified certificate names.
+    pub fn certificate_role(&self) -> Option<&str> {
+        self.tls?.client.as_deref().filter(|name| *name != NODE_COMMON_NAME)
     }
 }
 
-/// Authenticates the client as `user`. Returns false if the client disconnected, and an error if
-/// authentication failed.
+/// How a client proves its identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuthMethod {
+    Trust,
+    /// Its certificate has already proved it.
+    Certificate,
+    /// It has yet to prove that it knows the password.
+    Password,
+}
+
+impl AuthMethod {
+    /// Returns the value of SYSTEM_USER for a client that has authenticated as `user`.
+    pub fn system_user(self, user: &str) -> Option<String> {
+        match self {
+            AuthMethod::Trust => None,
+            AuthMethod::Certificate => Some(format!("cert:CN={user}")),
+            AuthMethod::Password => Some(format!("scram-sha-256:{user}")),
+        }
+    }
+}
+
+/// Authenticates the client as `user` by password. `channel_binding` is the hash of the server
+/// certificate (`tls-server-end-point`, RFC 5929), if the connection uses TLS. Returns false if the
+/// client disconnected, and an error if authentication failed.
 pub async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     user: &str,
-    security: &ConnectionSecurity,
+    channel_binding: Option<&[u8]>,
     credentials: Credentials,
     rng: &dyn Rng,
 ) -> Result<bool> {
-    if !security.needs_password(user, &credentials) {
-        return Ok(true);
-    }
-    let Some(proof) = run_scram(stream, security, credentials, rng).await? else { return Ok(false) };
+    let Some(proof) = run_scram(stream, channel_binding, credentials, rng).await? else { return Ok(false) };
     let Some(server_message) = proof else {
         return Err(reject_password(user).await);
     };
@@ -76,11 +100,11 @@ pub async fn reject_password(user: &str) -> SqlError {
 /// wrong, and otherwise the server-final-message.
 async fn run_scram<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
-    security: &ConnectionSecurity,
+    channel_binding: Option<&[u8]>,
     credentials: Credentials,
     rng: &dyn Rng,
 ) -> Result<Option<Option<String>>> {
-    let mechanisms = match security.channel_binding {
+    let mechanisms = match channel_binding {
         Some(_) => vec![SCRAM_PLUS.to_owned(), SCRAM.to_owned()],
         None => vec![SCRAM.to_owned()],
     };
@@ -90,7 +114,6 @@ async fn run_scram<S: AsyncRead + AsyncWrite + Unpin>(
     let Some(initial) = receive(stream).await? else { return Ok(None) };
     let (mechanism, first) = decode_initial(&initial)?;
     let nonce: Vec<u8> = (0..3).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
-    let channel_binding = security.channel_binding.as_deref();
     let (exchange, server_message) =
         ScramExchange::begin(mechanism, first, channel_binding, credentials.verifier, &BASE64.encode(nonce))?;
     if !send(stream, &Authentication::SASLContinue(server_message.into())).await {

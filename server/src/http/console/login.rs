@@ -18,9 +18,7 @@ use serde_json::{Value, json};
 use super::error::{ApiError, ApiResult};
 use super::session::ConsoleSession;
 use super::{Console, HttpClient};
-use crate::connection::auth::{ConnectionSecurity, reject_password};
-use crate::connection::backend::SessionFactory;
-use crate::tls::NODE_COMMON_NAME;
+use crate::connection::auth::{AuthMethod, reject_password};
 
 /// Overrides the defaults of the database, whose owner could otherwise make an administrator's
 /// console call the owner's functions and operators.
@@ -55,16 +53,10 @@ pub(super) async fn log_in(
     if user.contains('\0') || database.contains('\0') {
         return Err(ApiError::new(SqlState::INVALID_AUTHORIZATION, "a name cannot contain a zero byte"));
     }
-    let credentials = console.sql.credentials(&user).await?;
-    let certificate_name = client.connection.encryption.as_ref().and_then(|tls| tls.client.as_deref());
-    let security = ConnectionSecurity {
-        is_trusted: console.security.trusts(client.address),
-        channel_binding: None,
-        certificate_role: certificate_name.filter(|name| *name != NODE_COMMON_NAME).map(str::to_owned),
-    };
-    if security.needs_password(&user, &credentials)
-        && !check_password(&console, credentials.verifier, password).await
-    {
+    // The host rules must see the database that the session will use.
+    let database = if database.is_empty() { user.clone() } else { database };
+    let (method, credentials) = console.method_for(&client, &user, &database).await?;
+    if method == AuthMethod::Password && !check_password(&console, credentials.verifier, password).await {
         tracing::info!(peer = %client.address, ?user, "rejected a console login");
         return Err(reject_password(&user).await.into());
     }

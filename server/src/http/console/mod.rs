@@ -21,6 +21,7 @@ use std::sync::Arc;
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{get, post};
 use axum::{Extension, Router, middleware};
+use cairn_sql::session::Credentials;
 use cairn_sql_expr::ConnectionInfo;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
@@ -28,6 +29,8 @@ use tokio::sync::Semaphore;
 
 use self::session::ConsoleSession;
 use crate::cluster::NodeState;
+use crate::connection::auth::{AuthMethod, LoginAttempt};
+use crate::connection::backend::SessionFactory;
 use crate::connection::handshake::{Handshake, TLS_HANDSHAKE_RECORD, to_inet_and_port};
 use crate::connection::in_process::InProcessConnector;
 use crate::connection::readiness::Readiness;
@@ -98,6 +101,20 @@ impl Console {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         Ok((stream, Extension(HttpClient { address, connection })))
+    }
+
+    /// Chooses how `client` authenticates as `user`. Fails with 28000 if the host rules refuse it.
+    async fn method_for(
+        &self,
+        client: &HttpClient,
+        user: &str,
+        database: &str,
+    ) -> cairn_sql::Result<(AuthMethod, Credentials)> {
+        let credentials = self.sql.credentials(user).await?;
+        let (peer, tls) = (client.address, client.connection.encryption.as_ref());
+        let attempt = LoginAttempt { user, database, peer, tls, credentials: &credentials };
+        let method = self.security.method_for(&attempt)?;
+        Ok((method, credentials))
     }
 }
 

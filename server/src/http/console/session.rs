@@ -27,6 +27,8 @@ const SETTINGS: [(&str, &str); 8] = [
 
 /// The session ends when this is dropped.
 pub(super) struct ConsoleSession {
+    /// The role that the session logged in as.
+    pub user: String,
     client: Client,
     /// Held while a query runs, so that abandoned requests cannot pile up in the client's queue.
     running: Arc<Mutex<()>>,
@@ -64,7 +66,7 @@ impl ConsoleSession {
         let (client, connection) =
             Config::new().user(user).ssl_mode(SslMode::Disable).connect_raw(pipe, NoTls).await?;
         tokio::spawn(connection);
-        Ok(Arc::new(ConsoleSession { client, running: Arc::default() }))
+        Ok(Arc::new(ConsoleSession { user: user.to_owned(), client, running: Arc::default() }))
     }
 
     pub fn is_closed(&self) -> bool {

@@ -57,6 +57,10 @@ pub(super) async fn get_plan(
         let message = "the statement is no longer recorded, or you lack the privileges of its role";
         return Err(ApiError::new(SqlState::UNDEFINED_OBJECT, message));
     };
+    // The statement may belong to a database from which the host rules exclude the viewer.
+    if let Err(error) = console.method_for(&client, &viewer.user, database).await {
+        return Err(ApiError::new(SqlState::OBJECT_NOT_IN_STATE, error.message()));
+    }
     // Replace the SQLSTATE: if the author cannot log in, the viewer is still signed in.
     let plan = explain(&console, &client, author, database, text).await;
     plan.map(Json).map_err(|error| ApiError::new(SqlState::OBJECT_NOT_IN_STATE, error.message))

@@ -302,6 +302,17 @@ impl Roles {
         self.find_reachable(member, |_| true, |id| id == role).is_some()
     }
 
+    /// Returns the names of `member` and of the roles that it belongs to, directly or indirectly.
+    pub fn membership_names(&self, member: Oid) -> Vec<String> {
+        let mut names = Vec::new();
+        let collect = |id: Oid| {
+            names.extend(self.get(id).map(|role| role.name.clone()));
+            false
+        };
+        self.find_reachable(member, |_| true, collect);
+        names
+    }
+
     /// Returns whether `member` has the privileges of `role`, through memberships with INHERIT.
     pub fn inherits(&self, member: Oid, role: Oid) -> bool {
         self.find_reachable(member, |through| through.inherits, |id| id == role).is_some()
@@ -339,7 +350,7 @@ impl Roles {
         &self,
         member: Oid,
         through: impl Fn(&Membership) -> bool,
-        is_target: impl Fn(Oid) -> bool,
+        mut is_target: impl FnMut(Oid) -> bool,
     ) -> Option<Oid> {
         if is_target(member) {
             return Some(member);
