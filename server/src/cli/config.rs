@@ -67,6 +67,8 @@ pub struct ConfigFile {
     pub log_level: Option<LogLevel>,
     /// `--log-format`
     pub log_format: Option<LogFormat>,
+    /// `--audit-log`
+    pub audit_log: Option<PathBuf>,
     /// `--otlp-endpoint`
     pub otlp_endpoint: Option<String>,
     /// `--disk-reserve`

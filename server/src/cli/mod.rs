@@ -30,6 +30,7 @@ use crate::cluster::format_cluster_id;
 use crate::debug;
 use crate::debug::stopped::StoppedNode;
 use crate::error::{Error, Result, describe_io_error};
+use crate::monitoring::audit_file::AuditFile;
 use crate::monitoring::log::{self, LogFormat, print_stdout};
 use crate::monitoring::trace::TraceExporter;
 use crate::node::memory::{MIN_BUDGET, default_budget, default_cache_size};
@@ -314,6 +315,10 @@ struct StartArgs {
     #[arg(long, value_name = "FORMAT", env = "CAIRN_LOG_FORMAT", hide_env_values = true)]
     log_format: Option<LogFormat>,
 
+    /// Append logins, role changes and DDL to this file, as one JSON object per line
+    #[arg(long, value_name = "FILE", env = "CAIRN_AUDIT_LOG", hide_env_values = true)]
+    audit_log: Option<PathBuf>,
+
     /// Export traces to this OpenTelemetry collector (OTLP over gRPC), such as
     /// `http://127.0.0.1:4317`
     #[arg(long, value_name = "URL", env = "CAIRN_OTLP_ENDPOINT", hide_env_values = true)]
@@ -541,9 +546,10 @@ fn start(args: StartArgs) -> Result<()> {
     let log_level = args.log_level.or(file.log_level).unwrap_or(LogLevel::Info);
     let log_format = args.log_format.or(file.log_format).unwrap_or_default();
     let otlp_endpoint = args.otlp_endpoint.or(file.otlp_endpoint);
+    let audit_file = args.audit_log.or(file.audit_log).as_deref().map(AuditFile::open).transpose()?;
     run_node(async {
         let exporter = otlp_endpoint.as_deref().map(TraceExporter::start).transpose()?;
-        start_logging(log_level, log_format, exporter.as_ref());
+        start_logging(log_level, log_format, exporter.as_ref(), audit_file);
         serve(&config).await?;
         if let Some(exporter) = exporter {
             exporter.stop();
@@ -769,10 +775,15 @@ fn run_admin_command<F: Future<Output = Result<()>>>(
 
 /// Sends log events and panic messages to standard error.
 pub fn log_to_stderr(level: LogLevel) {
-    start_logging(level, LogFormat::Text, None);
+    start_logging(level, LogFormat::Text, None, None);
 }
 
-fn start_logging(level: LogLevel, format: LogFormat, exporter: Option<&TraceExporter>) {
+fn start_logging(
+    level: LogLevel,
+    format: LogFormat,
+    exporter: Option<&TraceExporter>,
+    audit_file: Option<AuditFile>,
+) {
     let level = match level {
         LogLevel::Error => tracing::Level::ERROR,
         LogLevel::Warn => tracing::Level::WARN,
@@ -780,7 +791,7 @@ fn start_logging(level: LogLevel, format: LogFormat, exporter: Option<&TraceExpo
         LogLevel::Debug => tracing::Level::DEBUG,
         LogLevel::Trace => tracing::Level::TRACE,
     };
-    log::install(level, format, exporter);
+    log::install(level, format, exporter, audit_file);
     // A session's panic is caught by its connection. This hook logs where it occurred.
     std::panic::set_hook(Box::new(|panic| {
         let location = panic.location().map(ToString::to_string).unwrap_or_default();

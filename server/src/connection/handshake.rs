@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::auth::hba::HostRules;
-use super::auth::{AuthMethod, LoginAttempt, authenticate};
+use super::auth::{AuthMethod, LoginAttempt, authenticate, reject_login};
 use super::backend::SessionFactory;
 use super::listener::CLOSE_TIMEOUT;
 use super::output;
@@ -79,7 +79,7 @@ impl Handshake {
         sql: &C,
         registry: &Arc<SessionRegistry>,
     ) -> Option<(Stream, StartupParams, Registration)> {
-        let server = stream.local_addr();
+        let server = to_inet_and_port(stream.local_addr().ok()?);
         // Use the same certificates for TLS and for SCRAM channel binding, even if they are
         // reloaded in between.
         let certificates = self.keyring.as_ref().map(|keyring| keyring.current());
@@ -91,10 +91,8 @@ impl Handshake {
                 return None;
             }
         };
-        let admitted = match packet {
-            Ok(StartupRequest::Session(startup_params)) => {
-                self.admit(&mut stream, startup_params, peer, certificates, sql, registry).await
-            }
+        let mut startup_params = match packet {
+            Ok(StartupRequest::Session(startup_params)) => startup_params,
             Ok(StartupRequest::Cancel { id, secret }) => {
                 registry.cancel(id, &secret);
                 // The client waits for the connection to close. Over TLS, it treats a close without
@@ -103,19 +101,24 @@ impl Handshake {
                 return None;
             }
             Ok(StartupRequest::Disconnected | StartupRequest::StartTls) => return None,
-            Err(error) => Err(error),
+            Err(error) => {
+                refuse(stream, peer, &error).await;
+                return None;
+            }
         };
+        let (client, encryption) = (to_inet_and_port(peer), stream.encryption().cloned());
+        let connection = ConnectionInfo { client, server, encryption, system_user: None };
+        let admitted = self.admit(&mut stream, &startup_params, peer, certificates, sql, registry).await;
         match admitted {
             Ok(admitted) => {
-                let (mut startup_params, registration, system_user) = admitted?;
-                startup_params.client.connection = server.ok().map(|server| {
-                    let (client, server, encryption) =
-                        (to_inet_and_port(peer), to_inet_and_port(server), stream.encryption().cloned());
-                    Arc::new(ConnectionInfo { client, server, encryption, system_user })
-                });
+                let (registration, system_user) = admitted?;
+                startup_params.client.connection =
+                    Some(Arc::new(ConnectionInfo { system_user, ..connection }));
                 Some((stream, startup_params, registration))
             }
             Err(error) => {
+                let client = &startup_params.client;
+                reject_login(&client.user, &client.database, &connection, &error).await;
                 refuse(stream, peer, &error).await;
                 None
             }
@@ -127,12 +130,12 @@ impl Handshake {
     async fn admit<C: SessionFactory>(
         &self,
         stream: &mut Stream,
-        startup_params: StartupParams,
+        startup_params: &StartupParams,
         peer: SocketAddr,
         certificates: Option<&Certificates>,
         sql: &C,
         registry: &Arc<SessionRegistry>,
-    ) -> Result<Option<(StartupParams, Registration, Option<String>)>> {
+    ) -> Result<Option<(Registration, Option<String>)>> {
         self.check_revocation(stream)?;
         if !self.allows_plaintext(peer) && stream.encryption().is_none() {
             let message = format!("a connection from {} must be encrypted", peer.ip());
@@ -153,7 +156,7 @@ impl Handshake {
         {
             return Ok(None);
         }
-        Ok(Some((startup_params, registry.register(is_superuser)?, system_user)))
+        Ok(Some((registry.register(is_superuser)?, system_user)))
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cairn_sql::session::ClientInfo;
+use cairn_sql::session::{ClientInfo, audit};
 use cairn_sql::{Result, SqlError, SqlState};
 use tokio::io::{AsyncWriteExt, DuplexStream};
 
@@ -35,7 +35,10 @@ impl InProcessConnector {
     /// Returns the client's end of a connection for `client`, whom the caller has authenticated.
     /// `client` replaces the contents of the startup message. Fails if no session slot is free.
     pub fn connect(&self, client: ClientInfo, is_superuser: bool) -> Result<DuplexStream> {
-        let (registration, sql) = (self.registry.register(is_superuser)?, self.sql.clone());
+        let registration = self.registry.register(is_superuser).inspect_err(|error| {
+            audit::login_rejected(&client.user, &client.database, client.connection.as_deref(), error);
+        })?;
+        let sql = self.sql.clone();
         let (client_end, mut stream) = tokio::io::duplex(PIPE_BYTES);
         let connection = async move {
             let Ok(StartupRequest::Session(mut params)) = read_request(&mut stream, false).await else {

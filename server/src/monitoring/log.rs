@@ -7,6 +7,7 @@ use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::sync::{Arc, OnceLock};
 
+use cairn_sql::session::audit;
 use clap::ValueEnum;
 use tracing::Level;
 use tracing_subscriber::Layer;
@@ -14,9 +15,12 @@ use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use super::audit_file::AuditFile;
 use super::log_queue::{Delivery, LogQueue};
 use super::trace::TraceExporter;
 use crate::http::metrics::Metrics;
+
+static AUDIT: OnceLock<Arc<LogQueue>> = OnceLock::new();
 
 static STDERR: OnceLock<Arc<LogQueue>> = OnceLock::new();
 
@@ -32,8 +36,14 @@ pub enum LogFormat {
     Json,
 }
 
-/// Sends events up to `level` to standard error. Panics if a subscriber is already installed.
-pub fn install(level: Level, format: LogFormat, exporter: Option<&TraceExporter>) {
+/// Sends events up to `level` to standard error, and audit events to `audit_file`. Panics if a
+/// subscriber is already installed.
+pub fn install(
+    level: Level,
+    format: LogFormat,
+    exporter: Option<&TraceExporter>,
+    audit_file: Option<AuditFile>,
+) {
     STDOUT.get_or_init(|| LogQueue::start("stdout", Delivery::Asynchronous, Unlocked(io::stdout())));
     let stderr =
         STDERR.get_or_init(|| LogQueue::start("stderr", Delivery::Asynchronous, Unlocked(io::stderr())));
@@ -47,16 +57,27 @@ pub fn install(level: Level, format: LogFormat, exporter: Option<&TraceExporter>
             log.json().flatten_event(true).with_current_span(false).with_span_list(false).boxed()
         }
     };
-    let is_logged = filter_fn(move |metadata| !metadata.is_span() && *metadata.level() <= level);
+    let is_logged = filter_fn(move |metadata| {
+        !metadata.is_span() && *metadata.level() <= level && metadata.target() != audit::TARGET
+    });
     let mut layers = vec![log.with_filter(is_logged.with_max_level_hint(level)).boxed()];
     layers.extend(exporter.map(TraceExporter::layer));
+    if let Some(file) = audit_file {
+        let queue = AUDIT.get_or_init(|| LogQueue::start("audit", Delivery::Synchronous, file));
+        let layer =
+            tracing_subscriber::fmt::layer().with_writer(Arc::clone(queue)).log_internal_errors(false);
+        let layer = layer.json().flatten_event(true).with_current_span(false).with_span_list(false);
+        let is_audit = filter_fn(|metadata| metadata.target() == audit::TARGET);
+        layers.push(layer.with_filter(is_audit.with_max_level_hint(Level::INFO)).boxed());
+        audit::enable();
+    }
     tracing_subscriber::registry().with(layers).init();
 }
 
 /// Waits until everything logged so far is written. Gives up on a destination after 5 s, or once it
 /// has accepted nothing for 2 s.
 pub fn flush() {
-    for queue in [&STDERR, &STDOUT].into_iter().filter_map(OnceLock::get) {
+    for queue in [&AUDIT, &STDERR, &STDOUT].into_iter().filter_map(OnceLock::get) {
         queue.drain();
     }
 }
@@ -73,6 +94,11 @@ pub(crate) fn print_stderr(text: &str) {
 
 pub(super) fn register_metrics(metrics: &mut Metrics) {
     let dropped = |queue: &OnceLock<Arc<LogQueue>>| queue.get().map_or(0, |queue| queue.dropped());
+    metrics.counter(
+        "audit_entries_dropped",
+        "Entries that could not be written to the audit log",
+        dropped(&AUDIT),
+    );
     metrics.counter(
         "log_entries_dropped",
         "Entries that could not be written to standard error",

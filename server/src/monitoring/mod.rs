@@ -1,5 +1,6 @@
 //! Monitoring of a running node: readiness, disk space, the log and the export of traces.
 
+pub mod audit_file;
 pub mod disk;
 pub mod health;
 pub mod log;

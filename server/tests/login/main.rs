@@ -1,6 +1,7 @@
 //! End-to-end tests of client authentication: role passwords, certificates, TLS, and resistance to
 //! a man in the middle.
 
+mod audit;
 mod clients;
 mod console;
 mod idle_memory;

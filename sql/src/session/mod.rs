@@ -84,6 +84,7 @@ use temporary::TempGuard;
 use transaction::Transaction;
 
 pub use identity::Credentials;
+pub use monitoring::audit;
 
 pub use node::cluster_sessions::SessionSignal;
 pub use node::metrics::SqlMetrics;
@@ -306,6 +307,14 @@ impl Session {
     /// [`SqlNode::credentials`]). `id` is the backend process id shown to clients. Fails with 3D000
     /// for an unknown database and 28000 for an unknown role.
     pub fn new(node: &Arc<SqlNode>, id: u32, client: ClientInfo) -> Result<Session> {
+        let (user, database, connection) =
+            (client.user.clone(), client.database.clone(), client.connection.clone());
+        Session::authorize(node, id, client)
+            .inspect(|session| session.audit_login(connection.as_deref()))
+            .inspect_err(|error| audit::login_rejected(&user, &database, connection.as_deref(), error))
+    }
+
+    fn authorize(node: &Arc<SqlNode>, id: u32, client: ClientInfo) -> Result<Session> {
         let login = node.check_login(&client.user)?;
         if client.is_replication {
             walsender::check_privilege(&login, "start WAL sender")?;

@@ -186,6 +186,8 @@ struct NamedSavepoint {
     last_portal: u64,
     /// Number of transaction-level advisory locks taken before the savepoint.
     advisory: usize,
+    /// Number of audited statements that the transaction finished before the savepoint.
+    audited: usize,
 }
 
 impl Session {
@@ -442,6 +444,7 @@ impl Session {
             self.txn = Some(txn);
             return outcome;
         }
+        self.audit_commit(outcome.as_ref().err());
         if outcome.is_ok() {
             self.cursors.commit();
             self.last_commit = txn.txn.serial_position();
@@ -561,6 +564,7 @@ impl Session {
 
     /// Removes all session state of a transaction that did not commit.
     pub(super) async fn clean_up_aborted(&mut self, txn: &Transaction) {
+        self.audit_rollback(0);
         self.finish_changes(txn);
         if self.temp_guard.is_some() {
             self.release_temporary_roles().await;
@@ -650,6 +654,7 @@ impl Session {
             changes,
             last_portal,
             advisory,
+            audited: self.monitoring.audited.uncommitted.len(),
         });
         txn.savepoints.len() - 1
     }
@@ -696,6 +701,8 @@ impl Session {
         txn.changes.has_garbage = garbage;
         txn.changes.count = count + 1;
         txn.failed = false;
+        let audited = txn.savepoints[position].audited;
+        self.audit_rollback(audited);
         self.effects.lock().timing = timing;
         self.settings.restore(&saved);
         self.sync_txn_settings();

@@ -16,9 +16,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_kv::env::Rng;
-use cairn_sql::session::Credentials;
+use cairn_sql::session::{Credentials, audit};
 use cairn_sql::{Result, SqlError, SqlState};
-use cairn_sql_expr::TlsInfo;
+use cairn_sql_expr::{ConnectionInfo, TlsInfo};
 use pgwire::messages::startup::Authentication;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::sleep;
@@ -75,7 +75,7 @@ impl AuthMethod {
 
 /// Authenticates the client as `user` by password. `channel_binding` is the hash of the server
 /// certificate (`tls-server-end-point`, RFC 5929), if the connection uses TLS. Returns false if the
-/// client disconnected, and an error if authentication failed.
+/// client disconnected, and an error for [`reject_login`] if authentication failed.
 pub async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     user: &str,
@@ -85,14 +85,21 @@ pub async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
 ) -> Result<bool> {
     let Some(proof) = run_scram(stream, channel_binding, credentials, rng).await? else { return Ok(false) };
     let Some(server_message) = proof else {
-        return Err(reject_password(user).await);
+        return Err(wrong_password(user));
     };
     Ok(send(stream, &Authentication::SASLFinal(server_message.into())).await)
 }
 
-/// Returns the error for a wrong password, after a delay.
-pub async fn reject_password(user: &str) -> SqlError {
-    sleep(FAILURE_DELAY).await;
+/// Records a failed authentication in the audit log, and then delays the response to a wrong
+/// password. In the other order, a client could avoid the entry by leaving during the delay.
+pub async fn reject_login(user: &str, database: &str, connection: &ConnectionInfo, error: &SqlError) {
+    audit::login_rejected(user, database, Some(connection), error);
+    if error.state() == SqlState::INVALID_PASSWORD {
+        sleep(FAILURE_DELAY).await;
+    }
+}
+
+pub fn wrong_password(user: &str) -> SqlError {
     SqlError::new(SqlState::INVALID_PASSWORD, format!("password authentication failed for user \"{user}\""))
 }
 

@@ -10,6 +10,7 @@ use axum::{Extension, Json};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use cairn_sql::SqlState;
+use cairn_sql::session::Credentials;
 use cairn_sql_catalog::role::Verifier;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
@@ -18,7 +19,7 @@ use serde_json::{Value, json};
 use super::error::{ApiError, ApiResult};
 use super::session::ConsoleSession;
 use super::{Console, HttpClient};
-use crate::connection::auth::{AuthMethod, reject_password};
+use crate::connection::auth::{AuthMethod, reject_login, wrong_password};
 
 /// Overrides the defaults of the database, whose owner could otherwise make an administrator's
 /// console call the owner's functions and operators.
@@ -46,7 +47,7 @@ impl FromRequestParts<Arc<Console>> for SignedIn {
 
 pub(super) async fn log_in(
     State(console): State<Arc<Console>>,
-    Extension(client): Extension<HttpClient>,
+    Extension(mut client): Extension<HttpClient>,
     Json(login): Json<Login>,
 ) -> ApiResult<Json<Value>> {
     let Login { user, database, password } = login;
@@ -55,11 +56,15 @@ pub(super) async fn log_in(
     }
     // The host rules must see the database that the session will use.
     let database = if database.is_empty() { user.clone() } else { database };
-    let (method, credentials) = console.method_for(&client, &user, &database).await?;
-    if method == AuthMethod::Password && !check_password(&console, credentials.verifier, password).await {
-        tracing::info!(peer = %client.address, ?user, "rejected a console login");
-        return Err(reject_password(&user).await.into());
-    }
+    let (method, credentials) = match authenticate(&console, &client, &user, &database, password).await {
+        Ok(authenticated) => authenticated,
+        Err(error) => {
+            tracing::info!(peer = %client.address, ?user, "rejected a console login");
+            reject_login(&user, &database, &client.connection, &error).await;
+            return Err(error.into());
+        }
+    };
+    Arc::make_mut(&mut client.connection).system_user = method.system_user(&user);
     let session =
         ConsoleSession::open(&console, &client, &user, &database, credentials.is_superuser, SEARCH_PATH)
             .await?;
@@ -78,6 +83,22 @@ pub(super) async fn log_in(
 pub(super) async fn log_out(State(console): State<Arc<Console>>, headers: HeaderMap) -> ApiResult<Json<()>> {
     console.sessions.lock().remove(&presented_key(&headers)?);
     Ok(Json(()))
+}
+
+async fn authenticate(
+    console: &Console,
+    client: &HttpClient,
+    user: &str,
+    database: &str,
+    password: String,
+) -> cairn_sql::Result<(AuthMethod, Credentials)> {
+    let (method, credentials) = console.method_for(client, user, database).await?;
+    if method == AuthMethod::Password
+        && !check_password(console, credentials.verifier.clone(), password).await
+    {
+        return Err(wrong_password(user));
+    }
+    Ok((method, credentials))
 }
 
 async fn check_password(console: &Console, verifier: Verifier, password: String) -> bool {

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{get, post};
 use axum::{Extension, Router, middleware};
-use cairn_sql::session::Credentials;
+use cairn_sql::session::{Credentials, audit};
 use cairn_sql_expr::ConnectionInfo;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
@@ -97,7 +97,8 @@ impl Console {
             encryption: stream.encryption().cloned(),
             system_user: None,
         });
-        if self.security.check_revocation(&stream).is_err() {
+        if let Err(error) = self.security.check_revocation(&stream) {
+            audit::login_rejected(stream.peer_name().unwrap_or_default(), "", Some(&*connection), &error);
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         Ok((stream, Extension(HttpClient { address, connection })))

@@ -85,7 +85,14 @@ pub(super) async fn run_utility(
         Utility::FinishPrepared { commits } => transaction::finish_prepared(session, *commits)?,
         Utility::Rollback { chain } => transaction::rollback(session, *chain, sink).await?,
         Utility::Copy(_) => return copy::copy(session, compiled.clone(), &work, sink, last).await,
-        _ => dispatch(session, utility, &compiled, work, sink).await?,
+        _ => {
+            // A routine passes no text, and has audited its statement itself.
+            let audited =
+                if text.is_empty() { None } else { session.audit_statement(&work.statement, &text) };
+            let tag = dispatch(session, utility, &compiled, work, sink).await;
+            session.audit_result(audited, tag.as_ref().err());
+            tag?
+        }
     };
     if (last || commits_at_once(utility)) && session.txn.as_ref().is_some_and(|t| !t.explicit) {
         session.try_commit(false).await?;

@@ -125,7 +125,7 @@ impl Session {
         }
     }
 
-    fn classify(&self, statement: &Statement) -> StatementClass {
+    pub(super) fn classify(&self, statement: &Statement) -> StatementClass {
         use Statement::*;
         match statement {
             Insert(_) | Update(_) | Delete(_) | Merge(_) | Truncate(_) => StatementClass::Mod,

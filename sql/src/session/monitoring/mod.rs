@@ -2,6 +2,7 @@
 //!
 //! The log and the traces receive statement texts only through [`crate::redact`].
 
+pub mod audit;
 mod lock_wait;
 mod log;
 mod trace;
@@ -24,6 +25,7 @@ pub(super) struct Monitoring {
     pub stats: Arc<DatabaseStats>,
     /// The statement that a later error or commit belongs to.
     pub statement: Option<Arc<str>>,
+    pub audited: audit::AuditedStatements,
     /// The span of the last Execute message. It stays open, because the commit follows at Sync.
     span: Option<Span>,
     /// Session start by the monotonic clock.
@@ -32,7 +34,7 @@ pub(super) struct Monitoring {
 
 impl Monitoring {
     pub fn new(stats: Arc<DatabaseStats>, started_nanos: u64) -> Monitoring {
-        Monitoring { stats, statement: None, span: None, started_nanos }
+        Monitoring { stats, statement: None, audited: Default::default(), span: None, started_nanos }
     }
 }
 

@@ -138,10 +138,10 @@ impl Session {
             self.log_statement(statement, &prepared_fragment.text);
             match &**utility {
                 Utility::CreateTable(new) if new.query.is_some() && new.view.is_none() => {
-                    return Ok((
-                        NestedRows::empty(),
-                        self.create_table_as(frame, scope, prepared_fragment, params).await?,
-                    ));
+                    let audited = self.audit_statement(statement, &prepared_fragment.text);
+                    let count = self.create_table_as(frame, scope, prepared_fragment, params).await;
+                    self.audit_result(audited, count.as_ref().err());
+                    return Ok((NestedRows::empty(), count?));
                 }
                 Utility::Execute(execute) if is_cursor => return self.open_prepared(frame, execute).await,
                 _ => {}
@@ -156,7 +156,10 @@ impl Session {
         if let PlannedStatement::Utility(utility) = &compiled.planned {
             let variables = matches!(**utility, Utility::Explain { .. })
                 .then(|| self.params_of(frame, scope, prepared_fragment));
-            let outcome = self.run_nested_utility(utility, statement, &compiled, params, variables).await?;
+            let audited = self.audit_statement(statement, &prepared_fragment.text);
+            let outcome = self.run_nested_utility(utility, statement, &compiled, params, variables).await;
+            self.audit_result(audited, outcome.as_ref().err());
+            let outcome = outcome?;
             // The statement may have changed settings or objects that the routine's expressions
             // use.
             self.refresh_frame(frame);
