@@ -119,6 +119,7 @@ impl Txn {
     /// gained keys from a shard whose clock may have been ahead.
     pub(crate) fn route_for_access(&mut self, shard_id: ShardId) -> Result<ParticipantHandle, TxnError> {
         let handle = self.route_to_shard(shard_id)?;
+        self.count_shard_access(shard_id);
         let may_miss =
             !self.snapshot.is_pending && !self.is_snapshot_global() && self.options.as_of.is_none();
         if may_miss {

@@ -35,6 +35,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
+use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
 
 use crate::error::leaseholder_changed;
@@ -80,6 +81,10 @@ pub struct Txn {
     pub(crate) leased: Vec<LeasedReads>,
     /// The transaction's locks and reads at each shard that it uses.
     pub(crate) participants: Participants,
+    /// In a multi-shard cluster, the shard of the first row that was read, locked or written.
+    first_accessed_shard: Option<ShardId>,
+    /// See [`Txn::cross_shard_accesses`].
+    cross_shard_accesses: u64,
     pub(crate) options: TxnOptions,
     pub(crate) finished: bool,
     pub(crate) snapshot: Snapshot,
@@ -145,6 +150,8 @@ impl Txn {
             commit_resolver: None,
             db,
             participants: Participants::new(first),
+            first_accessed_shard: None,
+            cross_shard_accesses: 0,
             options,
             finished: false,
             snapshot: Snapshot::new(),
@@ -205,6 +212,19 @@ impl Txn {
             remote.set_lock_timeout(timeout);
         }
         std::mem::replace(&mut self.options.lock_timeout, timeout)
+    }
+
+    /// Returns a counter that grows whenever the transaction reads, locks or writes rows outside
+    /// the shard that it accessed first. Table locks and requests for timestamps do not count.
+    #[inline]
+    pub fn cross_shard_accesses(&self) -> u64 {
+        self.cross_shard_accesses
+    }
+
+    #[inline]
+    pub(crate) fn count_shard_access(&mut self, shard_id: ShardId) {
+        let first = *self.first_accessed_shard.get_or_insert(shard_id);
+        self.cross_shard_accesses += u64::from(shard_id != first);
     }
 
     /// Switches to the current leaseholder if the lease has moved and the transaction has no state
