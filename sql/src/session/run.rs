@@ -564,6 +564,7 @@ impl Session {
     ) -> Result<(Option<String>, PortalState)> {
         let executable = compiled.query.as_deref().expect("a query");
         let (plan, started) = (executable.plan.clone(), self.monotonic_nanos());
+        let accesses = self.cross_shard_accesses();
         let mut eval = self.eval_context(params.clone(), plan.slots);
         bind_current_of(&self.cursors, &plan, &mut eval)?;
         sink.set_text_context(&eval.text);
@@ -607,7 +608,8 @@ impl Session {
                 sink.rewind(before_rows);
                 return Err(error);
             }
-            self.record_query_stats(compiled, text, started, rows);
+            let is_cross_shard = self.cross_shard_accesses() > accesses;
+            self.record_query_stats(compiled, text, started, rows, is_cross_shard);
             return Ok((Some(command_tag(plan.kind, rows)), PortalState::Done));
         }
         let mut running = Box::new(RunningQuery {
@@ -638,7 +640,8 @@ impl Session {
             running.done = true;
         }
         let is_done = self.send_rows(&mut running, &plan, fetch.formats, fetch.max_rows, sink).await?;
-        self.record_query_stats(compiled, text, started, running.returned);
+        let is_cross_shard = self.cross_shard_accesses() > accesses;
+        self.record_query_stats(compiled, text, started, running.returned, is_cross_shard);
         if is_done {
             return Ok((Some(command_tag(plan.kind, running.returned)), PortalState::Done));
         }

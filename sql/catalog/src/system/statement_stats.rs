@@ -17,6 +17,8 @@ pub struct StatementKey {
 #[allow(missing_docs)]
 pub struct StatementCounters {
     pub calls: i64,
+    /// Calls that accessed rows outside the shard that their transaction accessed first.
+    pub cross_shard_calls: i64,
     pub rows: i64,
     pub total: f64,
     pub min: f64,
@@ -28,8 +30,9 @@ pub struct StatementCounters {
 
 impl StatementCounters {
     /// Counts one execution.
-    pub fn add(&mut self, millis: f64, rows: u64) {
+    pub fn add(&mut self, millis: f64, rows: u64, is_cross_shard: bool) {
         self.calls += 1;
+        self.cross_shard_calls += i64::from(is_cross_shard);
         self.rows += rows as i64;
         self.total += millis;
         self.min = if self.calls == 1 { millis } else { self.min.min(millis) };

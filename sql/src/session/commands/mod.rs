@@ -78,6 +78,7 @@ pub(super) async fn run_utility(
     let compiled = with_parameter_values(session, compiled, &work)?;
     let utility = utility_of(&compiled).ok_or_else(|| SqlError::new(SqlState::INTERNAL, "not a utility"))?;
     let (text, started) = (work.text.clone(), session.monotonic_nanos());
+    let accesses = session.cross_shard_accesses();
     let tag = match utility {
         Utility::Begin(modes) => transaction::begin(session, modes, sink).await?,
         Utility::Commit { chain } => transaction::commit(session, *chain, sink).await?,
@@ -94,6 +95,7 @@ pub(super) async fn run_utility(
             tag?
         }
     };
+    let is_cross_shard = session.cross_shard_accesses() > accesses;
     if (last || commits_at_once(utility)) && session.txn.as_ref().is_some_and(|t| !t.explicit) {
         session.try_commit(false).await?;
     }
@@ -103,7 +105,8 @@ pub(super) async fn run_utility(
         && !tag.starts_with("INSERT")
     {
         let rows = tag.strip_prefix("SELECT ").or_else(|| tag.strip_prefix("FETCH "));
-        session.record_utility_stats(&text, started, rows.and_then(|rows| rows.parse().ok()).unwrap_or(0));
+        let rows = rows.and_then(|rows| rows.parse().ok()).unwrap_or(0);
+        session.record_utility_stats(&text, started, rows, is_cross_shard);
     }
     sink.complete(&tag);
     Ok(Outcome::Done)

@@ -92,13 +92,13 @@ impl StatementStats {
         }))
     }
 
-    fn record(&self, entry: &Arc<StatementStatsEntry>, millis: f64, rows: u64) {
+    fn record(&self, entry: &Arc<StatementStatsEntry>, millis: f64, rows: u64, is_cross_shard: bool) {
         if entry.is_listed.load(Ordering::Relaxed) {
-            return entry.counters.lock().add(millis, rows);
+            return entry.counters.lock().add(millis, rows, is_cross_shard);
         }
         // The entry was evicted; insert it again.
         let listed = self.0.lock().get_or_insert(entry.clone());
-        listed.counters.lock().add(millis, rows);
+        listed.counters.lock().add(millis, rows, is_cross_shard);
     }
 
     /// Returns the entries with at least one call, and their counters.
@@ -129,7 +129,14 @@ impl StatementStats {
 impl Session {
     /// Records an execution of a query that started at monotonic time `started`. Statements inside
     /// routines are not tracked.
-    pub(crate) fn record_query_stats(&mut self, compiled: &Compiled, text: &str, started: u64, rows: u64) {
+    pub(crate) fn record_query_stats(
+        &mut self,
+        compiled: &Compiled,
+        text: &str,
+        started: u64,
+        rows: u64,
+        is_cross_shard: bool,
+    ) {
         if self.routines.is_nested() {
             return;
         }
@@ -144,11 +151,11 @@ impl Session {
                     .get_or_init(|| self.node.statement_stats.entry_for(database, role, &normalized))
             }
         };
-        self.node.statement_stats.record(entry, millis, rows);
+        self.node.statement_stats.record(entry, millis, rows, is_cross_shard);
     }
 
     /// Records an execution of a utility statement. Its text is not normalized.
-    pub(crate) fn record_utility_stats(&mut self, text: &str, started: u64, rows: u64) {
+    pub(crate) fn record_utility_stats(&mut self, text: &str, started: u64, rows: u64, is_cross_shard: bool) {
         if self.routines.is_nested() {
             return;
         }
@@ -156,7 +163,13 @@ impl Session {
         let (database, role) = self.stats_owner();
         let text = text.trim().trim_end_matches(';').trim_end();
         let entry = self.node.statement_stats.entry_for(database, role, &crate::redact::statement(text));
-        self.node.statement_stats.record(&entry, millis, rows);
+        self.node.statement_stats.record(&entry, millis, rows, is_cross_shard);
+    }
+
+    /// Returns [`cairn_txn::Txn::cross_shard_accesses`], or 0 outside a transaction. A statement
+    /// crosses shards if this grows while it runs.
+    pub(crate) fn cross_shard_accesses(&self) -> u64 {
+        self.txn.as_ref().map_or(0, |open| open.txn.cross_shard_accesses())
     }
 
     fn stats_owner(&mut self) -> (Oid, Oid) {
@@ -173,12 +186,13 @@ mod tests {
         let stats = StatementStats::default();
         let entry = stats.entry_for(5, 10, "SELECT $1");
         for millis in [2.0, 4.0, 4.0, 4.0, 5.0, 5.0, 7.0, 9.0] {
-            stats.record(&entry, millis, 1);
+            stats.record(&entry, millis, 1, millis > 6.0);
         }
         assert!(Arc::ptr_eq(&entry, &stats.entry_for(5, 10, "SELECT $1")));
         assert!(!Arc::ptr_eq(&entry, &stats.entry_for(5, 11, "SELECT $1")));
         let [(_, counters)] = stats.snapshot()[..] else { panic!("expected exactly one executed statement") };
         assert_eq!((counters.calls, counters.rows, counters.total), (8, 8, 40.0));
+        assert_eq!(counters.cross_shard_calls, 2);
         assert_eq!((counters.min, counters.max, counters.mean, counters.stddev()), (2.0, 9.0, 5.0, 2.0));
         stats.reset(|key| key.role == 10, None);
         assert!(stats.snapshot().is_empty());
@@ -188,16 +202,16 @@ mod tests {
     fn rarely_called_statements_are_evicted() {
         let stats = StatementStats::default();
         let often = stats.entry_for(5, 10, "often");
-        (0..3).for_each(|_| stats.record(&often, 1.0, 0));
+        (0..3).for_each(|_| stats.record(&often, 1.0, 0, false));
         let seldom = stats.entry_for(5, 10, "seldom");
-        stats.record(&seldom, 1.0, 0);
+        stats.record(&seldom, 1.0, 0, false);
         for n in 0..MAX_STATEMENTS {
             let entry = stats.entry_for(5, 10, &n.to_string());
-            (0..2).for_each(|_| stats.record(&entry, 1.0, 0));
+            (0..2).for_each(|_| stats.record(&entry, 1.0, 0, false));
         }
         let has = |text: &str| stats.snapshot().iter().any(|(entry, _)| &*entry.text == text);
         assert!(has("often") && !has("seldom") && stats.info().0 > 0);
-        stats.record(&seldom, 1.0, 0);
+        stats.record(&seldom, 1.0, 0, false);
         assert!(has("seldom"));
     }
 }
