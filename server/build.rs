@@ -12,6 +12,9 @@ fn main() {
     config
         .bytes(["."])
         .service_generator(tonic_prost_build::configure().service_generator())
+        // The history files and the web console use JSON.
+        .message_attribute(".cairn.v1.NodeEvent", "#[derive(serde::Serialize, serde::Deserialize)]")
+        .message_attribute(".cairn.v1.TimeSeries", "#[derive(serde::Serialize)]")
         // The node file stores peers as TOML.
         .message_attribute(".cairn.v1.Peer", "#[derive(serde::Serialize, serde::Deserialize)]")
         .field_attribute(".cairn.v1.Peer.is_leaving", "#[serde(default)]")

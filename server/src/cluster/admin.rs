@@ -15,11 +15,11 @@ use super::message::{
 use super::version::{self, VersionRecord};
 use super::{NodeStage, NodeState, discovery, format_cluster_id, registry, status};
 use crate::connection::registry::ShutdownPhase;
-use crate::http::metrics::Metrics;
+use crate::monitoring::diagnostics;
 use crate::proto::admin_client::AdminClient;
 use crate::proto::{
-    AddressesRequest, AddressesResponse, CheckRequest, CheckResponse, ChecksumRequest, JobId, JobStatus,
-    MarkDamagedRequest, MarkDamagedResponse, SqlMetricsRequest, SqlMetricsResponse, StartBackupRequest,
+    AddressesRequest, AddressesResponse, CheckRequest, CheckResponse, ChecksumRequest, DiagnosticsRequest,
+    DiagnosticsResponse, JobId, JobStatus, MarkDamagedRequest, MarkDamagedResponse, StartBackupRequest,
     StartRestoreRequest, admin_server,
 };
 use crate::repair::consistency;
@@ -111,14 +111,11 @@ impl admin_server::Admin for AdminService {
         Ok(Response::new(discovery::known_addresses(&self.0)))
     }
 
-    async fn sql_metrics(
+    async fn diagnostics(
         &self,
-        _: Request<SqlMetricsRequest>,
-    ) -> Result<Response<SqlMetricsResponse>, Status> {
-        let sql = self.0.sql_metrics.get().ok_or_else(|| Status::unavailable("the node is starting up"))?;
-        let mut metrics = Metrics::new();
-        sql.register(metrics.registry());
-        Ok(Response::new(SqlMetricsResponse { text: metrics.text() }))
+        request: Request<DiagnosticsRequest>,
+    ) -> Result<Response<DiagnosticsResponse>, Status> {
+        diagnostics::respond(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
@@ -272,12 +269,6 @@ pub async fn node_status(links: &NodeConnector, address: &str) -> Result<NodeSta
     let response = AdminClient::new(dial(links, address).await?).status(request).await;
     let response = response.map_err(|status| explain_transport_error(links, status))?.into_inner();
     response.nodes.into_iter().next().ok_or_else(|| Status::internal("the response has no node status"))
-}
-
-/// Fetches the SQL metrics of the node at `address`, in the OpenMetrics text format.
-pub async fn sql_metrics(links: &NodeConnector, address: &str) -> Result<String, Status> {
-    let response = AdminClient::new(dial(links, address).await?).sql_metrics(SqlMetricsRequest {}).await;
-    Ok(response.map_err(|status| explain_transport_error(links, status))?.into_inner().text)
 }
 
 /// Fetches the status of all nodes from the node at `address`.

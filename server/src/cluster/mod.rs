@@ -44,6 +44,7 @@ use tonic::Status;
 
 use crate::connection::registry::SessionRegistry;
 use crate::monitoring::health::Health;
+use crate::monitoring::history::History;
 use crate::node::NodeConfig;
 use crate::repair::RepairState;
 use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
@@ -87,6 +88,7 @@ pub struct NodeState {
     pub wake_reconciler: Notify,
     pub health: Health,
     pub repair: RepairState,
+    pub(crate) history: Mutex<History>,
     stage: watch::Sender<NodeStage>,
     /// Forwards `cairn init` to the startup task while it waits for a cluster.
     init: mpsc::Sender<InitCommand>,
@@ -169,6 +171,7 @@ impl NodeState {
             wake_reconciler: Notify::new(),
             health: Health::default(),
             repair: RepairState::new(&config.store),
+            history: Mutex::default(),
             stage: watch::Sender::new(if config.join.is_empty() {
                 NodeStage::Bootstrapping
             } else {

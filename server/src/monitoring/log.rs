@@ -71,6 +71,7 @@ pub fn install(
         layers.push(layer.with_filter(is_audit.with_max_level_hint(Level::INFO)).boxed());
         audit::enable();
     }
+    layers.push(super::history::events::layer());
     tracing_subscriber::registry().with(layers).init();
 }
 

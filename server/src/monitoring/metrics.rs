@@ -27,6 +27,12 @@ pub fn register(state: &NodeState, metrics: &mut Metrics) {
     metrics.gauge("cluster_version_supported", help, state.supported_versions.max.into());
     state.repair.register(metrics);
     super::log::register_metrics(metrics);
+    if let Some(seconds) = cpu_seconds() {
+        metrics.registry().register("cpu_seconds", "CPU time of the process", ConstCounter::new(seconds));
+    }
+    if let Ok(cores) = std::thread::available_parallelism() {
+        metrics.gauge("cpu_cores", "Cores that the process may use", cores.get() as u64);
+    }
     if let Some(bytes) = resident_bytes() {
         metrics.gauge("memory_resident_bytes", "Resident memory of the process", bytes);
     }
@@ -92,4 +98,11 @@ fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let size = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     Some(size.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
+}
+
+fn cpu_seconds() -> Option<f64> {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call only writes to `time`, which outlives it.
+    let status = unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &mut time) };
+    (status == 0).then_some(time.tv_sec as f64 + time.tv_nsec as f64 / 1e9)
 }

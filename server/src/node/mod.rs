@@ -303,9 +303,13 @@ impl Node {
         runtime.spawn("store replacement", Box::pin(replacement));
         let engine = Arc::clone(&state.repair.engine);
         let status = HttpStatus { state: Arc::clone(&state), registry, engine: Arc::clone(&engine) };
+        let status: Arc<dyn http::StatusProvider> = Arc::new(status);
+        let history =
+            monitoring::history::record(Arc::clone(&state), Arc::clone(&status), directory.history_dir());
+        runtime.spawn("history", Box::pin(history));
         let http_listener = http_socket.map(|socket| {
             let _entered = http_thread.enter();
-            tokio::spawn(http::serve(socket, Arc::new(status), console))
+            tokio::spawn(http::serve(socket, status, console))
         });
         let startup_task = NodeStartup {
             config: config.clone(),

@@ -8,6 +8,7 @@
 //!   log/     the Raft log, accessed through `Disk`
 //!   data/    RocksDB
 //!   tmp/     spill files; emptied at startup
+//!   history/ metrics and events for the web console; see `monitoring::history`
 //!   BALLAST  holds disk space for an emergency; see `env::ballast`
 //!   DAMAGED  present if the store is known to be damaged; see `repair`
 //!   quarantine/  a damaged store that this one has replaced
@@ -124,6 +125,11 @@ impl StoreDirectory {
     /// Returns the directory for temporary files, which is emptied when a node opens the store.
     pub fn temp_dir(&self) -> PathBuf {
         self.path.join("tmp")
+    }
+
+    /// Returns the directory of the node's recorded metrics and events, which may not exist.
+    pub fn history_dir(&self) -> PathBuf {
+        self.path.join("history")
     }
 
     /// Returns RocksDB's directory.

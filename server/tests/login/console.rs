@@ -55,10 +55,11 @@ impl Browser {
 
     /// Returns the path of the plan of the recorded statement that starts with `text`.
     fn plan_path(&self, text: &str) -> String {
-        let rows: Vec<Vec<String>> =
-            serde_json::from_value(self.json("/api/views/statements")["rows"].take()).unwrap();
-        let row = rows.iter().find(|row| row[5].starts_with(text)).expect("the statement is recorded");
-        format!("/api/plan?userid={}&dbid={}&queryid={}", row[0], row[1], row[2])
+        let response = self.json("/api/statements");
+        let mut rows = response["statements"].as_array().unwrap().iter();
+        let row = rows.find(|row| row["query"].as_str().unwrap().starts_with(text)).expect("it is recorded");
+        let queryid = row["queryid"].as_str().unwrap();
+        format!("/api/plan?userid={}&dbid={}&queryid={queryid}", row["userid"], row["dbid"])
     }
 }
 
@@ -76,7 +77,9 @@ async fn start(root: &tempfile::TempDir) -> (Node, Client, Browser) {
 async fn signing_in_follows_the_rules_of_sql() {
     let root = tempfile::tempdir().unwrap();
     let (node, admin, browser) = start(&root).await;
-    for path in ["/api/cluster", "/api/views/sessions", "/api/plan?userid=1&dbid=1&queryid=1"] {
+    for path in
+        ["/api/cluster", "/api/statements", "/api/views/sessions", "/api/plan?userid=1&dbid=1&queryid=1"]
+    {
         assert_eq!(browser.request(path).0, 401);
         assert_eq!(browser.with(&["-H", "Authorization: Bearer guess"]).request(path).0, 401);
     }
@@ -112,7 +115,7 @@ async fn a_role_sees_only_what_sql_shows_it() {
     admin.batch_execute("DELETE FROM payroll WHERE id = 7").await.unwrap();
     let (postgres, ann) =
         (browser.sign_in("postgres", "").unwrap(), browser.sign_in("ann", "secret").unwrap());
-    for path in ["/api/views/sessions", "/api/views/statements"] {
+    for path in ["/api/views/sessions", "/api/statements", "/api/statements?search=PAYROLL"] {
         assert!(postgres.json(path).to_string().contains("payroll"), "{path}");
         assert!(!ann.json(path).to_string().contains("payroll"), "{path}");
     }
@@ -120,7 +123,8 @@ async fn a_role_sees_only_what_sql_shows_it() {
     assert_eq!(ann.request("/api/views/jobs").0, 403);
     let cluster = postgres.json("/api/cluster");
     assert_eq!(cluster["shards"][0]["leaseholder"], 1);
-    assert!(cluster["nodes"][0]["metrics"].as_str().unwrap().contains("cairn_sql_execution_seconds_count"));
+    assert_eq!(postgres.json("/api/views/tables")["rows"][0][1], "payroll");
+    assert_eq!(postgres.json("/api/views/slots")["columns"][0], "slot_name");
     let plan = postgres.plan_path("DELETE FROM payroll");
     assert!(postgres.json(&plan).to_string().contains("payroll_pkey"));
 
@@ -132,10 +136,34 @@ async fn a_role_sees_only_what_sql_shows_it() {
     // Changes of privileges apply to an open console.
     for (attribute, status) in [("SUPERUSER", 200), ("NOSUPERUSER", 403)] {
         admin.batch_execute(&format!("ALTER ROLE ann {attribute}")).await.unwrap();
-        for path in ["/api/cluster", "/api/views/ranges"] {
+        for path in ["/api/cluster", "/api/views/ranges", "/api/history?seconds=60", "/api/events"] {
             assert_eq!(ann.request(path).0, status, "{path}");
         }
     }
+}
+
+#[tokio::test]
+async fn stopping_a_session_needs_the_privilege_and_cannot_be_forged() {
+    let root = tempfile::tempdir().unwrap();
+    let (node, admin, browser) = start(&root).await;
+    admin.batch_execute("CREATE ROLE bob LOGIN").await.unwrap();
+    let bob = log_in(node.port, "bob", None).await.unwrap();
+    let pid: i32 = bob.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);
+    let signal = |browser: &Browser, pid: i32, terminate: bool| {
+        let body = json!({ "pid": pid, "terminate": terminate }).to_string();
+        browser.with(&["-H", "Content-Type: application/json", "-d", &body]).request("/api/signal").0
+    };
+    let ann = browser.sign_in("ann", "secret").unwrap();
+    assert_eq!(signal(&browser, pid, true), 401);
+    assert_eq!(signal(&ann, pid, true), 403);
+    admin.batch_execute("GRANT pg_signal_backend TO ann").await.unwrap();
+    assert_eq!(signal(&ann.with(&["-H", "Origin: http://other.example"]), pid, true), 403);
+    assert_eq!(signal(&ann.with(&["-X", "GET"]), pid, true), 405);
+    assert_eq!(signal(&ann, 0, true), 404);
+    assert_eq!(signal(&ann, pid, false), 200);
+    bob.batch_execute("SELECT 1").await.unwrap();
+    assert_eq!(signal(&ann, pid, true), 200);
+    bob.batch_execute("SELECT pg_sleep(60)").await.unwrap_err();
 }
 
 #[tokio::test]

@@ -1,33 +1,21 @@
-//! The status and SQL metrics of all nodes. They come from the Admin service, which responds even
-//! while the cluster has no quorum.
+//! The status of all nodes. It comes from the Admin service, which responds even while the cluster
+//! has no quorum.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tokio::time::timeout;
 
 use super::Console;
 use super::error::ApiResult;
-use super::login::SignedIn;
+use super::login::Superuser;
 use crate::cluster::message::{NodeStatus, ReplicaStatus};
-use crate::cluster::{NodeState, admin, status};
+use crate::cluster::status;
 
-/// Fails unless the role may read `cairn_internal`, which is where SQL shows nodes and replicas.
-const PRIVILEGE_CHECK: &str = "SELECT count(*) FROM cairn_internal.tables";
-
-const METRICS_TIMEOUT: Duration = Duration::from_millis(500);
-
-pub(super) async fn get_cluster(
-    State(console): State<Arc<Console>>,
-    SignedIn(session): SignedIn,
-) -> ApiResult<Json<Value>> {
-    session.query(PRIVILEGE_CHECK).await?;
+pub(super) async fn get_cluster(State(console): State<Arc<Console>>, _: Superuser) -> ApiResult<Json<Value>> {
     let statuses = status::collect_statuses(&console.state).await;
-    let nodes = join_all(statuses.iter().map(|node| describe_node(&console.state, node, &statuses))).await;
+    let nodes: Vec<Value> = statuses.iter().map(|node| describe_node(node, &statuses)).collect();
     Ok(Json(json!({
         "nodes": nodes,
         "shards": statuses.iter().flat_map(describe_shards).collect::<Vec<_>>(),
@@ -35,9 +23,7 @@ pub(super) async fn get_cluster(
     })))
 }
 
-async fn describe_node(state: &NodeState, node: &NodeStatus, all: &[NodeStatus]) -> Value {
-    let request = timeout(METRICS_TIMEOUT, admin::sql_metrics(&state.links, &node.peer.rpc_address));
-    let metrics = if node.is_live { request.await.ok().and_then(Result::ok) } else { None };
+fn describe_node(node: &NodeStatus, all: &[NodeStatus]) -> Value {
     json!({
         "id": node.peer.node,
         "sql_address": node.peer.sql_address,
@@ -49,7 +35,6 @@ async fn describe_node(state: &NodeState, node: &NodeStatus, all: &[NodeStatus])
         "sessions": node.sessions,
         "uptime_seconds": node.uptime_seconds,
         "version": node.version,
-        "metrics": metrics,
     })
 }
 
@@ -64,9 +49,14 @@ fn describe_shards(node: &NodeStatus) -> Vec<Value> {
         })
     };
     let describe = |replicas: &[ReplicaStatus]| {
+        let shard_id = replicas[0].shard_id;
+        let load = node.leased_shards.iter().zip(&node.loads).find(|(id, _)| **id == shard_id);
+        let weight = node.weights.iter().find(|weight| weight.shard_id == shard_id);
         json!({
             // A JavaScript number cannot hold every id.
-            "id": replicas[0].shard_id.to_string(),
+            "id": shard_id.to_string(),
+            "load": load.map(|(_, load)| *load),
+            "bytes": weight.map(|weight| weight.bytes),
             "leaseholder": node.peer.node,
             "replicas": replicas.iter().map(describe_replica).collect::<Vec<_>>(),
         })

@@ -45,6 +45,19 @@ impl FromRequestParts<Arc<Console>> for SignedIn {
     }
 }
 
+/// Proof that the request's role may read `cairn_internal`, where SQL shows nodes and replicas.
+pub(super) struct Superuser;
+
+impl FromRequestParts<Arc<Console>> for Superuser {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, console: &Arc<Console>) -> ApiResult<Superuser> {
+        let SignedIn(session) = SignedIn::from_request_parts(parts, console).await?;
+        session.query("SELECT count(*) FROM cairn_internal.tables").await?;
+        Ok(Superuser)
+    }
+}
+
 pub(super) async fn log_in(
     State(console): State<Arc<Console>>,
     Extension(mut client): Extension<HttpClient>,

@@ -1,16 +1,19 @@
-//! The web console: static files embedded in the binary, and a read-only JSON API.
+//! The web console: static files embedded in the binary, and a JSON API.
 //!
 //! Signing in opens a SQL session under the rules of the SQL port ([`login`]). The pages are fixed
 //! queries in that session ([`views`]), so the SQL layer decides what a role sees. Only
-//! [`cluster`] reads from elsewhere, after it has checked the role's privileges in SQL. [`guard`]
-//! protects against other web sites that are open in the same browser.
+//! [`cluster`], [`history`] and [`statements`] read from elsewhere, after they have checked the
+//! role's privileges in SQL. [`guard`] protects against other web sites that are open in the same
+//! browser.
 
 mod assets;
 mod cluster;
 mod error;
 mod guard;
+mod history;
 mod login;
 mod session;
+mod statements;
 mod views;
 
 use std::collections::HashMap;
@@ -73,7 +76,11 @@ impl Console {
             .route("/api/logout", post(login::log_out))
             .route("/api/cluster", get(cluster::get_cluster))
             .route("/api/views/{name}", get(views::get_view))
-            .route("/api/plan", get(views::get_plan))
+            .route("/api/signal", post(views::signal_backend))
+            .route("/api/history", get(history::get_history))
+            .route("/api/events", get(history::get_events))
+            .route("/api/statements", get(statements::get_statements))
+            .route("/api/plan", get(statements::get_plan))
             .route_layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
             .route_layer(middleware::from_fn_with_state(Arc::clone(self), guard::guard))
             .with_state(Arc::clone(self))

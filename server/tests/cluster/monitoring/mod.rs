@@ -1,5 +1,6 @@
 //! Readiness, logs, statistics, traces and full disks, observed from outside the nodes.
 
+mod console;
 mod disk_full;
 mod log;
 mod readiness;

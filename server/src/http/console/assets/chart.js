@@ -3,53 +3,66 @@
 import { card, element } from './dom.js';
 import { timeOfDay } from './format.js';
 
-const HEIGHT = 210;
-const MIN_SPAN_SECONDS = 60;
+const HEIGHT = 150;
+
+/** These are legible on light and on dark cards. */
+const PALETTE = ['#16a08f', '#5580e8', '#d98a1c', '#d9538c', '#9468d9', '#7f9c2a', '#2ba3cf', '#a8745a', '#84919a'];
 
 const color = name => () => getComputedStyle(document.body).getPropertyValue(`--${name}`);
 
 /**
- * Appends a chart to `root`, and returns `update(samples)`. A line is `[field, label, tone]`.
+ * Appends a chart to `root`, and returns `update(times, lines)`. Times are in seconds since the
+ * epoch. A line is `{label, colorIndex, latest, values}`, with a number or null for each time.
  * `signal` releases the chart.
  */
-export function chartCard(root, { title, note, format, lines }, signal) {
+export function chartCard(root, { title, note, format }, signal) {
   const content = element('div');
   root.append(card(title, note, content));
+  let [plot, shown] = [null, null];
+  const resize = new ResizeObserver(() => plot?.setSize({ width: content.clientWidth, height: HEIGHT }));
+  resize.observe(content);
+  signal.addEventListener('abort', () => {
+    resize.disconnect();
+    plot?.destroy();
+  });
+  const labels = lines => lines?.map(line => line.label).join();
+  return (times, lines) => {
+    if (signal.aborted) return;
+    const isSame = labels(lines) === labels(shown);
+    const data = [times, ...lines.map(line => line.values)];
+    shown = lines;
+    if (isSame) return plot?.setData(data);
+    plot?.destroy();
+    content.replaceChildren(lines.length ? '' : element('p.empty', 'Nothing was recorded in this period.'));
+    plot = lines.length ? new uPlot(options(content.clientWidth, format, () => shown), data, content) : null;
+  };
+}
+
+function options(width, format, lines) {
   const axis = {
     stroke: color('muted'),
     font: '11px Inter, system-ui, sans-serif',
     grid: { stroke: color('line'), width: 1 },
     ticks: { show: false },
   };
-  const series = lines.map(([, label, tone], index) => ({
+  const series = lines().map(({ label, colorIndex }, index) => ({
     label,
     width: 2,
-    stroke: color(tone),
-    fill: index === 0 ? () => `${color(tone)()}1c` : undefined,
-    points: { show: false },
+    stroke: PALETTE[colorIndex % PALETTE.length],
+    // A value between two gaps has no line.
+    points: { show: true, size: 2 },
     // Show the latest value unless the pointer is over the chart.
-    value: (plot, value, line, hovered) => format(hovered == null ? plot.data[line]?.at(-1) : value),
+    value: (plot, value, line, hovered) => format(hovered == null ? lines()[index]?.latest : value),
   }));
-  const plot = new uPlot({
-    width: content.clientWidth,
+  return {
+    width,
     height: HEIGHT,
     cursor: { drag: { x: false }, y: false },
-    scales: {
-      x: { range: (_, min, max) => [Math.min(min, max - MIN_SPAN_SECONDS), max] },
-      y: { range: (_, min, max) => [0, max * 1.15 || 1] },
-    },
+    scales: { y: { range: (_, min, max) => [0, max * 1.15 || 1] } },
     axes: [
-      { ...axis, size: 28, space: 80, values: (_, ticks) => ticks.map(time => timeOfDay(new Date(time * 1000))) },
-      { ...axis, size: 54, values: (_, ticks) => ticks.map(format) },
+      { ...axis, size: 28, space: 70, values: (_, ticks) => ticks.map(time => timeOfDay(new Date(time * 1000))) },
+      { ...axis, size: 60, values: (_, ticks) => ticks.map(format) },
     ],
     series: [{}, ...series],
-  }, [], content);
-  const resize = new ResizeObserver(() => plot.setSize({ width: content.clientWidth, height: HEIGHT }));
-  resize.observe(content);
-  signal.addEventListener('abort', () => {
-    resize.disconnect();
-    plot.destroy();
-  });
-  const fields = ['time', ...lines.map(([field]) => field)];
-  return samples => plot.setData(fields.map(field => samples.map(sample => sample[field] ?? null)));
+  };
 }

@@ -18,6 +18,36 @@ export const button = (label, onclick) => Object.assign(element('button', label)
 
 export const bar = fraction => Object.assign(element('progress'), { value: fraction || 0 });
 
+/** Asks the current page to refresh at once. */
+export const requestRefresh = () => dispatchEvent(new Event('refresh'));
+
+/** Appends a search field and a checkbox to `root`, and returns a function that reads both. */
+export function filterBar(root, checkboxLabel) {
+  const search = Object.assign(element('input'), { type: 'search', placeholder: 'Search', ariaLabel: 'Search', maxLength: 200 });
+  const checkbox = Object.assign(element('input'), { type: 'checkbox' });
+  const filters = element('div.toolbar', search, element('label', checkbox, ` ${checkboxLabel}`));
+  filters.oninput = requestRefresh;
+  root.append(filters);
+  return () => [search.value, checkbox.checked];
+}
+
+/** Appends a notice to `root`, and returns `update(ids)` for the nodes that have not responded. */
+export function missingNotice(root) {
+  const notice = root.appendChild(element('p.notice.warn'));
+  return ids => {
+    notice.textContent = ids.length ? `Incomplete: no response from ${ids.map(id => `node ${id}`).join(', ')}.` : '';
+  };
+}
+
+/** Opens a modal dialog, which is removed when it closes. */
+export function showDialog(root, title, ...content) {
+  const header = element('header', element('h2', title), button('Close', () => dialog.close()));
+  const dialog = root.appendChild(element('dialog.card', header, ...content));
+  dialog.onclose = () => dialog.remove();
+  dialog.showModal();
+  return dialog;
+}
+
 export function card(title, note, content) {
   return element('section.card', element('header', element('h2', title), element('span.muted', note)), content);
 }

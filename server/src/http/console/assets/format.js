@@ -18,6 +18,8 @@ export const bytes = count => scaled(count, BYTE_UNITS);
 
 export const duration = seconds => scaled(seconds, TIME_UNITS);
 
+export const percent = fraction => (fraction == null ? '–' : `${number(100 * fraction)}%`);
+
 export const timeOfDay = date => date.toLocaleTimeString('en-GB');
 
 export const sum = values => values.reduce((total, value) => total + Number(value), 0);

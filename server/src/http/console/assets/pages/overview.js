@@ -1,43 +1,37 @@
-import { chartCard } from '../chart.js';
-import { loadCluster, samples, votersOf } from '../cluster.js';
+import { loadCluster, votersOf } from '../cluster.js';
 import { badge, element, tableCard } from '../dom.js';
 import { duration, number, sum } from '../format.js';
+import { historyCharts } from '../history.js';
 
 export const title = 'Overview';
 
 const CHARTS = [
-  {
-    title: 'Throughput',
-    note: 'per second, including commits',
-    format: number,
-    lines: [['statements', 'Statements', 'good'], ['retries', 'Retries', 'warn'], ['errors', 'Errors', 'bad']],
-  },
-  {
-    title: 'Latency',
-    note: 'per statement',
-    format: duration,
-    lines: [['p99', '99th percentile', 'info'], ['p50', 'Median', 'good']],
-  },
+  { name: 'statements', title: 'Throughput', note: 'statements and commits per second', format: number },
+  { name: 'p99', title: 'Latency', note: '99th percentile', format: duration },
+  { name: 'p50', title: 'Latency', note: 'median', format: duration },
+  { name: 'lock_waiters', title: 'Lock waits', note: 'waiting requests', format: number },
+  { name: 'retries', title: 'Retries', note: 'per second', format: number },
+  { name: 'errors', title: 'Errors', note: 'per second', format: number },
 ];
 
 export function mount(root, signal) {
-  const [health, tiles, charts] = [element('div'), element('div.tiles'), element('div.charts')];
-  root.append(health, tiles, charts);
-  const chartUpdates = CHARTS.map(chart => chartCard(charts, chart, signal));
+  const [health, tiles] = [element('div'), element('div.tiles')];
+  root.append(health, tiles);
+  const updateCharts = historyCharts(root, CHARTS, signal);
   const updateNodes = tableCard(root, 'Nodes');
   return async () => {
-    const cluster = await loadCluster();
+    const [cluster, latest] = await Promise.all([loadCluster(), updateCharts()]);
     const { nodes, shards, shardCount, availableCount } = cluster;
     const [tone, summary] = assess(cluster);
     health.replaceChildren(element(`p.notice.${tone}`, summary));
     tiles.replaceChildren(
       tile('Live nodes', `${nodes.filter(node => node.is_live).length} of ${nodes.length}`),
       tile('Available shards', `${availableCount} of ${shardCount}`),
-      tile('Statements per second', number(samples.at(-1).statements)),
-      tile('99th percentile latency', duration(samples.at(-1).p99)),
+      tile('Statements per second', number(sum(nodes.map(node => latest('statements', node.id) ?? 0)))),
+      tile('99th percentile latency', duration(latest('p99'))),
       tile('Sessions', number(sum(nodes.map(node => node.sessions)))),
+      tile('Archive / slot lag', `${duration(latest('archive_lag') || null)} / ${duration(latest('slot_lag'))}`),
     );
-    chartUpdates.forEach(update => update(samples));
     updateNodes(nodeColumns(shards), nodes);
   };
 }

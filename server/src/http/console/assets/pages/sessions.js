@@ -1,5 +1,5 @@
-import { view } from '../api.js';
-import { badge, code, tableCard } from '../dom.js';
+import { request, view } from '../api.js';
+import { badge, button, code, element, requestRefresh, showDialog, tableCard } from '../dom.js';
 import { duration } from '../format.js';
 
 export const title = 'Sessions';
@@ -21,7 +21,7 @@ const WAIT_COLUMNS = [
   ['Running for', ({ waiter }) => duration(waiter.state_seconds), 'number'],
   // As in PostgreSQL, a wait for a row appears as a wait for its holder's transaction.
   ['Lock', ({ waiter }) => (waiter.locktype === 'transactionid' ? 'row' : `${waiter.locktype}, ${waiter.mode}`)],
-  ['Blocked by', ({ blocker }) => [blocker.pid, ' ', stateOf(blocker)]],
+  ['Blocked by', ({ blocker }) => [blocker.pid, ' ', stateOf(blocker), element('div.muted', blocker.application_name)]],
   ['Its latest statement', ({ blocker }) => code(blocker.query)],
 ];
 
@@ -34,9 +34,27 @@ export function mount(root) {
     const byPid = new Map(rows.map(row => [row.pid, row]));
     const waits = rows.filter(row => row.blockers).flatMap(waiter =>
       waiter.blockers.split(',').map(pid => ({ waiter, blocker: byPid.get(pid) ?? { pid } })));
-    updateWaits(WAIT_COLUMNS, waits);
-    updateSessions(SESSION_COLUMNS, [...byPid.values()]);
+    // The sessions at the head of a queue are the cause, so list them first.
+    waits.sort((a, b) => Boolean(a.blocker.blockers) - Boolean(b.blocker.blockers));
+    const stop = (label, session) => button(label, () => confirmSignal(root, session));
+    updateWaits([...WAIT_COLUMNS, ['', ({ blocker }) => stop('Stop blocker', blocker)]], waits);
+    updateSessions([...SESSION_COLUMNS, ['', row => stop('Stop', row)]], [...byPid.values()]);
   };
+}
+
+/** The tables change under the pointer, so the dialog names the session before anything is sent. */
+function confirmSignal(root, { pid, usename, state, query }) {
+  const failure = element('p.notice.bad');
+  const send = terminate => request('signal', { pid: Number(pid), terminate }).then(() => {
+    dialog.close();
+    requestRefresh();
+  }, error => { failure.textContent = error.message; });
+  const cancel = Object.assign(button('Cancel statement', () => send(false)), { disabled: state?.startsWith('idle') });
+  const note = 'An idle session has no statement to cancel. Terminating a session rolls back its transaction and releases its locks.';
+  const dialog = showDialog(
+    root, `Stop session ${pid}${usename ? ` of ${usename}` : ''}`, code(query), element('p.muted', note), failure,
+    element('div.toolbar', cancel, button('Terminate session', () => send(true))),
+  );
 }
 
 function stateOf({ state, blockers }) {

@@ -1,24 +1,34 @@
 import { view } from '../api.js';
 import { loadCluster } from '../cluster.js';
-import { badge, code, element, tableCard } from '../dom.js';
-import { number } from '../format.js';
+import { badge, bar, code, element, tableCard } from '../dom.js';
+import { bytes, number, sum } from '../format.js';
+import { historyCharts } from '../history.js';
 
 export const title = 'Shards';
 
-export function mount(root) {
+const CHARTS = [
+  { name: 'shard_load', label: 'Shard', title: 'Hot shards', note: 'reads and commits per second', format: number },
+  { name: 'replica_lag', label: 'Node', title: 'Replica lag', note: 'log entries', format: number },
+];
+
+export function mount(root, signal) {
   const warning = element('p.notice.bad');
   root.append(warning);
-  const note = 'Keys are shown for shards with a replica on this node';
+  const updateCharts = historyCharts(root, CHARTS, signal);
+  const note = 'Busiest first. Keys are shown for shards with a replica on this node';
   const update = tableCard(root, 'Placement', note, 'No shard has a leaseholder.');
   return async () => {
-    const [{ nodes, shards, shardCount }, ranges] = await Promise.all([loadCluster(), view('ranges')]);
+    const [{ nodes, shards, shardCount }, ranges] = await Promise.all([loadCluster(), view('ranges'), updateCharts()]);
+    const total = sum(shards.map(shard => shard.load));
     const missing = shardCount - shards.length;
     warning.textContent = missing ? `Not shown: ${missing} of ${shardCount} shards, which have no leaseholder.` : '';
     update([
       ['Shard', shard => shard.id],
       ['Keys', shard => spans(ranges.filter(range => range.shard_id === shard.id))],
+      ['Load per second', shard => [number(shard.load), bar(shard.load / total)], 'number'],
+      ['Size on disk', shard => bytes(shard.bytes), 'number'],
       ...nodes.map(node => [`Node ${node.id}`, shard => replicaOn(node, shard)]),
-    ], shards);
+    ], shards.sort((a, b) => b.load - a.load));
   };
 }
 
