@@ -1,70 +1,12 @@
 // Tests the web console in headless Chromium against three nodes under load, and saves a screenshot
-// of each page. `make console-test` runs it.
-//
-// Usage: node browser.cjs CAIRN_BINARY SCREENSHOT_DIRECTORY
-// Environment: CHROMIUM (the browser's path), FIRST_PORT, CHART_SECONDS (how long the charts fill).
+// of each page. `make console-test` runs it. See harness.cjs for the arguments.
 
 const assert = require('node:assert/strict');
-const { execFileSync, spawn } = require('node:child_process');
-const fs = require('node:fs');
-const os = require('node:os');
-const path = require('node:path');
-const { chromium } = require('playwright-core');
+const { address, database, main, port, root, sql, start, startLoad } = require('./harness.cjs');
 
-const [cairn, screenshots] = process.argv.slice(2);
 const MARKUP = '<img src=x onerror=alert(1)>';
-const NODES = [1, 2, 3];
 
-const root = fs.mkdtempSync(path.join(os.tmpdir(), 'cairn-console-'));
-const children = [];
-process.on('exit', () => {
-  children.forEach(child => child.kill('SIGKILL'));
-  fs.rmSync(root, { recursive: true, maxRetries: 5 });
-});
-
-const port = (kind, node) => Number(process.env.FIRST_PORT ?? 26800) + { sql: 0, rpc: 10, http: 20 }[kind] + node;
-const address = (kind, node) => `127.0.0.1:${port(kind, node)}`;
-const database = node => `postgresql://postgres@${address('sql', node)}/postgres`;
-const run = (program, ...args) => execFileSync(program, args, { encoding: 'utf8', stdio: 'pipe' }).trim();
-const sql = text => run('psql', '-XAtc', text, database(1));
-
-function start(program, ...args) {
-  children.push(spawn(program, args, { stdio: ['pipe', 'ignore', 'ignore'] }));
-  return children.at(-1);
-}
-
-function startCluster() {
-  const nodes = NODES.map(node => start(
-    cairn, 'start', `--store=${root}/${node}`, `--locality=zone=${'abc'[node - 1]}`,
-    `--join=${NODES.map(other => address('rpc', other))}`,
-    ...['sql', 'rpc', 'http'].map(kind => `--${kind}-addr=${address(kind, node)}`),
-  ));
-  run(cairn, 'init', '--host', address('rpc', 1));
-  return nodes;
-}
-
-function startLoad() {
-  sql(`CREATE TABLE accounts (id int PRIMARY KEY, balance int);
-       INSERT INTO accounts SELECT g, 100 FROM generate_series(0, 3000) g`);
-  sql('ALTER TABLE accounts SPLIT AT VALUES (1000), (2000) WITH NEW SHARD');
-  fs.writeFileSync(`${root}/load.sql`, `\\set id random(1, 3000)
-    SELECT balance FROM accounts WHERE id = :id;
-    SELECT sum(balance) FROM accounts WHERE id BETWEEN :id AND :id + 20;
-    UPDATE accounts SET balance = balance + 1 WHERE id = :id;`);
-  NODES.forEach(node => start('pgbench', '-nc2', '-R20', '-T600', '-Mprepared', '-f', `${root}/load.sql`, database(node)));
-}
-
-async function test(page, nodes) {
-  const see = text => page.getByText(text).first().waitFor();
-  const open = name => page.getByRole('link', { name }).click();
-  const press = name => page.getByRole('button', { name }).click();
-  const save = name => page.screenshot({ path: path.join(screenshots, `${name}.png`) });
-  const signIn = async (role, password) => {
-    await page.getByLabel('Role').fill(role);
-    await page.getByLabel('Password').fill(password);
-    await press('Sign in');
-  };
-
+async function test({ page, nodes, see, open, press, save, signIn }) {
   const rebound = await page.goto(`http://rebound.example:${port('http', 1)}/`);
   assert.equal(rebound.status(), 403);
 
@@ -81,13 +23,38 @@ async function test(page, nodes) {
   await signIn('postgres', '');
   await see('Healthy');
   startLoad();
+  await page.waitForTimeout(1000 * (process.env.CHART_SECONDS ?? 20));
   await page.reload();
-  await page.waitForTimeout(1000 * (process.env.CHART_SECONDS ?? 6));
   await see(/^Statements per second[1-9]/);
   await see(/^99th percentile latency\d/);
   await save('overview');
 
+  await open('Nodes');
+  await see(/\d% of [\d,]+%/);
+  await see(/MiB of [\d.,]+ [GT]iB/);
+  await save('nodes');
+  const day = page.waitForResponse(/history\?seconds=86400/);
+  await page.getByRole('combobox').selectOption('86400');
+  assert.equal((await (await day).json()).nodes.length, 3);
+  await page.getByRole('combobox').selectOption('600');
+
+  await open('Tables');
+  await see('public.accounts');
+  await save('tables');
+
+  await open('Events');
+  await page.getByRole('searchbox').fill('started the node');
+  await see('started the node');
+  await save('events');
+
+  sql("SELECT pg_create_logical_replication_slot('audit', 'test_decoding')");
+  await open('Archive and slots');
+  await see('no consumer');
+  await see('Slot audit');
+  await save('replication');
+
   await open('Shards');
+  await see(/^Shard \d/);
   await see('accounts/1000 → accounts/2000');
   await save('shards');
 
@@ -99,6 +66,12 @@ async function test(page, nodes) {
   await see('accounts_pkey');
   await save('plan');
   await press('Close');
+  sql('SELECT max(balance) FROM accounts');
+  await page.getByLabel('Cross-shard only').check();
+  await page.getByText(MARKUP).waitFor({ state: 'detached' });
+  await page.getByRole('row', { name: 'max(balance)' }).getByText('100%').waitFor();
+  await page.getByRole('searchbox').fill('no such text');
+  await see('No recorded statement matches');
 
   for (const node of [1, 2]) {
     start('psql', '-X', database(node)).stdin.write(`BEGIN; DELETE FROM accounts "${MARKUP}" WHERE id = 0;\n`);
@@ -108,6 +81,10 @@ async function test(page, nodes) {
   await see(MARKUP);
   assert.equal(await page.locator('main img').count(), 0);
   await save('sessions');
+  await page.getByRole('row', { name: MARKUP }).getByRole('button', { name: 'Stop blocker' }).first().click();
+  await save('stop');
+  await press('Terminate session');
+  await see('No session is waiting');
 
   sql(`BACKUP INTO 'file://${root}/backup'`);
   await open('Jobs and backups');
@@ -122,7 +99,10 @@ async function test(page, nodes) {
 
   nodes[1].kill('SIGKILL');
   await page.setViewportSize({ width: 400, height: 800 });
+  await page.reload();
   await see('Unavailable');
+  await see('Incomplete: no response');
+  await page.locator('canvas').first().waitFor();
   assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 400);
   await save('unavailable');
 
@@ -130,25 +110,4 @@ async function test(page, nodes) {
   await see('The node is down');
 }
 
-async function main() {
-  const nodes = startCluster();
-  const browser = await chromium.launch({
-    executablePath: process.env.CHROMIUM ?? run('which', 'chromium'),
-    args: ['--no-proxy-server', '--host-resolver-rules=MAP rebound.example 127.0.0.1'],
-  });
-  const page = await browser.newPage({ viewport: { width: 1280, height: 800 } });
-  const problems = [];
-  page.on('pageerror', error => problems.push(error));
-  page.on('console', message => /Content Security|Trusted/.test(message.text()) && problems.push(message.text()));
-  try {
-    await test(page, nodes);
-  } catch (error) {
-    problems.push(error);
-    await page.screenshot({ path: path.join(screenshots, 'failure.png') });
-  }
-  await browser.close();
-  console.log(problems.length ? problems : 'the console test passed');
-  process.exit(problems.length ? 1 : 0);
-}
-
-main();
+main(test);
