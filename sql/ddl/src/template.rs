@@ -203,7 +203,7 @@ async fn check_copyable(reader: &mut Txn, catalog: &Catalog, table: &TableDesc) 
 }
 
 /// Returns whether a table's rows or index entries can contain OIDs that a copy does not renumber.
-pub(crate) fn rows_store_oids(catalog: &Catalog, table: &TableDesc) -> bool {
+fn rows_store_oids(catalog: &Catalog, table: &TableDesc) -> bool {
     table.columns.iter().any(|column| has_unmapped_oids(catalog, column.ty.kind))
         || table.row_expressions().any(|expression| has_unmapped_oids(catalog, expression.ty.kind))
 }

@@ -33,6 +33,7 @@ use super::throttle::Throttle;
 use crate::jobs::owner::{CheckpointTimer, Claim, JobHandler};
 use crate::jobs::store;
 use crate::proto::{JobProgress, JobRecord, OidRange, RestoreCheckpoint, RestorePayload, Segment};
+use crate::session::isolated::maintenance_context_in;
 use crate::{Result, SqlError, SqlState};
 
 /// Loads are almost as large as a command can be. Each becomes a file, and the engine ingests files
@@ -157,9 +158,12 @@ impl<'a> Restore<'a> {
             let message = "an object that the table needs was replaced during the restore";
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message));
         }
-        let is_same_cluster = self.repository.header.cluster[..] == node.db().store().identity().cluster;
-        plan.check_stored_oids(is_same_cluster, &|index| self.point.may_have_entries(index))?;
+        plan.check_stored_oids(self.is_same_cluster(), &|index| self.point.may_have_entries(index))?;
         Ok(plan)
+    }
+
+    fn is_same_cluster(&self) -> bool {
+        self.repository.header.cluster[..] == self.claim.node.db().store().identity().cluster
     }
 
     fn parts_of(&self, indexes: &BTreeSet<Oid>) -> Result<SegmentParts<'a>> {
@@ -223,7 +227,8 @@ impl<'a> Restore<'a> {
             ..TxnOptions::default()
         });
         txn.begin_statement().await?;
-        let owners = self.write_large_objects(plan, &mut txn).await?;
+        let mut owners = self.write_large_objects(plan, &mut txn).await?;
+        let dangling = self.rewrite_stored_oids(plan, &mut txn, &mut owners).await?;
         let positions: BTreeMap<Oid, Bytes> = self
             .point
             .contents
@@ -231,12 +236,43 @@ impl<'a> Restore<'a> {
             .iter()
             .map(|position| (position.sequence, position.state.clone()))
             .collect();
-        let (changes, warnings) =
+        let (changes, mut warnings) =
             plan.write(node, &mut txn, &self.checkpoint.reserved(), &positions, owners).await?;
+        warnings.extend(dangling);
         // Heartbeats have changed the job's row since the last snapshot.
         txn.begin_statement().await?;
         self.claim.succeed(&mut txn, self.progress, warnings).await?;
         node.commit_changes(&mut txn, &changes).await.map(drop)
+    }
+
+    /// Renumbers the values of `regclass` and similar types. Adds the roles that they name to
+    /// `roles`, and returns warnings.
+    async fn rewrite_stored_oids(
+        &self,
+        plan: &RestorePlan,
+        txn: &mut Txn,
+        roles: &mut BTreeSet<Oid>,
+    ) -> Result<Vec<String>> {
+        let (node, tables) = (&self.claim.node, plan.tables_with_oids());
+        if tables.is_empty() {
+            return Ok(Vec::new());
+        }
+        node.refresh_catalog(&self.claim.stop).await?;
+        let target = node.catalog();
+        let restored = Arc::new(plan.preview(&target)?);
+        let (mut rewriter, mut catalogs) =
+            (plan.oid_rewriter(&target, self.is_same_cluster()), BTreeMap::new());
+        for id in tables {
+            let table = restored.table(id).expect("the preview has all restored tables");
+            let database = restored.database_of(table);
+            let catalog: &Arc<_> = catalogs.entry(database).or_insert_with(|| {
+                restored.for_database(database).map_or_else(|| restored.clone(), Arc::new)
+            });
+            let text = maintenance_context_in(node, catalog, table, &self.claim.stop)?;
+            rewriter.rewrite(txn, catalog, table, &text).await?;
+        }
+        roles.extend(rewriter.named_roles);
+        Ok(rewriter.warnings)
     }
 
     /// Writes the large objects and returns their owners in the backup. They cannot be bulk loaded,

@@ -150,11 +150,20 @@ pub(super) fn maintenance_context(
     table: &TableDesc,
     cancel: &CancelToken,
 ) -> Result<Arc<TextContext>> {
-    let catalog = node.catalog_of(node.catalog().database_of(table));
+    maintenance_context_in(node, &node.catalog_of(node.catalog().database_of(table)), table, cancel)
+}
+
+/// Like [`maintenance_context`], in a given catalog of the table's database.
+pub(crate) fn maintenance_context_in(
+    node: &Arc<SqlNode>,
+    catalog: &Arc<Catalog>,
+    table: &TableDesc,
+    cancel: &CancelToken,
+) -> Result<Arc<TextContext>> {
     let owner = catalog.roles.get(table.owner).ok_or(TxnError::Canceled)?.clone();
     let settings = Settings::new(&owner.name);
     let sessions = IsolatedSessions::new(0, owner, cancel.clone());
-    Ok(sessions.session(node, &catalog, settings, CallMode::Stored)?.current_text_context())
+    Ok(sessions.session(node, catalog, settings, CallMode::Stored)?.current_text_context())
 }
 
 impl Session {

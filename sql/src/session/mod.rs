@@ -20,7 +20,7 @@ mod function_call;
 mod historical_read;
 mod identity;
 mod invoker;
-mod isolated;
+pub(crate) mod isolated;
 mod monitoring;
 mod node;
 mod notice_queue;

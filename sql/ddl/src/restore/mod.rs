@@ -7,6 +7,7 @@
 
 mod matching;
 mod publish;
+mod stored_oids;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,11 +19,13 @@ use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::role::Role;
 use cairn_sql_catalog::rowenc::key::index_prefix;
 use cairn_sql_catalog::{Catalog, Descriptor, FIRST_USER_OID, TableDesc, TypeDesc, TypeForm};
-use cairn_sql_types::{Oid, Result, SqlError, SqlState, TypeKind};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
+pub use self::stored_oids::OidRewriter;
+use self::stored_oids::ranges_store_oids;
 use crate::database::duplicate_database;
 use crate::duplicate_relation;
-use crate::template::{TemplateIndex, bounds_store_oids, rows_store_oids};
+use crate::template::{TemplateIndex, bounds_store_oids};
 
 /// What to restore. `source` is an OID in the backup, and `name` is the name in the target.
 #[derive(Clone, Debug)]
@@ -268,8 +271,8 @@ impl RestorePlan {
         if old < FIRST_USER_OID { old } else { self.new_oid(old) }
     }
 
-    /// Fails with 0A000 if stored values, such as those of type `regclass`, would refer to the
-    /// wrong objects. `has_entries` tells whether an index of the backup is not empty.
+    /// Fails with 0A000 if a partition key or a range value has OIDs that change. [`OidRewriter`]
+    /// handles all others. `has_entries` tells whether an index of the backup is not empty.
     pub fn check_stored_oids(&self, is_same_cluster: bool, has_entries: &dyn Fn(Oid) -> bool) -> Result<()> {
         let Selection { source, scope, objects, .. } = &*self.selection;
         let is_kept = |old: &Oid| *old < FIRST_USER_OID || self.new_oid(*old) == *old;
@@ -277,17 +280,14 @@ impl RestorePlan {
             RestoreScope::Table { .. } => is_same_cluster && self.matched.iter().all(|(old, new)| old == new),
             _ => objects.keys().all(is_kept),
         };
-        let keeps_roles = is_same_cluster || source.roles.iter().all(|role| is_kept(&role.id));
         for table in self.selection.tables() {
             let has_rows = table.indexes.first().is_some_and(|rows| has_entries(rows.id));
-            let is_role = |kind: TypeKind| kind.element().unwrap_or(kind) == TypeKind::Regrole;
-            let stores_roles = has_rows && table.columns.iter().any(|column| is_role(column.ty.kind));
-            let stores_objects =
-                has_rows && rows_store_oids(source, table) || bounds_store_oids(source, table);
-            if stores_objects && !keeps_objects || stores_roles && !keeps_roles {
+            if !keeps_objects
+                && (has_rows && ranges_store_oids(source, table) || bounds_store_oids(source, table))
+            {
                 let feature = format!("restoring the OIDs stored in table \"{}\" under new OIDs", table.name);
                 return Err(SqlError::unsupported(feature)
-                    .detail("This applies to regclass and similar types.")
+                    .detail("This applies to partition keys and ranges of composite types, regclass and similar types.")
                     .hint("Restore the database or cluster into a new cluster, which keeps the OIDs."));
             }
         }

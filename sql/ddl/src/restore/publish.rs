@@ -25,8 +25,8 @@ impl RestorePlan {
     /// publish at its commit, and warnings for the user.
     ///
     /// `positions` has the stored state of each sequence, by its OID in the backup. `owners` has
-    /// the roles of the backup that own restored large objects. Fails with a retryable error if
-    /// the plan is out of date.
+    /// the roles of the backup that restored large objects and values name. Fails with a retryable
+    /// error if the plan is out of date.
     #[boxed]
     pub async fn write(
         &self,
@@ -89,6 +89,26 @@ impl RestorePlan {
             }
         }
         Ok((changes, warnings))
+    }
+
+    /// Returns a private copy of `target` that has the restored objects and their roles.
+    pub fn preview(&self, target: &Catalog) -> Result<Catalog> {
+        let (mut changes, mut warnings) = (SchemaChanges::default(), Vec::new());
+        if matches!(self.selection.scope, RestoreScope::Cluster) {
+            for replaced in target.all() {
+                changes.descriptors.insert(replaced.id, None);
+            }
+        }
+        for object in self.copy_objects(target, &mut warnings)?.into_values() {
+            changes.descriptors.insert(object.id, Some(object));
+        }
+        for role in self.roles_to_write(target, BTreeSet::new(), &mut warnings) {
+            changes.roles.insert(role.id, Some(Arc::new(role)));
+        }
+        let mut restored = target.clone();
+        changes.apply_to(&mut restored, None);
+        restored.version = changes.version(target.version);
+        Ok(restored)
     }
 
     /// Locks the roles, the objects that are used or replaced, and the new names. Returns the

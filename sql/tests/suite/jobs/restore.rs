@@ -57,9 +57,10 @@ fn a_new_cluster_gets_databases_roles_and_settings() {
              SELECT rolpassword IS NOT NULL, pg_has_role(oid, 'staff', 'member') FROM pg_authid WHERE rolname = 'ann' => t|t
              RESTORE FROM 'all' => 55000
              RESTORE DATABASE shop FROM 'all' => 42P04
-             RESTORE DATABASE postgres FROM 'all' WITH (new_name = 'p') => 0A000
+             RESTORE DATABASE postgres FROM 'all' WITH (new_name = 'p')
              BACKUP INTO 'all' => 55000",
         ).await;
+        connect(&node, "postgres", "p").script("SELECT r::text FROM app.names => app.names").await;
         let mut ann = connect(&node, "ann", "shop");
         ann.script(CHECK_SHOP).await;
         ann.script("SHOW work_mem => 7MB\nSHOW lock_timeout => 9s").await;
@@ -115,5 +116,50 @@ fn a_table_uses_the_existing_types_and_loses_external_foreign_keys() {
              DROP TABLE orders; SELECT count(*) FROM o => 3",
         ).await;
         assert!(admin.last_job().await.contains("foreign key \"orders_customer_fkey\""));
+    });
+}
+
+#[test]
+fn stored_oids_name_the_same_objects_after_a_restore() {
+    const CHECK: &str = "
+        SET enable_seqscan = off
+        SELECT r::text FROM refs WHERE n < 4 ORDER BY n => a,b,a_pkey
+        SELECT n, body = repeat('large', 60000) FROM refs WHERE r = 'a'::regclass => 1|t
+        SELECT list::text, who::text, place::text FROM refs WHERE twice(n) = 2 => {b,a}|ann|public
+        SELECT n FROM refs WHERE list @> ARRAY['b'::regclass] => 1
+        SELECT count(*), count(c.oid) FROM refs LEFT JOIN pg_class c ON c.oid = r => 4|3
+        INSERT INTO refs (r) VALUES ('b') => 23505";
+    const TWICE: &str =
+        "CREATE FUNCTION twice(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN $1 * 2; END'";
+    let storage = MemoryStorage::default();
+    with_cluster(1, &storage, async |node, mut admin, _| {
+        admin.script(TWICE).await;
+        admin.script(
+            "CREATE ROLE ann; CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE b (); CREATE TABLE gone ()
+             CREATE TABLE refs (r regclass PRIMARY KEY, n int UNIQUE, list regclass[], who regrole, body text)
+             CREATE INDEX ON refs (twice(n)); CREATE INDEX ON refs USING gin (list)
+             INSERT INTO refs VALUES ('a', 1, '{b,a}', 'ann', repeat('large', 60000))
+             INSERT INTO refs VALUES ('b', 2), ('a_pkey', 3), ('gone', 4); DROP TABLE gone
+             ALTER TABLE refs ADD place regnamespace; UPDATE refs SET place = 'public'
+             CREATE TYPE link AS (r regclass, t regtype); CREATE TABLE links (l link)
+             INSERT INTO links VALUES ('(a,b[])')
+             BACKUP INTO 'all'
+             RESTORE DATABASE postgres FROM 'all' WITH (new_name = 'copy')",
+        ).await;
+        assert!(admin.last_job().await.contains("\"refs\" stores OIDs of objects that do not exist"));
+        let mut copy = connect(&node, "postgres", "copy");
+        copy.script(CHECK).await;
+        copy.script("SELECT l::text FROM links => (a,b[])").await;
+        admin.script("DROP TABLE refs, b; CREATE TABLE b ()\nRESTORE TABLE refs FROM 'all'").await;
+        admin.script(CHECK).await;
+    });
+    // This cluster uses the same OIDs for other objects.
+    with_cluster(2, &storage, async |_, mut admin, _| {
+        admin.script(TWICE).await;
+        admin.script(
+            "CREATE ROLE eve; CREATE TABLE b (id int PRIMARY KEY); CREATE TABLE c (); CREATE TABLE a (id int PRIMARY KEY)
+             RESTORE TABLE refs FROM 'all'",
+        ).await;
+        admin.script(CHECK).await;
     });
 }
