@@ -7,6 +7,7 @@ mod batching;
 mod bulk_operations;
 mod catalog_freshness;
 mod catalog_scale;
+mod check_function;
 mod cluster_settings;
 mod collations;
 mod colocation;

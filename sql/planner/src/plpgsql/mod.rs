@@ -5,6 +5,7 @@
 //! text ([`Fragment`]) until they first run; their variables then become parameters. A SQL function
 //! compiles to a short list of the same steps.
 
+mod check;
 mod conditions;
 mod declare;
 mod loops;
@@ -28,6 +29,7 @@ use parse::compile;
 use crate::bind::{Binder, without_position};
 use crate::plan::variables::{Variable, VariableConflict, Variables};
 
+pub use check::{Finding, check_routine};
 pub use conditions::condition_sqlstate;
 pub use loops::LoopState;
 pub use raise::reraise;

@@ -1,6 +1,7 @@
 //! Built-in functions that read the catalog or the state of the session.
 
 mod catalog;
+mod check_function;
 mod citus;
 mod collation;
 mod identify;
@@ -31,7 +32,7 @@ pub(crate) static ROUTINES: &[RoutineList] = &[
     RoutineList::Scalar(table_activity::LISTS),
     RoutineList::Scalar(information_schema::LISTS),
     RoutineList::Scalar(types::LISTS),
-    RoutineList::Table(&[types::SETS]),
+    RoutineList::Table(&[types::SETS, check_function::SETS]),
     RoutineList::Table(&[catalog::SETS, privileges::SETS, temp_files::SETS]),
 ];
 

@@ -344,7 +344,7 @@ impl Binder<'_> {
     }
 
     /// Describes a call of a routine that is not in the catalog yet.
-    fn sample_call(&self, name: &str, routine: &RoutineDefinition) -> Result<ResolvedRoutine> {
+    pub(crate) fn sample_call(&self, name: &str, routine: &RoutineDefinition) -> Result<ResolvedRoutine> {
         let desc = Arc::new(RoutineDesc::unstored(name, routine.clone()));
         // Substitute `int4` for polymorphic types.
         let element = routine
@@ -387,9 +387,17 @@ impl Binder<'_> {
         check: impl FnOnce(&Binder<'_>) -> Result<()>,
     ) -> Result<()> {
         let setting = options.settings.iter().rfind(|(name, _)| name == "search_path");
-        let (Some((_, Some(SettingValue::Given(schemas)))), Some(catalog)) =
-            (setting, self.catalog.full_catalog())
-        else {
+        let Some((_, Some(SettingValue::Given(schemas)))) = setting else { return check(self) };
+        self.in_search_path(Some(&schemas[..]), check)
+    }
+
+    /// Runs `check` with `schemas` as the search path, if they are given.
+    pub(crate) fn in_search_path<T>(
+        &self,
+        schemas: Option<&[String]>,
+        check: impl FnOnce(&Binder<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let (Some(schemas), Some(catalog)) = (schemas, self.catalog.full_catalog()) else {
             return check(self);
         };
         let role = self.settings.role;
