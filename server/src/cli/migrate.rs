@@ -14,10 +14,11 @@ use crate::error::{Error, Result, describe_io_error};
 use crate::migrate::{Dsn, Migration, Options};
 
 /// The options that can contain a password, and their environment variables.
-const DSN_OPTIONS: [(&str, &str); 3] = [
+const DSN_OPTIONS: [(&str, &str); 4] = [
     ("--from", "CAIRN_MIGRATE_FROM"),
     ("--to", "CAIRN_MIGRATE_TO"),
     ("--publisher", "CAIRN_MIGRATE_PUBLISHER"),
+    ("--reverse-publisher", "CAIRN_MIGRATE_REVERSE_PUBLISHER"),
 ];
 
 #[derive(Args)]
@@ -34,10 +35,16 @@ pub struct MigrateArgs {
     /// How the target's servers reach the source, if not as in --from.
     #[arg(long, value_name = "DSN", env = "CAIRN_MIGRATE_PUBLISHER", hide_env_values = true)]
     publisher: Option<String>,
+    /// After the cutover, replicate the target's changes to the source, so that you can go back.
+    #[arg(long)]
+    reverse: bool,
+    /// How the source's servers reach the target for --reverse, if not as in --to.
+    #[arg(long, value_name = "DSN", env = "CAIRN_MIGRATE_REVERSE_PUBLISHER", hide_env_values = true)]
+    reverse_publisher: Option<String>,
     /// The pg_dump program. It must be at least as new as the source.
     #[arg(long, value_name = "PATH", default_value = "pg_dump")]
     pg_dump: PathBuf,
-    /// Leave out a definition, named as in the report of the check. Can be repeated.
+    /// Leave out a definition or a check, named as in the report. Can be repeated.
     #[arg(long, value_name = "LABEL")]
     skip: Vec<String>,
     /// Exit once the target has caught up. Replication continues.
@@ -81,10 +88,17 @@ pub async fn run(args: MigrateArgs) -> Result<()> {
     if args.force && !matches!(args.action, Action::Cancel) {
         return Err(Error::new("--force applies only to `cairn migrate cancel`"));
     }
+    if args.reverse && !matches!(args.action, Action::Cutover) {
+        return Err(Error::new("--reverse applies only to `cairn migrate cutover`"));
+    }
     let options = Options {
         source: Dsn::parse("--from", &args.from)?,
         target: Dsn::parse("--to", &args.to)?,
         publisher: args.publisher.map(|text| Dsn::parse("--publisher", &text)).transpose()?,
+        reverse_publisher: args
+            .reverse_publisher
+            .map(|text| Dsn::parse("--reverse-publisher", &text))
+            .transpose()?,
         pg_dump: args.pg_dump,
         skip: args.skip,
         max_pause: args.max_pause,
@@ -94,7 +108,7 @@ pub async fn run(args: MigrateArgs) -> Result<()> {
         Action::Check => connect().await?.check().await,
         Action::Status => connect().await?.status().await,
         Action::Verify => connect().await?.verify().await,
-        Action::Cutover => connect().await?.cutover(ShutdownSignals::new()?.next()).await,
+        Action::Cutover => connect().await?.cutover(args.reverse, ShutdownSignals::new()?.next()).await,
         Action::Cancel => Migration::cancel(&options, args.force).await,
         Action::Start => {
             let mut migration = connect().await?;

@@ -5,7 +5,7 @@
 use cairn_kv::boxed;
 
 use super::schema::Definition;
-use super::{Migration, large_objects, report, slot};
+use super::{Migration, large_objects, report, slot, workload};
 use crate::error::{Error, Result};
 
 /// Conditions on `pg_class c` under which a table of the source cannot be published.
@@ -74,6 +74,7 @@ impl Migration<'_> {
         if let Some(table) = self.target.tables().await?.first() {
             return Err(Error::new(format!("the target database is not empty: it has table {table}")));
         }
+        self.check_no_loop().await?;
         let mut problems = self.table_problems().await?;
         for (clauses, problem) in SOURCE_PROBLEMS {
             problems.extend(self.source.exists(clauses).await?.then(|| problem.to_owned()));
@@ -89,7 +90,8 @@ impl Migration<'_> {
         self.report_warnings().await?;
         let definitions = self.definitions().await?;
         for label in &self.options.skip {
-            if !definitions.iter().any(|definition| definition.label == *label) {
+            if !workload::is_label(label) && !definitions.iter().any(|definition| definition.label == *label)
+            {
                 problems.push(format!("--skip \"{label}\" matches no definition"));
             }
         }
@@ -113,8 +115,16 @@ impl Migration<'_> {
         if problems.is_empty() {
             problems = self.missing_relations().await?;
         }
+        if !problems.is_empty() {
+            report("not checked: function bodies and statements, until these problems are solved");
+        }
         fail_on(&problems)?;
-        report("check: no problems found");
+        let findings = self.check_workload().await?;
+        fail_on(&findings.problems)?;
+        report(match findings.unchecked {
+            0 => "check: no problems found".to_owned(),
+            count => format!("check: no problems found, but {count} item(s) above were not checked"),
+        });
         Ok(definitions)
     }
 

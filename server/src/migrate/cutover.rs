@@ -5,6 +5,7 @@ use std::time::Duration;
 use cairn_sql_expr::func::quote_literal;
 use tokio::time::{Instant, sleep};
 
+use super::connection::Connection;
 use super::large_objects::{self, LargeObjects};
 use super::verify::require_equal;
 use super::{Migration, Phase, report};
@@ -23,17 +24,43 @@ pub(super) const READ_ONLY_DATABASE: &str = "FROM pg_db_role_setting, unnest(set
 
 impl Migration<'_> {
     /// Performs the cutover. If it fails or `interrupt` completes before the switch, the source
-    /// accepts writes again and replication continues.
-    pub async fn cutover(&self, interrupt: impl Future<Output = ()>) -> Result<()> {
+    /// accepts writes again and replication continues. With `reverse`, the source follows the
+    /// target afterwards.
+    pub async fn cutover(&self, reverse: bool, interrupt: impl Future<Output = ()>) -> Result<()> {
         self.lock().await?;
         match self.require_phase().await? {
+            Phase::Prepared => {
+                return Err(Error::new("replication has not started: run `cairn migrate start`"));
+            }
             Phase::Replicating => {}
             Phase::Fenced => self.unfence().await?,
             Phase::Switched => {
+                self.unfence_target(&self.target.pid).await?;
                 report("the cutover was already complete: point your applications at the target");
-                return self.clean_up().await;
+                self.clean_up().await?;
+                return self.start_reverse().await;
             }
         }
+        // The slot of an earlier attempt has recorded changes that came from the source.
+        self.discard_reverse().await?;
+        let Err(error) = self.switch(reverse, interrupt).await else { return Ok(()) };
+        if reverse {
+            match self.phase().await {
+                Ok(Some(Phase::Replicating)) => {
+                    if let Err(error) = self.discard_reverse().await {
+                        report(format!("warning: {error}; `cairn migrate start` cleans up"));
+                    }
+                }
+                Ok(None) => report(
+                    "the source does not follow the target yet: run `start` or `cancel` with --from and --to exchanged",
+                ),
+                _ => {}
+            }
+        }
+        Err(error)
+    }
+
+    async fn switch(&self, reverse: bool, interrupt: impl Future<Output = ()>) -> Result<()> {
         let mut interrupt = std::pin::pin!(interrupt);
         let interrupted = || Error::new("interrupted");
         // These connections may be abandoned in the middle of a statement.
@@ -42,6 +69,9 @@ impl Migration<'_> {
             result = worker.prepare_cutover() => result?,
             () = &mut interrupt => return Err(interrupted()),
         };
+        if reverse {
+            self.prepare_reverse().await?;
+        }
         // A source that its administrator has made read-only must stay so if the cutover fails.
         let was_writable = !self.source.exists(READ_ONLY_DATABASE).await?;
         if was_writable {
@@ -51,7 +81,7 @@ impl Migration<'_> {
         let fence = format!("ALTER DATABASE {} SET default_transaction_read_only = on", self.source.database);
         self.source.execute(&fence).await?;
         let drained = tokio::select! {
-            result = worker.drain(large_objects, &self.source.pid) => result,
+            result = worker.drain(large_objects, reverse, &self.source.pid) => result,
             () = sleep(self.options.max_pause.saturating_sub(start.elapsed())) => Err(self.pause_exceeded()),
             () = &mut interrupt => Err(interrupted()),
         };
@@ -65,6 +95,7 @@ impl Migration<'_> {
             return Err(error);
         }
         self.set_phase(Phase::Switched).await.map_err(incomplete)?;
+        self.unfence_target(&worker.target.pid).await.map_err(incomplete)?;
         report(format!("cutover: writes were paused for {:.2} s", start.elapsed().as_secs_f64()));
         report("the source is read-only: point your applications at the target");
         let finish = async {
@@ -77,6 +108,8 @@ impl Migration<'_> {
             result = finish => result?,
             () = &mut interrupt => return Err(interrupted()),
         }
+        // Only now, because the applied changes would look like late writes to the source.
+        self.start_reverse().await?;
         report("the migration is complete");
         Ok(())
     }
@@ -101,13 +134,13 @@ impl Migration<'_> {
 
     /// Brings the target up to date with a source whose new sessions are read-only. `spared_pid`
     /// is this command's other session on the source.
-    async fn drain(&self, large_objects: LargeObjects, spared_pid: &str) -> Result<()> {
+    async fn drain(&self, large_objects: LargeObjects, reverse: bool, spared_pid: &str) -> Result<()> {
         let fenced_at = self.source.value("SELECT clock_timestamp()").await?;
-        self.terminate_sessions(&fenced_at, spared_pid).await?;
+        terminate_sessions(&self.source, &fenced_at, spared_pid).await?;
         loop {
             tokio::try_join!(self.catch_up(), self.check_unchanged())?;
             // A session that was still starting is not listed at first.
-            if !self.terminate_sessions(&fenced_at, spared_pid).await? {
+            if !terminate_sessions(&self.source, &fenced_at, spared_pid).await? {
                 break;
             }
         }
@@ -116,7 +149,9 @@ impl Migration<'_> {
         }
         self.copy_sequences().await?;
         self.sync_large_objects(large_objects).await?;
-        self.take_snapshots().await
+        self.take_snapshots().await?;
+        // A late write that reaches the slot is then missing from a snapshot, and so is detected.
+        if reverse { self.create_reverse_slot().await } else { Ok(()) }
     }
 
     /// Makes the source writable again.
@@ -125,28 +160,11 @@ impl Migration<'_> {
         self.source.execute(&reset).await?;
         // Sessions that began in the meantime would stay read-only.
         let now = self.source.value("SELECT clock_timestamp()").await?;
-        if let Err(error) = self.terminate_sessions(&now, &self.source.pid).await {
+        if let Err(error) = terminate_sessions(&self.source, &now, &self.source.pid).await {
             report(format!("warning: some sessions stay read-only until they reconnect: {error}"));
         }
         report("the cutover was abandoned; the source accepts writes again");
         self.set_phase(Phase::Replicating).await
-    }
-
-    /// Ends the source's client sessions that began before a time, and waits until they are gone.
-    /// Spares the current session and `spared_pid`. Returns whether it found any others.
-    async fn terminate_sessions(&self, before: &str, spared_pid: &str) -> Result<bool> {
-        let sql = format!(
-            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
-             WHERE datname = current_database() AND backend_type = 'client backend'
-             AND backend_start <= '{before}' AND pid NOT IN (pg_backend_pid(), {spared_pid})
-             AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active_pid IS NOT NULL)"
-        );
-        let mut found = false;
-        while !self.source.column(&sql).await?.is_empty() {
-            found = true;
-            sleep(Duration::from_millis(10)).await;
-        }
-        Ok(found)
     }
 
     async fn copy_sequences(&self) -> Result<()> {
@@ -166,7 +184,7 @@ impl Migration<'_> {
     async fn refresh_views(&self) -> Result<()> {
         let populated = self.source.relations("relkind = 'm' AND relispopulated").await?;
         // Functions in the views may rely on the database's search path.
-        let target = super::Connection::open("target", &self.options.target).await?;
+        let target = Connection::open("target", &self.options.target).await?;
         // The views were created, and so numbered, in the order of their dependencies.
         let views = target
             .column("SELECT c.oid::regclass::text FROM pg_class c WHERE relkind = 'm' ORDER BY c.oid")
@@ -178,4 +196,21 @@ impl Migration<'_> {
         }
         Ok(())
     }
+}
+
+/// Ends a database's client sessions that began before a time, and waits until they are gone.
+/// Spares the current session and `spared_pid`. Returns whether it found any others.
+pub(super) async fn terminate_sessions(side: &Connection, before: &str, spared_pid: &str) -> Result<bool> {
+    let sql = format!(
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+         WHERE datname = current_database() AND backend_type = 'client backend'
+         AND backend_start <= '{before}' AND pid NOT IN (pg_backend_pid(), {spared_pid})
+         AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active_pid IS NOT NULL)"
+    );
+    let mut found = false;
+    while !side.column(&sql).await?.is_empty() {
+        found = true;
+        sleep(Duration::from_millis(10)).await;
+    }
+    Ok(found)
 }

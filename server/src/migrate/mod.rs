@@ -11,10 +11,12 @@ mod cutover;
 mod dsn;
 mod follow;
 mod large_objects;
+mod reverse;
 mod roles;
 mod schema;
 mod setup;
 mod verify;
+mod workload;
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -27,13 +29,18 @@ use crate::error::{Error, Result};
 /// Key of the advisory lock that serializes the actions on one target.
 const LOCK_KEY: i64 = i64::from_be_bytes(*b"cairnmig");
 
+/// Clauses that select a row if a database is the target of a migration.
+const STATE_SCHEMA: &str = "FROM pg_namespace WHERE nspname = 'cairn_migration'";
+
 pub struct Options {
     pub source: Dsn,
     pub target: Dsn,
     /// The source as the target reaches it, if that differs from `source`.
     pub publisher: Option<Dsn>,
+    /// The target as the source reaches it, if that differs from `target`.
+    pub reverse_publisher: Option<Dsn>,
     pub pg_dump: PathBuf,
-    /// Labels of the definitions to leave out.
+    /// Labels of the definitions to leave out, and of the bodies and statements not to check.
     pub skip: Vec<String>,
     /// Longest time for which the source's writes are paused.
     pub max_pause: Duration,
@@ -51,6 +58,8 @@ pub struct Migration<'a> {
 /// The progress that the target records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
+    /// A cutover in the opposite direction has set up this migration, but has not started it.
+    Prepared,
     /// The target has the roles and the schema.
     Replicating,
     /// A cutover has begun, so the source may be read-only.
@@ -69,14 +78,14 @@ impl<'a> Migration<'a> {
 
     /// Returns the phase, or `None` if the target has no migration.
     async fn phase(&self) -> Result<Option<Phase>> {
-        if !self.target.exists("FROM pg_namespace WHERE nspname = 'cairn_migration'").await? {
+        if !self.target.exists(STATE_SCHEMA).await? {
             return Ok(None);
         }
         let found = self
             .target
             .column(&format!("SELECT phase FROM cairn_migration.state WHERE name = '{}'", self.name))
             .await?;
-        let mut phases = [Phase::Replicating, Phase::Fenced, Phase::Switched].into_iter();
+        let mut phases = [Phase::Prepared, Phase::Replicating, Phase::Fenced, Phase::Switched].into_iter();
         let phase = phases.find(|phase| found == [format!("{phase:?}")]);
         phase.map(Some).ok_or_else(|| Error::new("the target has a migration from another source"))
     }

@@ -78,6 +78,7 @@ impl Migration<'_> {
         // `-B` omits large objects; its long form differs between versions.
         command.args(["--schema-only", "-B", "--no-publications", "--no-subscriptions", "--no-tablespaces"]);
         command.args(["--encoding=UTF8", "--no-password", "--lock-wait-timeout=10000"]).stdin(Stdio::null());
+        command.arg("--exclude-schema=cairn_migration");
         self.options.source.pass_to(&mut command);
         let output =
             tokio::task::spawn_blocking(move || command.output()).await.expect("the task does not panic");

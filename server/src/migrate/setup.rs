@@ -17,7 +17,13 @@ impl Migration<'_> {
         self.lock().await?;
         match self.phase().await? {
             None => self.create_schema().await?,
-            Some(Phase::Replicating) => {
+            Some(phase @ (Phase::Prepared | Phase::Replicating)) => {
+                self.discard_reverse().await?;
+                self.check_no_loop().await?;
+                if phase == Phase::Prepared {
+                    self.check_slot().await?;
+                    self.set_phase(Phase::Replicating).await?;
+                }
                 fail_on(&[self.table_problems().await?, self.missing_relations().await?].concat())?;
                 if !accept_changes {
                     self.check_unchanged().await?;
@@ -86,17 +92,23 @@ impl Migration<'_> {
         self.source
             .execute(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')"))
             .await?;
+        self.create_subscription(true).await
+    }
+
+    /// Creates the subscription without a slot. Unless it `copies` the tables, it is disabled.
+    pub(super) async fn create_subscription(&self, copies: bool) -> Result<()> {
+        let name = &self.name;
         let publisher = self.options.publisher.as_ref().unwrap_or(&self.options.source);
         let sql = format!(
             "CREATE SUBSCRIPTION {name} CONNECTION {} PUBLICATION {name}
-             WITH (create_slot = false, disable_on_error = true)",
+             WITH (create_slot = false, disable_on_error = true, copy_data = {copies}, enabled = {copies})",
             quote_literal(publisher.with_password())
         );
         self.target.execute(&sql).await
     }
 
     /// Lists the tables, because FOR ALL TABLES would break updates of a new table without a key.
-    async fn publish_tables(&self) -> Result<()> {
+    pub(super) async fn publish_tables(&self) -> Result<()> {
         let tables = self.source.tables().await?.join(", ONLY ");
         if tables.is_empty() {
             return Ok(());
@@ -122,8 +134,10 @@ impl Migration<'_> {
         match migration.phase().await? {
             None => return cancel_on_source(&migration.source, "the target has no migration", force).await,
             Some(Phase::Fenced) => migration.unfence().await?,
-            Some(Phase::Replicating | Phase::Switched) => {}
+            Some(Phase::Switched) => migration.unfence_target(&migration.target.pid).await?,
+            Some(Phase::Prepared | Phase::Replicating) => {}
         }
+        migration.discard_reverse().await?;
         migration.clean_up().await
     }
 

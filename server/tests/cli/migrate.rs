@@ -146,6 +146,77 @@ fn canceling_without_the_target_needs_force() {
     assert_eq!(sql(old, "SHOW transaction_read_only"), "on\n");
 }
 
+#[test]
+fn the_check_covers_function_bodies_and_recorded_statements() {
+    let Some(postgresql) = PostgreSql::start_with(&["--shared_preload_libraries=pg_stat_statements"]) else {
+        return;
+    };
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(&root.path().join("store"), &[]);
+    let url = |port| format!("postgresql://postgres@127.0.0.1:{port}/postgres");
+    let (old, new) = (&url(postgresql.address().port()), &url(node.port));
+    // Cairn lacks the function point_above.
+    sql(
+        old,
+        "CREATE EXTENSION pg_stat_statements; CREATE ROLE app; CREATE SCHEMA AUTHORIZATION app; SET ROLE app;
+         CREATE TABLE t (id int PRIMARY KEY);
+         CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+             DELETE FROM t WHERE id = NEW.id; PERFORM point_above(NULL, NULL); EXECUTE 'SELECT 1'; END $$;
+         CREATE TRIGGER g AFTER UPDATE ON t FOR EACH ROW EXECUTE FUNCTION f();
+         INSERT INTO t VALUES (1); SELECT point_above(NULL, NULL) FROM t;
+         CREATE TEMP TABLE scratch (); DELETE FROM scratch",
+    );
+    let report = migrate(old, new, &["check"]).unwrap_err();
+    for (start, part) in [
+        ("problem: \"BODY app.f()\"", "point_above"),
+        ("not checked: \"BODY app.f()\"", "EXECUTE"),
+        ("problem: \"STATEMENT ", "point_above"),
+        ("not checked: \"STATEMENT ", "DELETE FROM scratch"),
+        ("cairn: ", "found 2 problem(s)"),
+    ] {
+        assert!(
+            report.lines().any(|line| line.starts_with(start) && line.contains(part)),
+            "{start}: {report}"
+        );
+    }
+    let id = sql(old, "SELECT queryid FROM pg_stat_statements WHERE query LIKE 'SELECT point_above%'");
+    migrate(old, new, &["check", "--skip=BODY app.f()", &format!("--skip=STATEMENT {}", id.trim())]).unwrap();
+}
+
+#[test]
+fn reverse_replication_leads_back_without_a_copy() {
+    const INSERT: &str = "INSERT INTO t DEFAULT VALUES RETURNING id";
+    let Some(postgresql) = PostgreSql::start() else { return };
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(&root.path().join("store"), &[]);
+    let url = |port| format!("postgresql://postgres:{PASSWORD}@127.0.0.1:{port}/postgres");
+    let (old, new) = (&url(postgresql.address().port()), &url(node.port));
+    let reverse = ["cutover", "--reverse", "--max-pause=60s"];
+    // Without a key, a change that came back would add a row.
+    sql(old, "CREATE TABLE t (id serial); ALTER TABLE t REPLICA IDENTITY FULL");
+    sql(old, "CREATE ROLE app; ALTER DEFAULT PRIVILEGES GRANT USAGE ON SCHEMAS TO app");
+    migrate(old, new, &["--detach"]).unwrap();
+
+    let before = sql(old, LEFTOVERS) + &sql(new, LEFTOVERS);
+    let unreachable = "--reverse-publisher=host=127.0.0.1 port=1";
+    assert_fails(migrate(old, new, &[&reverse[..], &[unreachable]].concat()), "could not connect");
+    assert_eq!(sql(old, LEFTOVERS) + &sql(new, LEFTOVERS), before);
+
+    let mut ids = sql(old, INSERT);
+    for (from, to) in [(old, new), (new, old)] {
+        migrate(from, to, &reverse).unwrap();
+        ids += &sql(to, INSERT);
+        migrate(to, from, &["verify", "--max-pause=60s"]).unwrap();
+        assert_eq!(sql(from, "SELECT id FROM t ORDER BY id"), ids);
+        assert_eq!(sql(from, "SHOW transaction_read_only"), "on\n");
+        assert_eq!(sql(from, "SELECT has_schema_privilege('app', 'cairn_migration', 'USAGE')"), "f\n");
+    }
+    assert_eq!(sql(old, "SELECT count(DISTINCT id) FROM t"), "3\n");
+    migrate(old, new, &["cancel"]).unwrap();
+    assert_eq!(sql(old, LEFTOVERS) + &sql(new, LEFTOVERS), "");
+    assert_eq!(sql(new, "SHOW transaction_read_only"), "on\n");
+}
+
 /// Cuts over while a client inserts rows until it is disconnected.
 fn cut_over(from: &str, to: &str) {
     let script = r#"printf '%s\n' 'INSERT INTO events DEFAULT VALUES \watch 0.02' | psql -X "$0""#;

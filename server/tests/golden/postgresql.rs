@@ -22,6 +22,11 @@ impl PostgreSql {
     /// `CAIRN_POSTGRESQL=required`, which `make check` sets so that no test is skipped, a missing
     /// installation panics.
     pub fn start() -> Option<PostgreSql> {
+        PostgreSql::start_with(&[])
+    }
+
+    /// Like [`PostgreSql::start`], with more arguments for the server.
+    pub fn start_with(args: &[&str]) -> Option<PostgreSql> {
         let found = Command::new("../.ci/postgresql").output().unwrap();
         if !found.status.success() {
             let reason = String::from_utf8_lossy(&found.stderr);
@@ -29,11 +34,11 @@ impl PostgreSql {
             eprintln!("SKIPPED: {reason}");
             return None;
         }
-        Some(PostgreSql::start_from(Path::new(String::from_utf8_lossy(&found.stdout).trim_end())))
+        Some(PostgreSql::start_from(Path::new(String::from_utf8_lossy(&found.stdout).trim_end()), args))
     }
 
     /// Starts a server with the programs in `bin`.
-    pub fn start_from(bin: &Path) -> PostgreSql {
+    pub fn start_from(bin: &Path, args: &[&str]) -> PostgreSql {
         let directory = output(non_root_command("mktemp").args(["-d", "/tmp/cairn-postgresql-XXXXXX"]));
         let directory = PathBuf::from(directory.trim());
         let data = directory.join("data");
@@ -57,6 +62,7 @@ impl PostgreSql {
             .arg(&directory)
             // Autovacuum would take locks and change plans at unpredictable times.
             .args(["-c", "fsync=off", "-c", "autovacuum=off", "-c", "wal_level=logical"])
+            .args(args)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log.try_clone().unwrap())

@@ -131,7 +131,7 @@ fn scenario(name: &str) -> String {
 impl Pair {
     fn start() -> Option<Pair> {
         let publisher = match env::var_os("CAIRN_PUBLISHER_BIN") {
-            Some(bin) => PostgreSql::start_from(Path::new(&bin)),
+            Some(bin) => PostgreSql::start_from(Path::new(&bin), &[]),
             None => PostgreSql::start()?,
         };
         let dir = tempfile::tempdir().unwrap();
