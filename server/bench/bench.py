@@ -3,14 +3,14 @@
 
 Results are ratios. To reduce noise, runs alternate between the two databases and their medians are
 compared. Both use READ COMMITTED, their default, unless a row names another isolation level.
-PostgreSQL runs with fsync on, shared_buffers at a quarter of memory (the same as Cairn's cache) and
+PostgreSQL runs with fsync on, shared_buffers at 1 GiB on one node (the same as Cairn's cache) and
 max_wal_size 4 GB. A failed transaction or inconsistent balances fail the benchmark.
 
 Writes results.json and results.md to the --out directory. --nodes 3 compares a cluster with
 PostgreSQL and its standbys, and writes replicated.json and replicated.md. --limits stresses Cairn
 and writes limits.json and limits.md. --smoke only checks that the benchmark runs.
 
-Each scale has 18 pgbench rows, 5 of them with a target, and 7 other rows also run for a fixed time.
+Each scale has 18 pgbench rows, 8 of them with a target, and 7 other rows also run for a fixed time.
 Each such row takes 2 * --runs * --seconds. To run everything that has a target:
 
     make bench BENCH='--bounded --seconds 3 --scales 20'
@@ -57,10 +57,11 @@ SCRIPTS = {"select-only": "-S", "simple-update": "-N", "tpcb-like": "-b tpcb-lik
 
 # Minimum ratio for each result row, keyed by a pattern for the start of its name.
 BOUNDS = {
-    r"select-only, .*, prepared, 8 clients": 1.0,
+    r"\S+, scale .*, prepared, 8 clients": 1.0,
     r"tpcb-like, .*, 8 clients": 1.0,
     r"simple-update, .*, 1 client": 0.9,
-    r"sysbench .*, read committed": 0.9,
+    r"\S+, scale .*, prepared, 1 client": 0.85,
+    r"sysbench .*, read committed": 1.0,
     r"TPC-C": 1.2,
     r"INSERT into a child table": 0.8,
     r"schema of \d+ tables created": 1 / 1.5,
@@ -96,7 +97,7 @@ def main():
     parser.add_argument("--bounded", action="store_true", help="skip pgbench rows without a target")
     parser.add_argument("--tpcc", action="store_true", help="only TPC-C, on one node")
     parser.add_argument("--everyday", nargs="?", const="default", choices=everyday.CACHE_MIB, help=everyday.__doc__.splitlines()[0])
-    parser.add_argument("--cache-mib", type=int, help="with --everyday: each server's cache (default: that of the variant)")
+    parser.add_argument("--cache-mib", type=int, help="each server's cache on one node (default: 1024, or that of the --everyday variant)")
     parser.add_argument("--nodes", type=int, choices=[1, replicated.NODES], default=1, help=replicated.__doc__.splitlines()[0])
     parser.add_argument("--backup", action="store_true", help=backup.__doc__)
     parser.add_argument("--scale", type=int, default=50, help="pgbench scale with --nodes 3 or --backup")
@@ -127,6 +128,7 @@ def main():
             results = replicated.measure(args, root)
             return publish(args, "replicated", results, replicated.report(results))
         peers = [Postgres(root), Cairn(root, args.cairn)]
+        peers[0].memory_mib = peers[1].cache_mib = args.cache_mib or 1024
         try:
             for peer in peers:
                 peer.start()
