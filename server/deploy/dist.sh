@@ -39,7 +39,9 @@ root=debian/tmp
 share=$root/usr/share
 mkdir -p $root/usr/bin $root/DEBIAN
 # Keep the symbols, so that backtraces have function names.
-strip --strip-debug -o $root/usr/bin/cairn "$binary"
+# BOLT's output has no debug information, and a layout that GNU strip does not preserve.
+install "$binary" $root/usr/bin/cairn
+[[ $(readelf --sections --wide "$binary") == *.note.bolt_info* ]] || strip --strip-debug $root/usr/bin/cairn
 "$binary" generate man $share/man/man1
 gzip -9n $share/man/man1/*
 "$binary" generate completions bash | write $share/bash-completion/completions/cairn
