@@ -125,6 +125,9 @@ impl NodeStartup {
         let store_config = StoreConfig { liveness, damage: state.repair.damage.clone(), ..self.hooks.store };
         let store = Store::open_or_bootstrap(env.clone(), engine, store_config, bootstrap_config).await;
         let store = store.map_err(|error| store_error(&path, &error))?;
+        // Before the peers connect: they take an unmeasured disk for healthy, and would resume its
+        // paused replicas.
+        store.set_disk_space(space.available, space.reserve);
         let identity = store.identity();
         let node_identity = NodeIdentity { cluster: identity.cluster, node: identity.store };
         if recorded_identity.is_some_and(|recorded_identity| recorded_identity != node_identity) {
