@@ -13,12 +13,13 @@ use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::rocks::SpaceReserve;
 use cairn_kv::engine::{BEYOND_ALL_KEYS, Cf, Engine};
 use cairn_kv::env::blocking;
-use cairn_raft::Store;
+use cairn_raft::{DiskStatus, Store};
 use cairn_sql::session::SqlNode;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::NodeState;
+use crate::cluster::allocator::reconciler::has_no_replicas;
 use crate::env::ballast::Ballast;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -150,12 +151,18 @@ async fn maintain_ballast(state: &NodeState, sql: &SqlNode, ballast: &Arc<Ballas
     }
 }
 
+/// Returns whether lagging replication slots should be invalidated to free space on this disk. That
+/// frees nothing on a node whose replicas are paused or gone.
+fn should_release_history(disk: DiskStatus, has_replicas: bool) -> bool {
+    has_replicas && !disk.is_exhausted() && disk.available_bytes / 2 < disk.reserve_bytes
+}
+
 async fn refuse_writes(sql: &SqlNode) {
     let store = sql.db().store();
     let (mut last_full_node, mut last_safe) = (None, Instant::now());
     loop {
         let disk = store.own_disk();
-        sql.is_disk_low.store(disk.available_bytes / 2 < disk.reserve_bytes, Ordering::Relaxed);
+        sql.is_disk_low.store(should_release_history(disk, !has_no_replicas(store)), Ordering::Relaxed);
         if !disk.is_exhausted() || store.leased_shards().is_empty() {
             last_safe = Instant::now();
         }
@@ -214,5 +221,18 @@ fn compact_empty_spans(engine: &dyn Engine, cf: Cf) -> cairn_kv::Result<()> {
         if start.is_empty() {
             return Ok(());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_is_released_only_if_that_frees_needed_space() {
+        let disk = |available_bytes| DiskStatus { available_bytes, reserve_bytes: 100, ..Default::default() };
+        let releases = [200, 199, 75, 74].map(|bytes| should_release_history(disk(bytes), true));
+        assert_eq!(releases, [false, true, true, false]);
+        assert!(!should_release_history(disk(150), false));
     }
 }
