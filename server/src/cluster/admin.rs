@@ -193,7 +193,8 @@ impl admin_server::Admin for AdminService {
             status::find_drain_blocker(state.peer().node, &status::collect_statuses(state).await)
         {
             return Err(Status::failed_precondition(format!(
-                "node {unavailable} is drained, damaged or unreachable: without this one, too, no quorum would be left"
+                "node {unavailable} is drained, damaged or unreachable, or has an unhealthy disk: \
+                 without this one, too, no quorum would be left"
             )));
         }
         if state.sessions.phase() == ShutdownPhase::Serving {
