@@ -269,3 +269,26 @@ async fn host_rules_govern_sql_replication_and_the_console() {
         browser.with(&["-H", "Content-Type: application/json", "-d", &login]).request("/api/login");
     assert!(body.contains("pg_hba.conf rejects connection"), "{body}");
 }
+
+#[tokio::test]
+async fn a_plan_needs_the_authentication_that_the_host_rules_require() {
+    let root = tempfile::tempdir().unwrap();
+    let (file, address) = (root.path().join("pg_hba.conf"), format!("127.0.0.1:{}", free_port()));
+    std::fs::write(&file, "host all all all trust").unwrap();
+    let flags = ["--http-addr", &address, "--hba-file", file.to_str().unwrap()];
+    let node = Node::start(&root.path().join("store"), &flags);
+    let browser = Browser::new(format!("http://{address}"));
+    let admin = log_in(node.port, "postgres", None).await.unwrap();
+    admin.batch_execute("ALTER ROLE postgres PASSWORD 'secret'").await.unwrap();
+    admin.batch_execute("SELECT amname FROM pg_am").await.unwrap();
+    let trusted = browser.sign_in("postgres", "").unwrap();
+    let plan = trusted.plan_path("SELECT amname");
+    trusted.json(&plan);
+    for (method, refusal) in [("reject", "rejects connection"), ("md5", "requires a password")] {
+        std::fs::write(&file, format!("host all all all {method}")).unwrap();
+        admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+        let (_, body) = trusted.request(&plan);
+        assert!(body.contains(refusal), "{body}");
+    }
+    browser.sign_in("postgres", "secret").unwrap().json(&plan);
+}

@@ -29,6 +29,8 @@ const SETTINGS: [(&str, &str); 8] = [
 pub(super) struct ConsoleSession {
     /// The role that the session logged in as.
     pub user: String,
+    /// The value of `SYSTEM_USER`, which tells how the role authenticated.
+    pub system_user: Option<String>,
     client: Client,
     /// Held while a query runs, so that abandoned requests cannot pile up in the client's queue.
     running: Arc<Mutex<()>>,
@@ -54,6 +56,7 @@ impl ConsoleSession {
     ) -> ApiResult<Arc<ConsoleSession>> {
         let mut settings = vec![(setting.0.to_owned(), setting.1.to_owned())];
         settings.extend(SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let system_user = client.connection.system_user.clone();
         let connection = Some(Arc::clone(&client.connection));
         let info = ClientInfo {
             user: user.into(),
@@ -66,7 +69,7 @@ impl ConsoleSession {
         let (client, connection) =
             Config::new().user(user).ssl_mode(SslMode::Disable).connect_raw(pipe, NoTls).await?;
         tokio::spawn(connection);
-        Ok(Arc::new(ConsoleSession { user: user.to_owned(), client, running: Arc::default() }))
+        Ok(Arc::new(ConsoleSession { user: user.to_owned(), system_user, client, running: Arc::default() }))
     }
 
     pub fn is_closed(&self) -> bool {

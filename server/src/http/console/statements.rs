@@ -13,6 +13,7 @@ use super::error::{ApiError, ApiResult};
 use super::login::SignedIn;
 use super::session::{ConsoleSession, QueryResult};
 use super::{Console, HttpClient};
+use crate::connection::auth::AuthMethod;
 use crate::monitoring::diagnostics::collect_statements;
 use crate::proto::{StatementId, StatementQuery, StatementTotals};
 
@@ -88,9 +89,15 @@ pub(super) async fn get_plan(
         let message = "the statement is no longer recorded, or you lack the privileges of its role";
         return Err(ApiError::new(SqlState::UNDEFINED_OBJECT, message));
     };
-    // The statement may belong to a database from which the host rules exclude the viewer.
-    if let Err(error) = console.method_for(&client, &viewer.user, database).await {
-        return Err(ApiError::new(SqlState::OBJECT_NOT_IN_STATE, error.message()));
+    // The statement may belong to a database with stricter host rules than the viewer's.
+    let (method, _) = console
+        .method_for(&client, &viewer.user, database)
+        .await
+        .map_err(|error| ApiError::new(SqlState::OBJECT_NOT_IN_STATE, error.message()))?;
+    let needs_password = console.security.host_rules.is_some() && method == AuthMethod::Password;
+    if needs_password && viewer.system_user != method.system_user(&viewer.user) {
+        let message = format!("database \"{database}\" requires a password; sign in to it to see this plan");
+        return Err(ApiError::new(SqlState::OBJECT_NOT_IN_STATE, message));
     }
     // Replace the SQLSTATE: if the author cannot log in, the viewer is still signed in.
     let plan = explain(&console, &client, author, database, text).await;
