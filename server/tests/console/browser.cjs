@@ -27,6 +27,8 @@ async function test({ page, nodes, see, open, press, save, signIn }) {
   await page.reload();
   await see(/^Statements per second[1-9]/);
   await see(/^99th percentile latency\d/);
+  const tops = await page.evaluate(() => [...document.querySelectorAll('.tiles strong')].map(value => value.offsetTop));
+  assert.equal(new Set(tops).size, 1, 'the values of the tiles are not aligned');
   await save('overview');
 
   await open('Nodes');

@@ -1,12 +1,15 @@
 // A time series chart, drawn by uPlot.
 
 import { card, element } from './dom.js';
-import { timeOfDay } from './format.js';
+import { bytes, timeOfDay } from './format.js';
 
 const HEIGHT = 150;
 
 /** These are legible on light and on dark cards. */
 const PALETTE = ['#16a08f', '#5580e8', '#d98a1c', '#d9538c', '#9468d9', '#7f9c2a', '#2ba3cf', '#a8745a', '#84919a'];
+
+/** Distances between ticks that are round in binary units. */
+const BYTE_STEPS = Array.from({ length: 50 }, (_, exponent) => 2 ** exponent);
 
 const color = name => () => getComputedStyle(document.body).getPropertyValue(`--${name}`);
 
@@ -50,7 +53,7 @@ function options(width, format, lines) {
     width: 2,
     stroke: PALETTE[colorIndex % PALETTE.length],
     // A value between two gaps has no line.
-    points: { show: true, size: 2 },
+    points: { show: true, size: 3, fill: PALETTE[colorIndex % PALETTE.length] },
     // Show the latest value unless the pointer is over the chart.
     value: (plot, value, line, hovered) => format(hovered == null ? lines()[index]?.latest : value),
   }));
@@ -61,7 +64,7 @@ function options(width, format, lines) {
     scales: { y: { range: (_, min, max) => [0, max * 1.15 || 1] } },
     axes: [
       { ...axis, size: 28, space: 70, values: (_, ticks) => ticks.map(time => timeOfDay(new Date(time * 1000))) },
-      { ...axis, size: 60, values: (_, ticks) => ticks.map(format) },
+      { ...axis, size: 60, ...(format === bytes && { incrs: BYTE_STEPS }), values: (_, ticks) => ticks.map(format) },
     ],
     series: [{}, ...series],
   };

@@ -5,7 +5,7 @@ const TIME_UNITS = [[86400, 'd'], [3600, 'h'], [60, 'min'], [1, 's'], [1e-3, 'ms
 
 export function number(value) {
   if (value == null) return '–';
-  return Number(value).toLocaleString('en-US', { maximumFractionDigits: value < 10 ? 1 : 0 });
+  return Number(value).toLocaleString('en-US', { maximumFractionDigits: value < 1 ? 2 : value < 10 ? 1 : 0 });
 }
 
 function scaled(value, units) {

@@ -9,6 +9,9 @@ const PERIODS = [[600, '10 minutes'], [3600, '1 hour'], [21600, '6 hours'], [864
 /** A chart of shards, slots or replicas shows those with the highest peaks. */
 const MAX_LABELED_LINES = 8;
 
+/** The time axis has at least this many steps. */
+const MIN_STEPS = 6;
+
 /** All pages show the same period. */
 let periodSeconds = PERIODS[0][0];
 
@@ -44,7 +47,10 @@ export function historyCharts(root, charts, signal) {
       return { ...series, name, label, node, latest: missing.includes(node) ? null : series.latest };
     }));
     const named = name => all.filter(series => series.name === name);
-    const times = Array.from({ length: Math.floor((end - start) / step) + 1 }, (_, index) => start + index * step);
+    // A history that is shorter than the period would be squeezed against the right edge.
+    const earliest = Math.min(end - MIN_STEPS * step, ...all.map(series => series.times[0]));
+    const times = Array.from({ length: Math.floor((end - start) / step) + 1 }, (_, index) => start + index * step)
+      .filter(time => time + step > earliest);
     charts.forEach((chart, index) => updates[index](times, linesOf(chart, named(chart.name), times, step)));
     return (name, node) =>
       named(name).filter(series => !node || series.node === node).map(series => series.latest).reduce(larger, null);

@@ -18,7 +18,7 @@ export function mount(root) {
     update([
       ['Table', table => code(`${table.schemaname}.${table.relname}`)],
       ['Total size', table => [bytes(sizeOf(table)), bar(sizeOf(table) / total)], 'number'],
-      ['Indexes', table => bytes(table.index_bytes), 'number'],
+      ['Index size', table => bytes(table.index_bytes), 'number'],
       ['Rows', table => number(table.n_live_tup), 'number'],
       ['Rows written', table => number(table.rows_written), 'number'],
       ['Full scans', table => number(table.seq_scan), 'number'],
