@@ -130,6 +130,13 @@ impl Migration<'_> {
                 }
                 continue;
             }
+            // PostgreSQL converts string constants during analysis, which runs the constraints of
+            // domains. Their functions could use RESET ROLE to gain the privileges of this session.
+            if words.iter().any(|word| word.ends_with('\'') || (word.starts_with('$') && word.ends_with('$')))
+            {
+                findings.not_checked(&describe(&label, "it was recorded with string constants", query));
+                continue;
+            }
             let path = paths.of(role);
             let Some([state, message]) = prepare(&self.target, role, path, query).await? else {
                 passed += 1;

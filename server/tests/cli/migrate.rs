@@ -184,6 +184,31 @@ fn the_check_covers_function_bodies_and_recorded_statements() {
 }
 
 #[test]
+fn the_check_runs_no_function_of_a_recorded_statement() {
+    let Some(postgresql) = PostgreSql::start_with(&["--shared_preload_libraries=pg_stat_statements"]) else {
+        return;
+    };
+    let url = |name| format!("postgresql://postgres@127.0.0.1:{}/{name}", postgresql.address().port());
+    let (old, new) = (&url("postgres"), &url("moved"));
+    sql(old, "CREATE DATABASE moved");
+    sql(
+        old,
+        "CREATE EXTENSION pg_stat_statements;
+         CREATE FUNCTION f() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
+             ASSERT current_setting('application_name') <> 'cairn migrate'; RETURN true; END $$;
+         CREATE DOMAIN d AS int CHECK (f())",
+    );
+    for constant in ["'{1}'", "$q${1}$q$"] {
+        // A statement keeps its constants if its entry is removed before it ends.
+        sql(old, &format!("SELECT {constant}::d[], pg_stat_statements_reset()"));
+        let (success, stdout, stderr) =
+            run(&["migrate", "check", "--from", old.as_str(), "--to", new.as_str()]);
+        assert!(success && stdout.contains("recorded with string constants"), "{stdout}{stderr}");
+        assert!(!stdout.contains("assertion failed"), "{stdout}");
+    }
+}
+
+#[test]
 fn reverse_replication_leads_back_without_a_copy() {
     const INSERT: &str = "INSERT INTO t DEFAULT VALUES RETURNING id";
     let Some(postgresql) = PostgreSql::start() else { return };
