@@ -37,7 +37,13 @@ impl Migration<'_> {
             Phase::Switched => {
                 self.unfence_target(&self.target.pid).await?;
                 report("the cutover was already complete: point your applications at the target");
+                report("warning: the source was not checked for writes after the switch");
                 self.clean_up().await?;
+                if reverse && !self.has_prepared_reverse().await? {
+                    return Err(Error::new(
+                        "the source cannot follow the target: the switch was made without --reverse",
+                    ));
+                }
                 return self.start_reverse().await;
             }
         }

@@ -95,9 +95,16 @@ impl<'a> Migration<'a> {
     }
 
     async fn require_phase(&self) -> Result<Phase> {
-        self.phase()
-            .await?
-            .ok_or_else(|| Error::new("the target has no migration: run `cairn migrate start`"))
+        if let Some(phase) = self.phase().await? {
+            return Ok(phase);
+        }
+        Err(Error::new(match self.source.exists(STATE_SCHEMA).await? {
+            true => {
+                "the target has no migration, but the source has one. After `cutover --reverse`, even an \
+                 interrupted one, run `cairn migrate start --detach` with --from and --to exchanged"
+            }
+            false => "the target has no migration: run `cairn migrate start`",
+        }))
     }
 
     /// Excludes other actions that change the migration, until `self` is dropped.

@@ -129,7 +129,7 @@ impl Migration<'_> {
         }
     }
 
-    async fn has_prepared_reverse(&self) -> Result<bool> {
+    pub(super) async fn has_prepared_reverse(&self) -> Result<bool> {
         // Another role could have created the schema, to have us run the code of a view.
         let trusted = format!("{STATE_SCHEMA} AND nspowner IN (SELECT oid FROM pg_roles WHERE rolsuper)");
         if !self.source.exists(&trusted).await? {

@@ -230,6 +230,7 @@ fn reverse_replication_leads_back_without_a_copy() {
     let mut ids = sql(old, INSERT);
     for (from, to) in [(old, new), (new, old)] {
         migrate(from, to, &reverse).unwrap();
+        assert_fails(migrate(from, to, &reverse), "with --from and --to exchanged");
         ids += &sql(to, INSERT);
         migrate(to, from, &["verify", "--max-pause=60s"]).unwrap();
         assert_eq!(sql(from, "SELECT id FROM t ORDER BY id"), ids);
@@ -240,6 +241,35 @@ fn reverse_replication_leads_back_without_a_copy() {
     migrate(old, new, &["cancel"]).unwrap();
     assert_eq!(sql(old, LEFTOVERS) + &sql(new, LEFTOVERS), "");
     assert_eq!(sql(new, "SHOW transaction_read_only"), "on\n");
+}
+
+#[test]
+fn an_interrupted_reverse_cutover_keeps_all_rows() {
+    let Some(postgresql) = PostgreSql::start() else { return };
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(&root.path().join("store"), &[]);
+    let url = |port| format!("postgresql://postgres@127.0.0.1:{port}/postgres");
+    let (old, new) = (&url(postgresql.address().port()), &url(node.port));
+    let reverse = ["cutover", "--reverse", "--max-pause=60s"];
+    sql(old, "CREATE TABLE t (id int); ALTER TABLE t REPLICA IDENTITY FULL; INSERT INTO t VALUES (1)");
+    migrate(old, new, &["--detach"]).unwrap();
+
+    // The cutover stops once it has created the slot, which then records a row from the source.
+    sql(new, "ALTER TABLE cairn_migration.state ADD CONSTRAINT stop CHECK (phase <> 'Switched')");
+    assert_fails(migrate(old, new, &reverse), "the source may be read-only");
+    sql(new, "ALTER TABLE cairn_migration.state DROP CONSTRAINT stop");
+    assert_eq!(sql(new, "SELECT count(*) FROM pg_replication_slots"), "1\n");
+    sql(old, "BEGIN READ WRITE; INSERT INTO t VALUES (2); COMMIT");
+    assert_fails(migrate(new, old, &["--detach"]), "the target of another migration");
+    migrate(old, new, &reverse).unwrap();
+
+    sql(new, "INSERT INTO t VALUES (3)");
+    migrate(new, old, &["verify", "--max-pause=60s"]).unwrap();
+    // This is the state of a plain cutover that is killed at the switch.
+    sql(old, "BEGIN READ WRITE; UPDATE cairn_migration.state SET phase = 'Switched'; COMMIT");
+    assert_fails(migrate(new, old, &reverse), "without --reverse");
+    assert_eq!(sql(old, "INSERT INTO t VALUES (4); SELECT id FROM t ORDER BY id"), "1\n2\n3\n4\n");
+    assert_eq!(sql(old, LEFTOVERS) + &sql(new, LEFTOVERS), "");
 }
 
 /// Cuts over while a client inserts rows until it is disconnected.
