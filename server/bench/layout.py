@@ -12,6 +12,7 @@ Its reports are the queries of `make cliffs`.
 
 import argparse
 import itertools
+import os
 import pathlib
 import random
 import re
@@ -111,9 +112,7 @@ def main():
         progress("profiling")
         train(Cairn(root, str(launcher)), root, transactions=16_000)
         train(CairnCluster(root, str(launcher)), root, transactions=1_600)
-        while subprocess.run(["pgrep", "-f", instrumented], capture_output=True).returncode == 0:
-            time.sleep(0.1)
-        run(MERGE, *root.glob("run.*/profile"), "-o", merged)
+        run(MERGE, *collect_profiles(root), "-o", merged)
         progress("reordering")
         run(*BOLT, stripped, "-o", args.output, f"--data={merged}", "--reorder-blocks=ext-tsp",
             "--reorder-functions=cdsort", "--split-functions", "--split-all-cold", "--split-eh",
@@ -149,6 +148,22 @@ def train(server, root, transactions):
         time.sleep(DUMP_SECONDS + 2)
     finally:
         server.stop()
+
+
+def collect_profiles(root):
+    """Returns the paths of the profiles. The nodes must have stopped."""
+    # BOLT's child process does not always end with its node. Its profile is then incomplete, which
+    # can cost speed but not correctness.
+    writers, deadline = ["-f", root / "instrumented"], time.monotonic() + 30
+    while subprocess.run(["pgrep", *writers], capture_output=True).returncode == 0:
+        if time.monotonic() > deadline:
+            progress("warning: ending a process that has not finished writing its profile")
+            subprocess.run(["pkill", "-KILL", *writers])
+        time.sleep(0.5)
+    profiles = list(root.glob("run.*/profile"))
+    for profile in profiles:
+        os.truncate(profile, profile.read_bytes().rindex(b"\n") + 1)
+    return profiles
 
 
 def run(*command):
