@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{Store, StoreTestingKnobs};
 
 use super::support::content;
@@ -59,6 +60,40 @@ fn exhausted_follower_is_paused_until_it_has_room_or_is_needed() {
             assert_eq!(store(&world, leader).find_full_quorum_member().is_some(), seed % 3 > 0);
             write_many(&world, leader).await;
             assert!(are_equal(&world, other, full), "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn needed_follower_accepts_only_the_entries_that_fit() {
+    for seed in 0..4 {
+        let world = World::new(seed, StoreTestingKnobs::default());
+        world.run(async {
+            let leader = world.start_all().await;
+            let (full, other) = ((leader + 1) % 3, (leader + 2) % 3);
+            // There is room for one append of 1 MiB.
+            set_space(&world, full, RESERVE_BYTES / 4 + (4 << 20)).await;
+            write_many(&world, leader).await;
+            let logged = store(&world, full).stats().log_bytes;
+            for _ in 0..30 {
+                world.write(leader, &"x".repeat(100 << 10)).await;
+            }
+            world.sleep(1_000).await;
+            let (lost, survivor) = if seed % 2 == 0 { (other, leader) } else { (leader, other) };
+            world.crash(lost);
+            world.sleep(5_000).await;
+            let accepted = store(&world, full).stats().log_bytes - logged;
+            assert!(((512 << 10)..(2 << 20)).contains(&accepted), "seed {seed}: {accepted}");
+            let refusing = |node: usize| store(&world, node).find_refusing_quorum_member(FIRST_SHARD);
+            assert_eq!([refusing(full), refusing(survivor)], [Some(world.ids[full]); 2], "seed {seed}");
+
+            set_space(&world, full, RESERVE_BYTES / 2).await;
+            let (leader, _) = world.wait_for_leader(5_000).await;
+            // Once it is current, it takes new entries however full it is.
+            set_space(&world, full, 0).await;
+            write_many(&world, leader).await;
+            assert_eq!(refusing(survivor), None, "seed {seed}");
+            assert!(are_equal(&world, survivor, full), "seed {seed}");
         });
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::env::NodeId;
-use cairn_raft::Store;
+use cairn_raft::{ShardId, Store};
 
 use crate::{RetryReason, TxnError, UnavailableCause};
 
@@ -53,6 +53,15 @@ pub fn commit_abandoned() -> TxnError {
 pub fn store_unavailable(error: impl std::fmt::Display) -> TxnError {
     // No transaction outcome depends on it, so even an ambiguous result only means unavailability.
     TxnError::Unavailable(UnavailableCause::Store(error.to_string()))
+}
+
+/// Describes the full disk that keeps `shard` from committing anything, if `store` knows of one.
+pub(crate) fn quorum_lacks_space(store: &Store, shard: ShardId) -> Option<UnavailableCause> {
+    let node = store.find_refusing_quorum_member(shard)?;
+    Some(UnavailableCause::Store(format!(
+        "shard {shard} has no quorum: node {node} lacks the disk space to catch up; add space there or \
+         bring back the other replicas"
+    )))
 }
 
 /// Describes the clock reading `seen`, which `store` has rejected because it exceeds the maximum

@@ -1,6 +1,7 @@
 //! A node with a full or slow disk loses its leases and then its replicas, and serves SQL meanwhile.
 
 use cairn_jepsen::sim::scale::cluster::{ScaleCluster, Topology};
+use tokio::sync::oneshot;
 
 async fn wait_until(cluster: &ScaleCluster, seconds: u64, what: &str, condition: impl Fn() -> bool) {
     let deadline = cluster.now_ms() + seconds * 1_000;
@@ -38,6 +39,46 @@ fn leaseholder_with_an_unhealthy_disk_is_replaced() {
             cluster.crash(other);
             cluster.sleep(5_000).await;
             assert_eq!(cluster.sql(3, "SELECT count(*) FROM t").await, ["102"]);
+        });
+    }
+}
+
+/// Exhausts the disk of a follower, and then inserts over 128 KiB into the table `t`. Returns the
+/// leaseholder, that follower and the other one.
+async fn write_past_a_paused_follower(cluster: &ScaleCluster) -> [usize; 3] {
+    cluster.sql(0, "CREATE TABLE t (a int PRIMARY KEY, b text)").await;
+    let leader = (0..3).find(|node| cluster.db(*node).has_lease()).unwrap();
+    let paused = (leader + 1) % 3;
+    cluster.db(paused).store().set_disk_space(1 << 20, 1 << 30);
+    cluster.sleep(3_000).await;
+    // The pause begins with the follower's next response.
+    cluster.sql(leader, "INSERT INTO t VALUES (0, '')").await;
+    cluster.sleep(1_000).await;
+    cluster.sql(leader, "INSERT INTO t SELECT a, md5(a::text) FROM generate_series(1, 4096) a").await;
+    cluster.sleep(1_000).await;
+    [leader, paused, (leader + 2) % 3]
+}
+
+#[test]
+fn clients_learn_that_a_needed_follower_lacks_space() {
+    for loses_leader in [false, true] {
+        ScaleCluster::run(1, Topology { rebalances_leases: false, ..Topology::local(3) }, async |cluster| {
+            let [leader, paused, other] = write_past_a_paused_follower(cluster).await;
+            let (lost, survivor) = if loses_leader { (leader, other) } else { (other, leader) };
+            let (mut session, (sender, outcome)) = (cluster.connect(survivor), oneshot::channel());
+            cluster.crash(lost);
+            cluster.sleep(5_000).await;
+            cluster.spawn(survivor, async move {
+                drop(sender.send(session.query("DELETE FROM t WHERE a = 0").await.map(drop)));
+            });
+            let error = outcome.await.unwrap().unwrap_err();
+            let expected =
+                format!("node {} lacks the disk space", cluster.db(paused).store().identity().store);
+            assert!(error.message().contains(&expected), "{error}");
+
+            cluster.db(paused).store().set_disk_space(4 << 30, 1 << 30);
+            cluster.sleep(5_000).await;
+            assert_eq!(cluster.sql(survivor, "DELETE FROM t WHERE a = 0 RETURNING a").await, ["0"]);
         });
     }
 }

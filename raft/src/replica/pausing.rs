@@ -1,5 +1,5 @@
 //! Follower pausing: a leader sends no entries or snapshots to a store whose disk is exhausted, as
-//! long as the stores that have room form a quorum.
+//! long as the stores that have room form a quorum, or the store refuses entries.
 //!
 //! The leader stops the flow of appends, and withholds the follower's responses from raft-rs, which
 //! would resume it. To Raft this is message loss, so it cannot affect safety. The follower still
@@ -30,8 +30,10 @@ impl Replica {
             let disk = if voter == self.store { Some(liveness.own_disk) } else { liveness.disk_of(voter) };
             disk.is_some_and(|disk| !disk.is_full())
         };
-        liveness.peer_disks.get(&store).is_some_and(|disk| disk.is_exhausted())
-            && self.voters.iter().all(|voters| is_quorum(voters, has_room))
+        liveness.peer_disks.get(&store).is_some_and(|disk| {
+            disk.refuses_entries
+                || disk.is_exhausted() && self.voters.iter().all(|voters| is_quorum(voters, has_room))
+        })
     }
 
     /// Sends nothing but heartbeats to `replica` until raft-rs sees its next response.

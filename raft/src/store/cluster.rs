@@ -18,7 +18,7 @@ use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use tokio::sync::Notify;
 
-use super::disk_health::DiskMonitor;
+use super::disk_health::{DiskMonitor, DiskSignals};
 use super::driver::WorkItem;
 use super::message_handling::TickScope;
 use crate::liveness::support_file::SupportFile;
@@ -56,6 +56,7 @@ const LIVENESS_BATCH_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) struct Cluster {
     pub(crate) liveness: RwLock<StoreLiveness>,
     pub(super) disk: Mutex<DiskMonitor>,
+    pub(super) disk_signals: DiskSignals,
     /// The other stores that have replicas of this store's shards.
     pub(crate) peers: RwLock<BTreeSet<NodeId>>,
     /// See [`crate::Store::set_members`].
@@ -87,6 +88,7 @@ impl Cluster {
         Cluster {
             liveness: RwLock::new(liveness),
             disk: Mutex::default(),
+            disk_signals: DiskSignals::default(),
             peers: RwLock::default(),
             members: RwLock::default(),
             has_peers: AtomicBool::new(false),
@@ -304,7 +306,7 @@ async fn step_liveness(
 ) -> Result<(), String> {
     let now = inner.read_clocks();
     let mut liveness = inner.cluster.liveness.read().clone();
-    liveness.own_disk = inner.cluster.disk.lock().status;
+    inner.exchange_disk_status(&mut liveness);
     let before = liveness.encode_durable_state();
     let has_withdrawn = liveness.withdraw(now);
     if has_withdrawn {

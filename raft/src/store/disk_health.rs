@@ -9,11 +9,14 @@
 //! followers are paused, and whether new writes are refused.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_kv::env::NodeId;
 
+use super::catch_up_budget::CatchUpBudget;
 use crate::liveness::StoreLiveness;
 use crate::replica::pausing::{is_quorum, voter_sets};
+use crate::store::StoreInner;
 use crate::{DiskStatus, Store};
 
 /// Number of syncs from which the latency is computed.
@@ -32,6 +35,7 @@ const REPORTED_STALL_NANOS: u64 = 10_000_000_000;
 #[derive(Default)]
 pub(super) struct DiskMonitor {
     pub(super) status: DiskStatus,
+    pub(super) budget: CatchUpBudget,
     /// The latest sync latencies, oldest first.
     samples_micros: VecDeque<u64>,
     /// Number of consecutive syncs after which the latency was above the limit.
@@ -40,16 +44,25 @@ pub(super) struct DiskMonitor {
     sync_began_nanos: Option<u64>,
 }
 
+/// The part of the disk health that statements and commits access, without a lock.
+#[derive(Default)]
+pub(super) struct DiskSignals {
+    /// [`DiskStatus::is_exhausted`] for this store.
+    pub(super) is_exhausted: AtomicBool,
+    /// Whether this store or a peer refuses entries.
+    pub(super) is_any_refusing: AtomicBool,
+}
+
 impl DiskStatus {
-    /// Returns whether the free space is below the reserve.
+    /// Returns whether the free space is below the reserve, or too small to catch up.
     pub fn is_full(self) -> bool {
-        self.available_bytes < self.reserve_bytes
+        self.refuses_entries || self.available_bytes < self.reserve_bytes
     }
 
     /// Returns whether a quarter of the reserve is used up, so that leaders pause the store's
     /// replicas. Until then they stay current, and dropping data frees space on this store too.
     pub fn is_exhausted(self) -> bool {
-        self.available_bytes < self.reserve_bytes / 4 * 3
+        self.refuses_entries || self.available_bytes < self.reserve_bytes / 4 * 3
     }
 
     /// Returns whether the disk is full or slow, so that the store should hold no lease.
@@ -67,8 +80,18 @@ impl DiskStatus {
 impl Store {
     /// Records the free space of this store's file system, and how much of it should stay free.
     pub fn set_disk_space(&self, available_bytes: u64, reserve_bytes: u64) {
-        let mut disk = self.inner.cluster.disk.lock();
-        disk.status = DiskStatus { available_bytes, reserve_bytes, ..disk.status };
+        let unflushed_bytes = self.inner.flush.engine_bytes.load(Ordering::Relaxed);
+        self.inner.update_disk(|disk| {
+            disk.status = DiskStatus { available_bytes, reserve_bytes, ..disk.status };
+            disk.budget.reset(disk.status, unflushed_bytes);
+        });
+    }
+
+    /// Returns whether this store's disk is exhausted, so that its followers may be paused. Takes
+    /// no lock. [`Store::lease_changes`] reports when the result changes.
+    #[inline]
+    pub fn is_disk_exhausted(&self) -> bool {
+        self.inner.cluster.disk_signals.is_exhausted.load(Ordering::Relaxed)
     }
 
     /// Returns the status of this store's disk.
@@ -92,7 +115,7 @@ impl Store {
     }
 
     /// Returns a node whose disk is full, and without which a shard that this store leads has no
-    /// quorum. Such a node is not paused, so the caller must refuse new writes.
+    /// quorum. Such a node still gets entries, so the caller must refuse new writes.
     pub fn find_full_quorum_member(&self) -> Option<NodeId> {
         let is_peer_full = self.inner.cluster.liveness.read().peer_disks.values().any(|disk| disk.is_full());
         if !is_peer_full && !self.own_disk().is_full() {
@@ -105,6 +128,37 @@ impl Store {
             .filter(|voters| !is_quorum(voters, |node| is_full(node) == Some(false)))
             .flatten()
             .find(|node| is_full(*node) == Some(true))
+    }
+}
+
+impl StoreInner {
+    /// Applies `change` to the measurements, and updates what is derived from them.
+    pub(super) fn update_disk<T>(&self, change: impl FnOnce(&mut DiskMonitor) -> T) -> T {
+        let mut guard = self.cluster.disk.lock();
+        let disk = &mut *guard;
+        let result = change(disk);
+        if disk.budget.is_refusing() && !disk.status.refuses_entries {
+            let available = disk.status.available_bytes;
+            tracing::warn!(available, "refused log entries: the disk has no room for them");
+        }
+        disk.status.refuses_entries = disk.budget.is_refusing();
+        let is_exhausted = disk.status.is_exhausted();
+        if self.cluster.disk_signals.is_exhausted.swap(is_exhausted, Ordering::Relaxed) != is_exhausted {
+            drop(guard);
+            self.lease_notifier.notify();
+        }
+        result
+    }
+
+    /// Gives `liveness` the status of this store's disk, and takes note of its peers' disks.
+    pub(super) fn exchange_disk_status(&self, liveness: &mut StoreLiveness) {
+        liveness.own_disk = self.cluster.disk.lock().status;
+        let is_any_refusing = liveness.own_disk.refuses_entries
+            || liveness
+                .peer_disks
+                .iter()
+                .any(|(node, disk)| disk.refuses_entries && liveness.supports(*node).is_some());
+        self.cluster.disk_signals.is_any_refusing.store(is_any_refusing, Ordering::Relaxed);
     }
 }
 

@@ -712,7 +712,10 @@ impl RaftLoop {
         for reply in self.batch_replies.drain(..) {
             reply.send(Ok(Applied { index: 0 }));
         }
-        if let Some(fill) = self.log.wants_spare() {
+        // A spare could take the last free space. Without one, the log grows in small segments.
+        if let Some(fill) = self.log.wants_spare()
+            && !inner.cluster.disk_signals.is_exhausted.load(Ordering::Relaxed)
+        {
             let prepare = Arc::clone(self.log.pool()).catch_up(fill, Arc::clone(&inner.env.runtime));
             inner.env.runtime.spawn("log spare", Box::pin(prepare));
         }

@@ -94,6 +94,9 @@ impl RaftLoop {
             // sooner than this store's support would expire.
             return Ok(());
         }
+        if !inner.admit_entries(&message) {
+            return Ok(());
+        }
         let (follow_epoch, min_follower_index) = (sent.follow_epoch, sent.min_follower_index);
         let received =
             ReceivedMessage { from, incarnation: *incarnation, follow_epoch, min_follower_index, message };

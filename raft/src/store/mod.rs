@@ -3,6 +3,7 @@
 //! Methods that change state submit work to the Raft loop (the `driver` module) and wait for the
 //! result. Queries read the leases, leaders and descriptors that the loop has published.
 
+mod catch_up_budget;
 pub(crate) mod checksum;
 pub(crate) mod cluster;
 mod disk_health;

@@ -25,7 +25,9 @@ use tokio::sync::{Notify, oneshot};
 use crate::client::follower::LocalScan;
 use crate::client::open_txns::{OpenTxns, SentRequest};
 use crate::client::task_slot::TaskSlot;
-use crate::error::{clock_too_far_ahead, commit_abandoned, leaseholder_changed, store_unavailable};
+use crate::error::{
+    clock_too_far_ahead, commit_abandoned, leaseholder_changed, quorum_lacks_space, store_unavailable,
+};
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commit::propose::CANCEL_GRACE_PERIOD;
 use crate::leaseholder::lease::handover::{MAX_HANDOVER_BYTES, truncate};
@@ -736,7 +738,11 @@ impl LeaseholderClient {
             let since = *failing_since.get_or_insert(now);
             if now - since > RETRY_TIMEOUT.as_nanos() as u64 {
                 *self.last_heartbeat.lock() = HEARTBEAT_LOST;
-                return Err(unknown.map_or(RequestError::NotSent(reason), RequestError::Unknown));
+                let lacks_space = quorum_lacks_space(&self.store, self.shard_id);
+                return Err(match unknown {
+                    Some(reason) => RequestError::Unknown(lacks_space.unwrap_or(reason)),
+                    None => RequestError::NotSent(lacks_space.unwrap_or(reason)),
+                });
             }
             // Reset the backoff: a node that was just elected or has collected the transactions is
             // about to serve, and sends no notification when it does.

@@ -1,6 +1,6 @@
 //! Refuses writes while a node that a quorum needs is short of disk space.
 //!
-//! A store stops if it cannot write its log, and a replica cannot refuse a committed entry. The
+//! A store stops if it cannot write its log, and a current replica accepts every entry. The
 //! gateways therefore refuse new writes while there is still room. Writes that are already buffered
 //! may commit; the space that is left must cover them.
 

@@ -13,7 +13,7 @@ use cairn_kv::effects::Effects;
 use cairn_kv::env::BoxFuture;
 use cairn_raft::{Applied, CommitNotifier, Lease, ProposeError, Store};
 
-use crate::error::{commit_abandoned, leaseholder_changed, store_unavailable};
+use crate::error::{commit_abandoned, leaseholder_changed, quorum_lacks_space, store_unavailable};
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::concurrency::latch::LatchGuard;
 use crate::{CancelToken, TxnError};
@@ -98,6 +98,9 @@ impl Leaseholder {
     ) -> Result<Option<InFlightCommand>, TxnError> {
         // Refuse to propose without liveness support, because the command could wait forever.
         self.confirm_lease(cancel).await?;
+        if let Some(cause) = quorum_lacks_space(&self.store, self.shard_id) {
+            return Err(TxnError::Unavailable(cause));
+        }
         if let Some(latch) = &mut latch {
             latch.will_write();
         }
