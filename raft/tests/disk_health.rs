@@ -159,3 +159,52 @@ fn idle_store_reports_a_stalled_disk() {
         assert!(!store(&world, follower).is_disk_stalled());
     });
 }
+
+#[test]
+fn hung_flush_impairs_a_store_that_still_serves() {
+    let mut world = World::new(1, StoreTestingKnobs::default());
+    world.config.flush_keys = 40;
+    world.run(async {
+        let leader = world.start_all().await;
+        let is_impaired =
+            || store(&world, (leader + 1) % 3).disk_of(world.ids[leader]).unwrap().is_impaired();
+        world.stalls[leader].flushes.close();
+        write_many(&world, leader).await;
+        for expected in [false, true] {
+            world.sleep(17_000).await;
+            assert_eq!(is_impaired(), expected);
+        }
+        world.write(leader, "still serving").await;
+        world.stalls[leader].flushes.open();
+        world.sleep(3_000).await;
+        assert!(!is_impaired());
+    });
+}
+
+#[test]
+fn store_whose_raft_loop_waits_for_the_engine_loses_support() {
+    let mut world = World::new(1, StoreTestingKnobs::default());
+    (world.config.flush_keys, world.config.log_bytes_for_followers) = (40, 1 << 10);
+    world.run(async {
+        let leader = world.start_all().await;
+        let stalled = (leader + 1) % 3;
+        let symptoms = || {
+            [
+                store(&world, stalled).is_disk_stalled(),
+                store(&world, leader).is_unresponsive(world.ids[stalled]),
+            ]
+        };
+        // The loop flushes the engine before it logs a split that follows a snapshot.
+        set_space(&world, stalled, 0).await;
+        write_many(&world, leader).await;
+        world.stalls[stalled].flushes.close();
+        set_space(&world, stalled, 2 * RESERVE_BYTES).await;
+        assert!(world.split_new_shard(leader, &["p"]).await);
+        assert_eq!(symptoms(), [false; 2]);
+        world.sleep(13_000).await;
+        assert_eq!(symptoms(), [true; 2]);
+        world.stalls[stalled].flushes.open();
+        world.sleep(3_000).await;
+        assert_eq!(symptoms(), [false; 2]);
+    });
+}

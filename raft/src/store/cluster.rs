@@ -160,6 +160,7 @@ impl Cluster {
 
     fn is_disk_stalled(&self, nanos: u64) -> bool {
         self.sync_began_nanos().is_some_and(|began| nanos >= began + DISK_STALL_NANOS)
+            || self.disk_signals.loop_deadline.has_passed(nanos)
     }
 }
 

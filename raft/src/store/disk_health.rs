@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use cairn_kv::env::NodeId;
 
 use super::catch_up_budget::CatchUpBudget;
+use super::engine_stall::StallDeadline;
 use crate::liveness::StoreLiveness;
 use crate::replica::pausing::{is_quorum, voter_sets};
 use crate::store::StoreInner;
@@ -51,6 +52,8 @@ pub(super) struct DiskSignals {
     pub(super) is_exhausted: AtomicBool,
     /// Whether this store or a peer refuses entries.
     pub(super) is_any_refusing: AtomicBool,
+    pub(super) loop_deadline: StallDeadline,
+    pub(super) flush_deadline: StallDeadline,
 }
 
 impl DiskStatus {
@@ -65,9 +68,9 @@ impl DiskStatus {
         self.refuses_entries || self.available_bytes < self.reserve_bytes / 4 * 3
     }
 
-    /// Returns whether the disk is full or slow, so that the store should hold no lease.
+    /// Returns whether the disk is full, slow or not flushing, so that the store should hold no lease.
     pub fn is_impaired(self) -> bool {
-        self.is_full() || self.is_slow
+        self.is_full() || self.is_slow || self.is_flush_stalled
     }
 
     /// Returns the size of the largest snapshot that the store can stage, if there is a limit.
@@ -96,7 +99,7 @@ impl Store {
 
     /// Returns the status of this store's disk.
     pub fn own_disk(&self) -> DiskStatus {
-        self.inner.cluster.disk.lock().status
+        self.inner.disk_status()
     }
 
     /// Returns the disk status of this or another node, or `None` if that node is unresponsive.
@@ -107,11 +110,12 @@ impl Store {
         self.inner.cluster.liveness.read().disk_of(node)
     }
 
-    /// Returns whether a sync of this store has been running for 10 s.
+    /// Returns whether a sync, or a wait of the Raft loop for the engine, has lasted 10 s.
     pub fn is_disk_stalled(&self) -> bool {
         let (cluster, now) = (&self.inner.cluster, self.inner.env.clock.monotonic_nanos());
         let running = [cluster.sync_began_nanos(), cluster.disk.lock().sync_began_nanos];
         running.into_iter().flatten().any(|began| now >= began + REPORTED_STALL_NANOS)
+            || cluster.disk_signals.loop_deadline.has_passed(now)
     }
 
     /// Returns a node whose disk is full, and without which a shard that this store leads has no
@@ -152,13 +156,19 @@ impl StoreInner {
 
     /// Gives `liveness` the status of this store's disk, and takes note of its peers' disks.
     pub(super) fn exchange_disk_status(&self, liveness: &mut StoreLiveness) {
-        liveness.own_disk = self.cluster.disk.lock().status;
+        liveness.own_disk = self.disk_status();
         let is_any_refusing = liveness.own_disk.refuses_entries
             || liveness
                 .peer_disks
                 .iter()
                 .any(|(node, disk)| disk.refuses_entries && liveness.supports(*node).is_some());
         self.cluster.disk_signals.is_any_refusing.store(is_any_refusing, Ordering::Relaxed);
+    }
+
+    fn disk_status(&self) -> DiskStatus {
+        let now = self.env.clock.monotonic_nanos();
+        let is_flush_stalled = self.cluster.disk_signals.flush_deadline.has_passed(now);
+        DiskStatus { is_flush_stalled, ..self.cluster.disk.lock().status }
     }
 }
 

@@ -171,7 +171,7 @@ impl StoreInner {
             self.truncate(read_applied(&*self.engine, false)?, Vec::new()).await?;
         }
         let ended = std::mem::take(&mut *self.flush.completed_markers.lock());
-        flush_engine(&*self.env.runtime, &self.engine).await?;
+        self.flush_outside_loop().await?;
         let flushed = read_applied(&*self.engine, true)?;
         if injected!(faults, filter_ahead_of_threshold) {
             let ahead = self.hlc.last();

@@ -9,6 +9,7 @@ pub(crate) mod cluster;
 mod disk_health;
 pub(crate) mod driver;
 mod early_apply;
+mod engine_stall;
 pub mod fault_points;
 pub(crate) mod flush;
 pub(crate) mod logger;

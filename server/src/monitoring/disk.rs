@@ -93,7 +93,7 @@ impl SpaceReserve for EngineSpace {
 /// Returns what is wrong with the store's disk, as shown by `cairn node status`.
 pub fn disk_problem(store: &Store) -> Option<&'static str> {
     match store.own_disk() {
-        _ if store.is_disk_stalled() => Some("disk-stalled"),
+        disk if disk.is_flush_stalled || store.is_disk_stalled() => Some("disk-stalled"),
         disk if disk.is_full() => Some("disk-full"),
         disk => disk.is_slow.then_some("disk-slow"),
     }
