@@ -82,3 +82,18 @@ fn clients_learn_that_a_needed_follower_lacks_space() {
         });
     }
 }
+
+#[test]
+fn paused_node_reports_the_current_size_of_a_table() {
+    ScaleCluster::run(1, Topology { rebalances_leases: false, ..Topology::local(3) }, async |cluster| {
+        cluster.sql(0, "CREATE TABLE earlier AS SELECT generate_series(1, 500) AS a").await;
+        let [leader, paused, _] = write_past_a_paused_follower(cluster).await;
+        cluster.sleep(10_000).await;
+        assert_eq!(cluster.sql(paused, "SELECT pg_relation_size('t') >= 65536").await, ["t"]);
+        // The paused copy does not count in addition to the leaseholder's.
+        let size = "SELECT pg_relation_size('earlier')";
+        let expected: f64 = cluster.sql(leader, size).await[0].parse().unwrap();
+        let actual: f64 = cluster.sql(paused, size).await[0].parse().unwrap();
+        assert!((0.5..1.5).contains(&(actual / expected)), "{actual} and {expected}");
+    });
+}

@@ -1,4 +1,4 @@
-//! Measures a shard's tables and indexes for the nodes without a replica
+//! Measures a shard's tables and indexes for the nodes without a current replica
 //! ([`crate::shards::remote_sizes`]).
 
 use std::collections::BTreeSet;
@@ -33,9 +33,11 @@ pub(crate) struct SizeReport {
 }
 
 impl Leaseholder {
-    /// Returns the shard's sizes, unless `node` has a replica or has been sent them already.
+    /// Returns the shard's sizes, unless `node` has a current replica or has been sent them already.
     pub(crate) fn sizes_for(&self, node: NodeId) -> Option<ShardSizes> {
-        if self.store.descriptor(self.shard_id)?.replicas.iter().any(|replica| replica.store == node) {
+        if self.store.descriptor(self.shard_id)?.replicas.iter().any(|replica| replica.store == node)
+            && !self.store.disk_of(node).is_some_and(|disk| disk.is_exhausted())
+        {
             return None;
         }
         // Gossip also serves routing, so it does not wait for another request's measurement.

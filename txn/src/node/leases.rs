@@ -51,7 +51,7 @@ pub(super) async fn track_shards(db: Weak<Db>, mut changes: LeaseChanges) {
     loop {
         let Some(strong_db) = db.upgrade() else { return };
         let store = strong_db.store();
-        if !is_gossiping && !store.ranges().cover_all_keys() {
+        if !is_gossiping && (!store.ranges().cover_all_keys() || store.is_disk_exhausted()) {
             is_gossiping = true;
             store.env().runtime.spawn("range gossip", run_range_gossip(Arc::downgrade(&strong_db.router)));
         }

@@ -47,7 +47,7 @@ impl Router {
     async fn poll_gossip(&self, max_nodes: usize) {
         let (store, client) = (self.store(), &self.first_shard.client);
         // Paused replicas miss splits and moves.
-        if store.ranges().cover_all_keys() && !store.own_disk().is_exhausted() {
+        if store.ranges().cover_all_keys() && !store.is_disk_exhausted() {
             return;
         }
         let digest = digest(&store.cached_ranges());
@@ -142,7 +142,8 @@ impl Router {
     }
 }
 
-/// Background task that polls for range gossip. Started once a node lacks a replica of some range.
+/// Background task that polls for range gossip. Started once a node lacks a replica of some range,
+/// or its replicas may be paused.
 #[boxed]
 pub(crate) async fn run_range_gossip(router: Weak<Router>) {
     while let Some(router) = router.upgrade() {

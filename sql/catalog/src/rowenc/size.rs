@@ -1,7 +1,7 @@
 //! Approximate relation sizes, for `pg_relation_size` and related functions.
 //!
-//! For a range without a local replica, the size is what its leaseholder has reported for the
-//! latest versions in its files.
+//! For a range without a local replica, or with a paused one, the size is what its leaseholder has
+//! reported for the latest versions in its files.
 
 use cairn_kv::engine::Cf;
 use cairn_txn::Db;
@@ -17,17 +17,19 @@ const MAX_SCANNED_ENTRIES: usize = 20_000;
 pub fn index_size(db: &Db, index: IndexStorage) -> cairn_kv::Result<u64> {
     let (mut total, mut count) = (0, 0);
     for (start, end) in index.spans() {
-        let mut iter = db.store().engine().iter(Cf::Data, &start, &end)?;
-        iter.seek_to_first();
         let mut bytes = 0;
-        while count < MAX_SCANNED_ENTRIES
-            && let Some((key, value)) = iter.entry()
-        {
-            bytes += (key.len() + value.len()) as u64;
-            count += 1;
-            iter.next();
+        for (from, to) in db.locally_sized_parts(&start, &end) {
+            let mut iter = db.store().engine().iter(Cf::Data, &from, &to)?;
+            iter.seek_to_first();
+            while count < MAX_SCANNED_ENTRIES
+                && let Some((key, value)) = iter.entry()
+            {
+                bytes += (key.len() + value.len()) as u64;
+                count += 1;
+                iter.next();
+            }
+            iter.status()?;
         }
-        iter.status()?;
         total += span_size(db, &start, &end)?.max(bytes);
     }
     Ok(total)
@@ -35,8 +37,7 @@ pub fn index_size(db: &Db, index: IndexStorage) -> cairn_kv::Result<u64> {
 
 /// Returns the size of a span, including old versions but not data that is still in memory.
 pub fn span_size(db: &Db, start: &[u8], end: &[u8]) -> cairn_kv::Result<u64> {
-    Ok(latest_versions_size(db, start, end)?
-        + db.store().engine().approximate_size(Cf::History, start, end)?)
+    Ok(latest_versions_size(db, start, end)? + local_size(db, Cf::History, start, end)?)
 }
 
 /// Returns the size of the latest versions of an index, excluding data that is still in memory.
@@ -46,5 +47,10 @@ pub fn index_size_in_files(db: &Db, index: IndexStorage) -> cairn_kv::Result<u64
 }
 
 fn latest_versions_size(db: &Db, start: &[u8], end: &[u8]) -> cairn_kv::Result<u64> {
-    Ok(db.store().engine().approximate_size(Cf::Data, start, end)? + db.remote_bytes(start, end))
+    Ok(local_size(db, Cf::Data, start, end)? + db.remote_bytes(start, end))
+}
+
+fn local_size(db: &Db, cf: Cf, start: &[u8], end: &[u8]) -> cairn_kv::Result<u64> {
+    let parts = db.locally_sized_parts(start, end);
+    parts.iter().map(|(from, to)| db.store().engine().approximate_size(cf, from, to)).sum()
 }
