@@ -73,6 +73,7 @@ pub async fn local_status(node_state: &NodeState) -> NodeStatus {
         is_damaged: node_state.repair.damage.is_set(),
         disk_problem: store.and_then(|store| disk_problem(store)).map(str::to_owned),
         is_refusing_writes: node_state.storage().is_some_and(|storage| storage.db.is_refusing_writes()),
+        lock_wait_seconds: node_state.storage().map_or(0, |storage| storage.db.longest_lock_wait().as_secs()),
         replicas,
         uptime_seconds: node_state.started.elapsed().as_secs(),
         version: crate::VERSION.to_owned(),

@@ -81,11 +81,7 @@ pub fn register(state: &NodeState, metrics: &mut Metrics) {
         "Lock requests that had to wait on this node",
         waits.started.load(Ordering::Relaxed),
     );
-    metrics.gauge(
-        "lock_waiters",
-        "Lock requests that are waiting on this node",
-        waits.waiting.load(Ordering::Relaxed),
-    );
+    metrics.gauge("lock_waiters", "Lock requests that are waiting on this node", waits.waiting());
     let seconds = waits.total_micros.load(Ordering::Relaxed) as f64 / 1e6;
     metrics.registry().register(
         "lock_wait_seconds",

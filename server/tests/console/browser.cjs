@@ -78,6 +78,8 @@ async function test({ page, nodes, see, open, press, save, signIn }) {
   for (const node of [1, 2]) {
     start('psql', '-X', database(node)).stdin.write(`BEGIN; DELETE FROM accounts "${MARKUP}" WHERE id = 0;\n`);
   }
+  await open('Overview');
+  await see('Blocked: a statement has been waiting');
   await open('Sessions');
   await page.locator('section', { hasText: 'Blocked by' }).getByText('idle in transaction').waitFor();
   await see(MARKUP);
@@ -98,6 +100,9 @@ async function test({ page, nodes, see, open, press, save, signIn }) {
   await open('Overview');
   await see(/Degraded: node \d is unreachable/);
   await save('degraded');
+  await open('Sessions');
+  await see('Incomplete: no response');
+  await open('Overview');
 
   nodes[1].kill('SIGKILL');
   await page.setViewportSize({ width: 400, height: 800 });

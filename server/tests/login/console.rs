@@ -77,9 +77,13 @@ async fn start(root: &tempfile::TempDir) -> (Node, Client, Browser) {
 async fn signing_in_follows_the_rules_of_sql() {
     let root = tempfile::tempdir().unwrap();
     let (node, admin, browser) = start(&root).await;
-    for path in
-        ["/api/cluster", "/api/statements", "/api/views/sessions", "/api/plan?userid=1&dbid=1&queryid=1"]
-    {
+    for path in [
+        "/api/cluster",
+        "/api/unreachable",
+        "/api/statements",
+        "/api/views/sessions",
+        "/api/plan?userid=1&dbid=1&queryid=1",
+    ] {
         assert_eq!(browser.request(path).0, 401);
         assert_eq!(browser.with(&["-H", "Authorization: Bearer guess"]).request(path).0, 401);
     }

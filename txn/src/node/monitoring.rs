@@ -39,6 +39,12 @@ impl Db {
         &self.node_state.lock_waits
     }
 
+    /// Returns the age of the oldest wait in this node's lock tables, or zero if there is none.
+    pub fn longest_lock_wait(&self) -> Duration {
+        let now = self.store().env().clock.monotonic_nanos();
+        Duration::from_nanos(now.saturating_sub(self.lock_waits().oldest_start_nanos().unwrap_or(now)))
+    }
+
     /// Returns the lock that a session of this node waits for in any shard, and the sessions that
     /// block it.
     pub fn awaited_lock(&self, session: u64) -> BoxFuture<'_, Option<(LockEntry, Vec<u64>)>> {

@@ -9,9 +9,11 @@ use serde_json::{Value, json};
 
 use super::Console;
 use super::error::ApiResult;
-use super::login::Superuser;
+use super::login::{SignedIn, Superuser};
 use crate::cluster::message::{NodeStatus, ReplicaStatus};
 use crate::cluster::status;
+use crate::monitoring::diagnostics;
+use crate::proto::DiagnosticsRequest;
 
 pub(super) async fn get_cluster(State(console): State<Arc<Console>>, _: Superuser) -> ApiResult<Json<Value>> {
     let statuses = status::collect_statuses(&console.state).await;
@@ -23,6 +25,20 @@ pub(super) async fn get_cluster(State(console): State<Arc<Console>>, _: Superuse
     })))
 }
 
+/// Returns the ascending ids of the nodes whose sessions `pg_stat_activity` omits.
+pub(super) async fn get_unreachable(
+    State(console): State<Arc<Console>>,
+    _: SignedIn,
+) -> ApiResult<Json<Vec<u64>>> {
+    let (responses, mut missing) = diagnostics::collect(&console.state, DiagnosticsRequest::default()).await;
+    // A node with a stalled disk responds here, but is not asked for its sessions.
+    if let Some(storage) = console.state.storage() {
+        missing.extend(responses.into_keys().filter(|node| storage.store.is_unresponsive(*node)));
+    }
+    missing.sort_unstable();
+    Ok(Json(missing))
+}
+
 fn describe_node(node: &NodeStatus, all: &[NodeStatus]) -> Value {
     json!({
         "id": node.peer.node,
@@ -32,6 +48,7 @@ fn describe_node(node: &NodeStatus, all: &[NodeStatus]) -> Value {
         "is_serving": node.is_serving,
         "membership": status::membership(node, all),
         "is_refusing_writes": node.is_refusing_writes,
+        "lock_wait_seconds": node.lock_wait_seconds,
         "sessions": node.sessions,
         "uptime_seconds": node.uptime_seconds,
         "version": node.version,

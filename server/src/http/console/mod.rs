@@ -75,6 +75,7 @@ impl Console {
             .route("/api/login", post(login::log_in))
             .route("/api/logout", post(login::log_out))
             .route("/api/cluster", get(cluster::get_cluster))
+            .route("/api/unreachable", get(cluster::get_unreachable))
             .route("/api/views/{name}", get(views::get_view))
             .route("/api/signal", post(views::signal_backend))
             .route("/api/history", get(history::get_history))

@@ -61,6 +61,7 @@ async fn history_needs_no_quorum_and_survives_a_crash() {
     cluster.nodes[1..].iter_mut().for_each(Node::kill);
     wait_until("the loss is an event", async || console.count_events("no+quorum") > 0).await;
     assert_eq!(console.get("history?seconds=60")["missing"], json!([2, 3]));
+    assert_eq!(console.get("unreachable"), json!([2, 3]));
     // After a second sample, a restarted node cannot take one with the time of the first.
     let saved = || std::fs::read_to_string(root.path().join("n1/history/samples.jsonl")).unwrap_or_default();
     wait_until("two samples are saved", async || saved().lines().count() >= 2).await;
@@ -114,4 +115,21 @@ async fn statements_cover_all_nodes_and_count_cross_shard_calls() {
         })
         .await;
     }
+}
+
+#[tokio::test]
+async fn the_age_of_a_lock_wait_is_reported_until_it_ends() {
+    let root = tempfile::tempdir().unwrap();
+    let (first, http) = start(&root.path().join("n1"), &[], &[]);
+    let (second, _) = start(&root.path().join("n2"), &[first.rpc_port], &[]);
+    let (holder, waiter) = (first.connect().await, second.connect().await);
+    execute(&holder, &["CREATE TABLE t AS SELECT 1 AS a", "BEGIN", "UPDATE t SET a = 2"]).await;
+    let console = Console::sign_in(http);
+    let seconds = || console.get("cluster")["nodes"][0]["lock_wait_seconds"].as_u64();
+    let blocked = tokio::spawn(async move { waiter.batch_execute("UPDATE t SET a = 3").await });
+    wait_until("the wait is reported", async || seconds() >= Some(2)).await;
+    execute(&holder, &["ROLLBACK"]).await;
+    blocked.await.unwrap().unwrap();
+    wait_until("no wait is reported", async || seconds() == Some(0)).await;
+    wait_until("all nodes respond", async || console.get("unreachable") == json!([])).await;
 }

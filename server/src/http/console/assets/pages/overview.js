@@ -5,6 +5,8 @@ import { historyCharts } from '../history.js';
 
 export const title = 'Overview';
 
+const LONG_LOCK_WAIT_SECONDS = 10;
+
 const CHARTS = [
   { name: 'statements', title: 'Throughput', note: 'statements and commits per second', format: number },
   { name: 'p99', title: 'Latency', note: '99th percentile', format: duration },
@@ -41,12 +43,17 @@ const tile = (label, value) => element('div.card', element('span.muted', label),
 function assess({ nodes, shards, shardCount, availableCount }) {
   const missing = shardCount - availableCount;
   if (missing) return ['bad', `Unavailable: no quorum or no leaseholder for ${missing} of ${shardCount} shards.`];
+  const wait = Math.max(...nodes.map(node => node.lock_wait_seconds));
+  const blocked = wait >= LONG_LOCK_WAIT_SECONDS
+    ? `Blocked: a statement has been waiting for a lock for ${duration(wait)}. The Sessions page shows the blocker.`
+    : '';
   const impaired = nodes.filter(node => stateOf(node) !== 'active');
   if (impaired.length) {
     const list = impaired.map(node => `node ${node.id} is ${stateOf(node)}`).join(', ');
     if (nodes.some(node => node.is_refusing_writes)) return ['bad', `Writes are refused: ${list}.`];
-    return ['warn', `Degraded: ${list}. All shards are available.`];
+    return ['warn', `Degraded: ${list}. All shards are available. ${blocked}`];
   }
+  if (blocked) return ['warn', blocked];
   return shards.every(shard => votersOf(shard).filter(voter => !voter.needs_snapshot).length >= 3)
     ? ['good', 'Healthy: all shards are available, and can survive the loss of a node.']
     : ['info', 'All shards are available, but need three voting replicas to survive the loss of a node.'];

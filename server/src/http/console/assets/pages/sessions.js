@@ -1,5 +1,5 @@
 import { request, view } from '../api.js';
-import { badge, button, code, element, requestRefresh, showDialog, tableCard } from '../dom.js';
+import { badge, button, code, element, missingNotice, requestRefresh, showDialog, tableCard } from '../dom.js';
 import { duration } from '../format.js';
 
 export const title = 'Sessions';
@@ -26,11 +26,12 @@ const WAIT_COLUMNS = [
 ];
 
 export function mount(root) {
+  const updateMissing = missingNotice(root);
   const updateWaits = tableCard(root, 'Blocking locks', '', 'No session is waiting for a lock.');
   const note = 'Up to 1,000, oldest transaction first';
   const updateSessions = tableCard(root, 'Sessions', note, 'There are no other sessions.');
   return async () => {
-    const rows = await view('sessions');
+    const [rows] = await Promise.all([view('sessions'), request('unreachable').then(updateMissing)]);
     const byPid = new Map(rows.map(row => [row.pid, row]));
     const waits = rows.filter(row => row.blockers).flatMap(waiter =>
       waiter.blockers.split(',').map(pid => ({ waiter, blocker: byPid.get(pid) ?? { pid } })));
