@@ -9,14 +9,15 @@ use std::sync::{Arc, OnceLock};
 
 use cairn_sql::session::audit;
 use clap::ValueEnum;
-use tracing::Level;
+use tracing::{Level, Metadata};
 use tracing_subscriber::Layer;
 use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use super::audit_file::AuditFile;
-use super::log_queue::{Delivery, LogQueue};
+use super::log_queue::{Delivery, EntryWriter, LogQueue};
 use super::trace::TraceExporter;
 use crate::http::metrics::Metrics;
 
@@ -44,11 +45,10 @@ pub fn install(
     exporter: Option<&TraceExporter>,
     audit_file: Option<AuditFile>,
 ) {
-    STDOUT.get_or_init(|| LogQueue::start("stdout", Delivery::Asynchronous, Unlocked(io::stdout())));
-    let stderr =
-        STDERR.get_or_init(|| LogQueue::start("stderr", Delivery::Asynchronous, Unlocked(io::stderr())));
+    STDOUT.get_or_init(|| LogQueue::start("stdout", Unlocked(io::stdout())));
+    let stderr = STDERR.get_or_init(|| LogQueue::start("stderr", Unlocked(io::stderr())));
     let log = tracing_subscriber::fmt::layer()
-        .with_writer(Arc::clone(stderr))
+        .with_writer(EventQueue(Arc::clone(stderr)))
         // Internal errors would bypass the queue.
         .log_internal_errors(false);
     let log = match format {
@@ -63,9 +63,10 @@ pub fn install(
     let mut layers = vec![log.with_filter(is_logged.with_max_level_hint(level)).boxed()];
     layers.extend(exporter.map(TraceExporter::layer));
     if let Some(file) = audit_file {
-        let queue = AUDIT.get_or_init(|| LogQueue::start("audit", Delivery::Synchronous, file));
-        let layer =
-            tracing_subscriber::fmt::layer().with_writer(Arc::clone(queue)).log_internal_errors(false);
+        let queue = AUDIT.get_or_init(|| LogQueue::start("audit", file));
+        let layer = tracing_subscriber::fmt::layer()
+            .with_writer(EventQueue(Arc::clone(queue)))
+            .log_internal_errors(false);
         let layer = layer.json().flatten_event(true).with_current_span(false).with_span_list(false);
         let is_audit = filter_fn(|metadata| metadata.target() == audit::TARGET);
         layers.push(layer.with_filter(is_audit.with_max_level_hint(Level::INFO)).boxed());
@@ -114,8 +115,28 @@ fn print(queue: &OnceLock<Arc<LogQueue>>, stream: &mut dyn Write, text: &str) {
     };
     // The first flush makes room, and keeps the order between the two streams.
     flush();
-    queue.push(text.as_bytes());
+    queue.push(text.as_bytes(), Delivery::Asynchronous);
     flush();
+}
+
+/// Chooses the delivery of each event. An audited statement waits, so that a crash cannot leave a
+/// change without an entry. Its login precedes it in the queue, and need not wait.
+struct EventQueue(Arc<LogQueue>);
+
+impl<'a> MakeWriter<'a> for EventQueue {
+    type Writer = EntryWriter<'a>;
+
+    fn make_writer(&'a self) -> EntryWriter<'a> {
+        EntryWriter(&self.0, Delivery::Asynchronous)
+    }
+
+    fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> EntryWriter<'a> {
+        if metadata.target() != audit::TARGET {
+            return self.make_writer();
+        }
+        let is_statement = metadata.fields().field("statement_id").is_some();
+        EntryWriter(&self.0, if is_statement { Delivery::Synchronous } else { Delivery::Buffered })
+    }
 }
 
 /// Writes to a standard stream without its lock, which a blocked write would never release.

@@ -14,6 +14,9 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 /// The queue is full from this size on. The entry that fills it may have any size.
 const MAX_QUEUED_BYTES: usize = 4 << 20;
 
+/// See [`Delivery::Buffered`].
+const MAX_BUFFERED_BYTES: usize = 256 << 10;
+
 /// A larger entry is written in parts, so that its size alone cannot look like a stall.
 const MAX_WRITE_BYTES: usize = 64 << 10;
 
@@ -31,11 +34,16 @@ pub(super) enum Delivery {
     /// queue can exceed its limit by one entry per waiting thread. While the destination is
     /// stalled, delivery is asynchronous.
     Synchronous,
+    /// Like [`Delivery::Synchronous`], but it waits only while more than [`MAX_BUFFERED_BYTES`] are
+    /// queued. That limits what a crash loses, and how long a synchronous entry queues.
+    Buffered,
 }
 
-/// The queue of one destination. Each call of [`Write::write`] adds one entry.
+/// Adds one entry to a queue for each call of [`Write::write`].
+pub(super) struct EntryWriter<'a>(pub &'a LogQueue, pub Delivery);
+
+/// The queue of one destination.
 pub(super) struct LogQueue {
-    delivery: Delivery,
     state: Mutex<QueueState>,
     entry_added: Condvar,
     entry_finished: Condvar,
@@ -57,11 +65,7 @@ struct QueueState {
 impl LogQueue {
     /// Starts the writer thread `name`, which runs until the process exits. `destination` must not
     /// buffer. Panics if the thread cannot be created.
-    pub fn start(
-        name: &'static str,
-        delivery: Delivery,
-        mut destination: impl Write + Send + 'static,
-    ) -> Arc<LogQueue> {
+    pub fn start(name: &'static str, mut destination: impl Write + Send + 'static) -> Arc<LogQueue> {
         let state = QueueState {
             entries: VecDeque::new(),
             bytes: 0,
@@ -71,7 +75,6 @@ impl LogQueue {
             progress_at: Instant::now(),
         };
         let queue = Arc::new(LogQueue {
-            delivery,
             state: Mutex::new(state),
             entry_added: Condvar::new(),
             entry_finished: Condvar::new(),
@@ -85,13 +88,13 @@ impl LogQueue {
     }
 
     /// Adds an entry, which includes its line break.
-    pub fn push(&self, entry: &[u8]) {
+    pub fn push(&self, entry: &[u8], delivery: Delivery) {
         let entry = entry.to_vec();
         let mut state = self.state.lock();
         if state.finished == state.added {
             state.progress_at = Instant::now();
         }
-        let waits = self.delivery == Delivery::Synchronous && state.progress_at.elapsed() < STALL_TIMEOUT;
+        let waits = delivery != Delivery::Asynchronous && state.progress_at.elapsed() < STALL_TIMEOUT;
         if !waits && state.bytes >= MAX_QUEUED_BYTES {
             state.dropped += 1;
             return;
@@ -101,13 +104,14 @@ impl LogQueue {
         state.entries.push_back(entry);
         self.entry_added.notify_one();
         if waits {
-            self.wait_for_writer(state, Duration::MAX);
+            let backlog_bytes = if delivery == Delivery::Buffered { MAX_BUFFERED_BYTES } else { 0 };
+            self.wait_for_writer(state, backlog_bytes, Duration::MAX);
         }
     }
 
     /// Waits until the entries added so far are written, the destination stalls, or 5 s pass.
     pub fn drain(&self) {
-        self.wait_for_writer(self.state.lock(), DRAIN_TIMEOUT);
+        self.wait_for_writer(self.state.lock(), 0, DRAIN_TIMEOUT);
     }
 
     /// Returns the number of entries lost to a full queue or a failed write.
@@ -115,9 +119,10 @@ impl LogQueue {
         self.state.lock().dropped
     }
 
-    fn wait_for_writer(&self, mut state: MutexGuard<'_, QueueState>, limit: Duration) {
+    /// Waits until the entries added so far are written, or at most `backlog_bytes` are queued.
+    fn wait_for_writer(&self, mut state: MutexGuard<'_, QueueState>, backlog_bytes: usize, limit: Duration) {
         let (target, started) = (state.added, Instant::now());
-        while state.finished < target {
+        while state.finished < target && state.bytes > backlog_bytes {
             let until_stall = STALL_TIMEOUT.saturating_sub(state.progress_at.elapsed());
             let remaining = until_stall.min(limit.saturating_sub(started.elapsed()));
             if remaining.is_zero() {
@@ -164,14 +169,14 @@ impl LogQueue {
     }
 }
 
-impl Write for &LogQueue {
+impl Write for EntryWriter<'_> {
     fn write(&mut self, entry: &[u8]) -> io::Result<usize> {
-        self.push(entry);
+        self.0.push(entry, self.1);
         Ok(entry.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.drain();
+        self.0.drain();
         Ok(())
     }
 }
@@ -179,18 +184,46 @@ impl Write for &LogQueue {
 #[cfg(test)]
 mod tests {
     use std::io::Read;
+    use std::sync::mpsc;
 
     use super::*;
+
+    /// Takes 100 ms per write, so that it does not stall, until the channel's sender is dropped.
+    struct SlowDestination(mpsc::Receiver<()>);
+
+    impl Write for SlowDestination {
+        fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+            let _ = self.0.recv_timeout(Duration::from_millis(100));
+            Ok(data.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn buffered_entries_run_ahead_of_a_slow_destination_up_to_a_limit() {
+        let (_slow, receiver) = mpsc::channel();
+        let queue = LogQueue::start("test", SlowDestination(receiver));
+        let entry = [0; 1 << 10];
+        for _ in 0..MAX_BUFFERED_BYTES / entry.len() + 3 {
+            queue.push(&entry, Delivery::Buffered);
+        }
+        let bytes = queue.state.lock().bytes;
+        assert!((MAX_BUFFERED_BYTES / 8..=MAX_BUFFERED_BYTES).contains(&bytes), "{bytes}");
+        assert_eq!(queue.dropped(), 0);
+    }
 
     #[test]
     fn a_blocked_pipe_loses_only_the_entries_beyond_the_limit() {
         // Larger than a pipe's buffer.
         const ENTRY_BYTES: usize = MAX_QUEUED_BYTES / 2;
-        for delivery in [Delivery::Asynchronous, Delivery::Synchronous] {
+        for delivery in [Delivery::Asynchronous, Delivery::Synchronous, Delivery::Buffered] {
             let (mut reader, writer) = io::pipe().unwrap();
-            let queue = LogQueue::start("test", delivery, writer);
+            let queue = LogQueue::start("test", writer);
             for number in 0..5 {
-                queue.push(&vec![number; ENTRY_BYTES]);
+                queue.push(&vec![number; ENTRY_BYTES], delivery);
             }
             assert_eq!(queue.dropped(), 3);
             let mut entry = vec![0; ENTRY_BYTES];
@@ -198,7 +231,7 @@ mod tests {
                 reader.read_exact(&mut entry).unwrap();
                 assert!(entry.iter().all(|byte| *byte == number));
             }
-            queue.push(b"next");
+            queue.push(b"next", delivery);
             reader.read_exact(&mut entry[..4]).unwrap();
             assert_eq!(&entry[..4], b"next");
         }
