@@ -593,6 +593,12 @@ impl Store {
         transfer().await
     }
 
+    /// Ends [`Store::is_alone`] for good, and starts store liveness. Does nothing the second time.
+    /// Fails if the support file cannot be written.
+    pub async fn enable_peers(&self) -> Result<(), ProposeError> {
+        self.inner.enable_peers().await.map_err(|error| ProposeError::Unavailable(error.to_string()))
+    }
+
     /// Adds a learner on `store` unless it already has a replica. The learner then catches up in
     /// the background.
     ///
@@ -601,8 +607,7 @@ impl Store {
     pub async fn add_learner(&self, shard: ShardId, store: NodeId) -> Result<(), ProposeError> {
         // Start store liveness before proposing the entry that adds the first peer, while this
         // store has promised nothing.
-        let result = self.inner.enable_peers().await;
-        result.map_err(|error| ProposeError::Unavailable(error.to_string()))?;
+        self.enable_peers().await?;
         self.change(shard, ReplicaChange::AddLearner(store)).await
     }
 

@@ -81,6 +81,8 @@ impl admin_server::Admin for AdminService {
         };
         let admitted = registry::admit(&storage.db, request);
         let (node, versions) = admitted.await.map_err(version::node::to_status)?;
+        // The new node serves clients before the reconciler gives it a replica.
+        storage.store.enable_peers().await.map_err(|error| Status::unavailable(error.to_string()))?;
         state.wake_reconciler.notify_one();
         let members = registry::members(&storage.db);
         let members = members.await.map_err(|error| Status::unavailable(error.message().to_owned()))?;

@@ -80,13 +80,13 @@ async fn statements_cover_all_nodes_and_count_cross_shard_calls() {
     let (first, http) = start(&root.path().join("n1"), &[], &[]);
     let (second, _) = start(&root.path().join("n2"), &[first.rpc_port], &[]);
     let (local, remote) = (first.connect().await, second.connect().await);
-    let setup =
-        ["CREATE TABLE t (id int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 0), (11, 0), (12, 0)"];
+    let setup = [
+        "CREATE TABLE t (id int PRIMARY KEY, v int)",
+        "INSERT INTO t VALUES (1, 0), (11, 0), (12, 0)",
+        "ALTER TABLE t SPLIT AT VALUES (10) WITH NEW SHARD",
+        "SELECT sum(v) FROM t",
+    ];
     execute(&local, &setup).await;
-    // The second node serves before the first one's store counts it as a peer.
-    let split = "ALTER TABLE t SPLIT AT VALUES (10) WITH NEW SHARD";
-    wait_until("the shard is split", async || local.batch_execute(split).await.is_ok()).await;
-    execute(&local, &["SELECT sum(v) FROM t"]).await;
     // The second node learns of the split.
     execute(&remote, &["SELECT max(v) FROM t"]).await;
     execute(
