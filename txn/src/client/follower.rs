@@ -177,7 +177,7 @@ impl LocalScan {
     /// Captures the state of the local replicas of `span`, before the leaseholder is asked. Returns
     /// `None` if they do not cover the span, or may be paused and would then never catch up.
     pub fn prepare(store: &Store, span: &Span) -> Option<LocalScan> {
-        if store.own_disk().is_exhausted() {
+        if store.is_disk_exhausted() {
             return None;
         }
         let ranges = store.ranges();

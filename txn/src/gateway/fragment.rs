@@ -62,7 +62,7 @@ impl Txn {
     pub fn has_local_copy(&self, start: &[u8], end: &[u8]) -> bool {
         let store = self.db.store();
         self.read_lease_for(start).is_some()
-            || store.ranges().covering(start, end).is_some() && !store.own_disk().is_exhausted()
+            || store.ranges().covering(start, end).is_some() && !store.is_disk_exhausted()
     }
 
     /// Returns whether the transaction reads at a timestamp that it was given.

@@ -81,7 +81,7 @@ pub struct Txn {
     pub(crate) leased: Vec<LeasedReads>,
     /// The transaction's locks and reads at each shard that it uses.
     pub(crate) participants: Participants,
-    /// In a multi-shard cluster, the shard of the first row that was read, locked or written.
+    /// In a multi-shard cluster, the shard of the first row that was read or locked.
     first_accessed_shard: Option<ShardId>,
     /// See [`Txn::cross_shard_accesses`].
     cross_shard_accesses: u64,
@@ -214,8 +214,8 @@ impl Txn {
         std::mem::replace(&mut self.options.lock_timeout, timeout)
     }
 
-    /// Returns a counter that grows whenever the transaction reads, locks or writes rows outside
-    /// the shard that it accessed first. Table locks and requests for timestamps do not count.
+    /// Returns a counter that grows whenever the transaction reads or locks rows outside the shard
+    /// that it accessed first. Table locks, timestamp requests and buffered writes do not count.
     #[inline]
     pub fn cross_shard_accesses(&self) -> u64 {
         self.cross_shard_accesses

@@ -57,10 +57,6 @@ impl Txn {
             self.write_seq > self.statement.start_seq,
             "a statement writes above its start (write-sequence-numbers)"
         );
-        // An index entry needs no lock, so nothing routes to its shard before the commit.
-        if self.db.is_multi_shard() {
-            self.count_shard_access(self.shard_of(&key));
-        }
         // Once there are intents, the buffer no longer shows all deletions.
         let is_new = is_new && self.intents.is_none();
         self.buffer.write((key, hash), is_new, self.write_seq, value, &self.read_points);
