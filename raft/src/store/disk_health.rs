@@ -68,7 +68,7 @@ impl DiskStatus {
         self.refuses_entries || self.available_bytes < self.reserve_bytes / 4 * 3
     }
 
-    /// Returns whether the disk is full, slow or not flushing, so that the store should hold no lease.
+    /// Returns whether the disk is full, slow or not flushing, so that its leases should leave.
     pub fn is_impaired(self) -> bool {
         self.is_full() || self.is_slow || self.is_flush_stalled
     }

@@ -2,8 +2,8 @@
 //!
 //! A hung compaction shows only through its effects: the engine first delays flushes, and then
 //! stops writes. While only a background flush hangs, the store still serves. It reports itself as
-//! impaired, and transfers its leases if another store is healthy. Once the Raft loop is blocked, it
-//! cannot transfer them, so it stops requesting support and they expire.
+//! impaired, and transfers its leases if another store is healthy. Once the Raft loop is blocked,
+//! it cannot transfer them, so it stops requesting support and they expire.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -33,7 +33,7 @@ pub(crate) struct SizeReport {
 }
 
 impl Leaseholder {
-    /// Returns the shard's sizes, unless `node` has a current replica or has been sent them already.
+    /// Returns the shard's sizes, unless `node` has a current replica or has been sent them.
     pub(crate) fn sizes_for(&self, node: NodeId) -> Option<ShardSizes> {
         if self.store.descriptor(self.shard_id)?.replicas.iter().any(|replica| replica.store == node)
             && !self.store.disk_of(node).is_some_and(|disk| disk.is_exhausted())
