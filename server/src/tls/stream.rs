@@ -152,6 +152,16 @@ impl Stream {
     pub fn peer_name(&self) -> Option<&str> {
         self.encryption()?.client.as_deref()
     }
+
+    /// Returns whether the peer's kernel has acknowledged all bytes written to the socket. Returns
+    /// false if that is unknown. See `SIOCOUTQ` in tcp(7).
+    pub fn is_acknowledged(&mut self) -> bool {
+        let descriptor = self.0.socket().pinned().as_raw_fd();
+        let mut bytes: libc::c_int = 0;
+        // SAFETY: the call only writes one integer to `bytes`, which outlives it.
+        let status = unsafe { libc::ioctl(descriptor, libc::TIOCOUTQ, &raw mut bytes) };
+        status == 0 && bytes == 0
+    }
 }
 
 impl DetachedStream {

@@ -38,7 +38,7 @@ use cairn_kv::env::{BoxFuture, Channel, NodeId, Transport};
 use cairn_txn::cluster_version::{BINARY_VERSIONS, VersionRange};
 use futures_util::future::{select_all, try_join, try_join_all};
 use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
@@ -123,8 +123,9 @@ struct TransportState {
     /// This node's advertised address.
     address: String,
     incoming: [IncomingChannel; Channel::ALL.len()],
-    /// `None` once the transport has stopped.
-    peers: Mutex<Option<BTreeMap<NodeId, PeerConnection>>>,
+    /// `None` once the transport has stopped. Senders share the lock, so that a heartbeat does not
+    /// wait for a session that was preempted while sending.
+    peers: RwLock<Option<BTreeMap<NodeId, PeerConnection>>>,
     /// Notified when a peer is added or changes its address.
     peers_changed: Notify,
     /// The latest hello that arrived before this node had an identity.
@@ -163,7 +164,7 @@ impl TcpTransport {
             links,
             address,
             incoming: Default::default(),
-            peers: Mutex::new(Some(BTreeMap::new())),
+            peers: RwLock::new(Some(BTreeMap::new())),
             peers_changed: Notify::new(),
             early_hello: watch::Sender::default(),
         });
@@ -229,7 +230,7 @@ impl TcpTransport {
     /// Removes a peer until it connects again. Does nothing if it connected recently, because it
     /// may still be waiting for responses.
     pub fn remove_peer(&self, node: NodeId) {
-        let mut peers = self.shared.peers.lock();
+        let mut peers = self.shared.peers.write();
         let Some(peers) = peers.as_mut() else { return };
         if peers.get(&node).is_some_and(|peer| peer.last_seen.elapsed() > PEER_TIMEOUT)
             && let Some(peer) = peers.remove(&node)
@@ -240,7 +241,7 @@ impl TcpTransport {
 
     /// Returns each peer's id and address, and whether it is currently connected.
     pub fn peers(&self) -> Vec<(NodeId, String, bool)> {
-        let peers = self.shared.peers.lock();
+        let peers = self.shared.peers.read();
         let peer = |(node, peer): (&NodeId, &PeerConnection)| {
             (*node, peer.address.clone(), peer.streams.are_connected.load(Ordering::Relaxed))
         };
@@ -254,7 +255,7 @@ impl TcpTransport {
 
     /// Closes all streams and stops the servers.
     pub async fn stop(&self) {
-        for (_, peer) in self.shared.peers.lock().take().into_iter().flatten() {
+        for (_, peer) in self.shared.peers.write().take().into_iter().flatten() {
             peer.task.abort();
         }
         self.stopping.send_replace(true);
@@ -270,7 +271,7 @@ impl TcpTransport {
 
 impl TransportState {
     fn connect(&self, identity: NodeIdentity, node: NodeId, address: &str) {
-        let mut peers = self.peers.lock();
+        let mut peers = self.peers.write();
         let Some(peers) = peers.as_mut().filter(|_| node != identity.node) else { return };
         let last_seen = Instant::now();
         if let Some(peer) = peers.get_mut(&node).filter(|peer| peer.address == address) {
@@ -345,7 +346,7 @@ impl TransportState {
 impl Transport for TcpTransport {
     fn send(&self, to: NodeId, channel: Channel, frame: Bytes) {
         let streams = {
-            let peers = self.shared.peers.lock();
+            let peers = self.shared.peers.read();
             let Some(peer) = peers.as_ref().and_then(|peers| peers.get(&to)) else { return };
             Arc::clone(&peer.streams)
         };

@@ -32,6 +32,10 @@ const VERSION: u8 = 2;
 /// Channel number of the keepalive probe stream.
 const PROBE_CHANNEL: u32 = u32::MAX;
 
+/// Number of probes without an echo after which a stream is closed even if TCP acknowledges them,
+/// as a proxy in front of an unreachable peer does.
+const MAX_UNANSWERED_PROBES: usize = 8;
+
 /// Size of a frame's length prefix.
 const HEADER_BYTES: usize = 4;
 
@@ -136,17 +140,28 @@ fn invalid(message: &'static str) -> io::Error {
 
 /// Sends keepalive probes until one times out or the stream breaks.
 /// `round_trip` is an upper bound that the probes then tighten.
+///
+/// A late echo is tolerated while the peer's kernel acknowledges the probes. The network then works
+/// and the peer is only short of CPU time. Reconnecting would drop its heartbeats until it has
+/// found the time for a TLS handshake on every stream.
 pub async fn probe(mut socket: Stream, mut round_trip: Duration) -> io::Error {
+    let mut unanswered = 0_usize;
     loop {
-        let probe_data = async {
+        unanswered += 1;
+        let (sent_at, time_limit) = (Instant::now(), super::PROBE_INTERVAL + round_trip);
+        let exchange = async {
             socket.write_all(&[1]).await?;
             socket.flush().await?;
-            read_some(&mut socket).await
+            while unanswered > 0 {
+                unanswered = unanswered.saturating_sub(read_some(&mut socket).await?);
+            }
+            io::Result::Ok(())
         };
-        let sent_at = Instant::now();
-        match timeout(super::PROBE_INTERVAL + round_trip, probe_data).await {
+        let outcome = timeout(time_limit, exchange).await;
+        match outcome {
             Ok(Ok(())) => round_trip = round_trip.min(sent_at.elapsed()),
             Ok(Err(error)) => return error,
+            Err(_) if unanswered < MAX_UNANSWERED_PROBES && socket.is_acknowledged() => continue,
             Err(_) => return io::Error::new(io::ErrorKind::TimedOut, "keepalive probe timed out"),
         }
         // Wait for the next probe by reading, so that a closed stream is detected immediately.
@@ -156,10 +171,11 @@ pub async fn probe(mut socket: Stream, mut round_trip: Duration) -> io::Error {
     }
 }
 
-async fn read_some(socket: &mut Stream) -> io::Result<()> {
+/// Discards some input, and returns its length in bytes.
+async fn read_some(socket: &mut Stream) -> io::Result<usize> {
     match socket.read(&mut [0; 16]).await? {
         0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed the stream")),
-        _ => Ok(()),
+        bytes => Ok(bytes),
     }
 }
 
