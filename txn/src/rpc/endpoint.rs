@@ -51,6 +51,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// A call fails if the peer sends nothing about it for this long, plus 3 round trips.
 const PEER_TIMEOUT: Duration = Duration::from_millis(400);
 
+/// A call fails only after this many probes without a reply. If this node was too busy to send
+/// them, the peer had no reason to send anything.
+const MIN_UNANSWERED_PROBES: u32 = 3;
+
 /// Maximum number of calls executing at once. Further requests are dropped, and accepted when they
 /// are resent. A gateway has at most one call per transaction, plus some idempotent requests, so
 /// only extreme load reaches this.
@@ -136,6 +140,8 @@ struct PendingCall {
     probed_nanos: u64,
     /// Monotonic time at which the peer last confirmed the call.
     confirmed_nanos: u64,
+    /// Number of probes sent since then.
+    unanswered: u32,
 }
 
 /// Incoming calls that are executing, by node, incarnation and call number.
@@ -194,10 +200,13 @@ impl RpcEndpoint {
                 continue;
             }
             waiting.probed_nanos = now;
-            if now > waiting.confirmed_nanos + (PEER_TIMEOUT + 3 * round_trip).as_nanos() as u64 {
+            if waiting.unanswered >= MIN_UNANSWERED_PROBES
+                && now > waiting.confirmed_nanos + (PEER_TIMEOUT + 3 * round_trip).as_nanos() as u64
+            {
                 // The receiver may have been dropped.
                 let _ = waiting.sender.send(CallEvent::TimedOut);
             } else {
+                waiting.unanswered += 1;
                 due.entry(waiting.node).or_default().push(*call);
             }
         }
@@ -243,7 +252,7 @@ impl RpcEndpoint {
                 let (now, mut all) = (self.env.clock.monotonic_nanos(), self.waiting.lock());
                 for call in frame.probed {
                     let Some(waiting) = all.get_mut(&call) else { continue };
-                    waiting.confirmed_nanos = now;
+                    (waiting.confirmed_nanos, waiting.unanswered) = (now, 0);
                     if kind == FrameKind::Unknown {
                         let _ = waiting.sender.send(CallEvent::Unknown);
                     }
@@ -333,7 +342,10 @@ impl RpcEndpoint {
         let now = self.env.clock.monotonic_nanos();
         {
             let mut waiting = self.waiting.lock();
-            waiting.insert(call_id.1, PendingCall { sender, node, probed_nanos: now, confirmed_nanos: now });
+            waiting.insert(
+                call_id.1,
+                PendingCall { sender, node, probed_nanos: now, confirmed_nanos: now, unanswered: 0 },
+            );
             if waiting.len() == 1 {
                 self.first_call.notify_one();
             }
@@ -466,5 +478,27 @@ impl Drop for ServedCallGuard {
         let mut served = self.calls.served.lock();
         let bytes = served.calls.remove(&self.call).unwrap_or(0);
         served.bytes -= bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_kv::sim;
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn call_times_out_only_after_the_peer_was_probed() {
+        let machine = sim::Env::new(1);
+        let (inline_tasks, _queue) = InlineSpawner::new(machine.env().runtime);
+        let endpoint = RpcEndpoint::new(machine.env(), 1, inline_tasks);
+        let mut call = RpcClient::call(&*endpoint, 2, Bytes::new());
+        for _ in 0..=MIN_UNANSWERED_PROBES {
+            assert!(call.as_mut().now_or_never().is_none());
+            machine.run_for(2 * PEER_TIMEOUT);
+            endpoint.send_probes();
+        }
+        assert!(matches!(call.now_or_never(), Some(Err(CallError::Unknown(_)))));
     }
 }
