@@ -356,6 +356,32 @@ fn support_outlives_epoch_withdrawn_by_another_store() {
 }
 
 #[test]
+fn hung_threads_lose_the_lease_but_slow_ones_keep_it() {
+    for is_raft_hung in [true, false] {
+        let world = World::new(1, StoreTestingKnobs::default());
+        world.run(async {
+            let old = world.start_all().await;
+            world.sleep(1_000).await;
+            let store = world.store(old).expect("node is running");
+            if is_raft_hung {
+                world.stalls[old].raft.close();
+            } else {
+                store.record_worker_progress();
+            }
+            world.sleep(8_000).await;
+            assert_eq!(world.serving(), [old]);
+            world.wait_for_new_leader(old, 4_000).await;
+            assert!(store.has_stalled_threads());
+
+            world.stalls[old].raft.open();
+            store.record_worker_progress();
+            world.sleep(1_000).await;
+            assert!(!store.has_stalled_threads());
+        });
+    }
+}
+
+#[test]
 fn slow_disks_do_not_starve_liveness() {
     let world = World::new(1, StoreTestingKnobs::default());
     world.run(async {

@@ -21,6 +21,7 @@ use tokio::sync::Notify;
 use super::disk_health::{DiskMonitor, DiskSignals};
 use super::driver::WorkItem;
 use super::message_handling::TickScope;
+use super::watchdog::Watchdog;
 use crate::liveness::support_file::SupportFile;
 use crate::liveness::{ClockReading, LivenessMessage, StoreLiveness};
 use crate::message::{FRAME_BYTES, RaftFrame};
@@ -57,6 +58,10 @@ pub(crate) struct Cluster {
     pub(crate) liveness: RwLock<StoreLiveness>,
     pub(super) disk: Mutex<DiskMonitor>,
     pub(super) disk_signals: DiskSignals,
+    pub(super) watchdog: Watchdog,
+    /// Whether the work queue refuses proposals. Every commit locks that queue, and a heartbeat
+    /// must not wait for a session that was preempted while holding the lock.
+    pub(super) is_closed: AtomicBool,
     /// The other stores that have replicas of this store's shards.
     pub(crate) peers: RwLock<BTreeSet<NodeId>>,
     /// See [`crate::Store::set_members`].
@@ -89,6 +94,8 @@ impl Cluster {
             liveness: RwLock::new(liveness),
             disk: Mutex::default(),
             disk_signals: DiskSignals::default(),
+            watchdog: Watchdog::default(),
+            is_closed: AtomicBool::new(false),
             peers: RwLock::default(),
             members: RwLock::default(),
             has_peers: AtomicBool::new(false),
@@ -158,9 +165,11 @@ impl Cluster {
         self.sync_began.load(Ordering::Relaxed).checked_sub(1)
     }
 
-    fn is_disk_stalled(&self, nanos: u64) -> bool {
+    /// Returns whether the store cannot serve its leases, and so must not request support.
+    fn is_stalled(&self, nanos: u64) -> bool {
         self.sync_began_nanos().is_some_and(|began| nanos >= began + DISK_STALL_NANOS)
             || self.disk_signals.loop_deadline.has_passed(nanos)
+            || self.watchdog.has_expired(nanos)
     }
 }
 
@@ -205,7 +214,7 @@ async fn run_liveness(weak: Weak<StoreInner>, mut file: SupportFile) {
     let (mut schedule, mut timer) = (BTreeMap::new(), None);
     loop {
         let Some(inner) = weak.upgrade() else { return };
-        if inner.queue.lock().failed {
+        if inner.is_closed() && inner.queue.lock().failed {
             return;
         }
         let next_request = send_heartbeats(&inner, &mut schedule);
@@ -282,7 +291,7 @@ fn send_heartbeats(inner: &StoreInner, schedule: &mut HeartbeatSchedule) -> Dura
     for peer in peers.union(&members) {
         let heartbeat_state = schedule.entry(*peer).or_default();
         if now.nanos >= heartbeat_state.next {
-            if inner.cluster.is_disk_stalled(now.nanos) {
+            if inner.cluster.is_stalled(now.nanos) {
                 heartbeat_state.next = now.nanos + DISK_STALL_POLL_NANOS;
             } else {
                 heartbeat_state.next = now.nanos + heartbeat.as_nanos() as u64;
@@ -373,7 +382,7 @@ async fn step_liveness(
     for (to, response) in &mut responses {
         if let Some(heartbeat_state) = schedule.get_mut(to)
             && heartbeat_state.next <= now.nanos + heartbeat / 2
-            && !inner.cluster.is_disk_stalled(now.nanos)
+            && !inner.cluster.is_stalled(now.nanos)
         {
             *heartbeat_state = HeartbeatState { next: now.nanos + heartbeat * 5 / 4, unanswered: 1 };
             *response = liveness.piggyback_request(*to, *response, now);
@@ -427,7 +436,7 @@ async fn run_raft(weak: Weak<StoreInner>) {
             () = env.runtime.sleep(Duration::from_nanos(pause)) => None,
         };
         let Some(inner) = weak.upgrade() else { return };
-        if inner.queue.lock().failed {
+        if inner.is_closed() && inner.queue.lock().failed {
             return;
         }
         let (mut work, mut bytes) = (Vec::new(), 0);
@@ -442,6 +451,7 @@ async fn run_raft(weak: Weak<StoreInner>) {
         }
         let now = env.clock.monotonic_nanos();
         if now >= last_tick + interval {
+            inner.cluster.watchdog.record_raft_progress(now);
             last_tick = now;
             if !inner.cluster.tick_pending.swap(true, Ordering::Relaxed) {
                 let scope = if inner.cluster.tick_all.swap(false, Ordering::SeqCst) {

@@ -306,6 +306,8 @@ impl StoreInner {
             }
             queue.work.push_back(work);
             if self.cluster.has_peers() {
+                // The Raft thread preempts this one when it wakes, and needs the lock at once.
+                drop(queue);
                 self.cluster.work_queued.notify_one();
                 None
             } else {
@@ -320,7 +322,7 @@ impl StoreInner {
 
     /// See [`crate::Store::is_closed`].
     pub(crate) fn is_closed(&self) -> bool {
-        self.queue.lock().refusal.is_some()
+        self.cluster.is_closed.load(Ordering::SeqCst)
     }
 
     /// Marks the store as failed and rejects all queued and future work.
@@ -330,6 +332,7 @@ impl StoreInner {
             if queue.failed {
                 return;
             }
+            self.cluster.is_closed.store(true, Ordering::SeqCst);
             queue.failed = true;
             queue.refusal = Some(format!("the store has stopped: {reason}"));
             std::mem::take(&mut queue.work)

@@ -21,6 +21,7 @@ mod ranges;
 pub(crate) mod replica_tombstone;
 mod split_merge;
 pub(crate) mod waiter;
+mod watchdog;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -745,6 +746,7 @@ impl Store {
     /// Shuts down cleanly: rejects further proposals and flushes, so that the next open has nothing
     /// to replay.
     pub async fn close(&self) -> Result<(), StoreError> {
+        self.inner.cluster.is_closed.store(true, Ordering::SeqCst);
         self.inner.queue.lock().refusal.get_or_insert_with(|| "the store is closed".into());
         self.inner.withdraw_leases();
         self.inner.flush_and_truncate().await

@@ -16,6 +16,8 @@ use parking_lot::Mutex;
 pub struct Stalls {
     /// Pauses the store's tasks, as if the process were stopped. Incoming messages queue up.
     pub process: Gate,
+    /// Pauses only the Raft task.
+    pub raft: Gate,
     /// Blocks file and directory syncs.
     pub disk: Gate,
     /// Blocks engine flushes.
@@ -36,6 +38,7 @@ impl Stalls {
         });
         let runtime = Arc::new(PausableRuntime {
             gate: self.process.clone(),
+            raft: self.raft.clone(),
             flushes: self.flushes.clone(),
             inner: env.runtime,
         });
@@ -78,12 +81,14 @@ impl Gate {
 
 struct PausableRuntime {
     gate: Gate,
+    raft: Gate,
     flushes: Gate,
     inner: Arc<dyn Runtime>,
 }
 
 impl Runtime for PausableRuntime {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        let task = if name == "raft" { self.raft.guard(task) } else { task };
         self.inner.spawn(name, self.gate.guard(task));
     }
 

@@ -31,6 +31,9 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause between two checks for catalog changes, which include those of ALTER SYSTEM.
 const CATALOG_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Pause between two reports to the store's watchdog.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The latest results of the node's background probes.
 #[derive(Default)]
 pub struct Health {
@@ -51,6 +54,7 @@ pub fn unready_reason(state: &NodeState) -> Option<&'static str> {
         NodeStage::Decommissioned(_) => "decommissioned",
         _ if state.sessions.phase() != ShutdownPhase::Serving => "draining",
         _ if state.storage().is_some_and(|opened| opened.store.is_disk_stalled()) => "disk stalled",
+        _ if state.storage().is_some_and(|opened| opened.store.has_stalled_threads()) => "threads stalled",
         NodeStage::Waiting if state.file.identity().is_none() => "waiting for a cluster",
         NodeStage::Serving(_) if state.health.is_catalog_unavailable.load(Ordering::Relaxed) => {
             "no quorum for the catalog"
@@ -67,7 +71,20 @@ pub fn has_failed(state: &NodeState) -> bool {
 
 /// Keeps `state.health` and the node's cluster settings current. Never returns.
 pub async fn run(state: Arc<NodeState>, sql: Arc<SqlNode>) {
-    tokio::join!(probe_catalog(&state.health, &sql), sample_shards(&state, &sql), follow_catalog(&sql));
+    tokio::join!(
+        probe_catalog(&state.health, &sql),
+        sample_shards(&state, &sql),
+        follow_catalog(&sql),
+        report_progress(&sql)
+    );
+}
+
+/// Shows the store's watchdog that the worker threads still run tasks.
+async fn report_progress(sql: &SqlNode) {
+    loop {
+        sql.db().store().record_worker_progress();
+        sleep(PROGRESS_INTERVAL).await;
+    }
 }
 
 async fn probe_catalog(health: &Health, sql: &SqlNode) {
