@@ -46,6 +46,17 @@ pub trait Runtime: Send + Sync {
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
     /// Lets other tasks run.
     fn yield_now(&self) -> BoxFuture<'static, ()>;
+    /// Returns whether short requests are waiting for the CPUs, so that bulk work should not use
+    /// additional threads.
+    fn is_overloaded(&self) -> bool {
+        false
+    }
+    /// Admits a step of deferrable work that takes roughly 10 ms of CPU time. Completes at once
+    /// unless the node is overloaded, and otherwise after a short time that depends on no other
+    /// task, so the caller may hold locks.
+    fn admit(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
     /// Runs long blocking work, such as a flush or compaction, outside the worker threads. The
     /// future completes when the work does. Dropping the future does not cancel the work.
     fn blocking(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()>;

@@ -15,6 +15,7 @@
 //! after every message. pgwire decodes the startup packets and encodes the infrequent backend
 //! messages; see `frontend` and `output`.
 
+pub(crate) mod admission;
 pub(crate) mod auth;
 pub mod backend;
 mod copy_both;
@@ -199,26 +200,26 @@ where
             Message::CopyData(_) | Message::CopyDone | Message::CopyFail { .. } => Ok(()),
             _ if self.skip_until_sync && !matches!(message, Message::Sync | Message::Flush) => Ok(()),
             Message::Query { sql } => {
-                self.reset_cancel();
+                self.begin_request();
                 self.statement = statement_text(frame, sql);
                 let result = Box::pin(self.query(sql)).await;
                 self.finish_simple(result).await
             }
             Message::FunctionCall(call) => {
-                self.reset_cancel();
+                self.begin_request();
                 let result = Box::pin(self.call(call)).await;
                 self.finish_simple(result).await
             }
             Message::Sync => {
                 if !self.in_pipeline {
-                    self.reset_cancel();
+                    self.begin_request();
                 }
                 self.sync().await
             }
             Message::Flush => self.send().await,
             message => {
                 if !self.in_pipeline {
-                    self.reset_cancel();
+                    self.begin_request();
                     self.in_pipeline = true;
                 }
                 let result = self.handle_extended(message, frame).await;
@@ -227,8 +228,9 @@ where
         }
     }
 
-    /// Discards any cancel request that arrived before this statement or pipeline started.
-    fn reset_cancel(&mut self) {
+    /// Starts a statement or pipeline. Discards any cancel request that arrived before it.
+    fn begin_request(&mut self) {
+        admission::begin_request();
         self.cancel.reset();
     }
 
@@ -333,6 +335,9 @@ where
         while outcome == Outcome::CopyIn {
             self.send().await?;
             outcome = loop {
+                if let Some(delay) = admission::charge_request() {
+                    tokio::time::sleep(delay).await;
+                }
                 let incoming = match deadline {
                     None => self.next_message(WaitState::Copy).await,
                     Some((deadline, kind)) => {
@@ -424,7 +429,7 @@ where
             b'd' => Ok(()),
             _ if self.skip_until_sync => Ok(()),
             b'Q' | b'F' => {
-                self.reset_cancel();
+                self.cancel.reset();
                 // The session has not seen the error, but an open transaction must still be
                 // aborted.
                 let failed = self.session.sync(true, &mut self.output).await;

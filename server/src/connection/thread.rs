@@ -1,4 +1,4 @@
-//! Connection threads and CPU admission control.
+//! Connection threads and CPU permits.
 //!
 //! Each connection has its own thread and event loop, much as it has its own process in PostgreSQL.
 //! A message wakes only the thread that handles it, and a statement that computes for long or syncs

@@ -46,6 +46,11 @@ impl ThreadMemory {
         ThreadMemory { wakeups: AtomicU64::new(0), became_idle: Notify::new() }
     }
 
+    /// Returns the number of connection threads in the process.
+    pub fn thread_count() -> usize {
+        THREADS.load(Ordering::Relaxed)
+    }
+
     pub fn record_wakeup(&self) {
         self.wakeups.fetch_add(1, Ordering::Relaxed);
     }

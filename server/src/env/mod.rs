@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
-use crate::connection::thread;
+use crate::connection::{admission, thread};
 use crate::error::{Error, describe_io_error};
 
 /// Creates a private directory in the system's temporary directory, named after `purpose` and this
@@ -164,7 +164,7 @@ impl Drop for StoppedRuntime {
 /// time slice, which makes Linux 6.12 and later run it sooner after a wakeup. Child threads inherit
 /// neither. See sched_setattr(2).
 #[cfg(target_os = "linux")]
-fn raise_thread_priority() {
+pub(crate) fn raise_thread_priority() {
     /// Gives about 9 times the default CPU share.
     const NICE_DELTA: i32 = -10;
     /// The shortest slice that Linux allows.
@@ -195,7 +195,7 @@ fn raise_thread_priority() {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn raise_thread_priority() {}
+pub(crate) fn raise_thread_priority() {}
 
 impl Runtime for TokioRuntime {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
@@ -240,7 +240,21 @@ impl Runtime for TokioRuntime {
     }
 
     fn yield_now(&self) -> BoxFuture<'static, ()> {
-        Box::pin(thread::yield_for_permit())
+        match admission::charge_request() {
+            Some(delay) => Box::pin(self.sleep(delay).then(|()| thread::yield_for_permit())),
+            None => Box::pin(thread::yield_for_permit()),
+        }
+    }
+
+    fn is_overloaded(&self) -> bool {
+        admission::is_overloaded()
+    }
+
+    fn admit(&self) -> BoxFuture<'static, ()> {
+        match admission::charge_step() {
+            Some(delay) => self.sleep(delay),
+            None => Box::pin(std::future::ready(())),
+        }
     }
 
     fn blocking(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {

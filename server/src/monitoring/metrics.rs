@@ -25,6 +25,7 @@ pub fn register(state: &NodeState, metrics: &mut Metrics) {
     metrics.gauge("cluster_version", "Active cluster version", state.file.versions().active.into());
     let help = "Newest cluster version that the binary supports";
     metrics.gauge("cluster_version_supported", help, state.supported_versions.max.into());
+    crate::connection::admission::register_metrics(metrics);
     state.repair.register(metrics);
     super::log::register_metrics(metrics);
     if let Some(seconds) = cpu_seconds() {

@@ -1,4 +1,5 @@
-//! Limits a backup or a restore to the cluster setting `max_backup_rate`.
+//! Limits a backup or a restore to the cluster setting `max_backup_rate`, and subjects it to
+//! admission control.
 
 use std::time::Duration;
 
@@ -30,6 +31,7 @@ impl<'a> Throttle<'a> {
     /// Waits until the `bytes` of entries processed since the last call are within the rate.
     pub async fn wait(&mut self, bytes: usize) -> Result<()> {
         let (node, stop) = (&self.claim.node, &self.claim.stop);
+        env(node).runtime.admit().await;
         // A node without sessions would not learn of a new rate.
         if self.refresh.is_due(node) {
             node.refresh_catalog(stop).await?;

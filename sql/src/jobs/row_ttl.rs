@@ -208,6 +208,7 @@ impl Deleter {
         self.query(&format!("DECLARE expired CURSOR WITH HOLD FOR {select}")).await?;
         let (mut timer, mut skipped, mut cause) = (CheckpointTimer::start(&self.claim.node), 0_u64, None);
         while is_unchanged(&self.claim.node, &self.table) {
+            self.claim.node.db().store().env().runtime.admit().await;
             let keys = self.query(&format!("FETCH {BATCH_ROWS} FROM expired")).await?;
             if keys.is_empty() {
                 break;

@@ -148,6 +148,7 @@ impl<T: Send + 'static> TaskQueue<T> {
         state.results.push_back(None);
         if state.workers < self.max_workers
             && !state.is_leader_only
+            && !node.db().store().env().runtime.is_overloaded()
             && let Ok(permit) = node.workers.permits.clone().try_acquire_owned()
         {
             state.workers += 1;

@@ -207,9 +207,10 @@ impl Drop for ParallelScan {
     }
 }
 
-/// Reads segments until none are left.
+/// Reads segments until none are left. On an overloaded node, leaves them to the leader, which is
+/// subject to admission control.
 async fn run_worker(shared: Arc<ParallelScanState>) {
-    loop {
+    while !shared.runtime.is_overloaded() {
         let work_available = shared.work_available.notified();
         match shared.claim() {
             ScanTask::Read(number, span) => {

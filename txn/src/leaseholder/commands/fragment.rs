@@ -82,6 +82,10 @@ impl Leaseholder {
             response = run => response,
             () = self.store.env().runtime.sleep(MAX_REQUEST_TIME) => None,
         };
+        if response.as_ref().is_some_and(|response| response.resume.is_some() && !response.is_declined) {
+            // A fragment that needs several requests is bulk work. It waits without its permit.
+            self.store.env().runtime.admit().await;
+        }
         if is_new {
             // The fragment may have read at a later leaseholder, whose commits are above this
             // clock.
