@@ -371,12 +371,12 @@ fn hung_threads_lose_the_lease_but_slow_ones_keep_it() {
             world.sleep(8_000).await;
             assert_eq!(world.serving(), [old]);
             world.wait_for_new_leader(old, 4_000).await;
-            assert!(store.has_stalled_threads());
+            assert_eq!((store.is_disk_stalled(), store.has_stalled_threads()), (is_raft_hung, !is_raft_hung));
 
             world.stalls[old].raft.open();
             store.record_worker_progress();
             world.sleep(1_000).await;
-            assert!(!store.has_stalled_threads());
+            assert!(!store.is_disk_stalled() && !store.has_stalled_threads());
         });
     }
 }

@@ -21,6 +21,7 @@ use crate::replica::{ReceivedMessage, Replica};
 use crate::store::StoreInner;
 use crate::store::driver::RaftLoop;
 use crate::store::fault_points::FaultPoint;
+use crate::store::flush::flush_engine;
 use crate::store::open::LocalState;
 use crate::wal::record::RedoMarker;
 use crate::wal::shard_log::ShardLog;
@@ -115,14 +116,14 @@ impl RaftLoop {
             return Ok(());
         }
         if self.write_tombstones(inner, &absorbed)? {
-            inner.flush_in_loop().await?;
+            flush_engine(&*inner.env.runtime, &inner.engine).await?;
         }
         let mut removed = Vec::with_capacity(absorbed.len());
         for absorbed_shard in absorbed {
             removed.push((absorbed_shard, self.begin_removal(inner, absorbed_shard)));
         }
         if base > 0 || !self.is_descriptor_flushed(inner, shard)? {
-            inner.flush_in_loop().await?;
+            flush_engine(&*inner.env.runtime, &inner.engine).await?;
         }
         let (index, term) = (metadata.index, metadata.term);
         let marker = RedoMarker::Ingest { index, term, snapshot: id, tables: tables.len() as u64 };
@@ -151,9 +152,7 @@ impl RaftLoop {
         }
         inner.publish_lease(shard, None);
         inner.closed_timestamps.invalidate(shard);
-        let watch = inner.watch_loop();
         ingest(&*inner.env.runtime, &inner.engine, tables).await?;
-        drop(watch);
         inner.fault_point(FaultPoint::SnapshotIngested, shard).await;
 
         let local = LocalState::read(&*inner.engine)?;

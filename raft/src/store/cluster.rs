@@ -69,7 +69,7 @@ pub(crate) struct Cluster {
     /// Whether the store has ever had peers. If so, the background tasks are running.
     has_peers: AtomicBool,
     start_lock: tokio::sync::Mutex<()>,
-    /// Monotonic time at which the startup grace period ends.
+    /// Monotonic time at which the grace period after startup, or after a new peer, ends.
     grace_ends_nanos: AtomicU64,
     /// Monotonic start time of the current log sync plus 1, or zero if none is running.
     sync_began: AtomicU64,
@@ -168,8 +168,8 @@ impl Cluster {
     /// Returns whether the store cannot serve its leases, and so must not request support.
     fn is_stalled(&self, nanos: u64) -> bool {
         self.sync_began_nanos().is_some_and(|began| nanos >= began + DISK_STALL_NANOS)
-            || self.disk_signals.loop_deadline.has_passed(nanos)
-            || self.watchdog.has_expired(nanos)
+            || self.watchdog.raft_loop.has_passed(nanos)
+            || self.watchdog.workers.has_passed(nanos)
     }
 }
 
@@ -199,8 +199,7 @@ pub(crate) async fn start_incarnation(
 /// Starts the liveness, Raft and snapshot tasks.
 pub(crate) fn start(inner: &Arc<StoreInner>, file: SupportFile) {
     inner.cluster.has_peers.store(true, Ordering::SeqCst);
-    let grace = (inner.config.liveness.support * STARTUP_GRACE_FACTOR).as_nanos() as u64;
-    inner.cluster.grace_ends_nanos.store(inner.env.clock.monotonic_nanos() + grace, Ordering::Relaxed);
+    inner.begin_grace_period();
     let runtime = &inner.env.runtime;
     runtime.spawn_dedicated("liveness", run_liveness(Arc::downgrade(inner), file));
     runtime.spawn_dedicated("raft", run_raft(Arc::downgrade(inner)));
@@ -451,7 +450,6 @@ async fn run_raft(weak: Weak<StoreInner>) {
         }
         let now = env.clock.monotonic_nanos();
         if now >= last_tick + interval {
-            inner.cluster.watchdog.record_raft_progress(now);
             last_tick = now;
             if !inner.cluster.tick_pending.swap(true, Ordering::Relaxed) {
                 let scope = if inner.cluster.tick_all.swap(false, Ordering::SeqCst) {
@@ -479,6 +477,12 @@ async fn run_raft(weak: Weak<StoreInner>) {
 }
 
 impl StoreInner {
+    /// Gives the peers that have never sent a heartbeat time for their first one.
+    pub(super) fn begin_grace_period(&self) {
+        let grace = (self.config.liveness.support * STARTUP_GRACE_FACTOR).as_nanos() as u64;
+        self.cluster.grace_ends_nanos.store(self.env.clock.monotonic_nanos() + grace, Ordering::Relaxed);
+    }
+
     /// Decodes a frame and observes its clock reading. Returns `None` if the frame is invalid or
     /// its clock is too far ahead.
     fn accept_frame(&self, from: NodeId, bytes: Bytes) -> Option<RaftFrame> {

@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use cairn_kv::env::NodeId;
 
 use super::catch_up_budget::CatchUpBudget;
-use super::engine_stall::StallDeadline;
 use crate::liveness::StoreLiveness;
 use crate::replica::pausing::{is_quorum, voter_sets};
 use crate::store::StoreInner;
@@ -52,8 +51,6 @@ pub(super) struct DiskSignals {
     pub(super) is_exhausted: AtomicBool,
     /// Whether this store or a peer refuses entries.
     pub(super) is_any_refusing: AtomicBool,
-    pub(super) loop_deadline: StallDeadline,
-    pub(super) flush_deadline: StallDeadline,
 }
 
 impl DiskStatus {
@@ -115,7 +112,7 @@ impl Store {
         let (cluster, now) = (&self.inner.cluster, self.inner.env.clock.monotonic_nanos());
         let running = [cluster.sync_began_nanos(), cluster.disk.lock().sync_began_nanos];
         running.into_iter().flatten().any(|began| now >= began + REPORTED_STALL_NANOS)
-            || cluster.disk_signals.loop_deadline.has_passed(now)
+            || cluster.watchdog.raft_loop.has_passed(now)
     }
 
     /// Returns a node whose disk is full, and without which a shard that this store leads has no
@@ -167,7 +164,7 @@ impl StoreInner {
 
     fn disk_status(&self) -> DiskStatus {
         let now = self.env.clock.monotonic_nanos();
-        let is_flush_stalled = self.cluster.disk_signals.flush_deadline.has_passed(now);
+        let is_flush_stalled = self.cluster.watchdog.flush.has_passed(now);
         DiskStatus { is_flush_stalled, ..self.cluster.disk.lock().status }
     }
 }

@@ -31,6 +31,7 @@ use cairn_kv::{Result, Timestamp};
 use raft::eraftpb::{self, Entry, EntryType, HardState};
 
 use super::cluster::DISK_STALL_NANOS;
+use super::flush::flush_engine;
 use super::message_handling::{InboundMessage, TickScope};
 use super::metrics;
 use super::open::RecoveredReplicas;
@@ -840,7 +841,7 @@ impl RaftLoop {
         for (shard, _, entries, _) in &ready {
             let ends_marker = |entry: &Entry| splits(entry) || !self.replicas[shard].is_from_full_snapshot;
             if let Some(marker) = self.markers.get(shard).filter(|_| entries.iter().any(ends_marker)) {
-                inner.flush_in_loop().await?;
+                flush_engine(&*inner.env.runtime, &inner.engine).await?;
                 self.record.marker_end(*shard, marker.number());
                 ended_markers.push((*shard, marker.number()));
             }
@@ -851,9 +852,7 @@ impl RaftLoop {
                 committed.push((*shard, rd));
             }
         }
-        let watch = inner.watch_loop();
         let position = self.apply_and_write(inner, committed, must_write).await?;
-        drop(watch);
         if must_write {
             ended_markers
                 .into_iter()
@@ -882,7 +881,6 @@ impl RaftLoop {
             messages.extend(light.take_messages());
             let mut stats = ApplyStats { lease_changed: soft_state_changed, ..ApplyStats::default() };
             for committed in [earlier, light.take_committed_entries()] {
-                let _watch = (!committed.is_empty()).then(|| inner.watch_loop());
                 stats += replica.apply(&*inner.engine, &committed, &inner.hlc, &inner.change_buffer)?;
             }
             self.after_apply(inner, shard, stats, &mut new_shards);

@@ -171,7 +171,9 @@ impl StoreInner {
             self.truncate(read_applied(&*self.engine, false)?, Vec::new()).await?;
         }
         let ended = std::mem::take(&mut *self.flush.completed_markers.lock());
-        self.flush_outside_loop().await?;
+        let watch = self.cluster.watchdog.watch_flush(self.env.clock.monotonic_nanos());
+        flush_engine(&*self.env.runtime, &self.engine).await?;
+        drop(watch);
         let flushed = read_applied(&*self.engine, true)?;
         if injected!(faults, filter_ahead_of_threshold) {
             let ahead = self.hlc.last();

@@ -298,6 +298,7 @@ impl RaftLoop {
             }
         }
         self.deferred.retain(|_, inbound| now.nanos < inbound.arrived_nanos + DEFER_TIMEOUT_NANOS);
+        inner.cluster.watchdog.raft_loop.restart(now.nanos);
         // The liveness lock is still held, so no support can be withdrawn concurrently. An earlier
         // withdrawal was seen by this tick, and a later one wakes the ticker.
         inner.cluster.tick_finished(self.awake.is_empty());

@@ -9,7 +9,6 @@ pub(crate) mod cluster;
 mod disk_health;
 pub(crate) mod driver;
 mod early_apply;
-mod engine_stall;
 pub mod fault_points;
 pub(crate) mod flush;
 pub(crate) mod logger;
@@ -949,7 +948,11 @@ impl StoreInner {
         }
         *self.ranges.write() = Arc::clone(&ranges);
         let stores = descriptors.values().flat_map(|d| d.replicas.iter().map(|r| r.store));
-        *self.cluster.peers.write() = stores.filter(|store| *store != self.identity.store).collect();
+        let peers = stores.filter(|store| *store != self.identity.store).collect();
+        if self.cluster.has_peers() && !self.cluster.peers.read().is_superset(&peers) {
+            self.begin_grace_period();
+        }
+        *self.cluster.peers.write() = peers;
         drop(descriptors);
         self.members_changed.notify_waiters();
         if shards_changed
