@@ -1,6 +1,6 @@
 # All builds use one target directory outside the checkout, so that a fresh CI clone and a
 # developer's tree share the compiled dependencies.
-SHELL := /bin/bash
+SHELL := bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/cairn/target
 STORE ?= cairn-data
 # Directory of the binaries that the test suite builds.
@@ -71,7 +71,7 @@ console-test: setup build ## test the web console in Chromium; writes screenshot
 	npm install --no-save --prefix target/console playwright-core@1
 	NODE_PATH=target/console/node_modules node server/tests/console/browser.cjs $(CARGO_TARGET_DIR)/bin/cairn target/console
 
-drill: setup ## perform all runbooks, or those in RUNBOOKS, on real clusters under load
+drill: setup ## perform all runbooks but the upgrade, or those in RUNBOOKS, on real clusters under load
 	.ci/cargo build --release -p cairn-jepsen
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen drill $(RUNBOOKS)
 
@@ -148,7 +148,15 @@ jepsen: setup ## run long simulations (SEED, SEEDS), then real clusters (FAULTS,
 jepsen-smoke: suite ## run a real three-node cluster with a few kills and pauses
 	$(BUILT)/cairn-jepsen real --faults 4 --kinds kill,pause --workload bank --out $(CARGO_TARGET_DIR)/jepsen-smoke
 
-SMOKE_DRILL = $(BUILT)/cairn-jepsen drill --think-ms 100 --new $(BUILT)/cairn --out $(CARGO_TARGET_DIR)/drill-smoke
+RELEASES = --old $(or $(OLD),$(BUILT)/cairn) --new $(or $(NEW),$(BUILT)/examples/next_version)
+
+# Selecting an example enables the same features as the test suite does, so its libraries are reused.
+.PHONY: upgrade-drill
+upgrade-drill: tools ## upgrade from the binary OLD to NEW; by default, from this tree to this tree with the next cluster version
+	.ci/cargo build --workspace --bins --example next_version
+	$(BUILT)/cairn-jepsen drill upgrade $(RELEASES)
+
+SMOKE_DRILL = $(BUILT)/cairn-jepsen drill --think-ms 100 $(RELEASES) --out $(CARGO_TARGET_DIR)/drill-smoke
 
 # The drills mostly wait, so three run at a time, the longest first. `full-disk` runs alone, because
 # it measures the free space of the file system.

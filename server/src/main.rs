@@ -4,15 +4,21 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use cairn_server::node::memory::CountingAllocator;
+use cairn_txn::cluster_version::{BINARY_VERSIONS, VersionRange};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 fn main() {
+    run(BINARY_VERSIONS);
+}
+
+/// Runs the program with support for these cluster versions, and exits.
+pub fn run(versions: VersionRange) -> ! {
     tune_malloc();
     raise_open_file_limit();
-    exit_without_destructors(cairn_server::cli::main());
+    exit_without_destructors(cairn_server::cli::main(versions))
 }
 
 /// Ends the process without running the destructors of RocksDB's global objects. A background

@@ -34,8 +34,7 @@ pub async fn run(args: &DrillArgs) -> ExitCode {
     for runbook in runbooks {
         let value = runbook.to_possible_value().expect("no runbook is hidden");
         let name = value.get_name();
-        if let (Runbook::Upgrade, [], Err(reason)) = (runbook, &args.runbooks[..], args.releases.new_binary())
-        {
+        if let (Runbook::Upgrade, [], Err(reason)) = (runbook, &args.runbooks[..], args.releases.binaries()) {
             println!("skipped {name}: {reason}");
             continue;
         }

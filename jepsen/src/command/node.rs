@@ -16,7 +16,6 @@ use cairn_raft::store::FIRST_SHARD;
 use cairn_server::cli::{LogLevel, log_to_stderr, run_node};
 use cairn_server::error::{Error, Result};
 use cairn_server::node::{Node, NodeConfig};
-use cairn_txn::cluster_version::{BINARY_VERSIONS, VersionRange};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Grace period for open transactions after SIGTERM.
@@ -39,9 +38,6 @@ pub struct NodeArgs {
     /// Free disk space, in bytes, below which the disk counts as full.
     #[arg(long)]
     disk_reserve: Option<usize>,
-    /// Claim support for the next cluster version too.
-    #[arg(long)]
-    next_version: bool,
     /// Inject a bug into the node.
     #[arg(long = "fault", value_enum)]
     injected_bug: Option<RealInjectedBug>,
@@ -62,9 +58,7 @@ pub fn run(args: &NodeArgs) -> ExitCode {
 async fn serve(args: &NodeArgs) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())
         .map_err(|error| Error::new(format!("cannot wait for signals: {error}")))?;
-    let max = BINARY_VERSIONS.max + u32::from(args.next_version);
     let config = NodeConfig {
-        supported_versions: VersionRange { max, ..BINARY_VERSIONS },
         store: args.store.clone(),
         sql_addr: args.sql_addr.clone(),
         rpc_addr: args.rpc_addr.clone(),

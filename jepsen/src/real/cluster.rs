@@ -48,8 +48,6 @@ pub struct NodeLocation {
 pub enum NodeProgram {
     /// This program.
     Current,
-    /// This program, claiming the next cluster version too.
-    NextVersion,
     /// A `cairn` binary, which takes no control commands.
     Binary(PathBuf),
 }
@@ -192,11 +190,10 @@ impl ProcessCluster {
         let log = OpenOptions::new().create(true).append(true).open(&node.location.log).map_err(failed)?;
         let mut command = match &self.program {
             NodeProgram::Binary(path) => Command::new(path),
-            _ => Command::new(std::env::current_exe().map_err(failed)?),
+            NodeProgram::Current => Command::new(std::env::current_exe().map_err(failed)?),
         };
         match self.program {
             NodeProgram::Current => command.arg("node"),
-            NodeProgram::NextVersion => command.args(["node", "--next-version"]),
             NodeProgram::Binary(_) => command.args(["start", "--http-addr", "none"]),
         };
         command.arg("--store").arg(&node.location.store);

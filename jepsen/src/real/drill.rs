@@ -167,7 +167,7 @@ pub(super) async fn wait_for_commits(bank: &WorkloadRun) -> Result<(), String> {
     wait_until("transactions commit", async || bank.recorder.commits() >= target).await
 }
 
-async fn wait_until(description: &str, condition: impl AsyncFn() -> bool) -> Result<(), String> {
+pub(super) async fn wait_until(description: &str, condition: impl AsyncFn() -> bool) -> Result<(), String> {
     let deadline = Instant::now() + STEP_TIMEOUT;
     while !condition().await {
         if Instant::now() > deadline {

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_raft::debug::offline::OnLogDamage;
+use cairn_txn::cluster_version::VersionRange;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -412,11 +413,12 @@ enum DebugCommand {
     },
 }
 
-/// Parses the command line and runs the subcommand.
-pub fn main() -> ExitCode {
+/// Parses the command line and runs the subcommand. `versions` are the cluster versions that
+/// `cairn start` supports and `cairn version` prints.
+pub fn main(versions: VersionRange) -> ExitCode {
     cairn_sql_system::install();
     let result = match Cli::parse().command {
-        Command::Start(args) => start(*args),
+        Command::Start(args) => start(*args, versions),
         Command::Init { host, certs_dir } => {
             run_admin_command(certs_dir.as_deref(), |links| async move { init(&links, &host).await })
         }
@@ -443,7 +445,7 @@ pub fn main() -> ExitCode {
         Command::Generate(command) => generate::run(command),
         Command::Version => {
             println!("cairn {}", crate::VERSION);
-            println!("cluster versions: {}", cairn_txn::cluster_version::BINARY_VERSIONS);
+            println!("cluster versions: {versions}");
             Ok(())
         }
     };
@@ -470,7 +472,7 @@ fn create_certificate(command: CertCommand) -> Result<()> {
     Ok(())
 }
 
-fn start(args: StartArgs) -> Result<()> {
+fn start(args: StartArgs, supported_versions: VersionRange) -> Result<()> {
     let file = match &args.config {
         Some(path) => ConfigFile::read(path)?,
         None => ConfigFile::default(),
@@ -480,7 +482,7 @@ fn start(args: StartArgs) -> Result<()> {
     let settings = args.bootstrap_setting.or(file.bootstrap_setting).unwrap_or_default();
     let config = NodeConfig {
         store: args.store.or(file.store).unwrap_or(defaults.store),
-        supported_versions: defaults.supported_versions,
+        supported_versions,
         sql_addr: args.sql_addr.or(file.sql_addr).unwrap_or(defaults.sql_addr),
         rpc_addr: args.rpc_addr.or(file.rpc_addr).unwrap_or(defaults.rpc_addr),
         advertise_addr: args.advertise_addr.or(file.advertise_addr),
