@@ -14,6 +14,7 @@ mod postgresql;
 #[path = "../node/process.rs"]
 #[allow(dead_code, reason = "shared with tests that need more of it")]
 mod process;
+mod releases;
 mod store;
 
 use std::collections::BTreeMap;

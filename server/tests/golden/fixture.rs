@@ -2,19 +2,15 @@
 //!
 //! `fixture/store-1.tar.gz` was written in format 1 by running `write.sql` with a clean
 //! shutdown, and then `write_more.sql` with `kill -9`. It therefore covers table files, the log and
-//! log replay. Never regenerate it. A version that changes a format adds its own store with:
-//!
-//! ```text
-//! CAIRN_FIXTURE=store-2 cargo nextest run --workspace -E 'test(the_fixture_store_opens)'
-//! ```
+//! log replay. Never regenerate it. `server/tests/cli/releases.rs` tests the stores of releases.
 //!
 //! The stores are read with `read.sql`, whose expected output comes from PostgreSQL like that of
 //! any other script.
 
+use std::fs;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
-use std::{env, fs};
 
 use crate::process::{Node, psql};
 use crate::script::Script;
@@ -45,21 +41,6 @@ pub fn check_postgresql(address: SocketAddr, record: bool, report: &mut String) 
     }
 }
 
-/// Writes a fixture store with the current version.
-fn write_fixture(archive: &Path) {
-    let root = tempfile::tempdir().unwrap();
-    let store = root.path().join("store");
-    for (name, kill) in [("write.sql", false), ("write_more.sql", true)] {
-        let node = Node::start(&store, &[]);
-        let address = ([127, 0, 0, 1], node.port).into();
-        for response in run_script(&script(name), address, Protocol::Simple, true) {
-            assert!(!response.contains("ERROR"), "{response}");
-        }
-        if kill { node.kill() } else { node.stop() }
-    }
-    tar(&["-czf", archive.to_str().unwrap(), "-C", root.path().to_str().unwrap(), "store"]);
-}
-
 fn tar(args: &[&str]) {
     let output = Command::new("tar").args(args).output().unwrap();
     assert!(output.status.success(), "tar {args:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -67,11 +48,6 @@ fn tar(args: &[&str]) {
 
 #[test]
 fn the_fixture_store_opens() {
-    if let Ok(name) = env::var("CAIRN_FIXTURE") {
-        let archive = fixture_dir().join(format!("{name}.tar.gz"));
-        assert!(!archive.exists(), "{} already exists and must not be overwritten", archive.display());
-        write_fixture(&archive);
-    }
     let archives = fs::read_dir(fixture_dir()).unwrap().map(|entry| entry.unwrap().path());
     let archives: Vec<PathBuf> =
         archives.filter(|path| path.extension().is_some_and(|extension| extension == "gz")).collect();
