@@ -124,6 +124,7 @@ async fn run_clients(nodes: &[Node], args: &DemoArgs) -> Result<()> {
     }
     text += &format!("  status  cairn node status --host {}\n", first.rpc_address());
     text.extend(first.http_addr().map(|http| format!("  console http://{http}/\n")));
+    text += "  sign in as postgres, without a password\n";
     if !args.empty {
         sample::create(first.sql_addr()).await?;
         text += "  tables  customers, products, orders\n";
