@@ -66,6 +66,13 @@ impl Migration<'_> {
 
     async fn check_bodies(&self, paths: &SearchPaths, findings: &mut Findings) -> Result<()> {
         let routines = self.target.rows::<3>(ROUTINES).await?;
+        for label in &self.options.skip {
+            if let Some(wanted) = label.strip_prefix("BODY ")
+                && !routines.iter().any(|[_, signature, _]| signature == wanted)
+            {
+                findings.problems.push(format!("--skip \"{label}\" matches no function body"));
+            }
+        }
         if !self.target.is_cairn && !routines.is_empty() {
             findings
                 .not_checked(&format!("{} function bodies: only a Cairn target checks them", routines.len()));
@@ -108,6 +115,14 @@ impl Migration<'_> {
 
     async fn check_statements(&self, paths: &SearchPaths, findings: &mut Findings) -> Result<()> {
         let statements = self.recorded_statements(findings).await?;
+        for label in &self.options.skip {
+            // The source may have evicted the statement since an earlier check reported it.
+            if let Some(wanted) = label.strip_prefix("STATEMENT ")
+                && !statements.iter().any(|[id, ..]| id == wanted)
+            {
+                report(format!("warning: --skip \"{label}\" matches no statement to check"));
+            }
+        }
         let (mut passed, mut utilities) = (0, 0);
         for [id, role, query] in &statements {
             let label = format!("STATEMENT {id}");

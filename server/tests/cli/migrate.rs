@@ -166,13 +166,15 @@ fn the_check_covers_function_bodies_and_recorded_statements() {
          INSERT INTO t VALUES (1); SELECT point_above(NULL, NULL) FROM t;
          CREATE TEMP TABLE scratch (); DELETE FROM scratch",
     );
-    let report = migrate(old, new, &["check"]).unwrap_err();
+    let report = migrate(old, new, &["check", "--skip=BODY app.g()", "--skip=STATEMENT 1"]).unwrap_err();
     for (start, part) in [
+        ("problem: --skip \"BODY app.g()\"", "matches no function body"),
+        ("warning: --skip \"STATEMENT 1\"", "matches no statement"),
         ("problem: \"BODY app.f()\"", "point_above"),
         ("not checked: \"BODY app.f()\"", "EXECUTE"),
         ("problem: \"STATEMENT ", "point_above"),
         ("not checked: \"STATEMENT ", "DELETE FROM scratch"),
-        ("cairn: ", "found 2 problem(s)"),
+        ("cairn: ", "found 3 problem(s)"),
     ] {
         assert!(
             report.lines().any(|line| line.starts_with(start) && line.contains(part)),
