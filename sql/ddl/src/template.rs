@@ -209,7 +209,7 @@ fn rows_store_oids(catalog: &Catalog, table: &TableDesc) -> bool {
 }
 
 /// Like [`rows_store_oids`], for the bounds of a table's partitions.
-pub(crate) fn bounds_store_oids(catalog: &Catalog, table: &TableDesc) -> bool {
+fn bounds_store_oids(catalog: &Catalog, table: &TableDesc) -> bool {
     let parts = table.partition_key.as_ref().map_or(&[][..], |key| key.columns.as_slice());
     parts.iter().any(|part| may_contain_oids(catalog, part.ty(table).kind))
 }

@@ -87,13 +87,13 @@ async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
         progress: JobProgress { backup_time: timestamp.micros(), ..job.progress },
     };
     restore.reserve_oids().await?;
-    let plan = restore.plan()?;
+    let mut plan = restore.plan()?;
     let mut pipeline = Pipeline::new(&restore.repository.runtime);
     let loaded = restore.load_indexes(&plan, &mut pipeline).await;
     // A load that ended after its index was collected would never be removed.
     pipeline.drain().await;
     loaded?;
-    restore.publish(&plan).await?;
+    restore.publish(&mut plan).await?;
     tracing::info!(job = job.id, description = job.spec.description, "finished a restore");
     Ok(())
 }
@@ -219,7 +219,7 @@ impl<'a> Restore<'a> {
         self.claim.save(&self.checkpoint, self.progress).await
     }
 
-    async fn publish(&self, plan: &RestorePlan) -> Result<()> {
+    async fn publish(&self, plan: &mut RestorePlan) -> Result<()> {
         let (node, cancel) = (&self.claim.node, self.claim.stop.clone());
         let mut txn = node.db().begin(TxnOptions {
             isolation: Isolation::ReadCommitted,
@@ -249,7 +249,7 @@ impl<'a> Restore<'a> {
     /// `roles`, and returns warnings.
     async fn rewrite_stored_oids(
         &self,
-        plan: &RestorePlan,
+        plan: &mut RestorePlan,
         txn: &mut Txn,
         roles: &mut BTreeSet<Oid>,
     ) -> Result<Vec<String>> {
@@ -259,9 +259,10 @@ impl<'a> Restore<'a> {
         }
         node.refresh_catalog(&self.claim.stop).await?;
         let target = node.catalog();
-        let restored = Arc::new(plan.preview(&target)?);
         let (mut rewriter, mut catalogs) =
             (plan.oid_rewriter(&target, self.is_same_cluster()), BTreeMap::new());
+        plan.map_bounds(&mut rewriter)?;
+        let restored = Arc::new(plan.preview(&target)?);
         for id in tables {
             let table = restored.table(id).expect("the preview has all restored tables");
             let database = restored.database_of(table);

@@ -18,14 +18,14 @@ use cairn_sql_catalog::codec::{self, Renumbering};
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::role::Role;
 use cairn_sql_catalog::rowenc::key::index_prefix;
-use cairn_sql_catalog::{Catalog, Descriptor, FIRST_USER_OID, TableDesc, TypeDesc, TypeForm};
+use cairn_sql_catalog::{Catalog, Descriptor, FIRST_USER_OID, PartitionBound, TableDesc, TypeDesc, TypeForm};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
 pub use self::stored_oids::OidRewriter;
-use self::stored_oids::ranges_store_oids;
+use self::stored_oids::{bounds_store_records, ranges_store_records};
 use crate::database::duplicate_database;
 use crate::duplicate_relation;
-use crate::template::{TemplateIndex, bounds_store_oids};
+use crate::template::TemplateIndex;
 
 /// What to restore. `source` is an OID in the backup, and `name` is the name in the target.
 #[derive(Clone, Debug)]
@@ -69,6 +69,8 @@ pub struct RestorePlan {
     renumbering: Arc<Renumbering>,
     /// The target's existing objects that restored ones use, by their OIDs in the backup.
     pub matched: BTreeMap<Oid, Oid>,
+    /// The result of [`RestorePlan::map_bounds`], by the partitions' OIDs in the backup.
+    bounds: BTreeMap<Oid, PartitionBound>,
 }
 
 /// Converts the entries of one index of the backup for loading.
@@ -258,7 +260,12 @@ impl RestorePlan {
             let existing = target.roles.find(&role.name).filter(|r| r.id >= FIRST_USER_OID || !is_cluster);
             map.extend(existing.map(|existing| (role.id, existing.id)));
         }
-        Ok(RestorePlan { selection: selection.clone(), renumbering: Arc::new(Renumbering(map)), matched })
+        Ok(RestorePlan {
+            selection: selection.clone(),
+            renumbering: Arc::new(Renumbering(map)),
+            matched,
+            bounds: BTreeMap::new(),
+        })
     }
 
     /// Returns the target's OID for an object or index of the backup.
@@ -271,8 +278,8 @@ impl RestorePlan {
         if old < FIRST_USER_OID { old } else { self.new_oid(old) }
     }
 
-    /// Fails with 0A000 if a partition key or a range value has OIDs that change. [`OidRewriter`]
-    /// handles all others. `has_entries` tells whether an index of the backup is not empty.
+    /// Fails with 0A000 if a partition key or a range has composite values and OIDs change.
+    /// `has_entries` tells whether an index of the backup is not empty.
     pub fn check_stored_oids(&self, is_same_cluster: bool, has_entries: &dyn Fn(Oid) -> bool) -> Result<()> {
         let Selection { source, scope, objects, .. } = &*self.selection;
         let is_kept = |old: &Oid| *old < FIRST_USER_OID || self.new_oid(*old) == *old;
@@ -283,11 +290,11 @@ impl RestorePlan {
         for table in self.selection.tables() {
             let has_rows = table.indexes.first().is_some_and(|rows| has_entries(rows.id));
             if !keeps_objects
-                && (has_rows && ranges_store_oids(source, table) || bounds_store_oids(source, table))
+                && (has_rows && ranges_store_records(source, table) || bounds_store_records(source, table))
             {
                 let feature = format!("restoring the OIDs stored in table \"{}\" under new OIDs", table.name);
                 return Err(SqlError::unsupported(feature)
-                    .detail("This applies to partition keys and ranges of composite types, regclass and similar types.")
+                    .detail("This applies to partition keys and ranges of composite types.")
                     .hint("Restore the database or cluster into a new cluster, which keeps the OIDs."));
             }
         }

@@ -160,6 +160,9 @@ impl RestorePlan {
         for (id, object) in &self.selection.objects {
             let mut copy = self.renumbering.copy(object)?;
             self.map_roles(&mut copy);
+            if let Some((bound, table)) = self.bounds.get(id).zip(copy.as_table_mut()) {
+                table.bound = Some(bound.clone());
+            }
             if let Descriptor::Database(database) = &mut copy {
                 for subscription in &mut Arc::make_mut(database).subscriptions {
                     // The slot belongs to the original, so the copy must neither read nor drop it.

@@ -3,6 +3,9 @@
 //! Such a value can be part of any key, so the bulk load, which relies on the order of the backup,
 //! cannot change it. Instead, the transaction that publishes a table rewrites its rows and index
 //! entries. No other transaction knows the table yet, and a failed attempt leaves it as loaded.
+//!
+//! Partition bounds are renumbered too. Ranges and range partitions also depend on the order of the
+//! OIDs, so the restore fails if the new order makes one invalid or puts a row in another partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,15 +13,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_sql_catalog::cache::CatalogView;
+use cairn_sql_catalog::inheritance_tree::spans_of;
 use cairn_sql_catalog::rowenc::bucket::continue_scan;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::large_value::decode_row;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::row::xid_of;
-use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind, FIRST_USER_OID, TableDesc, TypeForm};
+use cairn_sql_catalog::{
+    Catalog, Descriptor, DescriptorKind, FIRST_USER_OID, PartitionBound, RangeBoundDatum, TableDesc, TypeForm,
+};
+use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::{PlanSettings, with_limits};
-use cairn_sql_types::{Datum, Oid, Record, Repr, Result, SqlError, TextContext, Type, TypeKind};
+use cairn_sql_types::range::{self, Range};
+use cairn_sql_types::{
+    Datum, Multirange, Oid, Record, Repr, Result, SqlError, TextContext, Type, TypeKind, compare,
+};
 use cairn_txn::{Scan, Txn};
 
 use super::{RestorePlan, RestoreScope};
@@ -34,6 +44,8 @@ pub struct OidRewriter {
     changed: usize,
     /// Whether a value of the current table names no object of the target.
     has_dangling: bool,
+    /// Whether the new OIDs have reversed a range or merged the ranges of a multirange.
+    has_invalid_range: bool,
 }
 
 /// Maps the OIDs of a backup to those of the target. It is injective, so keys stay unique.
@@ -50,8 +62,27 @@ impl RestorePlan {
         let found = self.selection.tables().filter(|table| {
             let has_storage = !table.indexes.is_empty() && !table.is_partitioned();
             has_storage && stored_kinds(table).any(|kind| has_aliases(source, kind))
+                || is_partitioned_by_oids(source, table)
         });
         found.map(|table| self.new_oid(table.id)).collect()
+    }
+
+    /// Renumbers the partition bounds. It must precede [`RestorePlan::preview`] and
+    /// [`RestorePlan::write`]. Fails with 0A000 if a range value in a bound becomes invalid.
+    pub fn map_bounds(&mut self, rewriter: &mut OidRewriter) -> Result<()> {
+        for (id, object) in &self.selection.objects {
+            if object.as_table().is_none_or(|table| !is_partitioned_by_oids(&self.selection.source, table)) {
+                continue;
+            }
+            let copy = self.renumbering.copy(object)?;
+            let Some(mut bound) = copy.as_table().and_then(|table| table.bound.clone()) else { continue };
+            rewriter.map_bound(&mut bound);
+            if rewriter.has_invalid_range {
+                return Err(order_changed(&object.name));
+            }
+            self.bounds.insert(*id, bound);
+        }
+        Ok(())
     }
 
     /// Returns a rewriter for a restore into `target`. An object that is not restored corresponds
@@ -86,6 +117,7 @@ impl RestorePlan {
             warnings: Vec::new(),
             changed: 0,
             has_dangling: false,
+            has_invalid_range: false,
         }
     }
 }
@@ -93,6 +125,8 @@ impl RestorePlan {
 impl OidRewriter {
     /// Rewrites a loaded table in the running statement of `txn`, unless no value changes.
     /// `catalog` has the table's database as restored, and `text` evaluates its index expressions.
+    ///
+    /// Fails with 0A000 if a range, a partition bound or the partition of a row becomes invalid.
     #[boxed]
     pub async fn rewrite(
         &mut self,
@@ -101,9 +135,19 @@ impl OidRewriter {
         table: &TableDesc,
         text: &Arc<TextContext>,
     ) -> Result<()> {
-        let layout = bound_layout(catalog, table, text)?;
+        if table.is_partitioned() {
+            return check_bounds(catalog, table);
+        }
+        let tree = with_binder(catalog, text, |binder| {
+            binder.bind_table_expressions(table)?;
+            binder.planner().root_tree_of(table)
+        })?;
+        let layout = TableLayout::new(table);
+        let eval = EvalContext { text: text.clone(), ..EvalContext::constant() };
         // An index expression can return an OID that is in no column.
         self.changed = table.row_expressions().filter(|key| has_aliases(catalog, key.ty.kind)).count();
+        // The bounds can move past a row that does not change.
+        self.changed += usize::from(is_partitioned_by_oids(catalog, table));
         self.has_dangling = false;
         let (mut rest, mut row) = (Some(table.row_storage().scan_rows()), Vec::new());
         while rest.is_some() && self.changed == 0 {
@@ -127,8 +171,14 @@ impl OidRewriter {
             while rest.is_some() {
                 for (key, value) in next_entries(txn, &mut rest).await? {
                     decode_row(txn, &layout.row, &key, &value, &mut row).await?;
-                    self.check_partition_keys(catalog, table, &row)?;
                     self.map_row(table, &mut row);
+                    if self.has_invalid_range
+                        || tree
+                            .as_ref()
+                            .is_some_and(|(tree, own)| !tree.row_fits_partition(*own, &row, &eval))
+                    {
+                        return Err(order_changed(&table.name));
+                    }
                     for (key, value) in encode_row(&layout, &row, xid_of(&value), text)? {
                         txn.put(key, value).await?;
                     }
@@ -141,24 +191,22 @@ impl OidRewriter {
         Ok(())
     }
 
-    /// Fails with 0A000 if a row might belong in another partition after the rewrite.
-    fn check_partition_keys(&mut self, catalog: &Catalog, table: &TableDesc, row: &[Datum]) -> Result<()> {
-        for parent in catalog.ancestors(table).into_iter().filter_map(|id| catalog.table(id)) {
-            for (column, value) in table.columns.iter().zip(row) {
-                if partition_columns(parent).any(|position| parent.columns[position].name == column.name) {
-                    let before = self.changed;
-                    self.map_value(column.ty.kind, value);
-                    if self.changed > before {
-                        let feature = format!(
-                            "restoring the partition key of table \"{}\" under new OIDs",
-                            parent.name
-                        );
-                        return Err(SqlError::unsupported(feature));
+    fn map_bound(&mut self, bound: &mut PartitionBound) {
+        match bound {
+            PartitionBound::List(items) => {
+                for item in items {
+                    item.value = self.map_value(item.ty.kind, &item.value);
+                }
+            }
+            PartitionBound::Range { from, to } => {
+                for edge in from.iter_mut().chain(to) {
+                    if let RangeBoundDatum::Value(item) = edge {
+                        item.value = self.map_value(item.ty.kind, &item.value);
                     }
                 }
             }
+            PartitionBound::Default | PartitionBound::Hash { .. } => {}
         }
-        Ok(())
     }
 
     fn map_row(&mut self, table: &TableDesc, row: &mut [Datum]) {
@@ -183,8 +231,27 @@ impl OidRewriter {
                 let fields = record.fields.iter().map(|(kind, field)| (*kind, self.map_value(*kind, field)));
                 Datum::Record(Arc::new(Record::new(fields.collect(), record.names.clone())))
             }
+            Datum::Range(old) => Datum::Range(Arc::new(self.map_range(old))),
+            Datum::Multirange(old) => {
+                let ranges = range::normalize(old.ranges.iter().map(|part| self.map_range(part)).collect());
+                self.has_invalid_range |= ranges.len() != old.ranges.len();
+                Datum::Multirange(Arc::new(Multirange { subtype: old.subtype, ranges }))
+            }
             other => other.clone(),
         }
+    }
+
+    fn map_range(&mut self, old: &Range) -> Range {
+        let mut new = old.clone();
+        if let Some((lower, upper)) = &mut new.bounds {
+            for value in lower.value.iter_mut().chain(&mut upper.value) {
+                *value = self.map_value(old.subtype, value);
+            }
+            if let (Some(from), Some(to)) = (&lower.value, &upper.value) {
+                self.has_invalid_range |= compare(from, to, old.subtype).is_gt();
+            }
+        }
+        new
     }
 
     fn map_oid(&mut self, kind: TypeKind, old: Oid) -> Oid {
@@ -207,22 +274,45 @@ impl OidRewriter {
     }
 }
 
-/// Returns whether a table stores OIDs within range values, whose bounds could change their order.
-pub(super) fn ranges_store_oids(catalog: &Catalog, table: &TableDesc) -> bool {
-    let is_affected = |kind: TypeKind| {
-        range_subtype(catalog, kind).is_some_and(|subtype| {
-            contains(catalog, subtype, &|part| part.is_oid_alias() || part.repr() == Repr::Record)
-        })
-    };
+/// Returns whether a table stores composite values in ranges. The OIDs of their fields' types are
+/// not renumbered.
+pub(super) fn ranges_store_records(catalog: &Catalog, table: &TableDesc) -> bool {
+    let is_affected = |kind: TypeKind| range_subtype(catalog, kind).is_some() && has_records(catalog, kind);
     stored_kinds(table).any(|kind| contains(catalog, kind, &is_affected))
 }
 
-/// Returns the positions of the columns that a table's partition key reads.
-fn partition_columns(table: &TableDesc) -> impl Iterator<Item = usize> {
-    table.partition_key.iter().flat_map(|key| &key.columns).flat_map(move |part| {
-        let inputs = part.expression().into_iter().flat_map(|expression| &expression.columns);
-        inputs.filter_map(move |attnum| table.position_of(*attnum)).chain(part.column())
-    })
+/// Like [`ranges_store_records`], for the bounds of a table's partitions.
+pub(super) fn bounds_store_records(catalog: &Catalog, table: &TableDesc) -> bool {
+    partition_key_kinds(table).any(|kind| has_records(catalog, kind))
+}
+
+/// Fails with 0A000 if the bounds of a table's partitions are reversed or overlap.
+fn check_bounds(catalog: &Catalog, table: &TableDesc) -> Result<()> {
+    let key = table.partition_key_columns();
+    let bounds = catalog.children(table.id).filter_map(|child| child.bound.as_ref());
+    // A list may repeat a value.
+    let spans: BTreeSet<_> = bounds.flat_map(|bound| spans_of(bound, &key)).collect();
+    let is_ordered = spans.iter().flat_map(|(start, end)| [start, end]).is_sorted();
+    if is_ordered { Ok(()) } else { Err(order_changed(&table.name)) }
+}
+
+fn order_changed(table: &str) -> SqlError {
+    SqlError::unsupported(format!(
+        "restoring table \"{table}\" under OIDs that break its ranges or partitions"
+    ))
+    .detail("The objects that its values name have other OIDs in the target, which may be in another order.")
+    .hint("Restore the database or cluster into a new cluster, which keeps all OIDs except those of indexes.")
+}
+
+/// Returns whether the partition key of a table or of an ancestor contains an OID alias type.
+fn is_partitioned_by_oids(catalog: &Catalog, table: &TableDesc) -> bool {
+    let mut tables =
+        catalog.ancestors(table).into_iter().chain([table.id]).filter_map(|id| catalog.table(id));
+    tables.any(|table| partition_key_kinds(table).any(|kind| has_aliases(catalog, kind)))
+}
+
+fn partition_key_kinds(table: &TableDesc) -> impl Iterator<Item = TypeKind> {
+    table.partition_key.iter().flat_map(|key| &key.columns).map(move |part| part.ty(table).kind)
 }
 
 fn stored_kinds(table: &TableDesc) -> impl Iterator<Item = TypeKind> {
@@ -230,13 +320,20 @@ fn stored_kinds(table: &TableDesc) -> impl Iterator<Item = TypeKind> {
     columns.chain(table.row_expressions().map(|expression| expression.ty.kind))
 }
 
+fn has_records(catalog: &Catalog, kind: TypeKind) -> bool {
+    contains(catalog, kind, &|part| part.repr() == Repr::Record)
+}
+
 fn has_aliases(catalog: &Catalog, kind: TypeKind) -> bool {
     contains(catalog, kind, &TypeKind::is_oid_alias)
 }
 
-/// Returns whether a type, or that of an element or field at any depth, satisfies `test`.
+/// Returns whether a type, or that of an element, field or bound at any depth, satisfies `test`.
 fn contains(catalog: &Catalog, kind: TypeKind, test: &dyn Fn(TypeKind) -> bool) -> bool {
     let kind = kind.element().unwrap_or(kind);
+    if let Some(subtype) = range_subtype(catalog, kind) {
+        return test(kind) || contains(catalog, subtype, test);
+    }
     let fields = match catalog.get(kind.oid()) {
         Some(Descriptor::Type(ty)) => ty.fields().unwrap_or_default(),
         Some(Descriptor::Relation(table)) => table.row_fields(),
@@ -282,11 +379,14 @@ fn names(catalog: &Catalog, database: Oid) -> BTreeMap<Vec<String>, Oid> {
     all
 }
 
-fn bound_layout(catalog: &Arc<Catalog>, table: &TableDesc, text: &Arc<TextContext>) -> Result<TableLayout> {
+fn with_binder<T>(
+    catalog: &Arc<Catalog>,
+    text: &Arc<TextContext>,
+    bind: impl FnOnce(&Binder<'_>) -> Result<T>,
+) -> Result<T> {
     let view = CatalogView { catalog: catalog.clone(), search_path: Vec::<String>::new().into() };
     let settings = PlanSettings { text: text.clone(), ..PlanSettings::default() };
-    with_limits(|| Binder::new(&view, &settings, &[]).bind_table_expressions(table))?;
-    Ok(TableLayout::new(table))
+    with_limits(|| bind(&Binder::new(&view, &settings, &[])))
 }
 
 /// Reads the next chunk of a scan, and leaves what remains of the scan in `rest`.

@@ -163,3 +163,52 @@ fn stored_oids_name_the_same_objects_after_a_restore() {
         admin.script(CHECK).await;
     });
 }
+
+#[test]
+fn oids_in_partition_bounds_and_ranges_name_the_same_objects_after_a_restore() {
+    const CHECK_LIST: &str = "
+        INSERT INTO listed VALUES ('a')
+        SELECT tableoid::regclass::text FROM listed WHERE r = 'a'::regclass => listed_a,listed_a
+        SELECT r::text FROM listed_rest => b";
+    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
+        admin
+            .script(
+                "CREATE TABLE a (); CREATE TABLE b (); CREATE TABLE c ()
+             CREATE TABLE listed (r regclass) PARTITION BY LIST (r)
+             CREATE TABLE listed_a PARTITION OF listed FOR VALUES IN ('a', NULL)
+             CREATE TABLE listed_rest PARTITION OF listed DEFAULT
+             CREATE TABLE ranged (r regclass PRIMARY KEY) PARTITION BY RANGE (r)
+             CREATE TABLE ranged_low PARTITION OF ranged FOR VALUES FROM (MINVALUE) TO ('b')
+             CREATE TABLE ranged_high PARTITION OF ranged FOR VALUES FROM ('b') TO (MAXVALUE)
+             CREATE TABLE unused (r regclass) PARTITION BY RANGE (r)
+             CREATE TABLE unused_all PARTITION OF unused FOR VALUES FROM ('a') TO ('c')
+             INSERT INTO listed VALUES ('a'), ('b'); INSERT INTO ranged VALUES ('a'), ('c')
+             CREATE TYPE regrange AS RANGE (subtype = regclass)
+             CREATE TABLE spans (one regrange PRIMARY KEY, many regmultirange)
+             INSERT INTO spans VALUES ('[a,c)', '{[a,b),[c,)}')
+             BACKUP INTO 'all'
+             RESTORE DATABASE postgres FROM 'all' WITH (new_name = 'copy')",
+            )
+            .await;
+        let mut copy = connect(&node, "postgres", "copy");
+        copy.script(CHECK_LIST).await;
+        copy.script(
+            "SELECT tableoid::regclass::text FROM ranged WHERE r = 'a'::regclass => ranged_low
+             INSERT INTO ranged VALUES ('c') => 23505
+             INSERT INTO unused VALUES ('b')
+             SELECT one::text, many::text FROM spans WHERE one = '[a,c)' => [a,c)|{[a,b),[c,)}",
+        )
+        .await;
+        // The new table a sorts after the others.
+        admin
+            .script(
+                "DROP TABLE a, listed, ranged, unused, spans; CREATE TABLE a ()
+             RESTORE TABLE listed FROM 'all'
+             RESTORE TABLE ranged FROM 'all' => 0A000
+             RESTORE TABLE unused FROM 'all' => 0A000
+             RESTORE TABLE spans FROM 'all' => 0A000",
+            )
+            .await;
+        admin.script(CHECK_LIST).await;
+    });
+}
