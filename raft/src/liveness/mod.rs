@@ -54,6 +54,9 @@ const PERSIST_AHEAD_HEARTBEATS: u32 = 4;
 /// sooner ([`crate::store::cluster`]).
 const MAX_UNACKED_HEARTBEATS: u32 = 3;
 
+/// A request starts an epoch only if it leaves the time of this many heartbeats for the next one.
+const MIN_FIRST_GRANT_HEARTBEATS: u32 = 2;
+
 /// How long a clock offset measurement remains valid.
 const OFFSET_TTL: Duration = Duration::from_secs(5);
 
@@ -335,9 +338,22 @@ impl StoreLiveness {
             // its faulty clock.
             return Some(response);
         }
+        if self.is_too_late_to_start(from, request, now) {
+            // The response measures the round trip, so a distant requester asks for more next time.
+            return Some(response);
+        }
         let grant =
             self.handle_request(from, request, Timestamp(message.acked_until), extension_micros, now)?;
         Some(LivenessMessage { grant: Some(grant), ..response })
+    }
+
+    /// Returns whether a request for a new epoch has waited so long, as in the queue of a store that
+    /// was starting, that its grant would expire unacknowledged. Such an epoch cannot be extended,
+    /// and its end would make a healthy store appear to have failed.
+    fn is_too_late_to_start(&self, from: NodeId, request: Support, now: ClockReading) -> bool {
+        let needed = (self.config.heartbeat * MIN_FIRST_GRANT_HEARTBEATS).as_micros() as u64;
+        Timestamp(request.until) < now.hlc.add_micros(needed)
+            && self.granted.get(&from).is_none_or(|granted| granted.epoch < request.epoch)
     }
 
     /// Returns whether a request implies a clock beyond the maximum offset. Granting it would block
@@ -628,6 +644,21 @@ mod tests {
             b.receive(1, &a.request(2, at(ms)), at(ms));
             assert_eq!(b.supports(1).is_some(), ms <= 800, "at {ms}");
         }
+    }
+
+    #[test]
+    fn requests_queued_before_startup_do_not_cost_an_epoch() {
+        let (mut a, mut b) = (begin(None, 0), begin(None, 1_000));
+        let queued: Vec<_> = (0..1_000).step_by(100).map(|ms| a.request(2, at(ms))).collect();
+        for request in queued {
+            a.receive(2, &b.receive(1, &request, at(1_000)).expect("an answer"), at(1_001));
+        }
+        for ms in (1_100..3_000).step_by(100) {
+            assert!(!b.withdraw(at(ms)), "at {ms}");
+            let response = b.receive(1, &a.request(2, at(ms)), at(ms)).expect("an answer");
+            a.receive(2, &response, at(ms + 1));
+        }
+        assert_eq!(b.supports(1), Some(1));
     }
 
     #[test]
