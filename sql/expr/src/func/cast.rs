@@ -76,7 +76,7 @@ pub fn cast(from: TypeKind, to: TypeKind) -> Option<Cast> {
     }
     // I/O conversion.
     let usable = |kind: TypeKind| !matches!(kind.category(), Category::Pseudo | Category::Unknown);
-    if !(usable(from) || from == Record) || !usable(to) {
+    if !(usable(from) || from == Record || from == TypeKind::Void) || !usable(to) {
         return None;
     }
     if to.category() == Category::String {
