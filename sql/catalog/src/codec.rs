@@ -856,6 +856,7 @@ fn decode_definition(header: ObjectHeader, stored: StoredType) -> Result<TypeDes
                 id: l.id,
                 position: l.sort_order,
                 name: l.name,
+                is_uncommitted: false,
             });
             TypeForm::Enum(EnumLabels::new(labels.collect()))
         }

@@ -82,6 +82,8 @@ pub struct SchemaChanges {
     pub descriptors: DescriptorChanges,
     /// The changed objects for which the way of reading rows has changed.
     pub layout_changed: BTreeSet<Oid>,
+    /// The enum types that were created outside any subtransaction.
+    pub new_enums: BTreeSet<Oid>,
     /// The changed roles. `None` means dropped.
     pub roles: BTreeMap<Oid, Option<Arc<Role>>>,
     /// Changes by roles to themselves that the commit has yet to write. Disjoint from `roles`.
@@ -184,7 +186,7 @@ impl SchemaChanges {
                 (Some(object), None) => catalog.put(object),
                 (Some(object), Some(_)) if object.is_temporary() => {}
                 (Some(object), Some(ts)) => {
-                    let mut object = object.clone();
+                    let mut object = user_type::with_committed_labels(object);
                     object.header_mut().changed_at = ts;
                     if let Some(table) = object.as_table_mut() {
                         let before = catalog.table(*id).filter(|_| !self.layout_changed.contains(id));
@@ -300,6 +302,8 @@ pub struct Ddl<'a> {
     pub search_path: Arc<[String]>,
     /// The transaction's isolation level.
     pub isolation: cairn_txn::Isolation,
+    /// Whether a savepoint or a block with an exception handler is open.
+    pub is_subtransaction: bool,
     /// The context for evaluating constraint expressions.
     pub eval: &'a EvalContext,
     /// Bytes of memory for building indexes (`maintenance_work_mem`).

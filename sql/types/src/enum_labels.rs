@@ -4,6 +4,8 @@
 //! Positions are widely spaced, so `ALTER TYPE ... ADD VALUE` can insert a label between two others
 //! without rewriting stored data.
 
+use crate::{Result, SqlError, SqlState, TextContext, TypeKind};
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnumLabel {
     /// `pg_enum.oid`.
@@ -11,6 +13,8 @@ pub struct EnumLabel {
     /// Sort position, which is also the stored value.
     pub position: i64,
     pub name: String,
+    /// Whether the running transaction has added the label and may not use it yet. Not stored.
+    pub is_uncommitted: bool,
 }
 
 /// The labels of an enum type, sorted by position.
@@ -19,6 +23,19 @@ pub struct EnumLabels(Vec<EnumLabel>);
 
 /// Gap between the positions of labels that are added at either end.
 const POSITION_GAP: i64 = 1 << 44;
+
+impl EnumLabel {
+    /// Returns the position for use as a value of type `kind`. Fails with 55P04 if it is uncommitted.
+    pub fn usable_position(&self, kind: TypeKind, context: &TextContext) -> Result<i64> {
+        if !self.is_uncommitted {
+            return Ok(self.position);
+        }
+        let message =
+            format!("unsafe use of new value \"{}\" of enum type {}", self.name, context.type_name(kind));
+        Err(SqlError::new(SqlState::UNSAFE_NEW_ENUM_VALUE, message)
+            .hint("New enum values must be committed before they can be used."))
+    }
+}
 
 impl EnumLabels {
     /// Sorts labels that were loaded from the catalog.
@@ -48,9 +65,18 @@ impl EnumLabels {
             self.0.get(before).map(|label| label.position),
         );
         if let Some(position) = position {
-            self.0.insert(before, EnumLabel { id, position, name: name.to_owned() });
+            self.0.insert(before, EnumLabel { id, position, name: name.to_owned(), is_uncommitted: false });
         }
         position.is_some()
+    }
+
+    /// Makes the label at `index` unusable until [`EnumLabels::mark_committed`].
+    pub fn mark_uncommitted(&mut self, index: usize) {
+        self.0[index].is_uncommitted = true;
+    }
+
+    pub fn mark_committed(&mut self) {
+        self.0.iter_mut().for_each(|label| label.is_uncommitted = false);
     }
 
     pub fn rename(&mut self, id: u32, name: &str) {

@@ -198,6 +198,8 @@ states! {
     OBJECT_IN_USE = b"55006";
     /// lock_not_available
     LOCK_NOT_AVAILABLE = b"55P03";
+    /// unsafe_new_enum_value_usage
+    UNSAFE_NEW_ENUM_VALUE = b"55P04";
     /// query_canceled
     QUERY_CANCELED = b"57014";
     /// admin_shutdown

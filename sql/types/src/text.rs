@@ -149,7 +149,9 @@ pub(crate) fn write_label(position: i64, kind: TypeKind, context: &TextContext, 
 /// Parses the output of [`write_label`] and returns the label's position.
 pub(crate) fn parse_label(input: &str, kind: TypeKind, context: &TextContext) -> Result<i64> {
     let position = match context.labels(kind) {
-        Some(labels) => labels.by_name(input).map(|label| label.position),
+        Some(labels) => {
+            labels.by_name(input).map(|label| label.usable_position(kind, context)).transpose()?
+        }
         None => input.parse().ok(),
     };
     position.ok_or_else(|| {

@@ -23,6 +23,7 @@ use cairn_sql_parser::ast::ObjectName;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
 use crate::dependents::{remove_orphans, roles_in};
+use crate::user_type::with_committed_labels;
 use crate::{Ddl, SchemaChanges, garbage, name_lock};
 
 /// A session's committed temporary relations.
@@ -83,7 +84,9 @@ impl SchemaChanges {
         let mut relations = self.temporary.relations.clone();
         for (id, table) in self.descriptors.iter() {
             match table {
-                Some(table) if table.is_temporary() => drop(relations.insert(*id, table.clone())),
+                Some(table) if table.is_temporary() => {
+                    drop(relations.insert(*id, with_committed_labels(table)))
+                }
                 Some(_) => {}
                 None => drop(relations.remove(id)),
             }

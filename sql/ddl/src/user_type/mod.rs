@@ -33,6 +33,9 @@ impl Ddl<'_> {
         let id = self.node.new_oid().await?;
         let form = match &new.definition {
             TypeDefinition::Enum(labels) => {
+                if !self.is_subtransaction {
+                    self.changes.new_enums.insert(id);
+                }
                 TypeForm::Enum(self.new_labels(id, &new.name.name, labels).await?)
             }
             TypeDefinition::Composite(_) => TypeForm::Composite(fields.to_vec()),
@@ -215,6 +218,10 @@ impl Ddl<'_> {
                 if !labels.insert(index, self.node.new_oid().await?, label) {
                     return Err(no_label_position(&found.name));
                 }
+                // As in PostgreSQL, a label is usable at once if it can only roll back with its type.
+                if self.is_subtransaction || !self.changes.new_enums.contains(&found.id) {
+                    labels.mark_uncommitted(index);
+                }
             }
             TypeChange::RenameValue { from, to } => {
                 let labels = labels_of(&mut changed)?;
@@ -277,6 +284,17 @@ impl Ddl<'_> {
             }
         })
     }
+}
+
+/// Returns a descriptor as it is after its commit, which makes new enum labels usable.
+pub(crate) fn with_committed_labels(object: &Descriptor) -> Descriptor {
+    let mut object = object.clone();
+    if let Descriptor::Type(ty) = &mut object
+        && let TypeForm::Enum(labels) = &mut Arc::make_mut(ty).form
+    {
+        labels.mark_committed();
+    }
+    object
 }
 
 fn labels_of(found: &mut TypeDesc) -> Result<&mut EnumLabels> {

@@ -13,16 +13,19 @@ fn enum_range(c: &EvalContext, ty: Type, from: &Datum, to: &Datum) -> Result<Dat
         from && !matches!(to, Datum::Enum(sort_key) if label.position > *sort_key)
     };
     let labels = c.text.labels(ty.kind).map(|labels| labels.iter()).unwrap_or_default();
-    Ok(Datum::array(ty.kind, labels.filter(in_range).map(|label| Datum::Enum(label.position)).collect()))
+    let values =
+        labels.filter(in_range).map(|label| label.usable_position(ty.kind, &c.text).map(Datum::Enum));
+    Ok(Datum::array(ty.kind, values.collect::<Result<_>>()?))
 }
 
 fn first_or_last(c: &EvalContext, ty: Type, last: bool) -> Result<Datum> {
     let mut labels = c.text.labels(ty.kind).map(|labels| labels.iter()).unwrap_or_default();
     let label = if last { labels.next_back() } else { labels.next() };
-    label.map(|label| Datum::Enum(label.position)).ok_or_else(|| {
+    let label = label.ok_or_else(|| {
         let message = format!("enum {} contains no values", c.text.type_name(ty));
         SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message)
-    })
+    })?;
+    label.usable_position(ty.kind, &c.text).map(Datum::Enum)
 }
 
 static FUNCTIONS: &[Builtin] = &[

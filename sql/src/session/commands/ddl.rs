@@ -47,6 +47,7 @@ pub(crate) struct DdlEnvironment {
     eval: EvalContext,
     memory: usize,
     account: cairn_sql_exec::MemoryAccount,
+    is_subtransaction: bool,
 }
 
 impl DdlEnvironment {
@@ -54,7 +55,9 @@ impl DdlEnvironment {
         let view = session.derived().view.clone();
         let eval = session.eval_context(Arc::new([]), 0);
         let memory = (session.settings.number("maintenance_work_mem") as usize).saturating_mul(1024);
-        DdlEnvironment { database: session.database.id, view, eval, memory, account: session.memory() }
+        let is_subtransaction = session.txn.as_ref().is_some_and(|txn| txn.savepoint_count() > 0);
+        let account = session.memory();
+        DdlEnvironment { database: session.database.id, view, eval, memory, account, is_subtransaction }
     }
 
     /// Builds a [`Ddl`] that runs in `txn`.
@@ -79,6 +82,7 @@ impl DdlEnvironment {
             node: node.env(),
             sessions: &**node,
             isolation,
+            is_subtransaction: self.is_subtransaction,
             txn,
             changes,
             database: self.database,
