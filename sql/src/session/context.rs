@@ -237,7 +237,7 @@ impl SessionContext {
     /// Returns a sequence if the transaction may write. Checks no privileges.
     fn sequence_to_advance(&self, sequence: Oid) -> Result<(&Arc<TableDesc>, &SequenceDesc)> {
         let (table, desc) = self.sequence(sequence)?;
-        self.check_writable("nextval()")?;
+        self.check_writable(table, "nextval()")?;
         Ok((table, desc))
     }
 
@@ -252,8 +252,12 @@ impl SessionContext {
         Err(missing_privilege("sequence", &sequence.name))
     }
 
-    fn check_writable(&self, what: &str) -> Result<()> {
-        if self.settings.is_read_only() { Err(read_only_error(what)) } else { Ok(()) }
+    fn check_writable(&self, sequence: &TableDesc, what: &str) -> Result<()> {
+        if self.settings.is_read_only() && !sequence.is_temporary() {
+            Err(read_only_error(what))
+        } else {
+            Ok(())
+        }
     }
 
     /// Begins the transaction that holds the session's advisory locks.
@@ -719,7 +723,7 @@ impl SessionView for SessionContext {
     fn setval(&self, sequence: Oid, value: i64, is_called: bool) -> Result<i64> {
         let (table, desc) = self.sequence(sequence)?;
         self.check_sequence_privilege(table, Privileges::UPDATE)?;
-        self.check_writable("setval()")?;
+        self.check_writable(table, "setval()")?;
         let (name, min, max) = (&table.name, desc.min, desc.max);
         if !(min..=max).contains(&value) {
             let message =

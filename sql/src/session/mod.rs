@@ -26,6 +26,7 @@ mod node;
 mod notice_queue;
 pub(crate) mod prepared;
 mod query_string;
+mod read_only;
 mod reported_settings;
 mod retry;
 mod routine;

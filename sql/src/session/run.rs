@@ -357,15 +357,7 @@ impl Session {
                 self.can_retry_statement(&error, tries) || self.wait_for_intact_replica(&error, tries).await;
             if !can_retry || self.must_report_conflict(&error) || !sink.rewind(mark) {
                 self.discard_effects().await;
-                return Err(match (&compiled.planned, error.state()) {
-                    // Otherwise the error came from a function, and already names it.
-                    (PlannedStatement::Query(plan), SqlState::READ_ONLY_TRANSACTION)
-                        if plan.changes_rows || plan.locks_rows =>
-                    {
-                        read_only_error(query_command_name(plan))
-                    }
-                    _ => error,
-                });
+                return Err(error);
             }
             tries += 1;
             self.undo_statement(&error, tries).await?;
@@ -564,6 +556,7 @@ impl Session {
     ) -> Result<(Option<String>, PortalState)> {
         let executable = compiled.query.as_deref().expect("a query");
         let (plan, started) = (executable.plan.clone(), self.monotonic_nanos());
+        self.admit_plan(&plan)?;
         let accesses = self.cross_shard_accesses();
         let mut eval = self.eval_context(params.clone(), plan.slots);
         bind_current_of(&self.cursors, &plan, &mut eval)?;

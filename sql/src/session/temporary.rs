@@ -161,7 +161,10 @@ impl Session {
         let ddl_env = DdlEnvironment::new(self);
         let txn = self.txn.as_deref_mut().expect("a transaction is committing");
         txn.txn.begin_statement().await?;
-        ddl_env.ddl(&self.node, txn, "COMMIT").run_on_commit_actions(&tables).await
+        txn.txn.set_read_only(false);
+        let outcome = ddl_env.ddl(&self.node, txn, "COMMIT").run_on_commit_actions(&tables).await;
+        txn.txn.set_read_only(txn.options.read_only);
+        outcome
     }
 
     /// Executes DISCARD TEMP, which is also part of DISCARD ALL.
@@ -175,6 +178,9 @@ impl Session {
         let txn = self.txn.as_deref_mut().expect("just opened");
         txn.txn.begin_statement().await?;
         txn.statements += 1;
-        ddl_env.ddl(&self.node, txn, "DISCARD TEMP").drop_temporary().await
+        txn.txn.set_read_only(false);
+        let outcome = ddl_env.ddl(&self.node, txn, "DISCARD TEMP").drop_temporary().await;
+        txn.txn.set_read_only(txn.options.read_only);
+        outcome
     }
 }

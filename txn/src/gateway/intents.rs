@@ -299,6 +299,7 @@ impl Txn {
         self.db.check_disk_space(rows.last().map(|(key, _)| &key[..]))?;
         assert!(rows.is_sorted_by(|a, b| a.0 < b.0), "keys must be ascending and distinct");
         for (key, value) in rows {
+            self.check_key_writable(key)?;
             check_size(key, value.as_ref().map_or(0, Bytes::len))?;
             if value.is_none() {
                 self.verified_keys.delete(key, self.write_seq);

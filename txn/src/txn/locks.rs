@@ -232,8 +232,8 @@ impl Txn {
     #[inline]
     pub(crate) fn check_may_lock(&self, strength: LockStrength, since: SeqNum) -> Result<(), TxnError> {
         // A read-only transaction may lock objects, except for a schema change.
-        let would_write =
-            strength == LockStrength::SchemaChange || since > 0 && strength > LockStrength::Share;
+        let would_write = strength == LockStrength::SchemaChange
+            || since > 0 && strength > LockStrength::Share && self.exempt_keys.is_none();
         if self.options.read_only && would_write || self.options.as_of.is_some() {
             return Err(TxnError::ReadOnly);
         }

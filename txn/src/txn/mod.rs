@@ -70,6 +70,8 @@ pub use write::{MAX_KEY_BYTES, MAX_WRITE_BYTES};
 
 pub type Value = Bytes;
 
+type KeyFilter = Box<dyn Fn(&[u8]) -> bool + Send + Sync>;
+
 /// A transaction: its snapshot, buffered writes, locks and read set. Dropping an unfinished
 /// transaction rolls it back.
 pub struct Txn {
@@ -98,6 +100,8 @@ pub struct Txn {
     pub(crate) partial: PartialState,
     /// See [`Txn::prepare_catalog_commit`].
     pub(crate) commit_resolver: Option<CommitResolver>,
+    /// See [`Txn::exempt_from_read_only`].
+    exempt_keys: Option<KeyFilter>,
     /// Set while the running statement expects locks ([`Txn::expect_locks`]).
     pub(crate) lock_prefetch: Option<Box<LockPrefetch>>,
     /// The sequence number of new writes.
@@ -148,6 +152,7 @@ impl Txn {
             moves: Moves::new(db.store().cached_ranges()),
             partial: PartialState::new(&db),
             commit_resolver: None,
+            exempt_keys: None,
             db,
             participants: Participants::new(first),
             first_accessed_shard: None,
@@ -183,6 +188,12 @@ impl Txn {
 
     pub fn set_read_only(&mut self, read_only: bool) {
         self.options.read_only = read_only;
+    }
+
+    /// Lets a read-only transaction write the keys that `is_exempt` accepts, and lock any row. This
+    /// replaces an earlier exemption, and has no effect on a historical transaction.
+    pub fn exempt_from_read_only(&mut self, is_exempt: impl Fn(&[u8]) -> bool + Send + Sync + 'static) {
+        self.exempt_keys = Some(Box::new(is_exempt));
     }
 
     /// Changes the isolation level of a transaction that has neither read nor written. Its locks
@@ -274,7 +285,15 @@ impl Txn {
 
     pub(crate) fn check_writable(&self) -> Result<(), TxnError> {
         self.check_running()?;
-        if self.options.read_only || self.options.as_of.is_some() {
+        if self.options.read_only && self.exempt_keys.is_none() || self.options.as_of.is_some() {
+            return Err(TxnError::ReadOnly);
+        }
+        Ok(())
+    }
+
+    #[inline]
+    pub(crate) fn check_key_writable(&self, key: &[u8]) -> Result<(), TxnError> {
+        if self.options.read_only && self.exempt_keys.as_ref().is_none_or(|is_exempt| !is_exempt(key)) {
             return Err(TxnError::ReadOnly);
         }
         Ok(())

@@ -45,6 +45,7 @@ impl Txn {
 
     async fn write(&mut self, key: Bytes, value: BufferedValue, is_new: bool) -> Result<(), TxnError> {
         self.check_writable()?;
+        self.check_key_writable(&key)?;
         self.db.check_disk_space(Some(&key[..]))?;
         let len = check_size(&key, value.value().map_or(0, Bytes::len))?;
         if self.buffer.bytes() + len > self.db.config.max_buffer_bytes {

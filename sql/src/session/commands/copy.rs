@@ -16,7 +16,6 @@ use cairn_txn::{Isolation, LockStrength};
 use super::ranges::can_bulk_load;
 use crate::session::prepared::plan_cache::{Compiled, Executable};
 use crate::session::prepared::portal::utility_of;
-use crate::session::run::read_only_error;
 use crate::session::{Outcome, ResultSink, Session, Severity, StatementToRun};
 use crate::{Result, SqlError, SqlState};
 
@@ -74,9 +73,7 @@ async fn try_copy(
                 return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
                     .hint("Use INSERT statements instead."));
             }
-            if session.txn.as_ref().is_some_and(|t| t.options.read_only) {
-                return Err(read_only_error("COPY FROM"));
-            }
+            session.admit_write("COPY FROM", || table.is_temporary())?;
             session.verify_temp_lock().await?;
             let tables: Vec<_> = std::iter::once(table).chain(constraints.used_tables()).collect();
             for table in tables {
@@ -165,6 +162,7 @@ async fn copy_out(
     sink: &mut dyn ResultSink,
 ) -> Result<u64> {
     let plan = &executable.plan;
+    session.admit_plan(plan)?;
     let mut eval = session.eval_context(Arc::new([]), plan.slots);
     let text = eval.text.clone();
     let memory = session.memory();

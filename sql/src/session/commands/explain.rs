@@ -200,6 +200,7 @@ async fn explain_lines(
     if !session.lock_tables(&executable, version, true).await? {
         return Ok(None);
     }
+    session.admit_plan(plan)?;
     let mut eval = session.eval_context(params, plan.slots);
     let memory = session.memory();
     let mut operator = executable.root.open(&meters);

@@ -26,7 +26,7 @@ use crate::session::commands::fill::{QueryInputs, lock_sources};
 use crate::session::commands::run_utility;
 use crate::session::prepared::plan_cache::Compiled;
 use crate::session::prepared::portal::{RunningQuery, utility_of};
-use crate::session::run::{MAX_RETRIES, read_only_error};
+use crate::session::run::MAX_RETRIES;
 use crate::session::{ResultSink, Session, Severity, StatementToRun};
 use crate::{Result, SqlError, SqlState};
 
@@ -191,9 +191,7 @@ impl Session {
                 let message = format!("{verb} is not allowed in a non-volatile function");
                 return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
             }
-            if self.txn.as_ref().is_some_and(|txn| txn.options.read_only) {
-                return Err(read_only_error(verb));
-            }
+            self.admit_plan(&plan)?;
         }
         if plan.as_of.is_some() {
             return Err(SqlError::unsupported("AS OF SYSTEM TIME in a function"));
