@@ -1,11 +1,13 @@
-"""Backup and restore against pg_dump and pg_restore, and the cost of a continuous backup."""
+"""Backup and restore against pg_dump and pg_restore, and the cost and lag of a continuous backup."""
 
+import itertools
 import shutil
 import statistics
 import subprocess
 import time
 
 from peers import bounded_result, check_balances, progress, run_in_parallel, wait_for_pgbench
+from replicated import CairnCluster
 
 # Rows like those of TPC-H's lineitem, which compress less well than pgbench's.
 ITEMS = """
@@ -17,6 +19,11 @@ FROM generate_series(1, {rows}) g;
 ALTER TABLE items ADD PRIMARY KEY (orderkey, line);
 CREATE INDEX ON items (partkey)
 """
+
+MAX_LAG_SECONDS = 5
+
+# The low bits of a timestamp, which follow its microseconds.
+LOGICAL_BITS = 12
 
 
 def measure(args, peers, root, compare):
@@ -43,7 +50,9 @@ def measure(args, peers, root, compare):
         compare(f"BACKUP of {rows:,} rows against pg_dump -Fd -j2, seconds", saved, less_is_better=True),
         compare(f"RESTORE of {rows:,} rows against pg_restore -j2, seconds", restored, less_is_better=True),
     ]
-    return {"backup": compared, "archiving": archiving(args, cairn, f"file://{root}/archive")}
+    cost = archiving(args, cairn, f"file://{root}/archive")
+    cairn.stop()
+    return {"backup": compared, "archiving": cost + archive_lag(args, root)}
 
 
 def archiving(args, cairn, url):
@@ -72,8 +81,62 @@ def archiving(args, cairn, url):
     detail = f"scale {args.scale}, 8 clients: {archived:.0f} and {plain:.0f} transactions/s"
     return [
         bounded_result("TPC-B with a continuous backup, relative to without", archived / plain, detail, least=0.9),
-        bounded_result("Seconds not yet archived when TPC-B ends", max(lags), f"maximum of {len(lags)} runs", most=5),
+        bounded_result("Seconds not yet archived when TPC-B ends", max(lags), f"maximum of {len(lags)} runs", most=MAX_LAG_SECONDS),
     ]
+
+
+def archive_lag(args, root):
+    """Returns a row for each large statement on three otherwise idle nodes, with the greatest age
+    in seconds that the end of the archive reaches until it has the statement's commit.
+    """
+    rows, repository = 3_000 if args.smoke else 300_000, root / "lag"
+    steps = {
+        "TRUNCATE": ["TRUNCATE events"],
+        f"INSERT of {rows:,} rows": [f"INSERT INTO events SELECT g, g::bigint * 7919 % 100000, md5(g::text) FROM generate_series(1, {rows}) g"],
+        f"DELETE of {rows // 3:,} rows": ["DELETE FROM events WHERE id % 3 = 0"],
+        f"UPDATE of {rows - rows // 3:,} rows": ["UPDATE events SET account = account + 1, note = upper(note)"],
+    }
+    steps["all four without a pause"] = [statement for [statement] in steps.values()]
+    cluster, lags = CairnCluster(root, args.cairn), {name: [] for name in steps}
+    for node in cluster.nodes:
+        node.options.clear()
+    try:
+        cluster.start()
+        cluster.psql("CREATE TABLE events (id int PRIMARY KEY, account int, note text)", "CREATE INDEX ON events (account)")
+        cluster.psql("INSERT INTO events VALUES (0)", f"BACKUP INTO 'file://{repository}' WITH (continuous)")
+        for _, (name, statements) in itertools.product(range(args.runs), steps.items()):
+            begin = time.time()
+            cluster.psql(*statements)
+            end = time.time()
+            pairs = itertools.pairwise(wait_for_archive(repository, end))
+            lags[name].append(max(written - upto for (upto, _), (_, written) in pairs if written > begin))
+            progress(f"{name} took {end - begin:.2f} s, with a lag of {lags[name][-1]:.2f} s")
+        cluster.psql(f"RESTORE DATABASE postgres FROM 'file://{repository}' WITH (new_name = 'restored')")
+        checks = ["SELECT count(*), md5(string_agg(e::text, '' ORDER BY id)) FROM events e", "SET enable_seqscan = off"]
+        checks.append("SELECT count(*), sum(account) FROM events WHERE account > 0")
+        original, restored = cluster.psql(*checks), cluster.psql("\\connect restored", *checks)
+        assert restored == original and original.startswith(f"{rows - rows // 3}|"), f"restored {restored} from {original}"
+    finally:
+        cluster.stop()
+    detail = f"3 nodes, a table with a secondary index, maximum of {args.runs} runs"
+    return [bounded_result(f"Archive lag in seconds: {name}", max(found), detail, most=MAX_LAG_SECONDS) for name, found in lags.items()]
+
+
+def wait_for_archive(repository, moment):
+    """Waits until the archive reaches a Unix time. Returns, for each of its records in order, the
+    Unix times at which it ends and at which it was written.
+
+    Polling with SQL would miss the peaks, and the cluster would not be idle. The names of the
+    records are described in sql/src/backup/archive/log.rs.
+    """
+    for _ in range(1200):
+        # An unfinished upload has a suffix that starts with "#".
+        paths = (path for path in repository.glob("log/*/*") if "#" not in path.name)
+        records = sorted(((int(path.name.split("-")[2], 16) >> LOGICAL_BITS) / 1e6, path.stat().st_mtime) for path in paths)
+        if records and records[-1][0] >= moment:
+            return records
+        time.sleep(0.1)
+    raise TimeoutError("the archive has stopped")
 
 
 def report(rows):

@@ -29,9 +29,11 @@ those of the files:
     make bench BENCH='--everyday small-cache'
     make bench BENCH='--everyday remote'
 
-Backup, restore and archiving take about two minutes, and write backup.json and backup.md:
+Backup, restore and archiving take a few minutes, and write backup.json and backup.md:
 
     make bench BENCH='--backup --seconds 8 --scale 20'
+
+--archive-lag runs only the part about large statements, and prints its table.
 """
 
 import argparse
@@ -100,6 +102,7 @@ def main():
     parser.add_argument("--cache-mib", type=int, help="each server's cache on one node (default: 1024, or that of the --everyday variant)")
     parser.add_argument("--nodes", type=int, choices=[1, replicated.NODES], default=1, help=replicated.__doc__.splitlines()[0])
     parser.add_argument("--backup", action="store_true", help=backup.__doc__)
+    parser.add_argument("--archive-lag", action="store_true", help="only the archive's lag during large statements")
     parser.add_argument("--scale", type=int, default=50, help="pgbench scale with --nodes 3 or --backup")
     parser.add_argument("--limits", action="store_true", help=limits.__doc__.splitlines()[0])
     parser.add_argument("--large-rows", type=int, default=2_000_000, help="with --limits: rows per large transaction")
@@ -116,6 +119,8 @@ def main():
     args.ticks = ticks()
     with tempfile.TemporaryDirectory(prefix="cairn-bench-", dir=args.dir) as root:
         os.chmod(root, 0o755)
+        if args.archive_lag:
+            return print("\n".join(backup.report(backup.archive_lag(args, pathlib.Path(root)))))
         if args.limits:
             results = limits.measure(args, root)
             return publish(args, "limits", results, limits.report(results))
