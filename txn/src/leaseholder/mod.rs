@@ -150,8 +150,10 @@ pub struct Leaseholder {
     /// Reads below it fail (invariant `gc-threshold`). It only rises, and may be ahead of the
     /// replicated threshold.
     gc_threshold: AtomicU64,
-    /// Highest commit timestamp so far.
-    last_commit: AtomicU64,
+    /// Highest commit timestamp so far, except for those in `last_background_commit`.
+    last_foreground_commit: AtomicU64,
+    /// Highest timestamp of a one-phase commit without a session, such as a job's heartbeat.
+    last_background_commit: AtomicU64,
     pub compactions: Mutex<CompactionTracker>,
     /// Remote gateways and their transactions.
     pub gateways: GatewayRegistry,
@@ -239,7 +241,8 @@ impl Leaseholder {
             subscription: SpanSubscription::new(config.subscribed_span.clone()),
             gc_threshold: AtomicU64::new(thresholds.gc.0),
             // Writes from before this lease may still need garbage collection.
-            last_commit: AtomicU64::new(floor.0),
+            last_foreground_commit: AtomicU64::new(floor.0),
+            last_background_commit: AtomicU64::new(0),
             compactions: Mutex::default(),
             gateways: GatewayRegistry::default(),
             sequences: Sequences::new(store.env().clock.monotonic_nanos()),
@@ -303,12 +306,21 @@ impl Leaseholder {
 
     /// Records a commit at `ts`.
     pub fn record_commit(&self, ts: Timestamp) {
-        self.last_commit.fetch_max(ts.0, Ordering::SeqCst);
+        self.last_foreground_commit.fetch_max(ts.0, Ordering::SeqCst);
+    }
+
+    /// Like [`Leaseholder::record_commit`], for a commit that does not slow down intent resolution.
+    fn record_background_commit(&self, ts: Timestamp) {
+        self.last_background_commit.fetch_max(ts.0, Ordering::SeqCst);
     }
 
     /// Returns the highest commit timestamp.
     pub fn last_commit(&self) -> Timestamp {
-        Timestamp(self.last_commit.load(Ordering::SeqCst))
+        self.last_foreground_commit().max(Timestamp(self.last_background_commit.load(Ordering::SeqCst)))
+    }
+
+    fn last_foreground_commit(&self) -> Timestamp {
+        Timestamp(self.last_foreground_commit.load(Ordering::SeqCst))
     }
 
     /// Returns the error for an ended lease, for cases in which a retry at this node cannot

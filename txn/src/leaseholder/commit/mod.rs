@@ -127,7 +127,10 @@ impl Leaseholder {
         let effects = self.evaluate(writes, &identity, commit_ts);
         let proposed = self.propose_commit(lease, effects, latch, early_ack, wait_policy.cancel);
         let in_flight = proposed.await?;
-        self.record_commit(commit_ts);
+        match requester.session {
+            0 => self.record_background_commit(commit_ts),
+            _ => self.record_commit(commit_ts),
+        }
         let post_commit = in_flight.map(|in_flight| -> BoxFuture<'static, ()> {
             Box::pin(async move {
                 in_flight.finish().await;

@@ -7,7 +7,8 @@
 //! Resolution is therefore not urgent until a request waits for it, and then only for that span
 //! ([`super::unresolved`]). While other transactions are active, it leaves them most of the time.
 //! While they are committing, it also keeps its commands small, urgent or not, because their
-//! commits queue behind them.
+//! commits queue behind them. Background commits do not count: any running job makes one each
+//! second, and a continuous backup would thus delay the resolution that it waits for.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -171,9 +172,9 @@ impl Leaseholder {
         }
     }
 
-    /// Returns whether another transaction has committed recently and after `own`.
+    /// Returns whether a foreground transaction has committed recently and after `own`.
     fn has_commits_since(&self, own: Timestamp) -> bool {
-        let last = self.last_commit();
+        let last = self.last_foreground_commit();
         last > own && last.add_micros(WRITER_ACTIVITY_MICROS) > self.store.hlc().reading()
     }
 
