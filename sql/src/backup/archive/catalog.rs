@@ -40,8 +40,10 @@ pub(super) struct CatalogTracker {
     sequences: BTreeMap<Oid, Oid>,
 }
 
+pub(super) type CatalogCommits = BTreeMap<Timestamp, Vec<SystemWrite>>;
+
 /// A write to one of the system tables that a backup includes.
-struct SystemWrite {
+pub(super) struct SystemWrite {
     table: u32,
     id: u64,
     value: Option<Bytes>,
@@ -78,7 +80,7 @@ impl CatalogTracker {
     /// disappears.
     pub(super) async fn advance(
         &mut self,
-        claim: &Claim,
+        commits: CatalogCommits,
         after: Timestamp,
         upto: Timestamp,
     ) -> Result<Interval> {
@@ -88,7 +90,7 @@ impl CatalogTracker {
             catalog: Vec::new(),
             indexes: self.indexes.iter().map(|index| (*index, after)).collect(),
         };
-        for (ts, writes) in self.read_commits(claim, after, upto).await? {
+        for (ts, writes) in commits {
             let (change, published) = self.apply(ts, &writes).await?;
             if self.check_database().is_err() {
                 return Ok(Interval { upto: ts.prev(), ..interval });
@@ -101,29 +103,6 @@ impl CatalogTracker {
             }
         }
         Ok(interval)
-    }
-
-    async fn read_commits(
-        &self,
-        claim: &Claim,
-        after: Timestamp,
-        upto: Timestamp,
-    ) -> Result<BTreeMap<Timestamp, Vec<SystemWrite>>> {
-        let [start, end] =
-            [index_prefix(ids::ROLES), index_end(ids::SEQUENCES)].map(|key| Bytes::copy_from_slice(&key));
-        let mut reader =
-            self.node.db().read_changes(ChangeQuery { start, end, after, upto, ..ChangeQuery::default() });
-        let mut commits: BTreeMap<Timestamp, Vec<SystemWrite>> = BTreeMap::new();
-        while let Some(page) = reader.next_page(&claim.stop).await? {
-            let mut rest = &page[..];
-            while let Some((table, change)) = take_change(&mut rest)? {
-                if let Some(id) = take_i64(&mut &change.key[PREFIX_LEN..]).map_err(TxnError::from)? {
-                    let value = change.value.map(Bytes::copy_from_slice);
-                    commits.entry(change.ts).or_default().push(SystemWrite { table, id: id as u64, value });
-                }
-            }
-        }
-        Ok(commits)
     }
 
     /// Applies the writes at `ts`. Returns what to archive, and a snapshot of the new indexes.
@@ -223,6 +202,26 @@ impl CatalogTracker {
     fn covers(&self, object: &Descriptor) -> bool {
         self.database.as_ref().is_none_or(|(database, _)| self.catalog.database_of(object) == *database)
     }
+}
+
+/// Reads the catalog's commits in `(after, upto]`. Waits until the intents of all transactions that
+/// committed in its shard by then are resolved.
+pub(super) async fn read_commits(claim: &Claim, after: Timestamp, upto: Timestamp) -> Result<CatalogCommits> {
+    let [start, end] =
+        [index_prefix(ids::ROLES), index_end(ids::SEQUENCES)].map(|key| Bytes::copy_from_slice(&key));
+    let mut reader =
+        claim.node.db().read_changes(ChangeQuery { start, end, after, upto, ..ChangeQuery::default() });
+    let mut commits = CatalogCommits::new();
+    while let Some(page) = reader.next_page(&claim.stop).await? {
+        let mut rest = &page[..];
+        while let Some((table, change)) = take_change(&mut rest)? {
+            if let Some(id) = take_i64(&mut &change.key[PREFIX_LEN..]).map_err(TxnError::from)? {
+                let value = change.value.map(Bytes::copy_from_slice);
+                commits.entry(change.ts).or_default().push(SystemWrite { table, id: id as u64, value });
+            }
+        }
+    }
+    Ok(commits)
 }
 
 fn sequence_of(object: &Descriptor) -> Option<&SequenceDesc> {

@@ -18,7 +18,7 @@ use cairn_sql_parser::ast::JobAction;
 use cairn_sql_types::Oid;
 use cairn_txn::{CancelToken, history_pin};
 
-use super::catalog::CatalogTracker;
+use super::catalog::{CatalogTracker, read_commits};
 use super::interval::Exporter;
 use crate::backup::pipeline::Pipeline;
 use crate::backup::snapshot::Snapshot;
@@ -36,6 +36,9 @@ const FIRST_POLL_DELAY: Duration = Duration::from_millis(300);
 
 /// Minimum interval of a record without any change.
 const IDLE_RECORD_MICROS: u64 = 2_500_000;
+
+/// At this lag, a shorter record without changes is written too, because the next interval is late.
+const MAX_IDLE_LAG_MICROS: u64 = 3_500_000;
 
 /// Maximum length of an interval, whose catalog changes must fit in memory.
 const MAX_INTERVAL_MICROS: u64 = 3_600_000_000;
@@ -94,6 +97,8 @@ struct Archiver<'a> {
     catalog: CatalogTracker,
     checkpoint: ArchiveCheckpoint,
     progress: JobProgress,
+    /// The end of the intervals since the checkpoint that had no changes and have no record yet.
+    idle_until: Option<u64>,
 }
 
 impl<'a> Archiver<'a> {
@@ -124,6 +129,7 @@ impl<'a> Archiver<'a> {
             catalog,
             checkpoint,
             progress: job.progress,
+            idle_until: None,
         })
     }
 
@@ -147,28 +153,36 @@ impl<'a> Archiver<'a> {
                 if upto > after.add_micros(MAX_CONCURRENT_INTERVAL_MICROS) { 1 } else { MAX_EXPORTS };
             let running = Arc::strong_count(&self.exporter) - 1;
             if upto > after && running < max_running {
-                let interval = self.catalog.advance(self.claim, after, upto).await?;
+                let reading = Box::pin(read_commits(self.claim, after, upto));
+                let commits = self.write_records(&mut exports, reading).await??;
+                let interval = self.catalog.advance(commits, after, upto).await?;
                 after = interval.upto;
                 exports.start(self.exporter.clone().export(interval));
             }
         }
     }
 
-    /// Writes the records of the finished exports, in order, until `deadline`.
-    async fn write_records(
+    /// Writes the records of the finished exports, in order, until `task` ends. Returns its output.
+    async fn write_records<T>(
         &mut self,
         exports: &mut Pipeline<ArchiveRecord>,
-        mut deadline: BoxFuture<'static, ()>,
-    ) -> Result<()> {
+        mut task: impl Future<Output = T> + Unpin,
+    ) -> Result<T> {
+        let environment = env(&self.claim.node);
         loop {
-            let finished = tokio::select! {
+            let due = Timestamp(self.checkpoint.archived).micros() + MAX_IDLE_LAG_MICROS;
+            let delay = Duration::from_micros(due.saturating_sub(environment.clock.wall_micros()));
+            let (finished, is_late) = tokio::select! {
                 biased;
-                finished = exports.take(), if !exports.is_empty() => finished?,
-                () = &mut deadline => return Ok(()),
+                finished = exports.take(), if !exports.is_empty() => (finished?, false),
+                output = &mut task => return Ok(output),
+                () = environment.runtime.sleep(delay), if self.idle_until.is_some() => {
+                    (self.idle_until.map(|upto| ArchiveRecord { upto, ..ArchiveRecord::default() }), true)
+                }
             };
             // Any intervals since the checkpoint were empty.
             let mut record =
-                ArchiveRecord { after: self.checkpoint.archived, ..finished.expect("there is an export") };
+                ArchiveRecord { after: self.checkpoint.archived, ..finished.expect("there is an interval") };
             while exports.is_ready()
                 && let Some(next) = exports.take().await?
             {
@@ -176,11 +190,13 @@ impl<'a> Archiver<'a> {
                 record.catalog.extend(next.catalog);
                 record.files.extend(next.files);
             }
-            let can_wait = record.catalog.is_empty()
+            let can_wait = !is_late
+                && record.catalog.is_empty()
                 && record.files.is_empty()
                 && self.progress.backup_time != 0
                 && self.catalog.check_database().is_ok()
                 && record.upto < Timestamp(record.after).add_micros(IDLE_RECORD_MICROS).0;
+            self.idle_until = can_wait.then_some(record.upto);
             if can_wait {
                 continue;
             }

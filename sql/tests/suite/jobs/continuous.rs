@@ -156,6 +156,22 @@ fn the_archive_of_a_database_has_nothing_else_and_ends_with_it() {
 }
 
 #[test]
+fn the_archive_advances_to_a_commit_whose_intents_are_unresolved() {
+    // An idle archive gets a record at every third poll.
+    for polls in 0..3 {
+        let config = DbConfig { resolve_lag_micros: 20_000_000, ..config() };
+        with_configured_cluster(1, config, &MemoryStorage::default(), async move |node, mut admin, _| {
+            admin.script("CREATE TABLE t (id int PRIMARY KEY)\nBACKUP INTO 'b' WITH (continuous)").await;
+            sleep_ms(&node, 5500 + 1000 * polls).await;
+            admin.sql("INSERT INTO t SELECT generate_series(1, 5000)").await;
+            sleep_ms(&node, 8000).await;
+            let lag_ms = archive_lag(&node).unwrap().as_millis();
+            assert!((7900..9500).contains(&lag_ms), "{lag_ms} ms after {polls} polls");
+        });
+    }
+}
+
+#[test]
 fn a_damaged_archive_is_never_skipped() {
     with_cluster(1, &MemoryStorage::default(), async |node, mut admin, storage| {
         admin
