@@ -165,9 +165,8 @@ drill-smoke: suite ## perform all runbooks under a light load
 		| xargs -n 1 -P 3 $(SMOKE_DRILL)
 	$(SMOKE_DRILL) full-disk
 
-bench: setup postgresql release ## compare with PostgreSQL 18; writes docs/benchmarks; for BENCH options see server/bench/bench.py --help
+bench: setup postgresql release ## compare with PostgreSQL 18; for BENCH options see server/bench/bench.py --help
 	python3 server/bench/bench.py --cairn $(CARGO_TARGET_DIR)/release/cairn $(BENCH)
-	python3 server/bench/chart.py
 
 .PHONY: overload
 overload: setup postgresql $(if $(CAIRN),,release) ## overload three nodes with TLS, and fail if a lease is lost; writes target/overload; CAIRN is a binary to use
@@ -177,12 +176,13 @@ overload: setup postgresql $(if $(CAIRN),,release) ## overload three nodes with 
 cliffs: setup postgresql $(if $(CAIRN),,release) ## find queries that are far slower than on PostgreSQL; CAIRN is a binary to use; for CLIFFS options see server/bench/cliffs.py --help
 	python3 server/bench/cliffs.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(CLIFFS)
 
-.PHONY: scaling
-scaling: setup postgresql $(if $(CAIRN),,release) ## measure the capacity of 1, 3 and 9 nodes; writes docs/benchmarks; CAIRN is a binary to use; for SCALING options see server/bench/scaling.py --help
-	PATH=$$(.ci/postgresql):$$PATH $$(.ci/clients suite)/py/bin/python server/bench/scaling.py \
-		$(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) --clusters 3 1 3:declared 9:declared \
-		--load 0.3 --runs 3 --json docs/benchmarks/scaling.json $(SCALING)
-	python3 server/bench/scaling_chart.py
+# Uses the test suite's cairn-jepsen, which saves a second release build.
+.PHONY: benchmarks
+benchmarks: setup postgresql $(if $(CAIRN),,release) ## regenerate docs/benchmarks; CAIRN and JEPSEN are binaries to use; for PAGES see server/bench/pages.py --help
+	@.ci/setup benchmarks
+	$(if $(JEPSEN),,.ci/cargo test --workspace --no-run)
+	clients=$$(.ci/clients benchmarks) && $$clients/py/bin/python server/bench/pages.py \
+		--cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) --jepsen $(or $(JEPSEN),$(BUILT)/cairn-jepsen) $(PAGES)
 
 bench-smoke: postgresql suite
 	python3 server/bench/cliffs.py --cairn $(BUILT)/cairn --smoke

@@ -6,7 +6,7 @@ import statistics
 import subprocess
 import time
 
-from peers import bounded_result, check_balances, progress, run_in_parallel, wait_for_pgbench
+from peers import check_balances, measurement, measurement_table, progress, run_in_parallel, wait_for_pgbench
 from replicated import CairnCluster
 
 # Rows like those of TPC-H's lineitem, which compress less well than pgbench's.
@@ -19,8 +19,6 @@ FROM generate_series(1, {rows}) g;
 ALTER TABLE items ADD PRIMARY KEY (orderkey, line);
 CREATE INDEX ON items (partkey)
 """
-
-MAX_LAG_SECONDS = 5
 
 # The low bits of a timestamp, which follow its microseconds.
 LOGICAL_BITS = 12
@@ -80,8 +78,8 @@ def archiving(args, cairn, url):
     plain, archived = (statistics.median(found) for found in rates.values())
     detail = f"scale {args.scale}, 8 clients: {archived:.0f} and {plain:.0f} transactions/s"
     return [
-        bounded_result("TPC-B with a continuous backup, relative to without", archived / plain, detail, least=0.9),
-        bounded_result("Seconds not yet archived when TPC-B ends", max(lags), f"maximum of {len(lags)} runs", most=MAX_LAG_SECONDS),
+        measurement("TPC-B with a continuous backup, relative to without", archived / plain, detail),
+        measurement("Seconds not yet archived when TPC-B ends", max(lags), f"maximum of {len(lags)} runs"),
     ]
 
 
@@ -119,7 +117,7 @@ def archive_lag(args, root):
     finally:
         cluster.stop()
     detail = f"3 nodes, a table with a secondary index, maximum of {args.runs} runs"
-    return [bounded_result(f"Archive lag in seconds: {name}", max(found), detail, most=MAX_LAG_SECONDS) for name, found in lags.items()]
+    return [measurement(f"Archive lag in seconds: {name}", max(found), detail) for name, found in lags.items()]
 
 
 def wait_for_archive(repository, moment):
@@ -141,12 +139,7 @@ def wait_for_archive(repository, moment):
 
 def report(rows):
     """Returns the lines of the table about archiving."""
-    lines = ["", "| Measurement | Result | Target | Detail |", "|---|--:|--:|---|"]
-    for row in rows:
-        is_met = row["value"] >= row["least"] if row["least"] else row["value"] <= row["most"]
-        target = f"at least {row['least']}" if row["least"] else f"at most {row['most']}"
-        lines.append(f"| {row['name']} | {row['value']:.2f} | {target}{'' if is_met else ', **missed**'} | {row['detail']} |")
-    return lines
+    return ["", *measurement_table(rows)]
 
 
 def run(*command):

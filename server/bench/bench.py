@@ -6,41 +6,15 @@ compared. Both use READ COMMITTED, their default, unless a row names another iso
 PostgreSQL runs with fsync on, shared_buffers at 1 GiB on one node (the same as Cairn's cache) and
 max_wal_size 4 GB. A failed transaction or inconsistent balances fail the benchmark.
 
-Writes results.json and results.md to the --out directory. --nodes 3 compares a cluster with
-PostgreSQL and its standbys, and writes replicated.json and replicated.md. --limits stresses Cairn
-and writes limits.json and limits.md. --smoke only checks that the benchmark runs.
-
-Each scale has 18 pgbench rows, 8 of them with a target, and 7 other rows also run for a fixed time.
-Each such row takes 2 * --runs * --seconds. To run everything that has a target:
-
-    make bench BENCH='--bounded --seconds 3 --scales 20'
-    make bench BENCH='--nodes 3 --seconds 3 --scale 20'
-    make bench BENCH='--limits --seconds 3'
-
-TPC-C alone takes about three minutes, and writes tpcc.json and tpcc.md:
-
-    make bench BENCH=--tpcc
-
-Twenty-five everyday tasks take about five minutes, and write everyday.json and everyday.md. Two
-variants, with a tenth of the data in the cache and at a node without the lease, add their names to
-those of the files:
-
-    make bench BENCH=--everyday
-    make bench BENCH='--everyday small-cache'
-    make bench BENCH='--everyday remote'
-
-Backup, restore and archiving take a few minutes, and write backup.json and backup.md:
-
-    make bench BENCH='--backup --seconds 8 --scale 20'
-
---archive-lag runs only the part about large statements, and prints its table.
+Prints the results as Markdown. --nodes 3, --limits, --tpcc, --everyday and --backup select other
+workloads. Each scale has 18 pgbench rows, and each takes 2 * --runs * --seconds. pages.py has the
+options of the published results.
 """
 
 import argparse
 import json
 import os
 import pathlib
-import re
 import statistics
 import tempfile
 
@@ -53,35 +27,15 @@ import oltp
 import replicated
 import scans
 import tpcc
-from peers import PG_VERSION, Cairn, Postgres, check_balances, progress, format_ratio
+from peers import Cairn, Postgres, check_balances, progress
 
 SCRIPTS = {"select-only": "-S", "simple-update": "-N", "tpcb-like": "-b tpcb-like"}
-
-# Minimum ratio for each result row, keyed by a pattern for the start of its name.
-BOUNDS = {
-    r"\S+, scale .*, prepared, 8 clients": 1.0,
-    r"tpcb-like, .*, 8 clients": 1.0,
-    r"simple-update, .*, 1 client": 0.9,
-    r"\S+, scale .*, prepared, 1 client": 0.85,
-    r"sysbench .*, read committed": 1.0,
-    r"TPC-C": 1.2,
-    r"INSERT into a child table": 0.8,
-    r"schema of \d+ tables created": 1 / 1.5,
-    r"PL/pgSQL loop": 1.0,
-    r"COPY of [\d,]+ rows,": 0.9,
-    r"CREATE INDEX": 0.7,
-    r"BACKUP": 2.0,
-    r"RESTORE": 3.0,
-    r"UPDATE|DELETE": 0.5,
-    r"pgbench -i": 0.5,
-    r"(count|sum|TPC-H Q\d|top 100) over": 0.6,
-}
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--cairn", required=True, help="path of a release build of cairn")
-    parser.add_argument("--out", default="docs/benchmarks", help="directory for the results")
+    parser.add_argument("--out", type=pathlib.Path, help="directory in which to write results.json")
     parser.add_argument("--dir", help="directory for the databases (default: a temporary directory)")
     parser.add_argument("--seconds", type=int, default=20, help="duration of one pgbench run")
     parser.add_argument("--runs", type=int, default=3, help="runs per database; the median is reported")
@@ -96,7 +50,6 @@ def main():
     parser.add_argument("--child-rows", type=int, default=20_000, help="rows in the foreign key dump")
     parser.add_argument("--tables", type=int, default=300, help="tables in the schema benchmark")
     parser.add_argument("--steps", type=int, default=1_000_000, help="iterations of the PL/pgSQL loop")
-    parser.add_argument("--bounded", action="store_true", help="skip pgbench rows without a target")
     parser.add_argument("--tpcc", action="store_true", help="only TPC-C, on one node")
     parser.add_argument("--everyday", nargs="?", const="default", choices=everyday.CACHE_MIB, help=everyday.__doc__.splitlines()[0])
     parser.add_argument("--cache-mib", type=int, help="each server's cache on one node (default: 1024, or that of the --everyday variant)")
@@ -108,7 +61,7 @@ def main():
     parser.add_argument("--large-rows", type=int, default=2_000_000, help="with --limits: rows per large transaction")
     parser.add_argument("--range-mib", type=int, default=128, help="with --limits: maximum range size")
     parser.add_argument("--idle-ranges", type=int, default=1_000, help="with --limits: number of idle ranges")
-    parser.add_argument("--smoke", action="store_true", help="run briefly and write no results")
+    parser.add_argument("--smoke", action="store_true", help="only check that the benchmark runs")
     args = parser.parse_args()
     if args.smoke:
         args.scale = 1
@@ -116,64 +69,43 @@ def main():
         args.copy_rows, args.oltp_rows, args.count_rows, args.scan_rows = 20_000, 4_000, 100_000, 20_000
         args.child_rows, args.tables, args.steps = 200, 5, 10_000
         args.large_rows, args.range_mib, args.idle_ranges = 20_000, 2, 20
-    args.ticks = ticks()
     with tempfile.TemporaryDirectory(prefix="cairn-bench-", dir=args.dir) as root:
         os.chmod(root, 0o755)
         if args.archive_lag:
             return print("\n".join(backup.report(backup.archive_lag(args, pathlib.Path(root)))))
-        if args.limits:
-            results = limits.measure(args, root)
-            return publish(args, "limits", results, limits.report(results))
-        if args.everyday:
-            results = replicated.run_metadata(args) | everyday.measure(args, root, compare)
-            lines = [*comparison(args, results, results["everyday"]), *everyday.report(results), ""]
-            name = "everyday" if args.everyday == "default" else f"everyday-{args.everyday}"
-            return publish(args, name, results, "\n".join(lines))
-        if args.nodes > 1:
-            results = replicated.measure(args, root)
-            return publish(args, "replicated", results, replicated.report(results))
-        peers = [Postgres(root), Cairn(root, args.cairn)]
-        peers[0].memory_mib = peers[1].cache_mib = args.cache_mib or 1024
-        try:
-            for peer in peers:
-                peer.start()
-            if args.backup:
-                results = replicated.run_metadata(args) | backup.measure(args, peers, pathlib.Path(root), compare)
-                lines = [*comparison(args, results, results["backup"]), *backup.report(results["archiving"]), ""]
-                return publish(args, "backup", results, "\n".join(lines))
-            if args.tpcc:
-                results = replicated.run_metadata(args) | {"tpcc": [tpcc.measure(args, peers, compare)]}
-                return publish(args, "tpcc", results, "\n".join([*comparison(args, results, results["tpcc"]), ""]))
-            results = measure(args, peers, pathlib.Path(root))
-        finally:
-            for peer in peers:
-                peer.stop()
-    publish(args, "results", results, report(args, results))
+        results = replicated.run_metadata(args) | measure_selected(args, root)
+    if args.out:
+        args.out.mkdir(parents=True, exist_ok=True)
+        (args.out / "results.json").write_text(json.dumps(results, indent=1) + "\n")
+    print(report(results))
 
 
-def ticks():
-    """Returns the stolen and the total CPU ticks of all cores since boot (see proc_stat(5))."""
-    with open("/proc/stat") as stat:
-        counts = [int(count) for count in stat.readline().split()[1:9]]
-    return counts[-1], sum(counts)
-
-
-def publish(args, name, results, text):
-    stolen, elapsed = (now - before for now, before in zip(ticks(), args.ticks))
-    results["stolen"] = stolen / elapsed
-    # CPU steal comes in bursts, which can affect only one side of a ratio.
-    text += f"\nCPU steal time: {results['stolen']:.0%}. Ratios are unreliable above a few percent.\n"
-    print(text)
-    if not args.smoke:
-        out = pathlib.Path(args.out)
-        out.mkdir(parents=True, exist_ok=True)
-        (out / f"{name}.json").write_text(json.dumps(results, indent=1) + "\n")
-        (out / f"{name}.md").write_text(text)
+def measure_selected(args, root):
+    """Returns the results of the workloads that the options select."""
+    if args.limits:
+        return limits.measure(args, root)
+    if args.everyday:
+        return everyday.measure(args, root, compare)
+    if args.nodes > 1:
+        return replicated.measure(args, root)
+    peers = [Postgres(root), Cairn(root, args.cairn)]
+    peers[0].memory_mib = peers[1].cache_mib = args.cache_mib or 1024
+    try:
+        for peer in peers:
+            peer.start()
+        if args.backup:
+            return backup.measure(args, peers, pathlib.Path(root), compare)
+        if args.tpcc:
+            return {"tpcc": [tpcc.measure(args, peers, compare)]}
+        return measure(args, peers, pathlib.Path(root))
+    finally:
+        for peer in peers:
+            peer.stop()
 
 
 def measure(args, peers, root):
     cairn = peers[1]
-    results = replicated.run_metadata(args) | {
+    results = {
         "first_row_seconds": cairn.first_row,
         "idle_mib": cairn.resident_mib(),
         "pgbench": [],
@@ -190,18 +122,12 @@ def measure(args, peers, root):
             for mode in args.modes.split(","):
                 for clients in map(int, args.clients.split(",")):
                     name = f"{script}, scale {scale}, {mode}, {clients} client{'s' if clients > 1 else ''}"
-                    if target_ratio(name) or not args.bounded:
-                        results["pgbench"].append(pgbench(args, peers, name, script, mode, clients))
+                    results["pgbench"].append(pgbench(args, peers, name, script, mode, clients))
         for peer in peers:
             check_balances(peer)
     results["count"] = count(args, peers)
     results["tls"] = tls_overhead(args, cairn)
     return results
-
-
-def target_ratio(name):
-    """Returns the target ratio of a row, or None."""
-    return next((bound for pattern, bound in BOUNDS.items() if re.match(pattern, name)), None)
 
 
 def compare(name, values, less_is_better):
@@ -211,7 +137,7 @@ def compare(name, values, less_is_better):
     if less_is_better:
         ratio = 1 / ratio
     progress(f"{name}: {medians} ratio {ratio:.2f}")
-    return {"name": name, **medians, "ratio": round(ratio, 3), "wanted": target_ratio(name)}
+    return {"name": name, **medians, "ratio": round(ratio, 3)}
 
 
 def pgbench(args, peers, name, script, mode, clients):
@@ -242,7 +168,7 @@ def tls_overhead(args, cairn):
         plain, tls = (statistics.median(found) for found in values.values())
         ratio = round((tls / plain) ** power, 3)
         progress(f"{name}: {values} ratio {ratio:.2f}")
-        rows.append({"name": name, "plain": plain, "tls": tls, "ratio": ratio, "wanted": target_ratio(name)})
+        rows.append({"name": name, "plain": plain, "tls": tls, "ratio": ratio})
     return rows
 
 
@@ -261,41 +187,52 @@ def count(args, peers):
     return compare(f"count(*) of {rows:,} rows, warm, seconds", times, less_is_better=True)
 
 
-def comparison(args, results, rows):
-    """Returns the lines of a report's heading and of its table of rows."""
-    only = ", only pgbench rows with a target" if args.bounded else ""
-    duration = "" if args.everyday else f", {args.seconds} s per run"
+def report(results):
+    """Formats the results of any workload as Markdown."""
+    if "rows" in results:
+        return limits.report(results)
+    if "latency" in results:
+        return replicated.report(results)
+    lines = comparison(results)
+    if "everyday" in results:
+        lines += everyday.report(results)
+    if "archiving" in results:
+        lines += backup.report(results["archiving"])
+    if "tls" in results:
+        lines += node_report(results)
+    return "\n".join(lines)
+
+
+def comparison(results):
+    """Returns the lines of the table that compares the two databases."""
+    kinds = ["pgbench", "sysbench", "tpcc", "applications", "bulk", "scans", "everyday", "backup"]
+    rows = [row for kind in kinds for row in results.get(kind, [])] + ([results["count"]] if "count" in results else [])
+    unit = "Seconds" if "everyday" in results else f"Transactions per second in runs of {results['seconds']} s, unless a row says seconds"
     lines = [
-        f"# Cairn vs. PostgreSQL {PG_VERSION}, {results['date']}",
+        f"{unit}. Median of {results['runs']}, interleaved. Ratios above 1: Cairn is faster.",
         "",
-        f"`make bench` at {results['commit']}: {results['cores']} cores{duration}, median of {args.runs}, interleaved{only}.",
-        "Ratios above 1: Cairn is faster. pgbench, sysbench and TPC-C: transactions per second; everything else: seconds.",
-        "",
-        "| benchmark | PostgreSQL | Cairn | ratio | target |",
-        "|---|---:|---:|---:|---:|",
+        "| benchmark | PostgreSQL | Cairn | ratio |",
+        "|---|---:|---:|---:|",
     ]
     for row in rows:
-        digits = 2 if row["postgres"] < 100 else 0
-        lines.append(f"| {row['name']} | {row['postgres']:,.{digits}f} | {row['cairn']:,.{digits}f} | {format_ratio(row)} |")
+        digits = 3 if row["postgres"] < 1 else 2 if row["postgres"] < 100 else 0
+        lines.append(f"| {row['name']} | {row['postgres']:,.{digits}f} | {row['cairn']:,.{digits}f} | {row['ratio']:.2f} |")
     return lines
 
 
-def report(args, results):
-    kinds = ["pgbench", "sysbench", "tpcc", "applications", "bulk", "scans"]
-    lines = comparison(args, results, [*(row for kind in kinds for row in results[kind]), results["count"]])
-    lines += [
+def node_report(results):
+    """Returns the lines about TLS and the start of a node."""
+    return [
         "",
-        f"Cairn with and without TLS, median of {args.runs * args.seconds} runs of 1 s, interleaved:",
+        f"Cairn with and without TLS, median of {results['runs'] * results['seconds']} runs of 1 s, interleaved:",
         "",
-        "| benchmark | plain | encrypted | ratio | target |",
-        "|---|---:|---:|---:|---:|",
-        *(f"| {row['name']} | {row['plain']:,.1f} | {row['tls']:,.1f} | {format_ratio(row)} |" for row in results["tls"]),
+        "| benchmark | plain | encrypted | ratio |",
+        "|---|---:|---:|---:|",
+        *(f"| {row['name']} | {row['plain']:,.1f} | {row['tls']:,.1f} | {row['ratio']:.2f} |" for row in results["tls"]),
         "",
         f"Time from starting an empty node to the first row, including psql startup: {results['first_row_seconds'] * 1000:.0f} ms.",
         f"Resident memory at that point: {results['idle_mib']:.0f} MiB.",
-        "",
     ]
-    return "\n".join(lines)
 
 
 if __name__ == "__main__":

@@ -1,19 +1,16 @@
-#!/usr/bin/env python3
-"""Draws docs/benchmarks/chart.svg from the stored results. Run by `make bench`.
+"""Draws the chart that summarizes the comparisons with PostgreSQL.
 
 Each bar is Cairn's speed relative to PostgreSQL's, on a logarithmic axis, so that twice as fast and
 half as fast have the same length.
 """
 
 import html
-import json
 import math
-import pathlib
 import re
-
-RESULTS = pathlib.Path(__file__).resolve().parents[2] / "docs" / "benchmarks"
+import statistics
 
 # The title of each section, and for each bar its label, result file and a pattern for the row name.
+# A bar for several rows shows their geometric mean, and is followed by a bar for the worst of them.
 SECTIONS = {
     "One node: transactions, 8 clients": [
         ("pgbench select-only, simple", "results", r"select-only, .*simple, 8 clients"),
@@ -21,14 +18,19 @@ SECTIONS = {
         ("pgbench TPC-B, simple", "results", r"tpcb-like, .*simple, 8 clients"),
         ("pgbench TPC-B, prepared", "results", r"tpcb-like, .*prepared, 8 clients"),
         ("sysbench read-write", "results", r"sysbench oltp_read_write, read committed"),
+        ("sysbench write-only", "results", r"sysbench oltp_write_only"),
         ("TPC-C (derived)", "tpcc", r"TPC-C"),
     ],
-    "One node: loads and scans": [
+    "One node: loads": [
         ("COPY", "results", r"COPY of [\d,]+ rows,"),
         ("pgbench -i", "results", r"pgbench -i"),
-        ("TPC-H Q1", "results", r"TPC-H Q1 "),
-        ("TPC-H Q3", "results", r"TPC-H Q3 "),
-        ("count", "results", r"count over"),
+        ("CREATE INDEX", "results", r"CREATE INDEX"),
+    ],
+    "One node: analytics, repeated queries": [("TPC-H (derived)", "tpch", ""), ("TPC-DS (derived)", "tpcds", "")],
+    "Everyday statements": [
+        ("one node", "everyday", ""),
+        ("small cache", "everyday-small-cache", ""),
+        ("node without the lease", "everyday-remote", ""),
     ],
     "Three nodes vs. two synchronous standbys: TPC-B, 8 clients": [
         (f"{label}, {mode}", "replicated", rf"tpcb-like, {mode}, 8 clients {pattern}")
@@ -43,21 +45,23 @@ SECTIONS = {
 
 WIDTH, ROW_HEIGHT, TOP = 720, 20, 58
 # The x coordinate of ratio 1, and the length of a factor of 2.
-AXIS, DOUBLING = 455, 140
+AXIS, DOUBLING = 520, 50
 FASTER, SLOWER, TEXT, GRID = "#2b6cb0", "#c05621", "#1a202c", "#cbd5e0"
 
 
-def ratio_of(file, pattern):
-    """Returns the ratio of the last matching row, which has the largest scale."""
-    results = json.loads((RESULTS / f"{file}.json").read_text())
-    rows = [row for value in results.values() if isinstance(value, list) for row in value]
-    row = [row for row in rows if re.match(pattern, row["name"])][-1]
-    return row["ratio"]
+def bars_of(label, results, pattern):
+    """Returns the label and ratio of each bar for the matching rows. A trial run may have none."""
+    rows = [row for value in results.values() if isinstance(value, list) for row in value if isinstance(row, dict)]
+    ratios = {row["name"]: row["ratio"] for row in rows if re.match(pattern, row["name"])}
+    if len(ratios) <= 1:
+        return [(label, ratio) for ratio in ratios.values()]
+    worst = min(ratios, key=ratios.get)
+    return [(f"{label}, mean of {len(ratios)}", statistics.geometric_mean(ratios.values())), (f"– worst: {worst}", ratios[worst])]
 
 
 def x_of(ratio):
     """Returns the x coordinate of a ratio. Extreme values stop at the edge of the chart."""
-    return AXIS + DOUBLING * min(max(math.log2(ratio), -1.4), 1.6)
+    return AXIS + DOUBLING * min(max(math.log2(ratio), -4.5), 3.1)
 
 
 def text(x, y, content, anchor="start", weight="normal"):
@@ -76,26 +80,30 @@ def bar(y, label, ratio):
     ]
 
 
-def draw():
-    title = "Speed of Cairn relative to PostgreSQL 18, on 2 cores"
-    body, y = [], TOP
+def draw(load):
+    """Returns the lines of the SVG file. `load` returns the results with a given name."""
+    title = "Speed of Cairn relative to PostgreSQL 18"
+    body, y, sources = [], TOP, []
     for section, bars in SECTIONS.items():
         y += ROW_HEIGHT + 6
         body.append(text(12, y, section, weight="bold"))
         for label, file, pattern in bars:
-            y += ROW_HEIGHT
-            body += bar(y, label, ratio_of(file, pattern))
+            sources.append(load(file))
+            for name, ratio in bars_of(label, sources[-1], pattern):
+                y += ROW_HEIGHT
+                body += bar(y, name, ratio)
     grid = []
-    for ratio, label in [(0.5, "half as fast"), (1, "equal"), (2, "twice as fast")]:
+    for ratio, label in zip([1 / 8, 1 / 4, 1 / 2, 1, 2, 4, 8], ["1/8", "1/4", "1/2", "equal", "2", "4", "8"]):
         x = x_of(ratio)
         grid.append(f'<path d="M{x:.0f} {TOP}V{y + 8}" stroke="{GRID}"/>')
         grid.append(text(x, TOP - 6, label, "middle"))
-    return svg(title, y + 20, grid + body)
+    return svg(title, y + 20, grid + body, sources)
 
 
-def svg(title, height, elements):
-    """Returns the lines of an SVG file that has the elements below a title."""
-    size = f'width="{WIDTH}" height="{height}"'
+def svg(title, height, elements, sources):
+    """Returns the lines of an SVG file with a title, the elements, and the commits of `sources`."""
+    commits, cores = (", ".join(sorted({str(results[key]) for results in sources})) for key in ("commit", "cores"))
+    size = f'width="{WIDTH}" height="{height + 20}"'
     style = f'font-family="sans-serif" font-size="13" fill="{TEXT}"'
     return [
         f'<svg xmlns="http://www.w3.org/2000/svg" {size} {style} role="img">',
@@ -103,9 +111,6 @@ def svg(title, height, elements):
         f'<rect {size} fill="white"/>',
         text(12, 24, title, weight="bold"),
         *elements,
+        text(12, height + 8, f"Measured at {commits} on {cores} cores"),
         "</svg>",
     ]
-
-
-if __name__ == "__main__":
-    (RESULTS / "chart.svg").write_text("\n".join(draw()) + "\n")

@@ -6,7 +6,7 @@ Each query shape runs with several sets of values, as literals or as a prepared 
 that is cached for unsuitable values shows up too. A cliff is a query that takes more than 10 ms and
 10 times as long as on PostgreSQL, in the best of 3 runs.
 
-Fails if any rows differ, or if more than 1 query in 1,000 is a cliff. --smoke compares only rows.
+Fails if any rows differ, or if there are more cliffs than --max-cliffs. --smoke compares only rows.
 """
 
 import argparse
@@ -62,6 +62,7 @@ def main():
     parser.add_argument("--cairn", required=True, help="path of a release build of cairn")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="default: a new one")
     parser.add_argument("--queries", type=int, default=5_000)
+    parser.add_argument("--max-cliffs", type=int, default=5)
     parser.add_argument("--orders", type=int, default=200_000, help="rows in the main table")
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="a setting for Cairn's session")
     parser.add_argument("--rows-only", action="store_true", help="ignore the times")
@@ -81,8 +82,9 @@ def main():
         finally:
             for peer in peers:
                 peer.stop()
-    print(f"seed {args.seed}: {args.queries} queries, " + ", ".join(f"{n} {what}" for what, n in counts.items()))
-    sys.exit(counts["different"] > 0 or counts["cliffs"] > args.queries // 1_000)
+    print("| Seed | Queries | Different results | Cliffs | Timed out on PostgreSQL |\n|--:|--:|--:|--:|--:|")
+    print("|", " | ".join(map(str, [args.seed, args.queries, *counts.values()])), "|")
+    sys.exit(counts["different"] > 0 or counts["cliffs"] > args.max_cliffs)
 
 
 def search(args, sessions):

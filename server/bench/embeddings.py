@@ -1,13 +1,9 @@
-#!/usr/bin/env python3
 """Computes the data of vectors.py: all-MiniLM-L6-v2 embeddings of WordNet's definitions.
 
-    server/bench/embeddings.py embeddings.npy
-
-Needs Debian's wordnet-base, and numpy, onnxruntime, tokenizers<1 and huggingface_hub. The result is
-a float32 matrix with 384 columns. Its rows have unit length and are in random order.
+Needs Debian's wordnet-base, and downloads the model from Hugging Face.
 """
 
-import argparse
+import os
 import random
 from pathlib import Path
 
@@ -17,6 +13,17 @@ from huggingface_hub import hf_hub_download
 from tokenizers import Tokenizer
 
 MODEL = "Xenova/all-MiniLM-L6-v2"
+
+
+def load(count):
+    """Returns a float32 matrix of shape (count, 384), whose rows have unit length and are in random
+    order. It takes minutes to compute, and is therefore cached.
+    """
+    path = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "cairn" / f"embeddings-{count}.npy"
+    if not path.exists():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        np.save(path, embed(definitions(count)))
+    return np.load(path)
 
 
 def definitions(count):
@@ -33,9 +40,7 @@ def definitions(count):
 def embed(texts):
     tokenizer = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
     tokenizer.no_padding()
-    options = onnxruntime.SessionOptions()
-    options.intra_op_num_threads = 1
-    model = onnxruntime.InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx"), options)
+    model = onnxruntime.InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx"))
     tokens = [tokenizer.encode(text).ids for text in texts]
     lengths = np.array([len(ids) for ids in tokens])
     result = np.zeros((len(texts), 384), np.float32)
@@ -47,11 +52,3 @@ def embed(texts):
             inputs = {"input_ids": ids, "attention_mask": ids * 0 + 1, "token_type_ids": ids * 0}
             result[batch] = model.run(None, inputs)[0].mean(axis=1)
     return result / np.linalg.norm(result, axis=1, keepdims=True)
-
-
-if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("output")
-    parser.add_argument("--count", type=int, default=50_500)
-    args = parser.parse_args()
-    np.save(args.output, embed(definitions(args.count)))

@@ -65,6 +65,7 @@ STEPS = [
     ("delete the oldest rows", 20, "DELETE FROM events WHERE id IN (SELECT id FROM events ORDER BY at LIMIT 2000)"),
     ("temporary tables", 100, "CREATE TEMP TABLE scratch ON COMMIT DROP AS SELECT * FROM users WHERE id < 100; UPDATE scratch SET visits = 1"),
 ]
+SMOKE_STEPS = [(name, 1, statement) for name, _, statement in STEPS if name.startswith(("insert", "append", "newest"))]
 
 
 def measure(args, root, compare):
@@ -72,7 +73,7 @@ def measure(args, root, compare):
     cache_mib = args.cache_mib or CACHE_MIB[args.everyday]
     runs, sizes = zip(*(run(args, root, cache_mib) for _ in range(args.runs)))
     times = lambda name: {peer: [seconds[name][peer] for seconds in runs] for peer in runs[0][name]}
-    rows = [compare(name, times(name), less_is_better=True) for name, *_ in STEPS]
+    rows = [compare(name, times(name), less_is_better=True) for name in runs[0]]
     return {"variant": args.everyday, "cache_mib": cache_mib, "data_mib": sizes[0], "everyday": rows}
 
 
@@ -94,7 +95,7 @@ def run(args, root, cache_mib):
             postgres.start()
             cairn.start()
             gateway = cairn.leader_first()[-1] if remote else cairn
-            seconds = run_steps({"postgres": postgres, "cairn": gateway})
+            seconds = run_steps({"postgres": postgres, "cairn": gateway}, SMOKE_STEPS if args.smoke else STEPS)
             if remote and any(row["lease_holder"] == gateway.number for row in cairn.ranges("events")):
                 sys.exit("the gateway acquired a lease during the run")
             size = postgres.psql("SELECT sum(pg_total_relation_size(relid)) FROM pg_stat_user_tables")
@@ -104,12 +105,12 @@ def run(args, root, cache_mib):
             cairn.stop()
 
 
-def run_steps(peers):
+def run_steps(peers, steps):
     """Returns the seconds of each step, by its name and the peer's."""
     for peer in peers.values():
         peer.psql(SCHEMA)
     seconds = {}
-    for name, *step in STEPS:
+    for name, *step in steps:
         times, answers = zip(*(run_step(peer, *step) for peer in peers.values()))
         if len(set(answers)) > 1:
             sys.exit(f"{name}: the answers differ: {[answer[:500] for answer in answers]}")

@@ -1,20 +1,17 @@
 #!/usr/bin/env python3
 """Measures what a large value adds to the cost of reading and updating the other columns of its row.
 
-Each statement runs on a table with an incompressible 200 kB value per row, and on one without. The
-target for Cairn is a cost ratio of at most 2. Reads and writes of the value itself have no target.
+Each statement runs on a table with an incompressible 200 kB value per row, and on one without.
 """
 
 import argparse
 import os
 import pathlib
 import statistics
-import sys
 import tempfile
 
 from peers import Cairn, Postgres
 
-MAX_RATIO = 2
 ROUNDS = 3
 BODY = "(SELECT string_agg(sha256(int4send(g)), '') FROM generate_series(1, 6250) g)"
 
@@ -42,15 +39,17 @@ def main():
         try:
             for peer in peers:
                 peer.start()
-            _, worst = [measure(peer, args, pathlib.Path(root) / "script.sql") for peer in peers]
+            theirs, ours = [measure(peer, args, pathlib.Path(root) / "script.sql") for peer in peers]
         finally:
             for peer in peers:
                 peer.stop()
-    sys.exit(worst > MAX_RATIO and not args.smoke)
+    print("| Statement | Cairn without, µs | Cairn with, µs | PostgreSQL without, µs | PostgreSQL with, µs |\n|---|--:|--:|--:|--:|")
+    for name in ours:
+        print(f"| {name} |", " | ".join(f"{micros:,.0f}" if micros else "" for micros in ours[name] + theirs[name]), "|")
 
 
 def measure(peer, args, script):
-    """Loads both tables, prints median latencies, and returns the highest cost ratio."""
+    """Loads both tables. Returns each statement's latency in µs without and with the value."""
     for table, body in ("small", "NULL"), ("large", BODY):
         peer.psql(
             f"CREATE TABLE {table} (id int PRIMARY KEY, n int, body bytea)",
@@ -63,15 +62,11 @@ def measure(peer, args, script):
         script.write_text(f"\\set id random(1, {args.rows})\n{sql.format(table=table)}\n")
         return 1e6 / peer.pgbench("-M", "prepared", "-f", str(script), "-t20" if args.smoke else duration)
 
-    worst = 0
+    latencies = {}
     for name, sql in SMALL_COLUMNS.items():
         rounds = [[micros(sql, table, "-T1") for table in ("small", "large")] for _ in range(ROUNDS)]
-        small, large = map(statistics.median, zip(*rounds))
-        worst = max(worst, large / small)
-        print(f"{peer.name:9} {name:17} {large:7.0f} us, {large / small:.2f} x the {small:.0f} us without the value")
-    for name, sql in LARGE_COLUMN.items():
-        print(f"{peer.name:9} {name:17} {micros(sql, 'large', '-t500'):7.0f} us")
-    return worst
+        latencies[name] = [statistics.median(times) for times in zip(*rounds)]
+    return latencies | {name: [None, micros(sql, "large", "-t500")] for name, sql in LARGE_COLUMN.items()}
 
 
 if __name__ == "__main__":

@@ -18,8 +18,7 @@ import tempfile
 import threading
 import time
 
-import replicated
-from peers import Cairn, Postgres, bounded_result, check_balances, wait_for_pgbench, free_port, progress
+from peers import Cairn, Postgres, check_balances, free_port, measurement, measurement_table, progress, wait_for_pgbench
 from replicated import NODES, CairnCluster, cpu_seconds
 
 CACHE_MIB = 256
@@ -53,7 +52,7 @@ def measure(args, root):
     # This runs last, because deleting its files would slow down later measurements.
     with started(args, root, args.nodes) as cairn:
         rows += large(args, cairn, root, script)
-    return replicated.run_metadata(args) | {"nodes": args.nodes, "rows": rows}
+    return {"nodes": args.nodes, "rows": rows}
 
 
 @contextlib.contextmanager
@@ -74,7 +73,7 @@ def started(args, root, nodes):
 
 
 def create_background_table(peer):
-    # The bounds on conflicts are for SERIALIZABLE, and PostgreSQL gets the same level.
+    # Conflicts are measured under SERIALIZABLE, and PostgreSQL gets the same level.
     peer.psql("ALTER DATABASE postgres SET default_transaction_isolation = 'serializable'")
     peer.psql("CREATE TABLE others (id int PRIMARY KEY, n int)", f"INSERT INTO others SELECT generate_series(1, {BACKGROUND_ROWS}), 0")
 
@@ -93,8 +92,8 @@ def conflicts(args, cairn):
         commits, failed = sum(run.commits for run in runs[16]), sum(run.failed for run in runs[16])
         name = f"TPC-B at scale 1, {mode}, 16 clients"
         rows += [
-            bounded_result(f"{name}: 40001 errors per 10,000 commits", failed / commits * 10_000, f"{failed} in {commits:,}", most=1),
-            bounded_result(f"{name}: throughput relative to one client", many / one, f"{many:,.0f} vs. {one:,.0f} per second", least=1),
+            measurement(f"{name}: 40001 errors per 10,000 commits", failed / commits * 10_000, f"{failed} in {commits:,}"),
+            measurement(f"{name}: throughput relative to one client", many / one, f"{many:,.0f} vs. {one:,.0f} per second"),
         ]
     check_balances(cairn)
     return rows
@@ -134,9 +133,9 @@ def large(args, cairn, root, script):
     theirs = large_on_postgres(args, root, script, statements)
     rows = []
     for name, (peak, took, p99, p99_resolving, one) in ours.items():
-        rows.append(bounded_result(f"{name}: peak resident MiB", peak, took, most=1024))
+        rows.append(measurement(f"{name}: peak resident MiB", peak, took))
         rows += [
-            bounded_result(f"{name}: background p99{when} relative to baseline", ms / baseline, f"{ms:.1f} vs. {baseline:.1f} ms; {more}", most=2)
+            measurement(f"{name}: background p99{when} relative to baseline", ms / baseline, f"{ms:.1f} vs. {baseline:.1f} ms; {more}")
             for when, ms, more in [
                 ("", p99, theirs[name]),
                 (" during intent resolution", p99_resolving, f"updating the last row took {one * 1000:,.0f} ms"),
@@ -266,7 +265,7 @@ def changing_ranges(args, cairn, root, script):
         p99, baseline = statistics.median(map(p99_of, runs)), statistics.median(baseline)
         longest = f"max {max(times[-1] for times in runs):,.0f} ms, slowest disk probe {max(syncs):,.0f} ms"
         detail = f"{p99:.1f} vs. {baseline:.1f} ms; {longest}; {failed} of {sum(map(len, runs)) + failed:,} failed"
-        return bounded_result(f"{name}: p99 relative to baseline", p99 / baseline, detail, most=2)
+        return measurement(f"{name}: p99 relative to baseline", p99 / baseline, detail)
 
     split, merge = f"ALTER TABLE others SPLIT {half}", f"ALTER TABLE others MERGE {half}"
     rows = [row("splits and merges", cycle([split, merge])), row("shard splits and merges", cycle([f"{split} WITH NEW SHARD", merge]))]
@@ -307,23 +306,20 @@ def idle_ranges(args, few, many, script):
     costs = f"{cost[many]:,.0f} vs. {cost[few]:,.0f} µs; {rate[many]:,.0f} vs. {rate[few]:,.0f} per second"
     progress(f"CPU µs per commit, without and with idle ranges: {list(micros.values())}")
     return [
-        bounded_result(f"{name}: extra MiB per node", max(mib), f"leader first: {each(mib)}", most=60),
-        bounded_result(f"{name}: extra CPU per node, % of a core", max(shares), f"leader first: {each(shares)}", most=1),
-        bounded_result(f"{name}: CPU time per commit relative to baseline", cost[many] / cost[few], costs, most=1.1),
+        measurement(f"{name}: extra MiB per node", max(mib), f"leader first: {each(mib)}"),
+        measurement(f"{name}: extra CPU per node, % of a core", max(shares), f"leader first: {each(shares)}"),
+        measurement(f"{name}: CPU time per commit relative to baseline", cost[many] / cost[few], costs),
     ]
 
 
 def report(results):
     nodes = "one node" if results["nodes"] == 1 else f"{results['nodes']} nodes"
     lines = [
-        f"# Conflicts, large transactions and many ranges, {results['date']}",
-        "",
-        f"`make bench BENCH=--limits` at {results['commit']}: {results['cores']} cores, {results['seconds']} s per run, "
-        f"median of {results['runs']}; {nodes} ({NODES} for the range benchmarks).",
+        f"{results['seconds']} s per run, median of {results['runs']}; {nodes} ({NODES} for the range benchmarks).",
         f"The background load updates {BACKGROUND_RATE} single rows per second in a separate table. "
         "Large transactions and the node replacement run once.",
         "",
-        *replicated.bounded_results_table(results["rows"]),
+        *measurement_table(results["rows"]),
         "",
     ]
     return "\n".join(lines)

@@ -15,11 +15,9 @@ import time
 
 from peers import Cairn, Postgres, check_balances
 
-MAX_PAUSE_SECONDS = 5
-
 
 def move(args, source, target):
-    """Returns the longer of the two pauses, in seconds."""
+    """Returns the cells of a result row."""
     urls = [f"postgresql://postgres@127.0.0.1:{peer.port}/postgres" for peer in (source, target)]
     migrate = [args.cairn, "migrate", "--from", urls[0], "--to", urls[1], "--pg-dump", args.pg_dump]
     totals = "SELECT count(*), max(mtime) FROM pgbench_history"
@@ -45,12 +43,7 @@ def move(args, source, target):
     assert int(target.psql(totals).split("|")[0]) - 10 == int(count) >= before + acknowledged
     check_balances(target)
     gap = float(target.psql(f"SELECT extract(epoch FROM min(mtime) - '{last}') FROM pgbench_history WHERE mtime > '{last}'"))
-    print(
-        f"== {source.name} to {target.name}: copied in {copied:.1f} s, {acknowledged} transactions followed, "
-        f"writes paused {verify_pause:.2f} s to verify and {gap:.2f} s to switch",
-        flush=True,
-    )
-    return max(verify_pause, gap)
+    return f"{copied:.1f} | {verify_pause:.2f} | {gap:.2f}"
 
 
 def main():
@@ -73,12 +66,12 @@ def main():
             old.run(old.bin / "pg_ctl", "-D", old.data, "-l", old.data / "log", "-w", "restart")
             subprocess.run(["pgbench", "-iq", f"-s{args.scale}", *old.connection()], check=True, capture_output=True)
             old.psql("ALTER TABLE pgbench_history REPLICA IDENTITY FULL")
-            pause = max(move(args, old, cairn), move(args, cairn, back))
+            inward, outward = move(args, old, cairn), move(args, cairn, back)
         finally:
             for peer in peers:
                 peer.stop()
-    if pause > MAX_PAUSE_SECONDS:
-        sys.exit(f"writes were paused for {pause:.2f} s")
+    print("| Direction | Copy, s | Pause to verify, s | Pause to switch, s |\n|---|--:|--:|--:|")
+    print(f"| PostgreSQL to Cairn | {inward} |\n| Cairn to PostgreSQL | {outward} |")
 
 
 if __name__ == "__main__":

@@ -30,18 +30,16 @@ def progress(line):
     print(f"{time.monotonic() - START_TIME:4.0f} s  {line}", file=sys.stderr, flush=True)
 
 
-def format_ratio(row):
-    """Formats the ratio and target cells of a result row."""
-    ratio, target = row["ratio"], row["wanted"]
-    if target is None:
-        return f"{ratio:.2f} |"
-    return f"{ratio:.2f} | {target:.2f}{'' if ratio >= target else ', **missed**'}"
-
-
-def bounded_result(name, value, detail, least=None, most=None):
-    """Returns a result row for a Cairn-only measurement with a lower or upper bound."""
+def measurement(name, value, detail):
+    """Returns a result row that has no counterpart on PostgreSQL."""
     progress(f"{name}: {value:.2f} ({detail})")
-    return {"name": name, "value": round(value, 3), "detail": detail, "least": least, "most": most}
+    return {"name": name, "value": round(value, 3), "detail": detail}
+
+
+def measurement_table(rows):
+    """Formats rows from `measurement` as the lines of a Markdown table."""
+    lines = [f"| {row['name']} | {row['value']:,.2f} | {row['detail']} |" for row in rows]
+    return ["| Measurement | Result | Detail |", "|---|--:|---|", *lines]
 
 
 # Result of a pgbench run: transactions per second, and the numbers of commits and failures.

@@ -19,8 +19,6 @@ import time
 from peers import Cairn, Postgres, progress, wait_for_pgbench
 from replicated import CairnCluster
 
-TARGET_P50_MS = 50
-TARGET_P99_MS = 500
 POSTGRES_EPOCH = 946_684_800
 TABLES = """CREATE TABLE accounts (id int PRIMARY KEY, balance bigint);
 CREATE TABLE transfers (source int, target int, amount int)"""
@@ -152,7 +150,7 @@ def main():
             finally:
                 postgres.stop()
                 cluster.stop()
-        print(f"| Publisher | Commits/s | p50, ms (target: {TARGET_P50_MS}) | p99, ms (target: {TARGET_P99_MS}) | Maximum, ms |\n|---|--:|--:|--:|--:|")
+        print("| Publisher | Commits/s | p50, ms | p99, ms | Maximum, ms |\n|---|--:|--:|--:|--:|")
         for name, peer in [("PostgreSQL", postgres), ("Cairn, 1 node", Cairn(root, args.cairn)), ("Cairn, 3 nodes", cluster)]:
             try:
                 peer.start()

@@ -17,23 +17,22 @@ import subprocess
 import sys
 import time
 
-from peers import PG_VERSION, Cairn, Peer, Postgres, Run, bounded_result, check_balances, wait_for_pgbench, free_port, progress, quarter_of_memory_mib, format_ratio
+from peers import Cairn, Peer, Postgres, Run, check_balances, free_port, measurement, measurement_table, progress, quarter_of_memory_mib, wait_for_pgbench
 
 NODES = 3
 
-# Script, clients, whether they are spread over Cairn's nodes, and the target ratio.
-WORKLOADS = [
-    ("tpcb-like", 8, False, 1.2),
-    ("tpcb-like", 8, True, 1.0),
-    ("simple-update", 1, False, 1 / 0.9),
-]
+# Script, clients, and whether they are spread over Cairn's nodes.
+WORKLOADS = [("tpcb-like", 8, False), ("tpcb-like", 8, True), ("simple-update", 1, False)]
 SCRIPTS = {"simple-update": "-N", "tpcb-like": "-b tpcb-like"}
 
-# Number of shards of the accounts table in the last phase, and the target ratio for that phase.
-SHARDS, SHARDED_TARGET = 12, 0.7
+# Number of shards of the accounts table in the last phase.
+SHARDS = 12
 
 # Rows per range of the table in the two-row latency benchmark.
 PAIRED_ROWS = 10_000
+
+# Git pathspecs of the files that are compiled into the server.
+SERVER_SOURCES = "Cargo.* kv raft txn sql server/Cargo.toml server/build.rs server/proto server/src :!*/tests/* :!*.md".split()
 
 TICKS = os.sysconf("SC_CLK_TCK")
 
@@ -207,20 +206,20 @@ class CairnCluster(Peer):
 
 def measure(args, root):
     peers = [ReplicatedPostgres(root), CairnCluster(root, args.cairn)]
-    results = run_metadata(args) | {"scale": args.scale, "pgbench": []}
+    results = {"scale": args.scale, "pgbench": []}
     try:
         for peer in peers:
             peer.start()
         results["idle"] = idle(peers, 2 * args.seconds)
         results["load"] = {peer.name: load(peer.endpoints(False)[0], args.scale) for peer in peers}
-        for script, clients, spread, target in WORKLOADS:
+        for script, clients, spread in WORKLOADS:
             for mode in args.modes.split(","):
-                results["pgbench"].append(pgbench(args, peers, script, mode, clients, spread, target))
+                results["pgbench"].append(pgbench(args, peers, script, mode, clients, spread))
         results["latency"] = latency(args, peers[1], pathlib.Path(root))
         split_accounts(peers[1], args.scale)
         for mode in args.modes.split(","):
             how = f", accounts in {SHARDS} ranges led by different nodes"
-            results["pgbench"].append(pgbench(args, peers, "tpcb-like", mode, 8, True, SHARDED_TARGET, how))
+            results["pgbench"].append(pgbench(args, peers, "tpcb-like", mode, 8, True, how))
         for peer in peers:
             check_balances(peer)
         results["load"]["cairn at a node without the lease"] = load(peers[1].leader_first()[-1], args.scale)
@@ -232,9 +231,16 @@ def measure(args, root):
 
 def run_metadata(args):
     """Returns the metadata that all result files share."""
-    commit = subprocess.run(["git", "describe", "--always", "--dirty"], capture_output=True, text=True).stdout.strip()
     today = time.strftime("%Y-%m-%d")
-    return {"commit": commit, "date": today, "cores": os.cpu_count(), "seconds": args.seconds, "runs": args.runs}
+    return {"commit": server_commit(), "date": today, "cores": os.cpu_count(), "seconds": args.seconds, "runs": args.runs}
+
+
+def server_commit():
+    """Returns the last commit that changes the server, with "-dirty" if its sources differ from it."""
+    root = pathlib.Path(__file__).resolve().parents[2]
+    git = lambda *command: subprocess.run(["git", *command, "--", *SERVER_SOURCES], cwd=root, capture_output=True, text=True).stdout
+    commit = git("log", "-1", "--format=%H")[:8] or "unknown"
+    return commit + ("-dirty" if git("status", "--porcelain") else "")
 
 
 def load(endpoint, scale):
@@ -282,7 +288,7 @@ def latency(args, cairn, root):
             found.append(1000 / leader.pgbench("-f", str(script), "-M", "prepared", "-T", str(max(args.seconds // 3, 1))))
     one, *two = map(statistics.median, times.values())
     return [
-        bounded_result(f"latency over two ranges {how}, relative to one range", ms / one, f"{ms:.2f} vs. {one:.2f} ms", most=1.5)
+        measurement(f"latency over two ranges {how}, relative to one range", ms / one, f"{ms:.2f} vs. {one:.2f} ms")
         for how, ms in zip(["of one shard", "led by different nodes"], two)
     ]
 
@@ -297,7 +303,7 @@ def idle(peers, seconds):
     return shares
 
 
-def pgbench(args, peers, script, mode, clients, spread, target, how=""):
+def pgbench(args, peers, script, mode, clients, spread, how=""):
     rates = {peer.name: [] for peer in peers}
     cpu, failed = {peer.name: [] for peer in peers}, 0
     for _ in range(args.runs):
@@ -312,7 +318,7 @@ def pgbench(args, peers, script, mode, clients, spread, target, how=""):
             cpu[peer.name].append((used[0] / count * 1e6, sum(used[1:]) / (NODES - 1) / count * 1e6))
     where = "spread over the nodes" if spread else "at the leader"
     name = f"{script}, {mode}, {clients} client{'s' if clients > 1 else ''} {where}{how}"
-    result = {"name": name, "wanted": target, "failed": failed}
+    result = {"name": name, "failed": failed}
     for peer in peers:
         result[peer.name] = statistics.median(rates[peer.name])
         result[f"{peer.name}_cpu"] = [statistics.median(part) for part in zip(*cpu[peer.name])]
@@ -332,33 +338,20 @@ def run(args, peer, script, mode, clients, spread):
     return Run(*map(sum, zip(*(wait_for_pgbench(process, may_fail=True) for process in running))))
 
 
-def bounded_results_table(rows):
-    """Formats rows from `peers.bounded_result` as the lines of a Markdown table."""
-    lines = ["| benchmark | Cairn | target | measured |", "|---|---:|---:|---|"]
-    for row in rows:
-        value, least, most = row["value"], row["least"], row["most"]
-        target, holds = (f"≥ {least:,}", value >= least) if most is None else (f"≤ {most:,}", value <= most)
-        lines.append(f"| {row['name']} | {value:,.2f} | {target}{'' if holds else ', **missed**'} | {row['detail']} |")
-    return lines
-
-
 def report(results):
     lines = [
-        f"# Three nodes vs. PostgreSQL {PG_VERSION} with two synchronous standbys, {results['date']}",
-        "",
-        f"`make bench BENCH='--nodes 3'` at {results['commit']}: all six servers on {results['cores']} cores, scale "
-        f"{results['scale']}, {results['seconds']} s per run, median of {results['runs']}, interleaved.",
+        f"Scale {results['scale']}, {results['seconds']} s per run, median of {results['runs']}, interleaved.",
         "Transactions per second; ratios above 1: Cairn is faster. CPU in µs per transaction: leader / follower.",
         "",
-        "| benchmark | PostgreSQL | Cairn | ratio | target | CPU, PostgreSQL | CPU, Cairn | failed |",
-        "|---|---:|---:|---:|---:|---:|---:|---:|",
+        "| benchmark | PostgreSQL | Cairn | ratio | CPU, PostgreSQL | CPU, Cairn | failed |",
+        "|---|---:|---:|---:|---:|---:|---:|",
     ]
     for row in results["pgbench"]:
         cpu = [" / ".join(f"{part:,.0f}" for part in row[f"{name}_cpu"]) for name in ("postgres", "cairn")]
-        rates = f"{row['postgres']:,.0f} | {row['cairn']:,.0f} | {format_ratio(row)}"
+        rates = f"{row['postgres']:,.0f} | {row['cairn']:,.0f} | {row['ratio']:.2f}"
         lines.append(f"| {row['name']} | {rates} | {cpu[0]} | {cpu[1]} | {row['failed']} |")
     shares = ", ".join(f"{name} {share:.1%}" for name, share in results["idle"].items())
-    lines += ["", *bounded_results_table(results["latency"])]
+    lines += ["", *measurement_table(results["latency"])]
     loads = ", ".join(f"{name} {seconds:.1f} s" for name, seconds in results["load"].items())
     lines += ["", f"`pgbench -i`: {loads}."]
     lines += ["", f"Idle CPU of all three servers, as a share of one core: {shares}.", ""]

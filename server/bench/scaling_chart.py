@@ -1,16 +1,8 @@
-#!/usr/bin/env python3
-"""Draws scaling.svg and rewrites the section "Results" of scaling.md, from scaling.json.
+"""Formats the results of scaling.py as a chart and as tables."""
 
-Run by `make scaling`. The files are in docs/benchmarks, or in the directory given as the argument.
-"""
-
-import json
 import math
-import pathlib
-import re
-import sys
 
-from chart import FASTER, GRID, RESULTS, svg, text
+from chart import FASTER, GRID, svg, text
 
 CASES = {
     "read": "Read one row",
@@ -30,13 +22,18 @@ TOP, BAR_HEIGHT, CASE_GAP = 96, 13, 12
 LEFT, RIGHT = 170, 670
 
 
+def cases(results):
+    return [(case, results[case]) for case in CASES if case in results]
+
+
 def label_of(cluster):
     size, _, placement = cluster.partition(":")
     return ("1 node" if size == "1" else f"{size} nodes") + (f", {placement}" if placement else "")
 
 
 def draw(results):
-    bars = {case: {name: rows[name]["capacity"] for name in COLORS if name in rows} for case, rows in results.items()}
+    """Returns the lines of the SVG file."""
+    bars = {case: {name: rows[name]["capacity"] for name in COLORS if name in rows} for case, rows in cases(results)}
     limit = math.ceil(max(capacity for capacities in bars.values() for capacity in capacities.values()))
     scale = (RIGHT - LEFT) / limit
     body = [text(12, 42, "Derived from CPU time on one machine: transactions per CPU-second of the busiest node")]
@@ -56,7 +53,7 @@ def draw(results):
     for capacity in range(limit + 1):
         x = LEFT + capacity * scale
         grid += [f'<path d="M{x:.0f} {TOP}V{y + 8}" stroke="{GRID}"/>', text(x, TOP - 6, str(capacity), "middle")]
-    return svg("Capacity relative to three nodes with one shard", y + 20, grid + body)
+    return svg("Capacity relative to three nodes with one shard", y + 20, grid + body, [results])
 
 
 def table(header, text_columns, rows):
@@ -65,20 +62,17 @@ def table(header, text_columns, rows):
     return [first, alignment, *rest, ""]
 
 
-def section(results):
-    """Returns the lines of the section."""
-    capacities, details, sources = [], [], set()
-    for case, rows in results.items():
+def report(results):
+    """Returns the tables as Markdown."""
+    capacities, details = [], []
+    for case, rows in cases(results):
         capacities.append([f"`{case}`", *(f"{rows[name]['capacity']:.2f}" if name in rows else "" for name in COLORS)])
         for name in sorted(rows, key=lambda name: (int(name.partition(":")[0]), name)):
             row = rows[name]
-            cells = "{load:g} {entries:.2f} {messages:.1f} {cpu_us:.0f} {skew:.2f} {errors}".format(**row).split()
+            cells = "{load:g} {seconds} {entries:.2f} {messages:.1f} {cpu_us:.0f} {skew:.2f} {errors}".format(**row).split()
             details.append([f"`{case}`", label_of(name), *cells, ", ".join(f"{run:.2f}" for run in row["capacities"])])
-            sources.add("- {commit} on {date}, with {cores} cores and runs of {seconds} s".format(**row))
-    header = ["Case", "Cluster", "Load", "Log entries", "Messages", "CPU, µs", "Skew", "Errors", "Capacity by run"]
-    return [
-        "## Results",
-        "",
+    header = ["Case", "Cluster", "Load", "Run, s", "Log entries", "Messages", "CPU, µs", "Skew", "Errors", "Capacity by run"]
+    lines = [
         "![Capacity relative to three nodes with one shard](scaling.svg)",
         "",
         "The median capacity of the runs:",
@@ -88,22 +82,5 @@ def section(results):
         "case's rate, and *skew* is the CPU time of the busiest node over the mean.",
         "",
         *table(header, 2, details),
-        "Measured at:",
-        "",
-        *sorted(sources),
-        "",
     ]
-
-
-def main():
-    directory = pathlib.Path(sys.argv[1]) if sys.argv[1:] else RESULTS
-    stored = json.loads((directory / "scaling.json").read_text())
-    results = {case: stored[case] for case in CASES if case in stored}
-    (directory / "scaling.svg").write_text("\n".join(draw(results)) + "\n")
-    page = directory / "scaling.md"
-    before, after = re.split(r"^## Results\n.*?(?=^## )", page.read_text(), flags=re.M | re.S)
-    page.write_text(before + "\n".join(section(results)) + "\n" + after)
-
-
-if __name__ == "__main__":
-    main()
+    return "\n".join(lines)

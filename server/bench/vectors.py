@@ -1,10 +1,8 @@
 #!/usr/bin/env python3
 """Compares Cairn's vector index with pgvector's HNSW on the embeddings from embeddings.py.
 
-    PG_BIN=DIRECTORY server/bench/vectors.py --cairn BINARY --embeddings embeddings.npy
-
-PG_BIN has a PostgreSQL with pgvector. Needs numpy, psycopg and pgvector's Python client. Each
-server runs prepared queries from one client, at its lowest hnsw.ef_search that reaches the recall.
+Needs the packages in .ci/clients-benchmarks.txt. Each server runs prepared queries from one client,
+at its lowest hnsw.ef_search that reaches the recall.
 """
 
 import argparse
@@ -18,7 +16,8 @@ import numpy as np
 import psycopg
 from pgvector.psycopg import register_vector
 
-from peers import Cairn, Postgres, format_ratio, progress
+import embeddings
+from peers import Cairn, Postgres, progress
 
 MIN_RECALL = 0.95
 EFFORTS = [10, 15, 20, 25, 30, 35, 40, 50, 60, 80, 120, 200, 400]
@@ -86,13 +85,13 @@ def compare(postgres, cairn, rows, queries):
     rounds = [[table.search(queries)[0] for table in tables] for _ in range(ROUNDS)]
     rates = [statistics.median(rates) for rates in zip(*rounds)]
     cells = [f"{rate:.0f} ({setting})" for rate, setting in zip(rates, settings)]
-    print(f"| {len(rows)} rows | pgvector | Cairn | Speed ratio | Target |\n|---|---|---|---|---|")
-    for name, theirs, ours, ratio, wanted in [
-        ("Index build, s", f"{builds[0]:.2f}", f"{builds[1]:.2f}", builds[0] / builds[1], 2.0),
-        ("Queries/s", cells[0], cells[1], rates[1] / rates[0], 1.0),
-        ("Queries/s, Cairn's index created before the rows", cells[0], cells[2], rates[2] / rates[0], 1.0),
+    print(f"| {len(rows)} rows | pgvector | Cairn | Speed ratio |\n|---|---|---|---|")
+    for name, theirs, ours, ratio in [
+        ("Index build, s", f"{builds[0]:.2f}", f"{builds[1]:.2f}", builds[0] / builds[1]),
+        ("Queries/s", cells[0], cells[1], rates[1] / rates[0]),
+        ("Queries/s, Cairn's index created before the rows", cells[0], cells[2], rates[2] / rates[0]),
     ]:
-        print(f"| {name} | {theirs} | {ours} | {format_ratio({'ratio': ratio, 'wanted': wanted})} |")
+        print(f"| {name} | {theirs} | {ours} | {ratio:.2f} |")
     for table in tables:
         table.db.close()
 
@@ -100,18 +99,17 @@ def compare(postgres, cairn, rows, queries):
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--cairn", required=True)
-    parser.add_argument("--embeddings", required=True)
     parser.add_argument("--rows", type=int, default=50_000)
     parser.add_argument("--queries", type=int, default=500)
     args = parser.parse_args()
-    data = np.load(args.embeddings)
+    data = embeddings.load(args.rows + args.queries)
     with tempfile.TemporaryDirectory() as root:
         os.chmod(root, 0o755)
         peers = Postgres(root), Cairn(root, args.cairn)
         try:
             for peer in peers:
                 peer.start()
-            compare(*peers, data[: -args.queries][: args.rows], data[-args.queries :])
+            compare(*peers, data[: -args.queries], data[-args.queries :])
         finally:
             for peer in peers:
                 peer.stop()

@@ -15,7 +15,7 @@ pub struct ScaleArgs {
     #[arg(default_values = ["failover", "regions", "balance"])]
     scenarios: Vec<Scenario>,
     /// Directory for the pages and charts
-    #[arg(long, default_value = "docs/benchmarks")]
+    #[arg(long, default_value = "jepsen-out")]
     out: PathBuf,
     /// Cluster sizes of the balance scenario, each as NODESxSHARDS
     #[arg(long, value_delimiter = ',', default_value = "9x30,30x100,30x1000,100x1000", value_parser = parse_size)]
