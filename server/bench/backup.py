@@ -85,7 +85,7 @@ def archiving(args, cairn, url):
 
 def archive_lag(args, root):
     """Returns a row for each large statement on three otherwise idle nodes, with the greatest age
-    in seconds that the end of the archive reaches until it has the statement's commit.
+    in seconds that the end of the archive reaches until it has caught up again.
     """
     rows, repository = 3_000 if args.smoke else 300_000, root / "lag"
     steps = {
@@ -121,8 +121,8 @@ def archive_lag(args, root):
 
 
 def wait_for_archive(repository, moment):
-    """Waits until the archive reaches a Unix time. Returns, for each of its records in order, the
-    Unix times at which it ends and at which it was written.
+    """Waits until the archive reaches a Unix time and lags by less than 1 s. Returns, for each of
+    its records in order, the Unix times at which it ends and at which it was written.
 
     Polling with SQL would miss the peaks, and the cluster would not be idle. The names of the
     records are described in sql/src/backup/archive/log.rs.
@@ -131,7 +131,7 @@ def wait_for_archive(repository, moment):
         # An unfinished upload has a suffix that starts with "#".
         paths = (path for path in repository.glob("log/*/*") if "#" not in path.name)
         records = sorted(((int(path.name.split("-")[2], 16) >> LOGICAL_BITS) / 1e6, path.stat().st_mtime) for path in paths)
-        if records and records[-1][0] >= moment:
+        if records and records[-1][0] >= max(moment, time.time() - 1):
             return records
         time.sleep(0.1)
     raise TimeoutError("the archive has stopped")
