@@ -200,6 +200,14 @@ check: postgresql fmt deny clippy doc test simulation bench-smoke jepsen-smoke d
 crash: setup ## run the process crash tests for 1,000 rounds
 	CAIRN_CRASH_ROUNDS=1000 .ci/cargo nextest run --workspace -E 'binary(crash)'
 
+.PHONY: soak asan
+soak: setup postgresql $(if $(CAIRN),,release) ## run five nodes under load and faults for MINUTES (60); writes target/soak; CAIRN is a binary to use; for SOAK options see server/bench/soak.py --help
+	$$(.ci/clients suite)/py/bin/python server/bench/soak.py \
+		$(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(if $(MINUTES),--minutes $(MINUTES)) $(SOAK)
+
+asan: tools ## run the tests of the C++ iterator under AddressSanitizer
+	.ci/asan
+
 FUZZ_SECONDS ?= 600
 fuzz: tools ## run every fuzz target, or those in FUZZ_TARGETS, for FUZZ_SECONDS each
 	server/fuzz/run $(FUZZ_SECONDS) $(FUZZ_TARGETS)
