@@ -60,7 +60,7 @@ class Soak:
         self.run_workloads()
         is_intact = self.check("The cluster has exactly the acknowledged rows", lambda: self.verify(self.cluster))
         is_intact &= self.check("The subscriber has the same rows", self.verify_subscriber)
-        is_intact &= self.check("The replicas are identical", lambda: self.cluster.cli("node", "check"))
+        is_intact &= self.check("The replicas are identical", self.verify_replicas)
         self.check("The archive has the last commit", self.wait_for_archive)
         for node in self.cluster.nodes:
             if node.process.poll() is not None:
@@ -249,6 +249,16 @@ class Soak:
         with self.connect_subscriber() as connection:
             for workload in self.published:
                 workload.verify(connection)
+
+    def verify_replicas(self):
+        def is_complete():
+            output = self.cluster.cli("node", "check", may_fail=True)
+            problems = [line for line in output.splitlines() if line.startswith("PROBLEM")]
+            # The command skips a shard whose lease moves.
+            assert all("not checked" in line or "no stable lease" in line for line in problems), problems
+            return output.count("all SST files are intact") == len(self.cluster.nodes) and not problems
+
+        wait_for("a check of all shards", is_complete, 600)
 
     def wait_for_archive(self):
         def is_archived():

@@ -228,8 +228,9 @@ class Nemesis:
         row = random.choice(self.cluster.ranges(random.choice(list(self.tables))))
         voters = self.cluster.voters()
         # The catalog's lease moves too, or it would stay on the node that is never stopped.
-        for range_id, shard_id in (1, 1), (row.range_id, row.shard_id):
-            targets = [node for shard, node in voters if shard == shard_id and node != row.lease_holder]
+        catalog = self.cluster.sql("SELECT max(node_id) FROM cairn_internal.replicas WHERE shard_id = 1 AND has_lease")
+        for range_id, shard_id, holder in (1, 1, catalog[0].max), (row.range_id, row.shard_id, row.lease_holder):
+            targets = [node for shard, node in voters if shard == shard_id and node != holder]
             assert targets, f"shard {shard_id} has no leaseholder"
             self.move(f"ALTER RANGE {range_id} RELOCATE LEASE TO {random.choice(targets)}")
 
