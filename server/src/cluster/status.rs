@@ -37,12 +37,17 @@ pub async fn local_status(node_state: &NodeState) -> NodeStatus {
     let identity = stage.identity();
     let store = node_state.storage().map(|storage| &storage.store);
     // A stalled store serves no lease, and would not respond to a request for its progress.
-    let leased =
+    let mut leased =
         store.filter(|store| !store.is_disk_stalled()).map(|store| leased_shards(store)).unwrap_or_default();
     let mut replicas = Vec::new();
     if let Some(store) = store {
-        for &shard_id in &leased {
-            let progress = store.progress(shard_id).await;
+        for shard_id in leased.clone() {
+            let progress = unless_stalled(store.progress(shard_id), || store.is_disk_stalled()).await;
+            let Some(progress) = progress else {
+                leased.clear();
+                replicas.clear();
+                break;
+            };
             replicas.append(&mut replicas_of(shard_id, &progress.unwrap_or_default()));
         }
     }
@@ -86,6 +91,18 @@ pub async fn local_status(node_state: &NodeState) -> NodeStatus {
         weights,
         unready_reason: unready_reason(node_state).map(str::to_owned),
     }
+}
+
+/// Waits for a request to the Raft loop, or returns `None` once `is_stalled` holds. The loop blocks
+/// several seconds before its disk counts as stalled, so a check in advance is not enough.
+async fn unless_stalled<T>(request: impl Future<Output = T>, is_stalled: impl Fn() -> bool) -> Option<T> {
+    let mut request = std::pin::pin!(request);
+    while !is_stalled() {
+        if let Ok(response) = timeout(STATUS_TIMEOUT, request.as_mut()).await {
+            return Some(response);
+        }
+    }
+    None
 }
 
 /// Returns the status of all nodes, by querying the others.
@@ -332,6 +349,18 @@ mod tests {
     use crate::env::SystemRng;
     use crate::node::NodeConfig;
     use crate::transport::{NodeConnector, NodeIdentity};
+
+    #[tokio::test]
+    async fn request_is_abandoned_only_if_the_disk_stalls() {
+        let is_stalled = std::cell::Cell::new(false);
+        let slow = tokio::time::sleep(STATUS_TIMEOUT * 3 / 2);
+        assert_eq!(unless_stalled(slow, || is_stalled.get()).await, Some(()));
+        let blocked = async {
+            is_stalled.set(true);
+            std::future::pending::<()>().await;
+        };
+        assert_eq!(unless_stalled(blocked, || is_stalled.get()).await, None);
+    }
 
     #[tokio::test]
     async fn restarted_member_is_not_reported_as_waiting() {
