@@ -44,8 +44,12 @@ pub trait Runtime: Send + Sync {
     }
     /// Completes after `duration` of monotonic time.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
-    /// Lets other tasks run.
+    /// Lets other tasks run. On an overloaded node, admission control may delay a long request here.
     fn yield_now(&self) -> BoxFuture<'static, ()>;
+    /// Like [`Runtime::yield_now`], for work that readers wait for, such as a holder of latches.
+    fn yield_without_admission(&self) -> BoxFuture<'static, ()> {
+        self.yield_now()
+    }
     /// Returns whether short requests are waiting for the CPUs, so that bulk work should not use
     /// additional threads.
     fn is_overloaded(&self) -> bool {

@@ -263,7 +263,10 @@ fn read_scheduler_times() -> Option<(u64, u64)> {
 
 #[cfg(test)]
 mod tests {
+    use cairn_kv::env::Runtime;
+
     use super::*;
+    use crate::env::TokioRuntime;
 
     const MILLI: u64 = 1_000_000;
 
@@ -321,6 +324,17 @@ mod tests {
             assert!((3_800..4_200).contains(&total), "{sessions} sessions used {total} ms");
         }
         assert!(run_overloaded(40, u64::MAX).iter().all(|used| *used >= 380));
+    }
+
+    #[tokio::test]
+    async fn only_an_ordinary_yield_charges_the_request() {
+        let runtime = TokioRuntime::current();
+        SESSION.set(SessionUsage { requests: 1, paid_cpu_nanos: Some(0), ..SessionUsage::default() });
+        let is_charged = || SESSION.with_borrow(|session| session.paid_cpu_nanos != Some(0));
+        runtime.yield_without_admission().await;
+        assert!(!is_charged());
+        runtime.yield_now().await;
+        assert!(is_charged());
     }
 
     #[test]

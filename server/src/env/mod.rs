@@ -246,6 +246,10 @@ impl Runtime for TokioRuntime {
         }
     }
 
+    fn yield_without_admission(&self) -> BoxFuture<'static, ()> {
+        Box::pin(thread::yield_for_permit())
+    }
+
     fn is_overloaded(&self) -> bool {
         admission::is_overloaded()
     }

@@ -108,7 +108,7 @@ impl Leaseholder {
                 let held_at = set.held_at();
                 match set.state_for(ts) {
                     LatchState::Clear => return Ok(()),
-                    LatchState::Choosing => self.store.env().runtime.yield_now().await,
+                    LatchState::Choosing => self.store.env().runtime.yield_without_admission().await,
                     LatchState::Poisoned => return Err(self.outcome_unknown()),
                     LatchState::Blocking if is_tie(held_at) => return Err(read_write_conflict(b"")),
                     LatchState::Blocking => {

@@ -115,7 +115,7 @@ impl Leaseholder {
                 }
                 // Nothing here necessarily awaits, and a task spawned meanwhile, such as a flush,
                 // may be queued behind this one where no other worker can steal it.
-                None => env.runtime.yield_now().await,
+                None => env.runtime.yield_without_admission().await,
             }
         }
         if let Some(last) = last {
