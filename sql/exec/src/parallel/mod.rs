@@ -39,6 +39,8 @@ pub fn set_cpus(cpus: usize) {
 /// A node's limit on concurrent workers.
 pub struct WorkerPool {
     pub(crate) permits: Arc<Semaphore>,
+    /// Scans have their own permits, so that they leave workers for the operators above them.
+    pub(crate) scan_permits: Arc<Semaphore>,
     submitted: AtomicU64,
     completed: AtomicU64,
 }
@@ -74,6 +76,7 @@ impl Default for WorkerPool {
     fn default() -> WorkerPool {
         WorkerPool {
             permits: Arc::new(Semaphore::new(CPUS.load(Relaxed))),
+            scan_permits: Arc::new(Semaphore::new(CPUS.load(Relaxed))),
             submitted: AtomicU64::new(0),
             completed: AtomicU64::new(0),
         }

@@ -22,7 +22,7 @@ use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Result, SqlState};
 use cairn_txn::{Scan, SpanReader, Txn};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 use super::ScanChunk;
 use super::decode::BatchDecoder;
@@ -156,7 +156,8 @@ impl ParallelScan {
             work_available: Notify::new(),
         });
         for _ in 0..workers {
-            shared.runtime.spawn("parallel scan", Box::pin(run_worker(shared.clone())));
+            let worker = run_worker(shared.clone(), node.workers.scan_permits.clone());
+            shared.runtime.spawn("parallel scan", Box::pin(worker));
         }
         Ok(Some(ParallelScan { shared, remaining: span.clone() }))
     }
@@ -209,8 +210,13 @@ impl Drop for ParallelScan {
 
 /// Reads segments until none are left. On an overloaded node, leaves them to the leader, which is
 /// subject to admission control.
-async fn run_worker(shared: Arc<ParallelScanState>) {
+///
+/// Each segment takes one of `permits`. Otherwise many scans with slow filters could occupy the
+/// shared threads until the node loses its leases.
+async fn run_worker(shared: Arc<ParallelScanState>, permits: Arc<Semaphore>) {
     while !shared.runtime.is_overloaded() {
+        // This precedes the claim, so that the leader never waits for another scan.
+        let Ok(permit) = permits.acquire().await else { return };
         let work_available = shared.work_available.notified();
         match shared.claim() {
             ScanTask::Read(number, span) => {
@@ -218,7 +224,10 @@ async fn run_worker(shared: Arc<ParallelScanState>) {
                     return;
                 }
             }
-            ScanTask::Wait => work_available.await,
+            ScanTask::Wait => {
+                drop(permit);
+                work_available.await;
+            }
             ScanTask::Stop => return,
         }
     }
