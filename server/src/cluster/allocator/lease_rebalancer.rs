@@ -9,7 +9,8 @@
 //! the catalog, never moves for this reason.
 //!
 //! **The target need not have a replica.** One then moves there first ([`super`]). Such a node
-//! counts as somewhat busier, and is passed over if it has much more than the mean load.
+//! counts as somewhat busier, and is passed over if it has much more than the mean load. A large
+//! shard is copied only for an imbalance that lasts ([`CopyTimer`]).
 //!
 //! Load is measured in reads and commits ([`ShardLoad`]). Each lease also has a base load, so that
 //! idle shards are spread across nodes too. That of a bucket shard is large enough to outweigh the
@@ -57,6 +58,8 @@ pub struct ShardLease {
     pub bucket_share: u64,
     /// Whether the lease cannot move yet. Such leases are planned last.
     pub is_held_back: bool,
+    /// How long its node must have needed copies before this shard is copied.
+    pub copy_delay: Duration,
     /// The nodes that could hold the lease, including the leaseholder. If empty, the lease stays.
     pub candidates: Vec<LeaseCandidate>,
 }
@@ -69,6 +72,15 @@ pub struct LeaseCandidate {
     pub closeness: usize,
     /// Whether the node has no replica of the shard.
     pub needs_copy: bool,
+}
+
+/// Measures for how long every plan of this node has needed a copy.
+///
+/// The time is not kept per shard or target: under a steady load, noise decides which of several
+/// equal ones a plan picks, so none of them might ever become due.
+#[derive(Debug, Default)]
+pub struct CopyTimer {
+    since_nanos: Option<u64>,
 }
 
 /// Measures the load of the shards whose leases this node holds, and remembers that of the others.
@@ -116,6 +128,26 @@ pub fn plan_transfers(shards: &[ShardLease], nodes: usize) -> BTreeMap<ShardId, 
         }
     }
     transfers
+}
+
+impl CopyTimer {
+    /// Records the `wanted` transfers at monotonic time `nanos`, and removes the candidates that
+    /// need a copy from the shards whose delay has not passed.
+    pub fn postpone_copies(
+        &mut self,
+        nanos: u64,
+        wanted: &BTreeMap<ShardId, NodeId>,
+        shards: &mut [ShardLease],
+    ) {
+        let needs_copy = shards.iter().any(|shard| {
+            shard.candidates.iter().any(|to| to.needs_copy && wanted.get(&shard.shard_id) == Some(&to.node))
+        });
+        self.since_nanos = needs_copy.then_some(self.since_nanos.unwrap_or(nanos));
+        let waited = Duration::from_nanos(nanos.saturating_sub(self.since_nanos.unwrap_or(nanos)));
+        for shard in shards.iter_mut().filter(|shard| waited < shard.copy_delay) {
+            shard.candidates.retain(|to| !to.needs_copy);
+        }
+    }
 }
 
 impl LoadTracker {
@@ -279,6 +311,38 @@ mod tests {
         converge(&mut shards);
         shards[1..].iter_mut().for_each(|shard| shard.candidates[8].closeness = usize::MAX);
         assert_eq!(converge(&mut shards).iter().filter(|node| **node == 9).count(), 2);
+    }
+
+    /// Returns the targets for two shards on node 1 with these loads. Nodes 2 and 3 have the load
+    /// `others`, and node 4 is idle.
+    fn delayed_targets(timer: &mut CopyTimer, second: u64, loads: [u64; 2], others: u64) -> Vec<NodeId> {
+        let own = |id, load| ShardLease { copy_delay: Duration::from_secs(60), ..lease(id, load, 4) };
+        let remote = |node| ShardLease { leaseholder: node, ..lease(node, others, 0) };
+        let mut shards = [remote(2), remote(3), own(4, loads[0]), own(5, loads[1])];
+        let wanted = plan_transfers(&shards, 4);
+        timer.postpone_copies(second * 1_000_000_000, &wanted, &mut shards);
+        plan_transfers(&shards, 4).into_values().collect()
+    }
+
+    #[test]
+    fn only_a_lasting_imbalance_copies_a_shard() {
+        let mut timer = CopyTimer::default();
+        for second in 0..600 {
+            let others = if second % 60 < 50 { 1_000 } else { 0 };
+            let targets = delayed_targets(&mut timer, second, [1_000, 1_000], others);
+            assert!(!targets.contains(&4), "second {second}");
+        }
+        // The two shards take turns as the heavier one.
+        let copied = (600..700_u64).find(|&second| {
+            delayed_targets(&mut timer, second, [1_000, 990 + second % 2 * 20], 1_000) == [4]
+        });
+        assert_eq!(copied, Some(660));
+    }
+
+    #[test]
+    fn lease_goes_to_a_replica_while_a_copy_is_postponed() {
+        let targets = delayed_targets(&mut CopyTimer::default(), 0, [1_000, 1_000], 500);
+        assert!(matches!(targets[..], [2 | 3]), "{targets:?}");
     }
 
     #[test]

@@ -23,7 +23,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::free_space::FreeSpace;
-use super::lease_rebalancer::{LeaseCandidate, LoadTracker, ShardLease, plan_transfers};
+use super::lease_rebalancer::{CopyTimer, LeaseCandidate, LoadTracker, ShardLease, plan_transfers};
 use super::placement::{ClusterView, DowntimeTracker, MAX_REPLICAS, ReplicaChanges, is_config_stable};
 use super::weights::{ShardSample, ShardWeights};
 use super::{ReplicaMove, ShardPlacement};
@@ -56,6 +56,13 @@ const FIRST_LEASE_AFTER_SPLIT: u64 = 2;
 /// A shard is copied for the sake of its lease only if the lease has lasted one second for each
 /// this many bytes. This bounds the copying that a changing load can cause.
 const COPIED_BYTES_PER_SEC: u64 = 32 << 20;
+
+/// Such a copy also waits until the imbalance has lasted one second for each this many bytes, up to
+/// [`MAX_COPY_DELAY`].
+const COPY_DELAY_BYTES_PER_SEC: u64 = 1 << 20;
+
+/// Long enough for transfers among the existing replicas to even out the leases after a restart.
+const MAX_COPY_DELAY: Duration = LEASE_TRANSFER_COOLDOWN.saturating_mul(3);
 
 /// A node that does not report its status within this time, plus 5 round trips, gets no lease.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -100,6 +107,7 @@ pub struct ReplicaReconciler {
     move_delay: Duration,
     downtime: DowntimeTracker,
     loads: LoadTracker,
+    copy_timer: CopyTimer,
     weights: ShardWeights,
     /// Where leases of this node should go, each with its sequence number.
     lease_targets: BTreeMap<ShardId, (u64, NodeId)>,
@@ -118,6 +126,7 @@ impl ReplicaReconciler {
             move_delay,
             downtime: DowntimeTracker::new(dead_node_timeout),
             loads: LoadTracker::default(),
+            copy_timer: CopyTimer::default(),
             weights: ShardWeights::default(),
             lease_targets: BTreeMap::new(),
             announced_targets: BTreeMap::new(),
@@ -271,7 +280,12 @@ impl ReplicaReconciler {
     pub fn update_remote_loads(&mut self, others: &[NodeStatus]) {
         let known = self.store.cached_ranges();
         let weights = others.iter().flat_map(|other| other.weights.iter().copied());
-        self.weights.merge_reported(weights, known.shard_ids(), &leased_shards(&self.store));
+        let leased = leased_shards(&self.store);
+        if leased.is_empty() {
+            // A node without leases makes no plan that could stop the timer.
+            self.copy_timer = CopyTimer::default();
+        }
+        self.weights.merge_reported(weights, known.shard_ids(), &leased);
         let loads = others
             .iter()
             .flat_map(|other| other.leased_shards.iter().copied().zip(other.loads.iter().copied()));
@@ -303,7 +317,14 @@ impl ReplicaReconciler {
                 let may_copy = is_allocated && self.may_copy_for_lease(shard_id);
                 let candidates = self.lease_candidates(&shard, &accepting, may_copy, &nodes);
                 let is_held_back = !self.is_lease_cooled_down(shard_id);
-                shards.push(ShardLease { leaseholder: own_id, is_held_back, candidates, ..lease });
+                let copy_delay = self.copy_delay(shard_id, shares.contains_key(&shard_id));
+                shards.push(ShardLease {
+                    leaseholder: own_id,
+                    is_held_back,
+                    copy_delay,
+                    candidates,
+                    ..lease
+                });
             } else if let Some(leaseholder) = shard.lease_target.or(shard.leader) {
                 shards.push(ShardLease { leaseholder, ..lease });
             }
@@ -326,9 +347,14 @@ impl ReplicaReconciler {
             && self.have_final_replicas(&shares, &allocated, &nodes);
         self.db.set_settled_placement(is_settled.then_some(placement));
 
+        let nanos = self.store.env().clock.monotonic_nanos();
+        self.copy_timer.postpone_copies(nanos, &transfers, &mut shards);
+        let mut allowed = plan_transfers(&shards, accepting.len() + 1);
+        // A bucket shard that was just reported as settled must not move in place of another shard.
+        allowed.retain(|shard_id, _| transfers.contains_key(shard_id) || !shares.contains_key(shard_id));
         let due = shards.iter().filter(|shard| !shard.is_held_back).filter_map(
             |ShardLease { shard_id, .. }| {
-                Some((*shard_id, (self.store.lease(*shard_id)?.sequence, *transfers.get(shard_id)?)))
+                Some((*shard_id, (self.store.lease(*shard_id)?.sequence, *allowed.get(shard_id)?)))
             },
         );
         self.lease_targets = due.collect();
@@ -362,12 +388,24 @@ impl ReplicaReconciler {
         accepting.iter().copied().filter(is_eligible).chain([own_id]).map(candidate).collect()
     }
 
-    fn is_lease_cooled_down(&self, shard_id: ShardId) -> bool {
+    /// Returns true if the shard was split off in order to be moved, and still has its first lease.
+    fn awaits_first_move(&self, shard_id: ShardId) -> bool {
         let is_first =
             self.store.lease(shard_id).is_some_and(|lease| lease.sequence == FIRST_LEASE_AFTER_SPLIT);
         let reason = self.store.ranges().get(shard_id).map(|first| first.split_reason());
-        let is_automatic = matches!(reason, Some(SplitReason::Size | SplitReason::Load));
-        let cooldown = if is_first && is_automatic { FIRST_LEASE_COOLDOWN } else { LEASE_TRANSFER_COOLDOWN };
+        is_first && matches!(reason, Some(SplitReason::Size | SplitReason::Load))
+    }
+
+    fn copy_delay(&self, shard_id: ShardId, has_buckets: bool) -> Duration {
+        if has_buckets || self.awaits_first_move(shard_id) {
+            return Duration::ZERO;
+        }
+        Duration::from_secs(self.weights.bytes(shard_id) / COPY_DELAY_BYTES_PER_SEC).min(MAX_COPY_DELAY)
+    }
+
+    fn is_lease_cooled_down(&self, shard_id: ShardId) -> bool {
+        let cooldown =
+            if self.awaits_first_move(shard_id) { FIRST_LEASE_COOLDOWN } else { LEASE_TRANSFER_COOLDOWN };
         self.has_held_lease_for(shard_id, cooldown)
     }
 
@@ -424,11 +462,11 @@ impl ReplicaReconciler {
         }
         let ReplicaChanges { added, removed, voters } = self.plan_changes(shard_id, policy, nodes, &progress);
         for &node in &removed {
-            tracing::info!(node, "started removing a replica");
+            tracing::info!(shard = shard_id, node, "started removing a replica");
             store.remove_replica(shard_id, node).await?;
         }
         for &node in &added {
-            tracing::info!(node, "started adding a learner");
+            tracing::info!(shard = shard_id, node, "started adding a learner");
             store.add_learner(shard_id, node).await?;
         }
         if let Some(voters) = &voters {
@@ -437,7 +475,7 @@ impl ReplicaReconciler {
             if is_for_lease && self.db.is_changing_schema().await {
                 return Ok(false);
             }
-            tracing::info!(?voters, "started a voter change");
+            tracing::info!(shard = shard_id, ?voters, "started a voter change");
             let timeout_elapsed = store.env().runtime.sleep(VOTER_CHANGE_TIMEOUT);
             tokio::select! {
                 biased;
