@@ -92,8 +92,8 @@ impl Ranges {
         self.cover_all_keys
     }
 
-    /// Returns the key spans that no range covers.
-    pub(crate) fn gaps(&self) -> Vec<(Bytes, Bytes)> {
+    /// Returns the key spans that no range covers. An empty end is unbounded.
+    pub fn gaps(&self) -> Vec<(Bytes, Bytes)> {
         let (mut gaps, mut next) = (Vec::new(), Some(Bytes::new()));
         for range in &self.ranges {
             if let Some(first) = next.filter(|first| *first < range.start) {

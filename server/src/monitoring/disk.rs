@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::rocks::SpaceReserve;
 use cairn_kv::engine::{BEYOND_ALL_KEYS, Cf, Engine};
@@ -33,6 +34,12 @@ const RECLAIM_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Dropped data below this size is not worth a compaction.
 const MIN_RECLAIMED_BYTES: u64 = 1 << 20;
+
+/// Pause between two searches for the files of removed replicas.
+const GAP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The size of a small SST file. Compacting a smaller gap would mostly rewrite its neighbours.
+const MIN_GAP_BYTES: u64 = 16 << 20;
 
 /// One compaction writes up to several hundred MiB before it frees its input. In a small store,
 /// that can be all the data.
@@ -126,7 +133,12 @@ pub async fn measure(state: Arc<NodeState>, store: Arc<Store>, path: PathBuf, re
 
 /// Acts on the results of [`measure`]. Never returns.
 pub async fn watch(state: Arc<NodeState>, sql: Arc<SqlNode>, ballast: Arc<Ballast>) {
-    tokio::join!(refuse_writes(&sql), reclaim_space(&state, &sql), maintain_ballast(&state, &sql, &ballast));
+    tokio::join!(
+        refuse_writes(&sql),
+        reclaim_space(&state, &sql),
+        reclaim_removed_replicas(&state, &sql),
+        maintain_ballast(&state, &sql, &ballast)
+    );
 }
 
 /// Allocates a ballast of a quarter of the reserve, unless that would make the disk full.
@@ -197,6 +209,50 @@ async fn reclaim_space(state: &NodeState, sql: &SqlNode) {
     }
 }
 
+/// The removal of a replica only writes range tombstones, and no later write to its keys triggers
+/// the compaction that would free their space.
+async fn reclaim_removed_replicas(state: &NodeState, sql: &SqlNode) {
+    let store = sql.db().store();
+    loop {
+        sleep(GAP_INTERVAL).await;
+        if state.repair.damage.reason().is_some() {
+            continue;
+        }
+        let (engine, gaps) = (Arc::clone(store.engine()), store.ranges().gaps());
+        let work = move || compact_gaps(&*engine, &gaps, MIN_GAP_BYTES);
+        if let Err(error) = blocking(&*store.env().runtime, "reclaim disk space", work).await {
+            tracing::warn!(%error, "could not reclaim the space of removed replicas");
+        }
+    }
+}
+
+/// Compacts those of the spans without a replica that occupy at least `min_bytes`.
+fn compact_gaps(engine: &dyn Engine, gaps: &[(Bytes, Bytes)], min_bytes: u64) -> cairn_kv::Result<()> {
+    for (start, end) in gaps {
+        for cf in [Cf::Data, Cf::History] {
+            compact_if_large(engine, cf, start, end, min_bytes)?;
+        }
+    }
+    Ok(())
+}
+
+fn compact_if_large(
+    engine: &dyn Engine,
+    cf: Cf,
+    start: &[u8],
+    end: &[u8],
+    min_bytes: u64,
+) -> cairn_kv::Result<()> {
+    if engine.approximate_size(cf, start, end)? < min_bytes {
+        return Ok(());
+    }
+    match engine.compact(cf, start, end) {
+        // A larger span leaves less to rewrite, and may still fit.
+        Err(cairn_kv::Error::DiskFull(_)) => Ok(()),
+        outcome => outcome,
+    }
+}
+
 /// Compacts the spans between indexes that have no keys but still occupy files. Unlike a full
 /// compaction, this writes little.
 fn compact_empty_spans(engine: &dyn Engine, cf: Cf) -> cairn_kv::Result<()> {
@@ -210,12 +266,8 @@ fn compact_empty_spans(engine: &dyn Engine, cf: Cf) -> cairn_kv::Result<()> {
             keys.entry().map(|(key, _)| key[..key.len().min(PREFIX_LEN)].to_vec())
         };
         let end = next_index.as_deref().unwrap_or(BEYOND_ALL_KEYS);
-        if start[..] < *end && engine.approximate_size(cf, &start, end)? >= MIN_RECLAIMED_BYTES {
-            match engine.compact(cf, &start, end) {
-                // A larger span leaves less to rewrite, and may still fit.
-                Err(cairn_kv::Error::DiskFull(_)) => {}
-                outcome => outcome?,
-            }
+        if start[..] < *end {
+            compact_if_large(engine, cf, &start, end, MIN_RECLAIMED_BYTES)?;
         }
         start = next_index.map(|prefix| prefix_end(&prefix)).unwrap_or_default();
         if start.is_empty() {
@@ -226,7 +278,26 @@ fn compact_empty_spans(engine: &dyn Engine, cf: Cf) -> cairn_kv::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use cairn_kv::engine::{RocksEngine, RocksOptions, WriteBatch};
+
     use super::*;
+
+    #[test]
+    fn files_of_a_removed_replica_are_freed() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(&dir.path().join("data"), &RocksOptions::default()).unwrap();
+        let (mut rows, mut removal) = (WriteBatch::default(), WriteBatch::default());
+        for key in 0..=255_u8 {
+            rows.put(Cf::Data, vec![b'm', key], Vec::from_iter((0..1024).map(|_| rand::random::<u8>())));
+        }
+        removal.delete_range(Cf::Data, Bytes::from_static(b"m"), Bytes::from_static(BEYOND_ALL_KEYS));
+        for batch in [rows, removal] {
+            engine.write(&batch).and_then(|()| engine.flush()).unwrap();
+        }
+        let gaps = [(Bytes::from_static(b"m"), Bytes::new())];
+        compact_gaps(&engine, &gaps, 128 << 10).unwrap();
+        assert!(engine.stats().table_bytes < 128 << 10);
+    }
 
     #[test]
     fn history_is_released_only_if_that_frees_needed_space() {
