@@ -52,6 +52,8 @@ pub async fn raise_thresholds(leaseholder: Weak<Leaseholder>, config: DbConfig) 
         let current = *raised.get_or_insert_with(|| leaseholder.store.thresholds());
         match raise_due(&leaseholder, &config, current).await {
             Ok(now) => raised = Some(current.max(now)),
+            // The lease is moving, and the next leaseholder will raise them.
+            Err(TxnError::Retry { .. }) => {}
             Err(error) => tracing::warn!(%error, "failed to raise the GC thresholds"),
         }
     }

@@ -211,7 +211,10 @@ impl Drop for InFlightCommand {
             let latch = self.latch.take();
             let leaseholder = Arc::clone(&self.leaseholder);
             let task = async move {
-                if let Err(error) = leaseholder.finish_command(latch, outcome.await) {
+                // A lease change routinely rejects the commands in flight.
+                if let Err(error) = leaseholder.finish_command(latch, outcome.await)
+                    && !matches!(error, TxnError::Retry { .. })
+                {
                     tracing::warn!(%error, "an abandoned command failed");
                 }
             };

@@ -252,9 +252,11 @@ pub(crate) async fn resolve_and_finish(
             leaseholder.locks.release_discovered(holder.requester.owner);
         }
         Err(error) => {
-            // The store accepts no more commands. The next start of the node resolves the remaining
-            // intents.
-            tracing::warn!(%error, "failed to resolve intents; leaving them to recovery");
+            // The lease has ended, which is routine, or the store accepts no more commands. The
+            // next leaseholder resolves the remaining intents.
+            if !matches!(error, TxnError::Retry { .. }) {
+                tracing::warn!(%error, "failed to resolve intents; leaving them to recovery");
+            }
             holder.mark_outcome_unknown();
         }
     }
