@@ -112,6 +112,10 @@ pub async fn run_collector(node: Weak<ExecEnv>, wakeup: Arc<tokio::sync::Notify>
             match collect(&strong).await {
                 Ok(0) => break,
                 Ok(_) => {}
+                // A lease has moved, or the GC threshold of another shard is still behind.
+                Err(error) if error.fields().retryable || error.state() == SqlState::OBJECT_IN_USE => {
+                    tracing::debug!(%error, "postponed the removal of dropped indexes");
+                }
                 Err(error) => {
                     tracing::warn!(%error, "failed to remove dropped indexes; will retry");
                 }
