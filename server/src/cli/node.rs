@@ -111,9 +111,7 @@ impl NodeCommand {
 pub async fn run(command: NodeCommand, links: &NodeConnector) -> Result<()> {
     match command {
         NodeCommand::Status { format, host } => print_status(links, &host.host, format).await,
-        NodeCommand::Check { host } => {
-            super::check::run(links, fetch_statuses(links, &host.host).await?).await
-        }
+        NodeCommand::Check { host } => super::check::run(links, &host.host).await,
         NodeCommand::Drain { node, host } => drain(links, &host.host, node).await,
         NodeCommand::Decommission { nodes, host } => decommission(links, &host.host, &nodes).await,
         NodeCommand::Recommission { nodes, host: HostArgs { host, .. } } => {
@@ -150,7 +148,7 @@ fn rpc_error(host: &str, status: &Status) -> Error {
     Error::new(format!("{host}: {}", status.message()))
 }
 
-async fn fetch_statuses(links: &NodeConnector, host: &str) -> Result<Vec<NodeStatus>> {
+pub(super) async fn fetch_statuses(links: &NodeConnector, host: &str) -> Result<Vec<NodeStatus>> {
     admin::cluster_status(links, host).await.map_err(|status| rpc_error(host, &status))
 }
 

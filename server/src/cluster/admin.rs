@@ -167,8 +167,8 @@ impl admin_server::Admin for AdminService {
         super::backup::job_status(&self.0, request.into_inner()).await.map(Response::new)
     }
 
-    async fn check(&self, _: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
-        consistency::check(&self.0).await.map(Response::new)
+    async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
+        consistency::check(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn checksum(

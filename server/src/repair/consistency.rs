@@ -40,7 +40,7 @@ pub async fn run_periodically(state: Arc<NodeState>, interval: Duration) {
     // A random start spreads the nodes' checks, and gives often restarted nodes their share.
     sleep(interval.mul_f64(rand::random())).await;
     loop {
-        if let Err(status) = check(&state).await {
+        if let Err(status) = check(&state, CheckRequest::default()).await {
             tracing::warn!(reason = status.message(), "skipped a consistency check");
         }
         sleep(interval).await;
@@ -49,29 +49,52 @@ pub async fn run_periodically(state: Arc<NodeState>, interval: Duration) {
 
 /// Has the node at `address` run a check, and waits for the result.
 pub async fn request_check(links: &NodeConnector, address: &str) -> Result<CheckResponse, Status> {
-    let response = AdminClient::new(dial(links, address).await?).check(CheckRequest {}).await;
+    request_partial_check(links, address, CheckRequest::default()).await
+}
+
+/// Like [`request_check`], without the parts that `request` skips.
+pub(crate) async fn request_partial_check(
+    links: &NodeConnector,
+    address: &str,
+    request: CheckRequest,
+) -> Result<CheckResponse, Status> {
+    let response = AdminClient::new(dial(links, address).await?).check(request).await;
     Ok(response.map_err(|status| explain_transport_error(links, status))?.into_inner())
 }
 
 /// Checks this node's files and the shards that it leads. Marks the stores at fault as damaged.
-pub(crate) async fn check(state: &NodeState) -> Result<CheckResponse, Status> {
+pub(crate) async fn check(state: &NodeState, request: CheckRequest) -> Result<CheckResponse, Status> {
     let (Some(storage), Some(engine)) = (state.storage(), state.repair.engine.get().cloned()) else {
         return Err(Status::unavailable("the node is starting up"));
     };
     let _guard = state.repair.check_lock.lock().await;
     let store = &*storage.store;
-    let verified = env::blocking(&*store.env().runtime, "verify files", move || engine.verify_files()).await;
-    let (mut shards, mut inconsistent) = (Vec::new(), BTreeSet::new());
+    let file_error = match request.skips_files {
+        true => None,
+        false => {
+            env::blocking(&*store.env().runtime, "verify files", move || engine.verify_files()).await.err()
+        }
+    };
+    let (mut shards, skipped) = (Vec::new(), BTreeSet::from_iter(request.skipped_shards));
+    let mut inconsistent = state.repair.inconsistent_shards.lock().clone();
+    inconsistent.retain(|shard| skipped.contains(shard));
     for shard in leased_shards(store) {
+        if skipped.contains(&shard) {
+            continue;
+        }
         let result = check_shard(state, store, shard, &mut inconsistent).await;
         for problem in &result.problems {
-            tracing::warn!(shard, problem, "a consistency check did not pass");
+            if result.is_retryable {
+                tracing::info!(shard, problem, "could not complete the consistency check of a shard");
+            } else {
+                tracing::warn!(shard, problem, "a consistency check did not pass");
+            }
         }
         shards.push(result);
     }
     *state.repair.inconsistent_shards.lock() = inconsistent;
     let damage = state.repair.damage.reason().map(|reason| format!("the store is damaged: {reason}"));
-    let store_problem = damage.or(verified.err().map(|error| error.to_string()));
+    let store_problem = damage.or(file_error.map(|error| error.to_string()));
     tracing::info!(shards = shards.len(), store_problem, "finished a consistency check");
     Ok(CheckResponse { store_problem, shards })
 }
@@ -102,9 +125,11 @@ async fn check_shard(
     shard_id: ShardId,
     inconsistent: &mut BTreeSet<ShardId>,
 ) -> ShardCheck {
-    let members = store.descriptor(shard_id).map(|descriptor| descriptor.members()).unwrap_or_default();
+    let current_members =
+        || store.descriptor(shard_id).map(|descriptor| descriptor.members()).unwrap_or_default();
+    let members = current_members();
     if members.len() == 1 {
-        return ShardCheck { shard_id, replicas: 1, problems: Vec::new() };
+        return ShardCheck { shard_id, replicas: 1, problems: Vec::new(), is_retryable: false };
     }
     let (id, nodes): (u64, Vec<NodeId>) = (rand::random(), members.keys().copied().collect());
     let request =
@@ -112,7 +137,7 @@ async fn check_shard(
     let streams = join_all(nodes.clone().into_iter().map(request)).await;
     if !matches!(timeout(STEP_TIMEOUT, store.propose_checksum(shard_id, id)).await, Ok(Ok(()))) {
         let problems = vec!["not checked: the lease has moved, or the shard has no quorum".into()];
-        return ShardCheck { shard_id, replicas: 0, problems };
+        return ShardCheck { shard_id, replicas: 0, problems, is_retryable: true };
     }
     let (mut checksums, mut problems) = (BTreeMap::new(), Vec::new());
     // The other nodes compute theirs meanwhile.
@@ -126,8 +151,15 @@ async fn check_shard(
         tracing::error!(shard = shard_id, ?checksums, "found replicas that differ, without a majority");
         inconsistent.insert(shard_id);
         problems.push("the replicas differ, and no majority agrees".into());
-        return ShardCheck { shard_id, replicas: checksums.len() as u32, problems };
+        return ShardCheck { shard_id, replicas: checksums.len() as u32, problems, is_retryable: false };
     };
+    // A replica that is being added or removed may have no data.
+    let members_after = current_members();
+    let is_moving =
+        |node: &NodeId| [members.get(node), members_after.get(node)] != [Some(&ReplicaRole::Voter); 2];
+    let is_retryable = !problems.is_empty()
+        && outvoted.is_empty()
+        && members.keys().all(|node| checksums.contains_key(node) || is_moving(node));
     for node in outvoted {
         problems.push(format!("the replica on node {node} differs from the majority"));
         let reason = format!("its replica of shard {shard_id} differs from the majority");
@@ -136,7 +168,7 @@ async fn check_shard(
             problems.push(format!("could not notify node {node}: {}", status.message()));
         }
     }
-    ShardCheck { shard_id, replicas: checksums.len() as u32, problems }
+    ShardCheck { shard_id, replicas: checksums.len() as u32, problems, is_retryable }
 }
 
 /// Returns the nodes whose checksum differs from that of most voters, and at least two. Returns
