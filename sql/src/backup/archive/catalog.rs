@@ -17,14 +17,13 @@ use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::rowenc::key::{PREFIX_LEN, index_end, index_prefix};
 use cairn_sql_catalog::{Catalog, Descriptor, SequenceDesc, codec};
 use cairn_sql_types::Oid;
-use cairn_txn::TxnError;
+use cairn_txn::{CancelToken, Db, TxnError};
 
 use super::interval::Interval;
 use super::take_change;
 use crate::Result;
 use crate::backup::snapshot::{Snapshot, indexes_of};
 use crate::backup::undefined_database;
-use crate::jobs::owner::Claim;
 use crate::proto::{CatalogChange, SequencePosition};
 use crate::session::SqlNode;
 
@@ -206,13 +205,17 @@ impl CatalogTracker {
 
 /// Reads the catalog's commits in `(after, upto]`. Waits until the intents of all transactions that
 /// committed in its shard by then are resolved.
-pub(super) async fn read_commits(claim: &Claim, after: Timestamp, upto: Timestamp) -> Result<CatalogCommits> {
+pub(super) async fn read_commits(
+    db: Arc<Db>,
+    stop: CancelToken,
+    after: Timestamp,
+    upto: Timestamp,
+) -> Result<CatalogCommits> {
     let [start, end] =
         [index_prefix(ids::ROLES), index_end(ids::SEQUENCES)].map(|key| Bytes::copy_from_slice(&key));
-    let mut reader =
-        claim.node.db().read_changes(ChangeQuery { start, end, after, upto, ..ChangeQuery::default() });
+    let mut reader = db.read_changes(ChangeQuery { start, end, after, upto, ..ChangeQuery::default() });
     let mut commits = CatalogCommits::new();
-    while let Some(page) = reader.next_page(&claim.stop).await? {
+    while let Some(page) = reader.next_page(&stop).await? {
         let mut rest = &page[..];
         while let Some((table, change)) = take_change(&mut rest)? {
             if let Some(id) = take_i64(&mut &change.key[PREFIX_LEN..]).map_err(TxnError::from)? {

@@ -153,8 +153,11 @@ impl<'a> Archiver<'a> {
                 if upto > after.add_micros(MAX_CONCURRENT_INTERVAL_MICROS) { 1 } else { MAX_EXPORTS };
             let running = Arc::strong_count(&self.exporter) - 1;
             if upto > after && running < max_running {
-                let reading = Box::pin(read_commits(self.claim, after, upto));
-                let commits = self.write_records(&mut exports, reading).await??;
+                // As a task, the read goes on while a record is written.
+                let mut reading = Pipeline::new(runtime);
+                reading.start(read_commits(self.exporter.db.clone(), self.claim.stop.clone(), after, upto));
+                let commits = self.write_records(&mut exports, Box::pin(reading.take())).await??;
+                let commits = commits.expect("the read was started");
                 let interval = self.catalog.advance(commits, after, upto).await?;
                 after = interval.upto;
                 exports.start(self.exporter.clone().export(interval));
