@@ -1022,11 +1022,11 @@ fn access_to_one_key_does_not_wait_for_full_intent_resolution() {
 fn only_the_commits_of_sessions_slow_down_intent_resolution() {
     let world = World::new(15);
     let db = world.open(DbConfig::default());
-    let runtime = support::TestRuntime(Arc::clone(&world.executor));
+    let (runtime, engine) = (support::TestRuntime(Arc::clone(&world.executor)), Arc::clone(&world.engine));
     world.executor.run(async move {
         use cairn_kv::env::Runtime;
-        let mut waits_ms = [0, 0];
-        for (session, wait_ms) in (0..).zip(&mut waits_ms) {
+        let mut waits_micros = [0, 0];
+        for (session, wait_micros) in (0..).zip(&mut waits_micros) {
             let (mut large, value) = (begin(&db), "v".repeat(70 << 10));
             for number in 0..200 {
                 put(&mut large, &format!("k{session}{number:03}"), &value).await;
@@ -1035,12 +1035,12 @@ fn only_the_commits_of_sessions_slow_down_intent_resolution() {
             let mut small = db.begin(options(Isolation::ReadCommitted, session));
             put(&mut small, "a", "1").await;
             small.commit().await.expect("commit");
-            while db.intent_holder_count() > 0 {
-                runtime.sleep(Duration::from_millis(1)).await;
-                *wait_ms += 1;
+            while !mvcc::locks(&*engine, b"k", b"l", 1).expect("reads").is_empty() {
+                runtime.sleep(Duration::from_micros(20)).await;
+                *wait_micros += 20;
             }
         }
-        assert!(2 * waits_ms[0] < waits_ms[1], "{waits_ms:?}");
+        assert!(2 * waits_micros[0] < waits_micros[1], "{waits_micros:?}");
     });
 }
 

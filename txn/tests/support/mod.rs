@@ -157,7 +157,11 @@ impl Runtime for TestRuntime {
             if executor.monotonic_nanos() >= until {
                 return Poll::Ready(());
             }
-            executor.sleepers.lock().unwrap().push((until, context.waker().clone()));
+            // Each entry causes a poll, so a task with two timers would otherwise multiply them.
+            let mut sleepers = executor.sleepers.lock().unwrap();
+            if !sleepers.iter().any(|(at, waker)| *at == until && waker.data() == context.waker().data()) {
+                sleepers.push((until, context.waker().clone()));
+            }
             Poll::Pending
         }))
     }
