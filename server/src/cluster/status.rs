@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use cairn_kv::env::Runtime;
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::{ReplicaProgress, ShardId};
 use futures_util::future::join_all;
@@ -42,7 +43,8 @@ pub async fn local_status(node_state: &NodeState) -> NodeStatus {
     let mut replicas = Vec::new();
     if let Some(store) = store {
         for shard_id in leased.clone() {
-            let progress = unless_stalled(store.progress(shard_id), || store.is_disk_stalled()).await;
+            let (runtime, request) = (&*store.env().runtime, store.progress(shard_id));
+            let progress = unless_stalled(runtime, request, || store.is_disk_stalled()).await;
             let Some(progress) = progress else {
                 leased.clear();
                 replicas.clear();
@@ -95,11 +97,17 @@ pub async fn local_status(node_state: &NodeState) -> NodeStatus {
 
 /// Waits for a request to the Raft loop, or returns `None` once `is_stalled` holds. The loop blocks
 /// several seconds before its disk counts as stalled, so a check in advance is not enough.
-async fn unless_stalled<T>(request: impl Future<Output = T>, is_stalled: impl Fn() -> bool) -> Option<T> {
+async fn unless_stalled<T>(
+    runtime: &dyn Runtime,
+    request: impl Future<Output = T>,
+    is_stalled: impl Fn() -> bool,
+) -> Option<T> {
     let mut request = std::pin::pin!(request);
     while !is_stalled() {
-        if let Ok(response) = timeout(STATUS_TIMEOUT, request.as_mut()).await {
-            return Some(response);
+        tokio::select! {
+            biased;
+            response = &mut request => return Some(response),
+            () = runtime.sleep(STATUS_TIMEOUT) => {}
         }
     }
     None
@@ -352,14 +360,15 @@ mod tests {
 
     #[tokio::test]
     async fn request_is_abandoned_only_if_the_disk_stalls() {
+        let runtime = crate::env::TokioRuntime::current();
         let is_stalled = std::cell::Cell::new(false);
         let slow = tokio::time::sleep(STATUS_TIMEOUT * 3 / 2);
-        assert_eq!(unless_stalled(slow, || is_stalled.get()).await, Some(()));
+        assert_eq!(unless_stalled(&*runtime, slow, || is_stalled.get()).await, Some(()));
         let blocked = async {
             is_stalled.set(true);
             std::future::pending::<()>().await;
         };
-        assert_eq!(unless_stalled(blocked, || is_stalled.get()).await, None);
+        assert_eq!(unless_stalled(&*runtime, blocked, || is_stalled.get()).await, None);
     }
 
     #[tokio::test]
