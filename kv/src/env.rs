@@ -44,7 +44,7 @@ pub trait Runtime: Send + Sync {
     }
     /// Completes after `duration` of monotonic time.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
-    /// Lets other tasks run. On an overloaded node, admission control may delay a long request here.
+    /// Lets other tasks run. On an overloaded node, admission control may delay a long request.
     fn yield_now(&self) -> BoxFuture<'static, ()>;
     /// Like [`Runtime::yield_now`], for work that readers wait for, such as a holder of latches.
     fn yield_without_admission(&self) -> BoxFuture<'static, ()> {

@@ -347,8 +347,8 @@ impl StoreLiveness {
         Some(LivenessMessage { grant: Some(grant), ..response })
     }
 
-    /// Returns whether a request for a new epoch has waited so long, as in the queue of a store that
-    /// was starting, that its grant would expire unacknowledged. Such an epoch cannot be extended,
+    /// Returns whether a request for a new epoch has waited so long, as in the queue of a
+    /// starting store, that its grant would expire unacknowledged. Such an epoch is never extended,
     /// and its end would make a healthy store appear to have failed.
     fn is_too_late_to_start(&self, from: NodeId, request: Support, now: ClockReading) -> bool {
         let needed = (self.config.heartbeat * MIN_FIRST_GRANT_HEARTBEATS).as_micros() as u64;

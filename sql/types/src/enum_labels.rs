@@ -25,7 +25,7 @@ pub struct EnumLabels(Vec<EnumLabel>);
 const POSITION_GAP: i64 = 1 << 44;
 
 impl EnumLabel {
-    /// Returns the position for use as a value of type `kind`. Fails with 55P04 if it is uncommitted.
+    /// Returns the position as a value of type `kind`. Fails with 55P04 if it is uncommitted.
     pub fn usable_position(&self, kind: TypeKind, context: &TextContext) -> Result<i64> {
         if !self.is_uncommitted {
             return Ok(self.position);

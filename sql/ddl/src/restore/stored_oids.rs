@@ -5,7 +5,7 @@
 //! entries. No other transaction knows the table yet, and a failed attempt leaves it as loaded.
 //!
 //! Partition bounds are renumbered too. Ranges and range partitions also depend on the order of the
-//! OIDs, so the restore fails if the new order makes one invalid or puts a row in another partition.
+//! OIDs, so the restore fails if the new order invalidates one or changes the partition of a row.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

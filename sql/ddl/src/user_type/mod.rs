@@ -218,7 +218,7 @@ impl Ddl<'_> {
                 if !labels.insert(index, self.node.new_oid().await?, label) {
                     return Err(no_label_position(&found.name));
                 }
-                // As in PostgreSQL, a label is usable at once if it can only roll back with its type.
+                // As in PostgreSQL, a label is usable at once if it rolls back only with its type.
                 if self.is_subtransaction || !self.changes.new_enums.contains(&found.id) {
                     labels.mark_uncommitted(index);
                 }
