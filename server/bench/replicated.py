@@ -32,7 +32,7 @@ SHARDS = 12
 PAIRED_ROWS = 10_000
 
 # Git pathspecs of the files that are compiled into the server.
-SERVER_SOURCES = "Cargo.* kv raft txn sql server/Cargo.toml server/build.rs server/proto server/src :!*/tests/* :!*.md".split()
+SERVER_SOURCES = ".cargo Cargo.* kv raft txn sql server/Cargo.toml server/build.rs server/proto server/src :!*/tests/* :!*.md".split()
 
 TICKS = os.sysconf("SC_CLK_TCK")
 

@@ -1,4 +1,4 @@
-//! The resident memory of idle connections.
+//! The resident memory of idle connections and of freed blocks.
 
 use std::time::{Duration, Instant};
 
@@ -30,5 +30,28 @@ async fn an_idle_connection_occupies_little_memory() {
     }
     for client in &clients {
         assert_eq!(client.query_one("SELECT 1 + 1", &[]).await.unwrap().get::<_, i32>(0), 2);
+    }
+}
+
+/// Fails if mimalloc was compiled without the option in `.cargo/config.toml`.
+#[test]
+fn a_large_block_does_not_keep_its_freed_neighbors_resident() {
+    const BLOCK_BYTES: usize = 128 << 10;
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+    }
+    // SAFETY: each block is written within its size and freed at most once. `mincore` does not
+    // access the page that it examines.
+    unsafe {
+        let blocks: Vec<_> = (0..1000).map(|_| libmimalloc_sys::mi_malloc(BLOCK_BYTES)).collect();
+        blocks.iter().for_each(|block| block.cast::<u8>().write_bytes(1, BLOCK_BYTES));
+        blocks.chunks(20).flat_map(|group| &group[1..]).for_each(|block| libmimalloc_sys::mi_free(*block));
+        mi_collect(true);
+        let page_bytes = libc::sysconf(libc::_SC_PAGESIZE) as usize;
+        let pages = blocks.iter().map(|block| block.map_addr(|address| address.next_multiple_of(page_bytes)));
+        let mut flags = 0;
+        let resident =
+            pages.filter(|page| libc::mincore(*page, 1, &mut flags) == 0 && flags & 1 == 1).count();
+        assert!((50..500).contains(&resident), "{resident} of 1000 blocks are resident, and 50 are live");
     }
 }
