@@ -168,10 +168,6 @@ drill-smoke: suite ## perform all runbooks under a light load
 bench: setup postgresql release ## compare with PostgreSQL 18; for BENCH options see server/bench/bench.py --help
 	python3 server/bench/bench.py --cairn $(CARGO_TARGET_DIR)/release/cairn $(BENCH)
 
-.PHONY: overload
-overload: setup postgresql $(if $(CAIRN),,release) ## overload three nodes with TLS, and fail if a lease is lost; writes target/overload; CAIRN is a binary to use
-	python3 server/bench/overload.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) --out target/overload
-
 .PHONY: cliffs
 cliffs: setup postgresql $(if $(CAIRN),,release) ## find queries that are far slower than on PostgreSQL; CAIRN is a binary to use; for CLIFFS options see server/bench/cliffs.py --help
 	python3 server/bench/cliffs.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(CLIFFS)
