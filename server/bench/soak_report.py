@@ -192,6 +192,11 @@ def resource_sections(directory, samples, run, failures):
         rows.append([title, *(f"{level:,.0f}" for level in levels), verdict])
     lines += ["## Growth", "", "The lower quartile in each quarter of the run after the first:", ""]
     lines += table(["Value", "Second", "Third", "Fourth", "Verdict"], rows)
+    lines += [
+        "The backups take longer than an hour to level off. An incremental backup holds all changes to a",
+        "segment since its base, until they reach a third of the segment and it gets a new base.",
+        "",
+    ]
 
     for name, title, field in CHARTS:
         if points := {source: found for source in sources if (found := series(samples, source, field))}:
