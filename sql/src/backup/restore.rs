@@ -270,7 +270,7 @@ impl<'a> Restore<'a> {
                 restored.for_database(database).map_or_else(|| restored.clone(), Arc::new)
             });
             let text = maintenance_context_in(node, catalog, table, &self.claim.stop)?;
-            rewriter.rewrite(txn, catalog, table, &text).await?;
+            rewriter.rewrite(node, txn, catalog, table, &text).await?;
         }
         roles.extend(rewriter.named_roles);
         Ok(rewriter.warnings)

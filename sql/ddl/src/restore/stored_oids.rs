@@ -4,16 +4,17 @@
 //! cannot change it. Instead, the transaction that publishes a table rewrites its rows and index
 //! entries. No other transaction knows the table yet, and a failed attempt leaves it as loaded.
 //!
-//! Partition bounds are renumbered too. Ranges and range partitions also depend on the order of the
-//! OIDs, so the restore fails if the new order invalidates one or changes the partition of a row.
+//! Partition bounds are renumbered too, and a row moves to the partition of its new key. Ranges and
+//! range partitions depend on the order of the OIDs, so the restore fails if it invalidates one.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_sql_catalog::cache::CatalogView;
-use cairn_sql_catalog::inheritance_tree::spans_of;
+use cairn_sql_catalog::inheritance_tree::{InheritanceTree, TreeMember, spans_of};
 use cairn_sql_catalog::rowenc::bucket::continue_scan;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::large_value::decode_row;
@@ -22,6 +23,7 @@ use cairn_sql_catalog::rowenc::row::xid_of;
 use cairn_sql_catalog::{
     Catalog, Descriptor, DescriptorKind, FIRST_USER_OID, PartitionBound, RangeBoundDatum, TableDesc, TypeForm,
 };
+use cairn_sql_exec::ExecEnv;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::{PlanSettings, with_limits};
@@ -40,6 +42,8 @@ pub struct OidRewriter {
     /// The roles that the values so far name, by their OIDs in the backup.
     pub named_roles: BTreeSet<Oid>,
     pub warnings: Vec<String>,
+    /// The tables whose loaded entries have been deleted.
+    cleared: BTreeSet<Oid>,
     /// Counts the values of the current table that get another OID.
     changed: usize,
     /// Whether a value of the current table names no object of the target.
@@ -115,6 +119,7 @@ impl RestorePlan {
             },
             named_roles: BTreeSet::new(),
             warnings: Vec::new(),
+            cleared: BTreeSet::new(),
             changed: 0,
             has_dangling: false,
             has_invalid_range: false,
@@ -125,11 +130,14 @@ impl RestorePlan {
 impl OidRewriter {
     /// Rewrites a loaded table in the running statement of `txn`, unless no value changes.
     /// `catalog` has the table's database as restored, and `text` evaluates its index expressions.
+    /// Rows can move between partitions, so that statement must rewrite all tables of
+    /// [`RestorePlan::tables_with_oids`].
     ///
-    /// Fails with 0A000 if a range, a partition bound or the partition of a row becomes invalid.
+    /// Fails with 0A000 if a range or a partition bound becomes invalid, or if a row cannot move.
     #[boxed]
     pub async fn rewrite(
         &mut self,
+        node: &ExecEnv,
         txn: &mut Txn,
         catalog: &Arc<Catalog>,
         table: &TableDesc,
@@ -157,36 +165,70 @@ impl OidRewriter {
             }
         }
         if self.changed > 0 {
-            // All deletions come first, because a row's new key can be the old key of another. The
-            // statement does not see its own writes, so it can still read the old rows afterwards.
+            self.clear(txn, table).await?;
+            // The layouts of the other partitions that have received rows, by member index.
+            let mut destinations: BTreeMap<usize, TableLayout> = BTreeMap::new();
+            rest = Some(table.row_storage().scan_rows());
+            while rest.is_some() {
+                for (key, value) in next_entries(txn, &mut rest).await? {
+                    decode_row(txn, &layout.row, &key, &value, &mut row).await?;
+                    self.map_row(table, &mut row);
+                    if self.has_invalid_range {
+                        return Err(order_changed(&table.name));
+                    }
+                    let entries = if let Some((tree, own)) = &tree
+                        && !tree.row_fits_partition(*own, &row, &eval)
+                    {
+                        let root_row = tree.members[*own].to_root_row(&row);
+                        let to = tree
+                            .route_row(&root_row, &eval, &|_| false)
+                            .map_err(|_| order_changed(&table.name))?;
+                        let member = &tree.members[to];
+                        if let Entry::Vacant(entry) = destinations.entry(to) {
+                            check_move(catalog, tree, table, member)?;
+                            entry.insert(TableLayout::new(&member.table));
+                        }
+                        self.clear(txn, &member.table).await?;
+                        let (layout, mut moved) = (&destinations[&to], member.to_member_row(root_row));
+                        // The destination may use the same row id, if one table is a restored copy.
+                        let hidden = member.table.columns.iter().position(|column| column.hidden);
+                        if let Some(hidden) = hidden {
+                            let number = node.new_row_ids(1).await?;
+                            let id = layout.new_row_id(number, |at| moved[at].clone());
+                            moved[hidden] = Datum::Int8(id);
+                        }
+                        encode_row(layout, &moved, xid_of(&value), text)?
+                    } else {
+                        encode_row(&layout, &row, xid_of(&value), text)?
+                    };
+                    for (key, value) in entries {
+                        txn.put(key, value).await?;
+                    }
+                }
+            }
+            if !destinations.is_empty() {
+                self.warnings.push(format!("rows of table \"{}\" moved to other partitions", table.name));
+            }
+        }
+        if self.has_dangling {
+            self.warnings.push(format!("table \"{}\" stores OIDs of objects that do not exist", table.name));
+        }
+        Ok(())
+    }
+
+    /// Deletes the loaded entries of a table, once. This must precede any write to it, because a
+    /// row's new key can be the old key of another. The statement does not see its own writes, so
+    /// it can still read the old rows afterwards.
+    async fn clear(&mut self, txn: &mut Txn, table: &TableDesc) -> Result<()> {
+        if self.cleared.insert(table.id) {
             for index in &table.indexes {
-                rest = Some(table.storage_of(index).scan_entries());
+                let mut rest = Some(table.storage_of(index).scan_entries());
                 while rest.is_some() {
                     for (key, _) in next_entries(txn, &mut rest).await? {
                         txn.delete(key).await?;
                     }
                 }
             }
-            rest = Some(table.row_storage().scan_rows());
-            while rest.is_some() {
-                for (key, value) in next_entries(txn, &mut rest).await? {
-                    decode_row(txn, &layout.row, &key, &value, &mut row).await?;
-                    self.map_row(table, &mut row);
-                    if self.has_invalid_range
-                        || tree
-                            .as_ref()
-                            .is_some_and(|(tree, own)| !tree.row_fits_partition(*own, &row, &eval))
-                    {
-                        return Err(order_changed(&table.name));
-                    }
-                    for (key, value) in encode_row(&layout, &row, xid_of(&value), text)? {
-                        txn.put(key, value).await?;
-                    }
-                }
-            }
-        }
-        if self.has_dangling {
-            self.warnings.push(format!("table \"{}\" stores OIDs of objects that do not exist", table.name));
         }
         Ok(())
     }
@@ -296,12 +338,49 @@ fn check_bounds(catalog: &Catalog, table: &TableDesc) -> Result<()> {
     if is_ordered { Ok(()) } else { Err(order_changed(&table.name)) }
 }
 
+/// Fails with 0A000 unless every row of `from` is known to satisfy the constraints of `to`, which a
+/// restore does not evaluate. That holds for the valid constraints of the root.
+fn check_move(catalog: &Catalog, tree: &InheritanceTree, from: &TableDesc, to: &TreeMember) -> Result<()> {
+    let (root, table) = (&tree.table, &to.table);
+    let has_own_key = table.indexes.iter().enumerate().any(|(at, index)| {
+        let is_key = index.primary_key || at > 0 && (index.unique || index.deferred_key.is_some());
+        let mut inherited = root.indexes.iter().zip(&to.indexes);
+        is_key && !inherited.any(|(parent, own)| *own == Some(at) && !parent.is_incomplete)
+    });
+    let has_other_column = table.columns.iter().enumerate().any(|(at, column)| {
+        let old = from.matching_position(table, at).map(|at| &from.columns[at]);
+        old.is_some_and(|old| old.not_null != column.not_null || old.generated != column.generated)
+    });
+    let is_referenced = catalog.ancestors(from).into_iter().chain([from.id]).any(|id| {
+        id != root.id && catalog.tables().flat_map(|other| &other.foreign_keys).any(|key| key.table == id)
+    });
+    if has_own_key
+        || has_other_column
+        || is_referenced
+        || table.checks.len() > root.checks.iter().filter(|check| check.validated).count()
+        || table.foreign_keys.len() > root.foreign_keys.iter().filter(|key| key.validated).count()
+    {
+        return Err(order_changed(&from.name).detail(format!(
+            "A row would move to partition \"{}\", whose constraints may differ.",
+            table.name
+        )));
+    }
+    // Only a table that is partitioned by OIDs is certain to get its rows back after `clear`.
+    if table.detach_pending || !is_partitioned_by_oids(catalog, table) {
+        return Err(order_changed(&from.name));
+    }
+    Ok(())
+}
+
 fn order_changed(table: &str) -> SqlError {
     SqlError::unsupported(format!(
         "restoring table \"{table}\" under OIDs that break its ranges or partitions"
     ))
     .detail("The objects that its values name have other OIDs in the target, which may be in another order.")
-    .hint("Restore the database or cluster into a new cluster, which keeps all OIDs except those of indexes.")
+    .hint(
+        "The first restore into a new cluster keeps all OIDs except those of indexes. \
+         Otherwise, create the named objects in their original order and use RESTORE TABLE.",
+    )
 }
 
 /// Returns whether the partition key of a table or of an ancestor contains an OID alias type.

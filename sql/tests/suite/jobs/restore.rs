@@ -204,11 +204,52 @@ fn oids_in_partition_bounds_and_ranges_name_the_same_objects_after_a_restore() {
             .script(
                 "DROP TABLE a, listed, ranged, unused, spans; CREATE TABLE a ()
              RESTORE TABLE listed FROM 'all'
-             RESTORE TABLE ranged FROM 'all' => 0A000
+             RESTORE TABLE ranged FROM 'all'
+             SELECT r::text FROM ranged_high ORDER BY 1 => a,c
+             SELECT count(*) FROM ranged_low => 0
              RESTORE TABLE unused FROM 'all' => 0A000
              RESTORE TABLE spans FROM 'all' => 0A000",
             )
             .await;
         admin.script(CHECK_LIST).await;
+    });
+}
+
+#[test]
+fn rows_move_to_the_partitions_of_their_new_oids() {
+    const CHECK: &str = "
+        SELECT count(*), count(*) FILTER (WHERE r::text = name) FROM hashed => 20|20
+        INSERT INTO hashed SELECT * FROM hashed ON CONFLICT DO NOTHING
+        SELECT count(*) FROM hashed => 20";
+    let storage = MemoryStorage::default();
+    with_cluster(1, &storage, async |node, mut admin, _| {
+        admin.script(
+            "CREATE TABLE a (id int); CREATE TABLE hashed (r regclass UNIQUE, name text) PARTITION BY HASH (r)
+             CREATE TABLE even PARTITION OF hashed FOR VALUES WITH (MODULUS 2, REMAINDER 0)
+             CREATE TABLE odd (name text, r regclass)
+             ALTER TABLE hashed ATTACH PARTITION odd FOR VALUES WITH (MODULUS 2, REMAINDER 1)",
+        ).await;
+        for n in 0..20 {
+            admin
+                .script(&format!("CREATE INDEX i{n} ON a (id)\nINSERT INTO hashed VALUES ('i{n}', 'i{n}')"))
+                .await;
+        }
+        admin
+            .script("BACKUP INTO 'all'\nRESTORE DATABASE postgres FROM 'all' WITH (new_name = 'copy')")
+            .await;
+        assert!(admin.last_job().await.contains("moved to other partitions"));
+        connect(&node, "postgres", "copy").script(CHECK).await;
+        admin
+            .script(
+                "CREATE UNIQUE INDEX ON even (name); ALTER TABLE odd ADD CHECK (name <> '')
+             BACKUP DATABASE postgres INTO 'constrained'
+             RESTORE DATABASE postgres FROM 'constrained' WITH (new_name = 'refused') => 0A000",
+            )
+            .await;
+    });
+    // Indexes get new OIDs even in a new cluster.
+    with_cluster(2, &storage, async |_, mut admin, _| {
+        admin.script("RESTORE FROM 'all'").await;
+        admin.script(CHECK).await;
     });
 }
