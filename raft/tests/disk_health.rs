@@ -182,6 +182,29 @@ fn hung_flush_impairs_a_store_that_still_serves() {
 }
 
 #[test]
+fn hung_snapshot_impairs_its_receiver() {
+    let mut world = World::new(1, StoreTestingKnobs::default());
+    (world.config.flush_keys, world.config.log_bytes_for_followers) = (40, 1 << 10);
+    world.run(async {
+        let leader = world.start_all().await;
+        let receiver = (leader + 1) % 3;
+        let is_impaired = || store(&world, leader).disk_of(world.ids[receiver]).unwrap().is_impaired();
+        // The paused follower falls behind the log, and so needs a snapshot.
+        set_space(&world, receiver, 0).await;
+        write_many(&world, leader).await;
+        world.stalls[receiver].staging.close();
+        set_space(&world, receiver, 2 * RESERVE_BYTES).await;
+        for expected in [false, true] {
+            world.sleep(20_000).await;
+            assert_eq!(is_impaired(), expected);
+        }
+        world.stalls[receiver].staging.open();
+        world.sleep(10_000).await;
+        assert!(!is_impaired() && are_equal(&world, leader, receiver));
+    });
+}
+
+#[test]
 fn store_whose_raft_loop_waits_for_the_engine_loses_support() {
     let mut world = World::new(1, StoreTestingKnobs::default());
     (world.config.flush_keys, world.config.log_bytes_for_followers) = (40, 1 << 10);

@@ -60,6 +60,7 @@ impl SnapshotReceiver {
         frame: SnapshotFrame,
         now: u64,
     ) -> Result<Option<SnapshotFrame>> {
+        let _watch = inner.watch_staging(now);
         let (shard, id) = (frame.shard, frame.id());
         let incarnation = inner.cluster.liveness.read().incarnation();
         let current = self.shards.get(&shard).map(|incoming| incoming.id);

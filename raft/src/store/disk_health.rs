@@ -164,7 +164,8 @@ impl StoreInner {
 
     fn disk_status(&self) -> DiskStatus {
         let now = self.env.clock.monotonic_nanos();
-        let is_flush_stalled = self.cluster.watchdog.flush.has_passed(now);
+        let watchdog = &self.cluster.watchdog;
+        let is_flush_stalled = watchdog.flush.has_passed(now) || watchdog.staging.has_passed(now);
         DiskStatus { is_flush_stalled, ..self.cluster.disk.lock().status }
     }
 }

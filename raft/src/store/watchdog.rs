@@ -6,11 +6,13 @@
 //!
 //! A hung compaction shows only through its effects: the engine first delays flushes, and then
 //! blocks the Raft loop. While only a flush hangs, the store still serves. It reports itself as
-//! impaired, and transfers its leases if another store is healthy.
+//! impaired, and transfers its leases if another store is healthy. The same holds if it hangs while
+//! staging a snapshot, because the allocator would otherwise keep it as the target of moves.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::Store;
+use crate::store::StoreInner;
 
 /// Time without progress after which a thread counts as hung. A busy thread must not reach it: the
 /// load would follow the leases and stop the next node too.
@@ -22,6 +24,7 @@ pub(super) struct Watchdog {
     pub(super) raft_loop: Deadline<THREAD_TIMEOUT_NANOS>,
     pub(super) workers: Deadline<THREAD_TIMEOUT_NANOS>,
     pub(super) flush: Deadline<FLUSH_TIMEOUT_NANOS>,
+    pub(super) staging: Deadline<FLUSH_TIMEOUT_NANOS>,
 }
 
 /// A monotonic time, or zero if there is no deadline.
@@ -38,20 +41,29 @@ impl<const TIMEOUT_NANOS: u64> Deadline<TIMEOUT_NANOS> {
     }
 }
 
-/// Ends the flush deadline when it is dropped.
-pub(super) struct FlushGuard<'a>(&'a Watchdog);
+/// Ends a deadline when it is dropped.
+pub(crate) struct DeadlineGuard<'a>(&'a AtomicU64);
 
-impl Drop for FlushGuard<'_> {
+impl Drop for DeadlineGuard<'_> {
     fn drop(&mut self) {
-        self.0.flush.0.store(0, Ordering::Relaxed);
+        self.0.store(0, Ordering::Relaxed);
     }
 }
 
 impl Watchdog {
     /// Records the start of a flush by the holder of the flush lock.
-    pub(super) fn watch_flush(&self, nanos: u64) -> FlushGuard<'_> {
+    pub(super) fn watch_flush(&self, nanos: u64) -> DeadlineGuard<'_> {
         self.flush.restart(nanos);
-        FlushGuard(self)
+        DeadlineGuard(&self.flush.0)
+    }
+}
+
+impl StoreInner {
+    /// Records that the snapshot task starts to stage one frame of an incoming snapshot.
+    pub(crate) fn watch_staging(&self, nanos: u64) -> DeadlineGuard<'_> {
+        let staging = &self.cluster.watchdog.staging;
+        staging.restart(nanos);
+        DeadlineGuard(&staging.0)
     }
 }
 

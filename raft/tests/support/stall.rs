@@ -22,6 +22,8 @@ pub struct Stalls {
     pub disk: Gate,
     /// Blocks engine flushes.
     pub flushes: Gate,
+    /// Blocks the staging of incoming snapshots.
+    pub staging: Gate,
     /// Maximum extra latency per sync, in milliseconds. The minimum is a third of it.
     pub sync_delay_ms: Arc<AtomicU64>,
 }
@@ -40,6 +42,7 @@ impl Stalls {
             gate: self.process.clone(),
             raft: self.raft.clone(),
             flushes: self.flushes.clone(),
+            staging: self.staging.clone(),
             inner: env.runtime,
         });
         let disk = Arc::new(SlowSync { syncs, inner: env.disk });
@@ -83,6 +86,7 @@ struct PausableRuntime {
     gate: Gate,
     raft: Gate,
     flushes: Gate,
+    staging: Gate,
     inner: Arc<dyn Runtime>,
 }
 
@@ -101,11 +105,13 @@ impl Runtime for PausableRuntime {
     }
 
     fn blocking(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
-        if name != "flush" {
-            return self.inner.blocking(name, work);
-        }
+        let gate = match name {
+            "flush" => &self.flushes,
+            "stage" => &self.staging,
+            _ => return self.inner.blocking(name, work),
+        };
         let inner = Arc::clone(&self.inner);
-        self.flushes.guard(Box::pin(async move { inner.blocking(name, work).await }))
+        gate.guard(Box::pin(async move { inner.blocking(name, work).await }))
     }
 }
 
