@@ -4,6 +4,7 @@
 //! A bulk load does not check the job's claim, and one that has failed may still be applied later.
 //! Each attempt therefore loads the unfinished indexes under new OIDs, and makes the previous ones
 //! garbage (invariant `restore-fresh-indexes`). The job's checkpoint owns the others until the end.
+//! The first attempt can use the OIDs of the backup, if the target has never allocated them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -132,19 +133,31 @@ impl<'a> Restore<'a> {
         let Ok(end) = i32::try_from(unallocated.max(floor) + count).map(i32::cast_unsigned) else {
             return Err(SqlError::new(SqlState::PROGRAM_LIMIT, "out of object identifiers"));
         };
+        for index in checkpoint.unfinished() {
+            garbage::list(&mut txn, index, GarbageReason::Dropped { is_bucketed: true }).await?;
+        }
+        checkpoint.loading = OidRange { start: end - remaining as Oid, end };
+        checkpoint.loading_originals.clear();
         if checkpoint.first_oid == 0 {
             checkpoint.first_oid = end - count as Oid;
             checkpoint.keeps_original_oids =
                 objects.iter().all(|oid| *oid < FIRST_USER_OID || u64::from(*oid) >= unallocated);
+            // The counter has just skipped these OIDs, so nothing else can ever write under them.
+            let (skipped, indexes) =
+                (unallocated.max(FIRST_USER_OID.into())..floor, self.selection.indexes());
+            // Listing every index enlarges the checkpoint, so do it only if a value may name one.
+            if checkpoint.keeps_original_oids
+                && indexes.iter().all(|index| skipped.contains(&u64::from(*index)))
+                && self.selection.tables_with_oids().next().is_some()
+            {
+                checkpoint.loading = OidRange::default();
+                checkpoint.loading_originals = indexes.into_iter().rev().collect();
+            }
             checkpoint.matched = flatten(&self.selection.check_target(&node.catalog())?);
             // Inserts do not check hidden row ids for duplicates (invariant `restored-row-ids`).
             counter::advance(&mut txn, counters::ROW_IDS, self.point.contents.next_row_id.max(1), 0).await?;
             counter::advance(&mut txn, counters::ROW_ID_FLOOR, self.point.contents.next_row_id, 0).await?;
         }
-        for index in checkpoint.loading.start..checkpoint.loading.end {
-            garbage::list(&mut txn, index, GarbageReason::Dropped { is_bucketed: true }).await?;
-        }
-        checkpoint.loading = OidRange { start: end - remaining as Oid, end };
         self.claim.save_in(&mut txn, &*checkpoint, self.progress).await?;
         txn.commit().await?;
         node.raise_row_id_floor(self.point.contents.next_row_id);
@@ -354,8 +367,13 @@ impl RestorePayload {
 impl RestoreCheckpoint {
     fn reserved(&self) -> ReservedOids {
         let indexes =
-            self.loaded.iter().chain([&self.loading]).flat_map(|range| range.start..range.end).collect();
+            self.loaded.iter().flat_map(|range| range.start..range.end).chain(self.unfinished()).collect();
         ReservedOids { first: self.first_oid, keeps_originals: self.keeps_original_oids, indexes }
+    }
+
+    /// Returns the OIDs into which the current attempt loads the remaining indexes, in order.
+    fn unfinished(&self) -> Vec<Oid> {
+        self.loading_originals.iter().rev().copied().chain(self.loading.start..self.loading.end).collect()
     }
 
     fn loaded_count(&self) -> usize {
@@ -364,8 +382,10 @@ impl RestoreCheckpoint {
 
     /// Records that all loads into the first unfinished index have been acknowledged.
     fn finish_index(&mut self) {
-        let index = self.loading.start;
-        self.loading.start += 1;
+        let index = self.loading_originals.pop().unwrap_or_else(|| {
+            self.loading.start += 1;
+            self.loading.start - 1
+        });
         match self.loaded.last_mut().filter(|range| range.end == index) {
             Some(range) => range.end += 1,
             None => self.loaded.push(OidRange { start: index, end: index + 1 }),

@@ -33,7 +33,7 @@ use cairn_sql_types::{
 };
 use cairn_txn::{Scan, Txn};
 
-use super::{RestorePlan, RestoreScope};
+use super::{RestorePlan, RestoreScope, Selection};
 
 /// Rewrites the tables of one attempt to publish a restore.
 pub struct OidRewriter {
@@ -59,16 +59,31 @@ struct OidMap {
     taken: BTreeSet<Oid>,
 }
 
-impl RestorePlan {
-    /// Returns the new OIDs of the tables that need [`OidRewriter::rewrite`].
-    pub fn tables_with_oids(&self) -> Vec<Oid> {
-        let source = &self.selection.source;
-        let found = self.selection.tables().filter(|table| {
+impl OidMap {
+    /// Returns whether every value keeps its OID, even one that names no object of the backup.
+    fn is_identity(&self) -> bool {
+        self.counterparts.iter().all(|(old, new)| old == new)
+            && self.taken.range(FIRST_USER_OID..).all(|oid| self.counterparts.contains_key(oid))
+    }
+}
+
+impl Selection {
+    /// Returns the OIDs in the backup of the tables that need [`OidRewriter::rewrite`].
+    pub fn tables_with_oids(&self) -> impl Iterator<Item = Oid> {
+        let source = &self.source;
+        let found = self.tables().filter(move |table| {
             let has_storage = !table.indexes.is_empty() && !table.is_partitioned();
             has_storage && stored_kinds(table).any(|kind| has_aliases(source, kind))
                 || is_partitioned_by_oids(source, table)
         });
-        found.map(|table| self.new_oid(table.id)).collect()
+        found.map(|table| table.id)
+    }
+}
+
+impl RestorePlan {
+    /// Returns the new OIDs of [`Selection::tables_with_oids`].
+    pub fn tables_with_oids(&self) -> Vec<Oid> {
+        self.selection.tables_with_oids().map(|table| self.new_oid(table)).collect()
     }
 
     /// Renumbers the partition bounds. It must precede [`RestorePlan::preview`] and
@@ -156,6 +171,10 @@ impl OidRewriter {
         self.changed = table.row_expressions().filter(|key| has_aliases(catalog, key.ty.kind)).count();
         // The bounds can move past a row that does not change.
         self.changed += usize::from(is_partitioned_by_oids(catalog, table));
+        if self.changed > 0 && self.objects.is_identity() && self.roles.is_identity() {
+            // A needless rewrite would call the owner's functions, which can fail the restore.
+            self.changed = 0;
+        }
         self.has_dangling = false;
         let (mut rest, mut row) = (Some(table.row_storage().scan_rows()), Vec::new());
         while rest.is_some() && self.changed == 0 {
@@ -378,7 +397,7 @@ fn order_changed(table: &str) -> SqlError {
     ))
     .detail("The objects that its values name have other OIDs in the target, which may be in another order.")
     .hint(
-        "The first restore into a new cluster keeps all OIDs except those of indexes. \
+        "The first restore into a new cluster keeps the OIDs, unless it is interrupted. \
          Otherwise, create the named objects in their original order and use RESTORE TABLE.",
     )
 }

@@ -116,6 +116,33 @@ fn a_former_owner_cannot_write_into_a_restored_table() {
 }
 
 #[test]
+fn an_interrupted_restore_gives_up_the_original_oids_of_unfinished_indexes() {
+    let storage = MemoryStorage::default();
+    with_cluster(1, &storage, async |_, mut admin, _| {
+        admin.script(
+            "CREATE TABLE t (id int PRIMARY KEY, r regclass, v text); INSERT INTO t VALUES (1, 't_pkey', 'restored')
+             BACKUP INTO 'b'",
+        ).await;
+    });
+    with_cluster(2, &storage, async |node, mut admin, storage| {
+        storage.state().data_latency_ms = 20_000;
+        admin.sql("RESTORE FROM 'b' WITH (detached)").await;
+        // The job has read the contents, and is waiting for the table's segment.
+        sleep_ms(&node, 22_000).await;
+        storage.state().data_latency_ms = 0;
+        admin.script("PAUSE JOB 1\nRESUME JOB 1").await;
+        admin.wait_for_job(&node, "succeeded").await;
+        admin.sql("UPDATE t SET v = 'updated'").await;
+        let before = stored_keys(&node);
+        sleep_ms(&node, 30_000).await;
+        assert_eq!(stored_keys(&node), before + 1, "the former owner has loaded its segment");
+        collect_garbage(&node).await;
+        admin.script("SELECT r::text, v FROM t => t_pkey|updated").await;
+        assert_eq!(stored_keys(&node), 1);
+    });
+}
+
+#[test]
 fn damage_to_any_object_publishes_nothing() {
     with_cluster(1, &MemoryStorage::default(), async |node, mut admin, storage| {
         admin

@@ -247,9 +247,36 @@ fn rows_move_to_the_partitions_of_their_new_oids() {
             )
             .await;
     });
-    // Indexes get new OIDs even in a new cluster.
     with_cluster(2, &storage, async |_, mut admin, _| {
         admin.script("RESTORE FROM 'all'").await;
+        assert!(!admin.last_job().await.contains("moved to other partitions"));
         admin.script(CHECK).await;
     });
+}
+
+#[test]
+fn values_that_name_indexes_do_not_block_a_restore_into_a_new_cluster() {
+    let storage = MemoryStorage::default();
+    with_cluster(1, &storage, async |node, mut admin, _| {
+        admin.script("CREATE DATABASE shop").await;
+        connect(&node, "postgres", "shop").script(
+            "CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE z ()
+             CREATE TABLE t (r regclass PRIMARY KEY, n int) PARTITION BY RANGE (r)
+             CREATE TABLE part PARTITION OF t FOR VALUES FROM ('a_pkey') TO ('z')
+             CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN RETURN $1 / (current_database() = 'shop')::int; END$$
+             CREATE INDEX ON t (f(n)); INSERT INTO t VALUES ('a_pkey', 1)",
+        ).await;
+        admin.script("BACKUP INTO 'all'").await;
+    });
+    // The index expression fails under the new name, so the restore must not evaluate it.
+    for (restore, database) in [
+        ("RESTORE FROM 'all'", "shop"),
+        ("RESTORE DATABASE shop FROM 'all' WITH (new_name = 'copy')", "copy"),
+    ] {
+        with_cluster(2, &storage, async move |node, mut admin, _| {
+            admin.script(restore).await;
+            let check = "SELECT n FROM t WHERE r = 'a_pkey'::regclass => 1";
+            connect(&node, "postgres", database).script(check).await;
+        });
+    }
 }
