@@ -29,7 +29,7 @@ use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::{PlanSettings, with_limits};
 use cairn_sql_types::range::{self, Range};
 use cairn_sql_types::{
-    Datum, Multirange, Oid, Record, Repr, Result, SqlError, TextContext, Type, TypeKind, compare,
+    Datum, Multirange, Oid, Record, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind, compare,
 };
 use cairn_txn::{Scan, Txn};
 
@@ -52,7 +52,7 @@ pub struct OidRewriter {
     has_invalid_range: bool,
 }
 
-/// Maps the OIDs of a backup to those of the target. It is injective, so keys stay unique.
+/// Maps the OIDs of a backup to those of the target. It is injective, so values stay distinct.
 struct OidMap {
     counterparts: BTreeMap<Oid, Oid>,
     /// The OIDs that name an object in the target.
@@ -148,7 +148,8 @@ impl OidRewriter {
     /// Rows can move between partitions, so that statement must rewrite all tables of
     /// [`RestorePlan::tables_with_oids`].
     ///
-    /// Fails with 0A000 if a range or a partition bound becomes invalid, or if a row cannot move.
+    /// Fails with 0A000 if a range or a partition bound becomes invalid, or if a row cannot move,
+    /// and with 23505 if two rows get the same key in a unique index.
     #[boxed]
     pub async fn rewrite(
         &mut self,
@@ -195,7 +196,7 @@ impl OidRewriter {
                     if self.has_invalid_range {
                         return Err(order_changed(&table.name));
                     }
-                    let entries = if let Some((tree, own)) = &tree
+                    if let Some((tree, own)) = &tree
                         && !tree.row_fits_partition(*own, &row, &eval)
                     {
                         let root_row = tree.members[*own].to_root_row(&row);
@@ -216,12 +217,9 @@ impl OidRewriter {
                             let id = layout.new_row_id(number, |at| moved[at].clone());
                             moved[hidden] = Datum::Int8(id);
                         }
-                        encode_row(layout, &moved, xid_of(&value), text)?
+                        write_row(txn, &member.table, layout, &moved, xid_of(&value), text).await?;
                     } else {
-                        encode_row(&layout, &row, xid_of(&value), text)?
-                    };
-                    for (key, value) in entries {
-                        txn.put(key, value).await?;
+                        write_row(txn, table, &layout, &row, xid_of(&value), text).await?;
                     }
                 }
             }
@@ -501,21 +499,36 @@ async fn next_entries(txn: &mut Txn, rest: &mut Option<Scan>) -> Result<Vec<(Byt
     Ok(entries)
 }
 
-/// Returns the keys and values of a row, of its large values and of its index entries.
-fn encode_row(
+/// Writes a row, its large values and its index entries into a table that has been cleared.
+async fn write_row(
+    txn: &mut Txn,
+    table: &TableDesc,
     layout: &TableLayout,
     row: &[Datum],
     xid: u32,
     text: &TextContext,
-) -> Result<Vec<(Bytes, Bytes)>> {
+) -> Result<()> {
     let (mut key, mut value, mut entries) = (Vec::new(), Vec::new(), Vec::<(Bytes, Bytes)>::new());
     layout.row_key(row, &mut key)?;
     for large in layout.large_row_value(row, &[], xid, &mut value)? {
         entries.extend(large.reference.chunk_keys(&key).enumerate().map(|(n, key)| (key, large.chunk(n))));
     }
+    // Distinct values stay distinct, but an expression or a predicate can have another result.
+    let may_collide = table.row_expressions().next().is_some();
     for index in &layout.indexes[1..] {
-        entries.extend(index.entries(row, &key[PREFIX_LEN..], text)?);
+        for entry in index.entries(row, &key[PREFIX_LEN..], text)? {
+            if may_collide && index.unique && txn.get_newest(&entry.0).await?.is_some() {
+                let message = format!("the new OIDs violate a unique index of table \"{}\"", table.name);
+                return Err(
+                    SqlError::new(SqlState::UNIQUE_VIOLATION, message).hint("Restore into a new cluster.")
+                );
+            }
+            entries.push(entry);
+        }
     }
     entries.push((key.into(), value.into()));
-    Ok(entries)
+    for (key, value) in entries {
+        txn.put(key, value).await?;
+    }
+    Ok(())
 }

@@ -280,3 +280,22 @@ fn values_that_name_indexes_do_not_block_a_restore_into_a_new_cluster() {
         });
     }
 }
+
+#[test]
+fn new_oids_that_violate_a_partial_unique_index_fail_the_restore() {
+    with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
+        // In a copy, the index sorts after table z.
+        admin
+            .script(
+                "CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE z (); CREATE TABLE t (r regclass, n int)
+             CREATE UNIQUE INDEX ON t (n) WHERE r > 'z'::regclass
+             INSERT INTO t VALUES ('t', 1), ('a_pkey', 2)
+             BACKUP INTO 'distinct'
+             INSERT INTO t VALUES ('a_pkey', 1)
+             BACKUP INTO 'equal'
+             RESTORE DATABASE postgres FROM 'distinct' WITH (new_name = 'copy')
+             RESTORE DATABASE postgres FROM 'equal' WITH (new_name = 'refused') => 23505",
+            )
+            .await;
+    });
+}
