@@ -110,6 +110,8 @@ pub struct LeaseholderClient {
     /// Whether any response has stated that other shards exist.
     pub(crate) has_seen_other_shards: AtomicBool,
     follower_reads: AtomicU64,
+    /// Rows of the shard that large scans on this node have read, from any replica.
+    scanned_rows: AtomicU64,
     /// Number of commits that this gateway stopped waiting for, but that may still arrive at the
     /// leaseholder.
     abandoned_commits: AtomicU64,
@@ -234,6 +236,7 @@ impl LeaseholderClient {
             gc_threshold: AtomicU64::new(0),
             has_seen_other_shards: AtomicBool::new(false),
             follower_reads: AtomicU64::new(0),
+            scanned_rows: AtomicU64::new(0),
             abandoned_commits: AtomicU64::new(0),
             abandoned_commit_ended: Notify::new(),
             snapshots: SnapshotRegistry::default(),
@@ -573,6 +576,14 @@ impl LeaseholderClient {
             self.confirmed_until.fetch_max(nanos + LOCK_CHECK_INTERVAL.as_nanos() as u64, Ordering::SeqCst);
         }
         Ok(())
+    }
+
+    pub(crate) fn add_scanned_rows(&self, rows: usize) {
+        self.scanned_rows.fetch_add(rows as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn scanned_rows(&self) -> u64 {
+        self.scanned_rows.load(Ordering::Relaxed)
     }
 
     /// Returns the number of reads served from local replicas.

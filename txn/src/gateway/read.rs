@@ -20,6 +20,9 @@ use crate::state::read_set::CheckedSpan;
 use crate::txn::ParticipantHandle;
 use crate::{Isolation, LockStrength, RetryReason, Scan, Txn, TxnError, Value};
 
+/// [`crate::Db::scanned_rows`] omits smaller chunks, so that short scans update no shared counter.
+const MIN_COUNTED_ROWS: usize = 128;
+
 /// The number of keys in the first batch of [`Txn::get_many`], whose caller may stop early, and in
 /// the largest.
 const FIRST_BATCH_KEYS: usize = 8;
@@ -407,6 +410,9 @@ impl Txn {
         if let Some(part) = part.filter(|part| resume.is_none() && part != scan) {
             // Continue at the shard boundary.
             resume = Some(if scan.reverse { part.start } else { part.end });
+        }
+        if rows >= MIN_COUNTED_ROWS {
+            self.db.shard(handle.shard_id()).client.add_scanned_rows(rows);
         }
         self.rows_since_yield += rows;
         if self.statement.reads_speculatively {

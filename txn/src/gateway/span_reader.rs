@@ -34,6 +34,8 @@ pub struct SpanReader {
     /// Protects the snapshot even if the transaction's own moves. `None` only during drop.
     pin: Option<SnapshotPin>,
     cancel: CancelToken,
+    /// The client of the span's shard, for [`SpanReader::count_rows`].
+    client: Arc<LeaseholderClient>,
 }
 
 /// Where the rows are read.
@@ -88,7 +90,9 @@ impl Txn {
         let mode = if is_bulk { ScanMode::Bulk } else { ScanMode::Forward };
         let pin = source.snapshot_registry().pin_at(read_ts);
         let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?;
-        Ok(Some(SpanReader { source, read_ts, mode, pin: Some(pin), cancel: self.options.cancel.clone() }))
+        let (client, cancel) =
+            (Arc::clone(&self.db.shard(handle.shard_id()).client), self.options.cancel.clone());
+        Ok(Some(SpanReader { source, read_ts, mode, pin: Some(pin), cancel, client }))
     }
 
     /// Chooses where a [`SpanReader`] can read `scan`, acquiring the snapshot if necessary.
@@ -157,6 +161,11 @@ impl SpanReader {
         let chunk =
             leaseholder.scan_chunk((start, end), self.mode, self.read_ts, None, std::iter::empty(), row);
         chunk.map(|ScanChunk { resume, .. }| resume)
+    }
+
+    /// Adds `rows`, from the engine or the column cache, to [`crate::Db::scanned_rows`].
+    pub fn count_rows(&self, rows: usize) {
+        self.client.add_scanned_rows(rows);
     }
 
     /// Returns the column cache of the engine that this reads.

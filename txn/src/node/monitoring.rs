@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_kv::env::BoxFuture;
+use cairn_raft::ShardId;
 use futures_util::future::join_all;
 
 use crate::gateway::deadlock::all_wait_queues;
@@ -33,6 +34,12 @@ impl Db {
     /// Returns the number of follower reads that this node has served.
     pub fn follower_reads(&self) -> u64 {
         self.shards().iter().map(|shard| shard.client.follower_reads()).sum()
+    }
+
+    /// Returns the number of rows that large scans on this node have read in each shard. The load
+    /// of a shard ([`crate::ShardLoad`]) omits most of this work.
+    pub fn scanned_rows(&self) -> Vec<(ShardId, u64)> {
+        self.shards().iter().map(|shard| (shard.id, shard.client.scanned_rows())).collect()
     }
 
     pub fn lock_waits(&self) -> &LockWaitCounters {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use self::Source::{Gauge, Largest, Quantile, Rate};
+use self::Source::{Gauge, Largest, LargestRates, Quantile, Rate};
 use crate::cluster::NodeState;
 use crate::cluster::allocator::reconciler::leased_shards;
 
@@ -36,6 +36,7 @@ const SERIES: &[(&str, Source)] = &[
     ("slot_lag", Largest("replication_slot_lag_seconds")),
     ("replica_lag", Largest("replica_lag_entries")),
     ("shard_load", Largest("shard_load")),
+    ("shard_scans", LargestRates("scanned_rows")),
 ];
 
 /// The values of a node's series at one time. The history files store the field names.
@@ -63,10 +64,13 @@ enum Source {
     Quantile(&'static str, f64),
     /// The [`MAX_LABELS`] largest values of a labeled gauge, each as the series `NAME:LABEL`.
     Largest(&'static str),
+    /// Like [`Largest`], for the growth of a labeled counter per second.
+    LargestRates(&'static str),
 }
 
 impl Scrape {
-    /// Parses the node's OpenMetrics `text`, and adds `disk_used_bytes` and `shard_load`.
+    /// Parses the node's OpenMetrics `text`, and adds `disk_used_bytes`, `shard_load` and
+    /// `scanned_rows`.
     pub fn of_node(state: &NodeState, text: &str) -> Scrape {
         let mut scrape = Scrape::parse(state.started.elapsed().as_secs_f64(), text);
         if let Some(capacity) = scrape.value("disk_capacity_bytes").filter(|bytes| *bytes > 0.0)
@@ -78,6 +82,11 @@ impl Scrape {
             let load = state.loads.lock().get(&shard_id).copied().unwrap_or(0);
             scrape.add("shard_load", &shard_id.to_string(), load as f64);
         }
+        for (shard_id, rows) in state.storage().map(|opened| opened.db.scanned_rows()).unwrap_or_default() {
+            if rows > 0 {
+                scrape.add("scanned_rows", &shard_id.to_string(), rows as f64);
+            }
+        }
         scrape
     }
 
@@ -85,6 +94,7 @@ impl Scrape {
     /// process.
     pub fn values_since(&self, earlier: &Scrape) -> BTreeMap<String, f32> {
         let mut values = BTreeMap::new();
+        let seconds = self.uptime_seconds - earlier.uptime_seconds;
         for &(name, source) in SERIES {
             let value = match source {
                 Gauge(metric) => self.value(metric),
@@ -92,14 +102,21 @@ impl Scrape {
                     let growth =
                         |metric: &str| Some(self.value(metric)? - earlier.value(metric).unwrap_or(0.0));
                     let total: Option<f64> = counters.iter().copied().map(growth).sum();
-                    total.map(|total| total / (self.uptime_seconds - earlier.uptime_seconds))
+                    total.map(|total| total / seconds)
                 }
                 Quantile(metric, fraction) => {
                     quantile(earlier.labeled(metric), self.labeled(metric), fraction)
                 }
-                Largest(metric) => {
+                Largest(metric) | LargestRates(metric) => {
                     let mut all = self.labeled(metric).to_vec();
                     all.retain(|(label, _)| !label.is_empty());
+                    if matches!(source, LargestRates(_)) {
+                        let before: BTreeMap<String, f64> = earlier.labeled(metric).iter().cloned().collect();
+                        for (label, value) in &mut all {
+                            *value = (*value - before.get(label.as_str()).copied().unwrap_or(0.0)).max(0.0)
+                                / seconds;
+                        }
+                    }
                     all.sort_by(|a, b| b.1.total_cmp(&a.1));
                     for (label, value) in all.into_iter().take(MAX_LABELS) {
                         values.insert(format!("{name}:{label}"), value as f32);
@@ -177,6 +194,14 @@ mod tests {
         let values = scrape(15.0, [1010, 1090, 1100]).values_since(&earlier);
         assert_eq!((values["statements"], values["p50"], values["p99"]), (10.0, 1.5, 2.0));
         assert!(!scrape(15.0, [1000; 3]).values_since(&earlier).contains_key("p50"));
+    }
+
+    #[test]
+    fn labeled_rates_cover_only_the_interval() {
+        let earlier = Scrape::parse(5.0, "cairn_scanned_rows{shard=\"2\"} 900");
+        let text = "cairn_scanned_rows{shard=\"1\"} 50\ncairn_scanned_rows{shard=\"2\"} 920";
+        let values = Scrape::parse(15.0, text).values_since(&earlier);
+        assert_eq!((values["shard_scans:1"], values["shard_scans:2"]), (5.0, 2.0));
     }
 
     #[test]

@@ -376,6 +376,7 @@ impl ParallelScanState {
             };
             if let Some((group, group_end)) = found {
                 *rows += group.rows;
+                reader.count_rows(group.rows);
                 let batch = limit_time_if(is_worker, || {
                     pipeline.filter.filter_group(eval, &group, &pipeline.decoder)
                 })?;
@@ -387,6 +388,7 @@ impl ParallelScanState {
         let next =
             reader.scan(start, &part_end, &mut |key, value| chunk.add(key, value))?.unwrap_or(part_end);
         *rows += chunk.rows();
+        reader.count_rows(chunk.rows());
         *bytes += chunk.bytes();
         if chunk.needs_load() {
             self.queue.lock().needs_load = true;

@@ -21,10 +21,10 @@ const seriesByNode = new Map();
 /**
  * Appends charts to `root`, and returns an asynchronous function that refreshes them. A chart is
  * `{name, title, note, format}`, and has a line per node. With a `label` such as "Shard", it has a
- * line per label of the series instead.
+ * line per label of the series instead, with the largest value of any node, or their sum if `isSum`.
  *
- * A refresh returns `latest(name, node)`: the current value of a series, or null. Without a node,
- * that is the largest value in the cluster.
+ * A refresh returns `latest(name, node, label)`: the current value of a series, or null. Without a
+ * node, that is the largest value in the cluster.
  */
 export function historyCharts(root, charts, signal) {
   const period = element('select', PERIODS.map(([seconds, text]) => new Option(text, seconds)));
@@ -52,26 +52,31 @@ export function historyCharts(root, charts, signal) {
     const times = Array.from({ length: Math.floor((end - start) / step) + 1 }, (_, index) => start + index * step)
       .filter(time => time + step > earliest);
     charts.forEach((chart, index) => updates[index](times, linesOf(chart, named(chart.name), times, step)));
-    return (name, node) =>
-      named(name).filter(series => !node || series.node === node).map(series => series.latest).reduce(larger, null);
+    return (name, node, label) => named(name)
+      .filter(series => (!node || series.node === node) && (!label || series.label === label))
+      .map(series => series.latest).reduce(larger, null);
   };
 }
 
 const larger = (a, b) => (a == null || b > a ? b : a);
 
-/** If several nodes report the same label, its line has the largest of their values. */
+const add = (a, b) => (b == null ? a : (a ?? 0) + b);
+
 function linesOf(chart, allSeries, times, step) {
   const kind = chart.label ?? 'Node';
+  const combine = chart.isSum ? add : larger;
   const lines = new Map();
   for (const series of allSeries) {
     const id = series.label ?? String(series.node);
     if (!lines.has(id)) lines.set(id, { id, label: `${kind} ${id}`, latest: null, values: times.map(() => null) });
     const line = lines.get(id);
-    line.latest = larger(line.latest, series.latest);
+    line.latest = combine(line.latest, series.latest);
+    const values = times.map(() => null);
     series.times.forEach((time, position) => {
       const index = Math.floor((time - times[0]) / step);
-      if (index in times) line.values[index] = larger(line.values[index], series.values[position]);
+      if (index in times) values[index] = larger(values[index], series.values[position]);
     });
+    line.values = line.values.map((value, index) => combine(value, values[index]));
   }
   return [...lines.values()]
     .sort((a, b) => Math.max(...b.values) - Math.max(...a.values))

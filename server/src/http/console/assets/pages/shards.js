@@ -7,7 +7,8 @@ import { historyCharts } from '../history.js';
 export const title = 'Shards';
 
 const CHARTS = [
-  { name: 'shard_load', label: 'Shard', title: 'Hot shards', note: 'reads and commits per second', format: number },
+  { name: 'shard_load', label: 'Shard', title: 'Operations', note: 'reads and commits per second', format: number },
+  { name: 'shard_scans', label: 'Shard', title: 'Large scans', note: 'rows per second', format: number, isSum: true },
   { name: 'replica_lag', label: 'Node', title: 'Replica lag', note: 'log entries', format: number },
 ];
 
@@ -15,20 +16,25 @@ export function mount(root, signal) {
   const warning = element('p.notice.bad');
   root.append(warning);
   const updateCharts = historyCharts(root, CHARTS, signal);
-  const note = 'Busiest first. Keys are shown for shards with a replica on this node';
+  const note = 'Busiest first. Sizes omit recent writes. Keys are shown for shards with a replica on this node';
   const update = tableCard(root, 'Placement', note, 'No shard has a leaseholder.');
   return async () => {
-    const [{ nodes, shards, shardCount }, ranges] = await Promise.all([loadCluster(), view('ranges'), updateCharts()]);
-    const total = sum(shards.map(shard => shard.load));
+    const [{ nodes, shards, shardCount }, ranges, latest] = await Promise.all([loadCluster(), view('ranges'), updateCharts()]);
+    for (const shard of shards) shard.scanned = sum(nodes.map(node => latest('shard_scans', node.id, shard.id) ?? 0));
+    const rate = field => {
+      const total = sum(shards.map(shard => shard[field]));
+      return shard => [number(shard[field]), bar(shard[field] / total)];
+    };
     const missing = shardCount - shards.length;
     warning.textContent = missing ? `Not shown: ${missing} of ${shardCount} shards, which have no leaseholder.` : '';
     update([
       ['Shard', shard => shard.id],
       ['Keys', shard => spans(ranges.filter(range => range.shard_id === shard.id))],
-      ['Load per second', shard => [number(shard.load), bar(shard.load / total)], 'number'],
-      ['Size on disk', shard => bytes(shard.bytes), 'number'],
+      ['Operations/s', rate('load'), 'number'],
+      ['Scanned rows/s', rate('scanned'), 'number'],
+      ['Flushed size', shard => (shard.bytes === 0 ? 'none yet' : bytes(shard.bytes)), 'number'],
       ...nodes.map(node => [`Node ${node.id}`, shard => replicaOn(node, shard)]),
-    ], shards.sort((a, b) => b.load - a.load));
+    ], shards.sort((a, b) => b.load + b.scanned - a.load - a.scanned));
   };
 }
 
