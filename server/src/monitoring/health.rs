@@ -34,6 +34,10 @@ const CATALOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between two reports to the store's watchdog.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A node is reported after this many consecutive checks, [`PROBE_INTERVAL`] apart, have found it
+/// unresponsive. Other nodes cannot tell a shutdown from a crash, so this allows for a restart.
+const UNRESPONSIVE_CHECKS: u64 = 20;
+
 /// The latest results of the node's background probes.
 #[derive(Default)]
 pub struct Health {
@@ -74,6 +78,7 @@ pub async fn run(state: Arc<NodeState>, sql: Arc<SqlNode>) {
     tokio::join!(
         probe_catalog(&state.health, &sql),
         sample_shards(&state, &sql),
+        watch_peers(&state, &sql),
         follow_catalog(&sql),
         report_progress(&sql)
     );
@@ -110,6 +115,29 @@ async fn sample_shards(state: &NodeState, sql: &SqlNode) {
         }
         *state.health.replica_lag.lock() = lag;
         sleep(SAMPLE_INTERVAL).await;
+    }
+}
+
+/// Logs one warning for each lasting outage of another node, and an entry when it ends.
+async fn watch_peers(state: &NodeState, sql: &SqlNode) {
+    let mut failed_checks: BTreeMap<NodeId, u64> = BTreeMap::new();
+    loop {
+        sleep(PROBE_INTERVAL).await;
+        for peer in state.peers() {
+            let node = peer.node;
+            if peer.is_leaving || node == sql.db().node() {
+                continue;
+            }
+            if sql.db().store().is_unresponsive(node) {
+                let checks = failed_checks.entry(node).or_default();
+                *checks += 1;
+                if *checks == UNRESPONSIVE_CHECKS {
+                    tracing::warn!(node, address = %peer.rpc_address, "a node stopped responding");
+                }
+            } else if failed_checks.remove(&node).is_some_and(|checks| checks >= UNRESPONSIVE_CHECKS) {
+                tracing::info!(node, "a node responded again");
+            }
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::oids;
 use cairn_sql_catalog::role::check_signal;
 use cairn_sql_ddl::SessionRegistry;
 use cairn_sql_expr::{ConnectionInfo, SessionView, TlsInfo};
@@ -284,7 +285,12 @@ impl SessionContext {
             return Ok(false);
         };
         let roles = &catalog_for_privileges(&self.node, &self.catalog).roles;
-        check_signal(roles, &self.acting.as_of(roles).current, &found.user, terminates)?;
+        let current = self.acting.as_of(roles).current.clone();
+        check_signal(roles, &current, &found.user, terminates)?;
+        // Every role may end its own sessions, and so could displace all other events of the node.
+        if terminates && (current.is_superuser || roles.inherits(current.id, oids::SIGNAL_BACKEND)) {
+            tracing::info!(pid, user = ?found.user, by = ?current.name, "terminated a session");
+        }
         let signal = SessionSignal { session, terminates, ..SessionSignal::default() };
         if local.contains_key(&session) {
             self.node.apply_signal(&signal);
