@@ -31,14 +31,14 @@ pub async fn collect_statements(
     state: &Arc<NodeState>,
     query: StatementQuery,
 ) -> (Vec<StatementTotals>, Vec<NodeId>) {
-    let has_ids = !query.ids.is_empty();
+    let (has_ids, recent) = (!query.ids.is_empty(), query.recent);
     let (candidates, missing) = sum_statements(state, query).await;
     if has_ids || candidates.is_empty() {
         return (candidates, missing);
     }
     // A candidate may have further calls on nodes that did not select it.
     let ids = candidates.into_iter().map(|statement| statement.id).collect();
-    sum_statements(state, StatementQuery { ids, ..StatementQuery::default() }).await
+    sum_statements(state, StatementQuery { ids, recent, ..StatementQuery::default() }).await
 }
 
 /// Sends `request` to all nodes, including this one, and fills in each recipient. Returns the
@@ -135,6 +135,13 @@ fn local_statements(state: &NodeState, query: &StatementQuery) -> Vec<StatementT
     let Some(sql) = state.job_node.get().and_then(Weak::upgrade) else { return Vec::new() };
     let search = query.search.to_lowercase();
     let mut recorded = sql.statement_stats.snapshot();
+    if query.recent {
+        let history = state.history.lock();
+        recorded.retain_mut(|(entry, counters)| {
+            history.statements.subtract_earlier_calls(&entry.key, counters);
+            counters.calls > 0
+        });
+    }
     recorded.sort_by(|(_, a), (_, b)| b.total.total_cmp(&a.total));
     let selected = recorded.into_iter().filter_map(|(entry, counters)| {
         let id = StatementId { role: entry.key.role, database: entry.key.database, hash: entry.key.id };

@@ -22,6 +22,7 @@ use crate::proto::{StatementId, StatementQuery, StatementTotals};
 pub(super) struct StatementFilter {
     search: String,
     cross_shard: bool,
+    recent: bool,
 }
 
 /// The key of a row of `pg_stat_statements`.
@@ -36,12 +37,12 @@ pub(super) struct StatementKey {
 pub(super) async fn get_statements(
     State(console): State<Arc<Console>>,
     SignedIn(viewer): SignedIn,
-    Query(StatementFilter { search, cross_shard }): Query<StatementFilter>,
+    Query(StatementFilter { search, cross_shard, recent }): Query<StatementFilter>,
 ) -> ApiResult<Json<Value>> {
     let role = visible_role(&viewer).await?;
     let roles = names_by_oid(&viewer, "SELECT oid, rolname FROM pg_roles").await?;
     let databases = names_by_oid(&viewer, "SELECT oid, datname FROM pg_database").await?;
-    let query = StatementQuery { role, search, cross_shard, ids: Vec::new() };
+    let query = StatementQuery { role, search, cross_shard, recent, ids: Vec::new() };
     let (statements, missing) = collect_statements(&console.state, query).await;
     let describe = |statement: &StatementTotals| {
         json!({

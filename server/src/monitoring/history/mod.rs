@@ -7,10 +7,11 @@
 pub mod events;
 mod file;
 mod sample;
+mod statements;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
@@ -19,6 +20,7 @@ use tracing::Level;
 
 use self::file::RotatingFile;
 use self::sample::{Sample, Scrape};
+use self::statements::StatementWindow;
 use crate::cluster::NodeState;
 use crate::http::StatusProvider;
 use crate::proto::{EventQuery, HistoryQuery, NodeEvent, TimeSeries};
@@ -53,6 +55,7 @@ pub struct History {
     latest_time: u32,
     /// Oldest first.
     events: VecDeque<NodeEvent>,
+    pub(super) statements: StatementWindow,
 }
 
 impl History {
@@ -143,6 +146,11 @@ async fn observe(state: Arc<NodeState>, status: Arc<dyn StatusProvider>, writes:
             let scrape = Scrape::of_node(&state, &status.metrics());
             sample = Some(Sample { time, values: scrape.values_since(&previous) });
             (previous, previous_time) = (scrape, time);
+            if let Some(sql) = state.job_node.get().and_then(Weak::upgrade) {
+                let recorded = sql.statement_stats.snapshot().into_iter();
+                let snapshot = recorded.map(|(entry, counters)| (entry.key, counters)).collect();
+                state.history.lock().statements.advance(snapshot);
+            }
         }
         let events = events::take();
         if let Some(sample) = &sample {

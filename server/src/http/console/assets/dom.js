@@ -21,11 +21,11 @@ export const bar = fraction => Object.assign(element('progress'), { value: fract
 /** Asks the current page to refresh at once. */
 export const requestRefresh = () => dispatchEvent(new Event('refresh'));
 
-/** Appends a search field and a checkbox to `root`, and returns a function that reads both. */
-export function filterBar(root, checkboxLabel) {
+/** Appends a search field, a checkbox and `others` to `root`. Returns a function that reads the first two. */
+export function filterBar(root, checkboxLabel, ...others) {
   const search = Object.assign(element('input'), { type: 'search', placeholder: 'Search', ariaLabel: 'Search', maxLength: 200 });
   const checkbox = Object.assign(element('input'), { type: 'checkbox' });
-  const filters = element('div.toolbar', search, element('label', checkbox, ` ${checkboxLabel}`));
+  const filters = element('div.toolbar', search, element('label', checkbox, ` ${checkboxLabel}`), others);
   filters.oninput = requestRefresh;
   root.append(filters);
   return () => [search.value, checkbox.checked];

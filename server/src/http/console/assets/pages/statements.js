@@ -10,12 +10,15 @@ export const intervalMs = 5000;
 const HAS_PLAN = /^[\s(]*(select|insert|update|delete|merge|with|values|table|--|\/\*)/i;
 
 export function mount(root) {
-  const [filters, updateMissing] = [filterBar(root, 'Cross-shard only'), missingNotice(root)];
-  const note = 'The 100 with the most total time, since each node started';
-  const update = tableCard(root, 'Top statements', note, 'No recorded statement matches.');
+  const period = element('select', new Option('Last minute', 'recent'), new Option('Since each node started', 'all'));
+  period.ariaLabel = 'Period';
+  const [filters, updateMissing] = [filterBar(root, 'Cross-shard only', period), missingNotice(root)];
+  const note = 'The 100 with the most total time in the period';
+  const update = tableCard(root, 'Top statements', note, 'No recorded statement matches in this period.');
   return async () => {
     const [search, cross_shard] = filters();
-    const { statements: rows, missing } = await request(`statements?${new URLSearchParams({ search, cross_shard })}`);
+    const recent = period.value === 'recent';
+    const { statements: rows, missing } = await request(`statements?${new URLSearchParams({ search, cross_shard, recent })}`);
     updateMissing(missing);
     const total = sum(rows.map(row => row.total_exec_time));
     update([
@@ -26,7 +29,7 @@ export function mount(root) {
       ['Calls', row => number(row.calls), 'number'],
       ['Cross-shard', row => (row.cross_shard_calls ? badge(percent(row.cross_shard_calls / row.calls), 'warn') : null), 'number'],
       ['Mean', row => duration(row.total_exec_time / row.calls / 1000), 'number'],
-      ['Max', row => duration(row.max_exec_time / 1000), 'number'],
+      ...(recent ? [] : [['Max', row => duration(row.max_exec_time / 1000), 'number']]),
       ['Rows', row => number(row.rows), 'number'],
       ['', row => (HAS_PLAN.test(row.query) ? button('Plan', () => showPlan(root, row)) : '')],
     ], rows);
