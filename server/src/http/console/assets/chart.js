@@ -11,6 +11,9 @@ const PALETTE = ['#16a08f', '#5580e8', '#d98a1c', '#d9538c', '#9468d9', '#7f9c2a
 /** Distances between ticks that are round in binary units. */
 const BYTE_STEPS = Array.from({ length: 50 }, (_, exponent) => 2 ** exponent);
 
+/** Distances between ticks, in seconds. Each is at most twice the last, so several ticks always fit. */
+const TIME_STEPS = [10, 20, 30, 60, 120, 180, 300, 600, 900, 1800, 3600, 7200, 10800, 21600, 43200];
+
 const color = name => () => getComputedStyle(document.body).getPropertyValue(`--${name}`);
 
 /**
@@ -63,9 +66,14 @@ function options(width, format, lines) {
     cursor: { drag: { x: false }, y: false },
     scales: { y: { range: (_, min, max) => [0, max * 1.15 || 1] } },
     axes: [
-      { ...axis, size: 28, space: 70, values: (_, ticks) => ticks.map(time => timeOfDay(new Date(time * 1000))) },
+      { ...axis, size: 28, space: 55, incrs: TIME_STEPS, values: timeLabels },
       { ...axis, size: 60, ...(format === bytes && { incrs: BYTE_STEPS }), values: (_, ticks) => ticks.map(format) },
     ],
     series: [{}, ...series],
   };
+}
+
+function timeLabels(_, ticks) {
+  const length = ticks.some(time => time % 60) ? 'hh:mm:ss'.length : 'hh:mm'.length;
+  return ticks.map(time => timeOfDay(new Date(time * 1000)).slice(0, length));
 }

@@ -11,7 +11,7 @@ const CHARTS = [
   { name: 'statements', title: 'Throughput', note: 'statements and commits per second', format: number },
   { name: 'p99', title: 'Latency', note: '99th percentile', format: duration },
   { name: 'p50', title: 'Latency', note: 'median', format: duration },
-  { name: 'lock_waiters', title: 'Lock waits', note: 'waiting requests', format: number },
+  { name: 'lock_waiters', title: 'Lock waits', note: 'waiting requests, by leaseholder', format: number },
   { name: 'retries', title: 'Retries', note: 'per second', format: number },
   { name: 'errors', title: 'Errors', note: 'per second', format: number },
 ];
@@ -30,7 +30,7 @@ export function mount(root, signal) {
       tile('Live nodes', `${nodes.filter(node => node.is_live).length} of ${nodes.length}`),
       tile('Available shards', `${availableCount} of ${shardCount}`),
       tile('Statements per second', number(sum(nodes.map(node => latest('statements', node.id) ?? 0)))),
-      tile('99th percentile latency', duration(latest('p99'))),
+      tile('p99 latency, worst node', duration(latest('p99'))),
       tile('Sessions', number(sum(nodes.map(node => node.sessions)))),
       tile('Archive / slot lag', `${duration(latest('archive_lag') || null)} / ${duration(latest('slot_lag'))}`),
     );

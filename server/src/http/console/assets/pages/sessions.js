@@ -4,8 +4,17 @@ import { duration } from '../format.js';
 
 export const title = 'Sessions';
 
+/** Each node has a range of PIDs (`SessionRegistry::set_node_id`). The rest belong to background jobs. */
+const [PIDS_PER_NODE, NODE_RANGES] = [2 ** 22, 511];
+
+const nodeOf = ({ pid }) => (pid < NODE_RANGES * PIDS_PER_NODE ? Math.floor(pid / PIDS_PER_NODE) + 1 : null);
+
+const originOf = session =>
+  element('div.muted', [session.application_name, nodeOf(session) && `node ${nodeOf(session)}`].filter(Boolean).join(', '));
+
 const SESSION_COLUMNS = [
   ['PID', row => row.pid],
+  ['Node', nodeOf],
   ['Role', row => row.usename],
   ['Database', row => row.datname],
   ['Application', row => row.application_name || null],
@@ -16,12 +25,12 @@ const SESSION_COLUMNS = [
 ];
 
 const WAIT_COLUMNS = [
-  ['Waiting', ({ waiter }) => waiter.pid],
+  ['Waiting', ({ waiter }) => [waiter.pid, originOf(waiter)]],
   ['Statement', ({ waiter }) => code(waiter.query)],
   ['Running for', ({ waiter }) => duration(waiter.state_seconds), 'number'],
   // As in PostgreSQL, a wait for a row appears as a wait for its holder's transaction.
   ['Lock', ({ waiter }) => (waiter.locktype === 'transactionid' ? 'row' : `${waiter.locktype}, ${waiter.mode}`)],
-  ['Blocked by', ({ blocker }) => [blocker.pid, ' ', stateOf(blocker), element('div.muted', blocker.application_name)]],
+  ['Blocked by', ({ blocker }) => [blocker.pid, ' ', stateOf(blocker), originOf(blocker)]],
   ['Its latest statement', ({ blocker }) => code(blocker.query)],
 ];
 
