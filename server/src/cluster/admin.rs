@@ -23,7 +23,7 @@ use crate::proto::{
     StartRestoreRequest, admin_server,
 };
 use crate::repair::consistency;
-use crate::transport::{NodeConnector, dial};
+use crate::transport::{NodeConnector, dial, root_cause};
 
 pub type AdminServer = admin_server::AdminServer<AdminService>;
 
@@ -288,7 +288,9 @@ pub(crate) fn explain_transport_error(links: &NodeConnector, status: Status) -> 
         return status;
     }
     let message = match links.0 {
-        Some(_) => "the node did not respond in time, or has stopped",
+        Some(_) if root_cause(&status).contains("timed out") => "the node did not respond in time",
+        // A node checks for revocation after the TLS handshake, so it sends no alert.
+        Some(_) => "the node closed the connection: it has stopped, or node.crt in --certs-dir is revoked",
         None => {
             "invalid response: if the cluster has certificates, pass them with --certs-dir; also check that the address \
              is the node's RPC address"

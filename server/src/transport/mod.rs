@@ -521,7 +521,7 @@ pub(crate) async fn dial(links: &NodeConnector, address: &str) -> Result<tonic::
 }
 
 /// Returns the message of the root cause, which is usually the operating system's error.
-fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;

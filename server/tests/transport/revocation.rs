@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use cairn_server::cluster::admin;
 use cairn_server::tls::{NodeProtocol, Stream, revoke};
 
 use super::*;
@@ -48,6 +49,21 @@ async fn a_revoked_node_is_disconnected_and_refused() {
     sender.write_u8(7).await.unwrap();
     sender.flush().await.unwrap();
     assert_eq!(receiver.read_u8().await.unwrap(), 7);
+
+    let (listening, address) = listener().await;
+    let node = start_with(identity(1), listening, NodeConnector(Some(Arc::clone(&own))));
+    let links = NodeConnector(Some(Arc::clone(&leaked)));
+    // On a busy machine, an attempt can time out instead.
+    let explained = async {
+        while !admin::node_status(&links, &address)
+            .await
+            .is_err_and(|status| status.message().contains("revoked"))
+        {
+            sleep(50).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), explained).await.expect("the error mentions revocation");
+    node.stop().await;
 
     fs::copy(&list, leaked_dir.join("ca.crl")).unwrap();
     assert!(Keyring::load(&leaked_dir).is_err_and(|error| error.to_string().contains("revoked")));
