@@ -475,12 +475,17 @@ impl ReplicaReconciler {
             if is_for_lease && self.db.is_changing_schema().await {
                 return Ok(false);
             }
-            tracing::info!(shard = shard_id, ?voters, "started a voter change");
             let timeout_elapsed = store.env().runtime.sleep(VOTER_CHANGE_TIMEOUT);
             tokio::select! {
                 biased;
-                changed = self.db.change_voters(shard_id, voters) => changed?,
-                () = timeout_elapsed => tracing::warn!("timed out waiting for a voter change"),
+                changed = self.db.change_voters(shard_id, voters) => {
+                    // Log only a success, because a refused change is repeated in every round.
+                    changed?;
+                    tracing::info!(shard = shard_id, ?voters, "changed the voters");
+                }
+                () = timeout_elapsed => {
+                    tracing::warn!(shard = shard_id, ?voters, "timed out waiting for a voter change");
+                }
             }
         }
         Ok(!added.is_empty() || !removed.is_empty() || voters.is_some())
