@@ -62,6 +62,10 @@ async fn history_needs_no_quorum_and_survives_a_crash() {
     wait_until("the loss is an event", async || console.count_events("no+quorum") > 0).await;
     assert_eq!(console.get("history?seconds=60")["missing"], json!([2, 3]));
     assert_eq!(console.get("unreachable"), json!([2, 3]));
+    wait_until("each lost node is a warning", async || {
+        console.count_events("stopped+responding&warnings=true") >= 2
+    })
+    .await;
     // After a second sample, a restarted node cannot take one with the time of the first.
     let saved = || std::fs::read_to_string(root.path().join("n1/history/samples.jsonl")).unwrap_or_default();
     wait_until("two samples are saved", async || saved().lines().count() >= 2).await;
@@ -132,4 +136,32 @@ async fn the_age_of_a_lock_wait_is_reported_until_it_ends() {
     blocked.await.unwrap().unwrap();
     wait_until("no wait is reported", async || seconds() == Some(0)).await;
     wait_until("all nodes respond", async || console.get("unreachable") == json!([])).await;
+}
+
+#[tokio::test]
+async fn large_scans_count_for_each_shard() {
+    let root = tempfile::tempdir().unwrap();
+    let (node, http) = start(&root.path().join("n1"), &[], &[]);
+    let _second = start(&root.path().join("n2"), &[node.rpc_port], &[]);
+    let client = node.connect().await;
+    // The session reads the first shard itself, and leaves the second to parallel workers.
+    let setup = [
+        "CREATE TABLE t (id int PRIMARY KEY)",
+        "INSERT INTO t SELECT generate_series(1, 10000)",
+        "ALTER TABLE t SPLIT AT VALUES (9000) WITH NEW SHARD",
+    ];
+    execute(&client, &setup).await;
+    let console = Console::sign_in(http);
+    wait_until("both shards report scans", async || {
+        execute(&client, &["SELECT id FROM t WHERE id % 7 = 8"]).await;
+        let history = console.get("history?seconds=60");
+        let all = history["nodes"][0]["series"].as_array().cloned().unwrap_or_default();
+        let active = all.iter().filter(|series| series["latest"].as_f64() > Some(0.0));
+        active
+            .filter_map(|series| series["name"].as_str())
+            .filter(|name| name.starts_with("shard_scans:"))
+            .count()
+            == 2
+    })
+    .await;
 }
