@@ -172,13 +172,12 @@ bench: setup postgresql release ## compare with PostgreSQL 18; for BENCH options
 cliffs: setup postgresql $(if $(CAIRN),,release) ## find queries that are far slower than on PostgreSQL; CAIRN is a binary to use; for CLIFFS options see server/bench/cliffs.py --help
 	python3 server/bench/cliffs.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(CLIFFS)
 
-# Uses the test suite's cairn-jepsen, which saves a second release build.
 .PHONY: benchmarks
 benchmarks: setup postgresql $(if $(CAIRN),,release) ## regenerate docs/benchmarks; CAIRN and JEPSEN are binaries to use; for PAGES see server/bench/pages.py --help
 	@.ci/setup benchmarks
-	$(if $(JEPSEN),,.ci/cargo test --workspace --no-run)
+	$(if $(JEPSEN),,.ci/cargo build --release -p cairn-jepsen)
 	clients=$$(.ci/clients benchmarks) && $$clients/py/bin/python server/bench/pages.py \
-		--cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) --jepsen $(or $(JEPSEN),$(BUILT)/cairn-jepsen) $(PAGES)
+		--cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) --jepsen $(or $(JEPSEN),$(CARGO_TARGET_DIR)/release/cairn-jepsen) $(PAGES)
 
 bench-smoke: postgresql suite
 	python3 server/bench/cliffs.py --cairn $(BUILT)/cairn --smoke
