@@ -39,8 +39,8 @@ CHARTS = [
 # The title, source and field of each value that must level off, and the increase that is tolerated
 # in addition to 10%. Disk space is summed, because replicas move between the nodes.
 BOUNDED = [
-    ("Memory of node 1, MiB", "node-1", "memory_mib", 16),
     ("Heap of node 1, MiB", "node-1", "sql_memory_bytes", 8),
+    ("Other memory of node 1, without memtables, MiB", "node-1", "other_memory_bytes", 16),
     ("File descriptors of node 1", "node-1", "descriptors", 16),
     ("Threads of node 1", "node-1", "threads", 8),
     ("Disk space of all stores, MiB", "cluster", "stores_mib", 64),
@@ -181,6 +181,10 @@ def resource_sections(directory, samples, run, failures):
     lines = ["## Data", "", "The median size over the run, as a multiple of the cache:", ""]
     lines += table(["Node", "Live values", "Compressed SST files"], rows)
 
+    # Memtables have a fixed limit, but their size varies by more than the tolerance. They would
+    # both hide and imitate a leak.
+    for node in (sample["node-1"] for _, sample in samples if "memtable_bytes" in sample["node-1"]):
+        node["other_memory_bytes"] = node["memory_mib"] * 2**20 - node["sql_memory_bytes"] - node["memtable_bytes"]
     rows = []
     for title, source, field, tolerance in BOUNDED:
         levels, grows = growth(series(samples, source, field), seconds, tolerance)
