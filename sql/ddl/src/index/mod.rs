@@ -17,25 +17,22 @@
 
 pub mod builder;
 pub mod concurrent;
+pub(crate) mod conflicts;
 pub mod indexed_objects;
 mod spilled_runs;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::object_lock;
 use cairn_sql_catalog::{ColumnDesc, IndexDesc, TableDesc};
 use cairn_sql_exec::ExecEnv;
-use cairn_sql_exec::dml::writer::TableWriter;
 use cairn_sql_exec::node::IndexBuildGuard;
 use cairn_sql_exec::scan::whole_table::FullTableReader;
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_parser::ast::{CreateIndex, Drop, ObjectName, Reindex, ReindexTarget};
-use cairn_sql_planner::plan::WriteConstraints;
 use cairn_sql_types::batch::{Batch, Column, ColumnValues};
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState};
 use cairn_txn::{Isolation, LockStrength, RetryReason, Txn, TxnError, TxnOptions};
@@ -237,26 +234,12 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Checks that no two rows violate an exclusion constraint. Each row is compared with all rows
-    /// that match it in the equality columns, so all rows are held in memory.
+    /// Checks that no two rows violate an exclusion constraint.
     async fn check_overlaps(&mut self, table: &TableDesc, position: usize) -> Result<()> {
-        let writer = TableWriter::new(Arc::new(table.clone()), &WriteConstraints::default())?;
+        let mut detector = conflicts::ConflictDetector::new(table, position)?;
         let mut rows = LatestRowScan::new(table, self.txn).await?;
-        let mut seen: BTreeMap<Bytes, Vec<Vec<Datum>>> = BTreeMap::new();
         while let Some(chunk) = rows.next(self.txn).await? {
-            for row in chunk {
-                let Some(key) = writer.layout.indexes[position].conflict_prefix(&row, &self.eval.text)?
-                else {
-                    continue;
-                };
-                let others = seen.entry(key).or_default();
-                for other in others.iter() {
-                    if writer.rows_conflict(position, &row, other, self.eval)? {
-                        return Err(writer.key_violation(position, &row, other, &self.eval.text));
-                    }
-                }
-                others.push(row);
-            }
+            chunk.into_iter().try_for_each(|row| detector.add(row, self.eval))?;
         }
         Ok(())
     }

@@ -8,6 +8,7 @@
 mod matching;
 mod publish;
 mod stored_oids;
+mod validation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -21,7 +21,8 @@ use cairn_sql_catalog::rowenc::large_value::decode_row;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::row::xid_of;
 use cairn_sql_catalog::{
-    Catalog, Descriptor, DescriptorKind, FIRST_USER_OID, PartitionBound, RangeBoundDatum, TableDesc, TypeForm,
+    Catalog, Descriptor, DescriptorKind, FIRST_USER_OID, PartitionBound, RangeBoundDatum, RowExpression,
+    TableDesc, TypeForm,
 };
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_expr::EvalContext;
@@ -33,6 +34,7 @@ use cairn_sql_types::{
 };
 use cairn_txn::{Scan, Txn};
 
+use super::validation::RowValidator;
 use super::{RestorePlan, RestoreScope, Selection};
 
 /// Rewrites the tables of one attempt to publish a restore.
@@ -42,8 +44,8 @@ pub struct OidRewriter {
     /// The roles that the values so far name, by their OIDs in the backup.
     pub named_roles: BTreeSet<Oid>,
     pub warnings: Vec<String>,
-    /// The tables whose loaded entries have been deleted.
-    cleared: BTreeSet<Oid>,
+    /// The tables whose loaded entries have been deleted, each with the validator of its new rows.
+    cleared: BTreeMap<Oid, RowValidator>,
     /// Counts the values of the current table that get another OID.
     changed: usize,
     /// Whether a value of the current table names no object of the target.
@@ -134,7 +136,7 @@ impl RestorePlan {
             },
             named_roles: BTreeSet::new(),
             warnings: Vec::new(),
-            cleared: BTreeSet::new(),
+            cleared: BTreeMap::new(),
             changed: 0,
             has_dangling: false,
             has_invalid_range: false,
@@ -149,7 +151,7 @@ impl OidRewriter {
     /// [`RestorePlan::tables_with_oids`].
     ///
     /// Fails with 0A000 if a range or a partition bound becomes invalid, or if a row cannot move,
-    /// and with 23505 if two rows get the same key in a unique index.
+    /// and with 23505, 23514 or 23P01 if the new values violate a constraint.
     #[boxed]
     pub async fn rewrite(
         &mut self,
@@ -168,8 +170,10 @@ impl OidRewriter {
         })?;
         let layout = TableLayout::new(table);
         let eval = EvalContext { text: text.clone(), ..EvalContext::constant() };
-        // An index expression can return an OID that is in no column.
-        self.changed = table.row_expressions().filter(|key| has_aliases(catalog, key.ty.kind)).count();
+        // An index expression can return an OID that is in no column. Any expression can compare a
+        // value that does not change with a constant that does.
+        self.changed = table.row_expressions().filter(|key| uses_oids(catalog, table, key)).count();
+        self.changed += usize::from(RowValidator::new(catalog, table, text)?.may_have_checks());
         // The bounds can move past a row that does not change.
         self.changed += usize::from(is_partitioned_by_oids(catalog, table));
         if self.changed > 0 && self.objects.is_identity() && self.roles.is_identity() {
@@ -185,7 +189,7 @@ impl OidRewriter {
             }
         }
         if self.changed > 0 {
-            self.clear(txn, table).await?;
+            self.clear(txn, catalog, table, text).await?;
             // The layouts of the other partitions that have received rows, by member index.
             let mut destinations: BTreeMap<usize, TableLayout> = BTreeMap::new();
             rest = Some(table.row_storage().scan_rows());
@@ -208,7 +212,7 @@ impl OidRewriter {
                             check_move(catalog, tree, table, member)?;
                             entry.insert(TableLayout::new(&member.table));
                         }
-                        self.clear(txn, &member.table).await?;
+                        self.clear(txn, catalog, &member.table, text).await?;
                         let (layout, mut moved) = (&destinations[&to], member.to_member_row(root_row));
                         // The destination may use the same row id, if one table is a restored copy.
                         let hidden = member.table.columns.iter().position(|column| column.hidden);
@@ -217,11 +221,19 @@ impl OidRewriter {
                             let id = layout.new_row_id(number, |at| moved[at].clone());
                             moved[hidden] = Datum::Int8(id);
                         }
+                        self.validate(&member.table, &moved)?;
                         write_row(txn, &member.table, layout, &moved, xid_of(&value), text).await?;
                     } else {
+                        self.validate(table, &row)?;
                         write_row(txn, table, &layout, &row, xid_of(&value), text).await?;
                     }
                 }
+            }
+            for name in &self.cleared[&table.id].unverified {
+                self.warnings.push(format!(
+                    "check constraint \"{name}\" was not verified for table \"{}\"",
+                    table.name
+                ));
             }
             if !destinations.is_empty() {
                 self.warnings.push(format!("rows of table \"{}\" moved to other partitions", table.name));
@@ -236,8 +248,15 @@ impl OidRewriter {
     /// Deletes the loaded entries of a table, once. This must precede any write to it, because a
     /// row's new key can be the old key of another. The statement does not see its own writes, so
     /// it can still read the old rows afterwards.
-    async fn clear(&mut self, txn: &mut Txn, table: &TableDesc) -> Result<()> {
-        if self.cleared.insert(table.id) {
+    async fn clear(
+        &mut self,
+        txn: &mut Txn,
+        catalog: &Arc<Catalog>,
+        table: &TableDesc,
+        text: &Arc<TextContext>,
+    ) -> Result<()> {
+        if let Entry::Vacant(entry) = self.cleared.entry(table.id) {
+            entry.insert(RowValidator::new(catalog, table, text)?);
             for index in &table.indexes {
                 let mut rest = Some(table.storage_of(index).scan_entries());
                 while rest.is_some() {
@@ -248,6 +267,13 @@ impl OidRewriter {
             }
         }
         Ok(())
+    }
+
+    fn validate(&mut self, table: &TableDesc, row: &[Datum]) -> Result<()> {
+        let validator = self.cleared.get_mut(&table.id).expect("a table is cleared before it is written");
+        validator.validate(row).map_err(|error| {
+            error.hint(format!("Restore table \"{}\" into a new cluster, which keeps the OIDs.", table.name))
+        })
     }
 
     fn map_bound(&mut self, bound: &mut PartitionBound) {
@@ -356,7 +382,7 @@ fn check_bounds(catalog: &Catalog, table: &TableDesc) -> Result<()> {
 }
 
 /// Fails with 0A000 unless every row of `from` is known to satisfy the constraints of `to`, which a
-/// restore does not evaluate. That holds for the valid constraints of the root.
+/// restore evaluates only in part. That holds for the valid constraints of the root.
 fn check_move(catalog: &Catalog, tree: &InheritanceTree, from: &TableDesc, to: &TreeMember) -> Result<()> {
     let (root, table) = (&tree.table, &to.table);
     let has_own_key = table.indexes.iter().enumerate().any(|(at, index)| {
@@ -416,11 +442,17 @@ fn stored_kinds(table: &TableDesc) -> impl Iterator<Item = TypeKind> {
     columns.chain(table.row_expressions().map(|expression| expression.ty.kind))
 }
 
-fn has_records(catalog: &Catalog, kind: TypeKind) -> bool {
+/// Returns whether an expression reads or returns a value that contains an OID alias type.
+pub(super) fn uses_oids(catalog: &Catalog, table: &TableDesc, expression: &RowExpression) -> bool {
+    let read = table.columns.iter().filter(|column| expression.columns.contains(&column.attnum));
+    read.map(|column| column.ty).chain([expression.ty]).any(|ty| has_aliases(catalog, ty.kind))
+}
+
+pub(super) fn has_records(catalog: &Catalog, kind: TypeKind) -> bool {
     contains(catalog, kind, &|part| part.repr() == Repr::Record)
 }
 
-fn has_aliases(catalog: &Catalog, kind: TypeKind) -> bool {
+pub(super) fn has_aliases(catalog: &Catalog, kind: TypeKind) -> bool {
     contains(catalog, kind, &TypeKind::is_oid_alias)
 }
 
@@ -475,14 +507,14 @@ fn names(catalog: &Catalog, database: Oid) -> BTreeMap<Vec<String>, Oid> {
     all
 }
 
-fn with_binder<T>(
+pub(super) fn with_binder<T>(
     catalog: &Arc<Catalog>,
     text: &Arc<TextContext>,
-    bind: impl FnOnce(&Binder<'_>) -> Result<T>,
+    bind: impl FnOnce(&mut Binder<'_>) -> Result<T>,
 ) -> Result<T> {
     let view = CatalogView { catalog: catalog.clone(), search_path: Vec::<String>::new().into() };
     let settings = PlanSettings { text: text.clone(), ..PlanSettings::default() };
-    with_limits(|| bind(&Binder::new(&view, &settings, &[])))
+    with_limits(|| bind(&mut Binder::new(&view, &settings, &[])))
 }
 
 /// Reads the next chunk of a scan, and leaves what remains of the scan in `rest`.

@@ -299,3 +299,63 @@ fn new_oids_that_violate_a_partial_unique_index_fail_the_restore() {
             .await;
     });
 }
+
+#[test]
+fn new_oids_that_violate_a_check_or_exclusion_constraint_fail_the_restore() {
+    // `{}` stands for a name. In a copy, table a sorts before table z, and its index after it.
+    for (definition, rows, state) in [
+        ("r regclass CHECK (r < 'z'::regclass)", "('{}')", "23514"),
+        ("r early", "('{}')", "23514"),
+        ("r early[]", "(ARRAY['{}'::early]), (NULL)", "23514"),
+        ("r link[]", "(ARRAY[ROW(1, '{}')::link])", "23514"),
+        ("r regrange, EXCLUDE USING gist (r WITH &&)", "('[a,{}]'), ('[z,z]')", "23P01"),
+        ("r regclass, n int, EXCLUDE (n WITH =) WHERE (r >= 'z'::regclass)", "('{}', 1), ('z', 1)", "23P01"),
+    ] {
+        with_cluster(1, &MemoryStorage::default(), async move |_, mut admin, _| {
+            let (valid, invalid) = (rows.replace("{}", "a"), rows.replace("{}", "a_pkey"));
+            admin
+                .script(&format!(
+                    "CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE z ()
+                 CREATE DOMAIN early AS regclass CHECK (VALUE < 'z'::regclass)
+                 CREATE TYPE link AS (n int, r early); CREATE TYPE regrange AS RANGE (subtype = regclass)
+                 CREATE TABLE t ({definition}); INSERT INTO t VALUES {valid}
+                 BACKUP INTO 'valid'
+                 DELETE FROM t; INSERT INTO t VALUES {invalid}
+                 BACKUP INTO 'invalid'
+                 RESTORE DATABASE postgres FROM 'valid' WITH (new_name = 'copy')
+                 RESTORE DATABASE postgres FROM 'invalid' WITH (new_name = 'refused') => {state}"
+                ))
+                .await;
+        });
+    }
+}
+
+#[test]
+fn check_constraints_that_need_a_session_or_are_not_valid_do_not_block_a_restore() {
+    with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
+        admin.script(
+            "CREATE FUNCTION is_table(regclass) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS $$BEGIN RETURN (SELECT relkind = 'r' FROM pg_class WHERE oid = $1); END$$
+             CREATE TABLE t (r regclass CONSTRAINT kind CHECK (is_table(r)) CONSTRAINT size CHECK (pg_relation_size(r) >= 0))
+             INSERT INTO t VALUES ('t'); ALTER TABLE t ADD CHECK (r IS NULL) NOT VALID
+             BACKUP INTO 'all'
+             RESTORE DATABASE postgres FROM 'all' WITH (new_name = 'copy')",
+        ).await;
+        assert_eq!(admin.last_job().await.matches("was not verified").count(), 2);
+    });
+}
+
+#[test]
+fn partial_index_is_rebuilt_if_only_the_oid_in_its_predicate_changes() {
+    with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
+        admin
+            .script(
+                "CREATE TABLE t (r regclass); CREATE TABLE z (); INSERT INTO t VALUES ('z')
+             CREATE UNIQUE INDEX ON t (r) WHERE r < 't'::regclass
+             BACKUP INTO 'all'
+             DROP TABLE t
+             RESTORE TABLE t FROM 'all'
+             INSERT INTO t VALUES ('z') => 23505",
+            )
+            .await;
+    });
+}
