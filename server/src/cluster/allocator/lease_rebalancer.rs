@@ -1,7 +1,8 @@
 //! Lease placement: pure functions from shard loads to the next lease transfers.
 //!
 //! **A lease follows its clients.** If one node, or else one locality, is the source of 3/4 of a
-//! shard's operations, the lease moves there. It stays while that share is above 2/3.
+//! shard's operations, the lease moves there. It stays while that share is above 2/3. A load that
+//! has ended attracts no lease.
 //!
 //! **Otherwise leases even out the load.** A node transfers a lease only if the target then has at
 //! least 10% less load than this node has now. Every transfer thus narrows the gap between two
@@ -195,7 +196,9 @@ impl LoadTracker {
         has_lease: bool,
         nodes: &ClusterView<'_>,
     ) -> usize {
-        let clients = self.local.get(&shard_id).map(LoadHistory::rates_by_gateway).unwrap_or_default();
+        // A bulk load outweighs the other clients for as long as it remains in the history.
+        let history = self.local.get(&shard_id).filter(|history| has_lease || history.is_sustained());
+        let clients = history.map(LoadHistory::rates_by_gateway).unwrap_or_default();
         let total: f64 = clients.iter().map(|(_, rate)| rate).sum();
         let needed = match has_lease {
             true => KEEPING_SHARE * total.max(MIN_FOLLOWED_LOAD / 2.0),
@@ -248,6 +251,13 @@ impl LoadHistory {
         Some((rates.iter().sum::<f64>() / count as f64).min(2.0 * rates[(2 * count - 1) / 3]))
     }
 
+    /// Returns whether one of the last two intervals has at least half the mean load.
+    fn is_sustained(&self) -> bool {
+        let rates = self.interval_rates();
+        let mean = rates.iter().sum::<f64>() / rates.len() as f64;
+        rates.iter().rev().take(2).any(|rate| 2.0 * rate >= mean)
+    }
+
     /// Divides [`LoadHistory::rate`] among the gateways. Empty while the sample is too small.
     fn rates_by_gateway(&self) -> Vec<(NodeId, f64)> {
         let Some(rate) = self.rate().filter(|_| self.0.len() > INTERVALS / 2) else { return Vec::new() };
@@ -263,6 +273,7 @@ mod tests {
     use cairn_kv::sim::SimRng;
 
     use super::*;
+    use crate::cluster::allocator::placement::DowntimeTracker;
 
     /// Returns a lease on node 1. Nodes 1 to 3 have replicas.
     fn lease(shard_id: ShardId, load: u64, nodes: u64) -> ShardLease {
@@ -357,6 +368,24 @@ mod tests {
             (loads.rate(1), loads.is_fading())
         };
         assert_eq!([rate(7..10), rate(5..10), rate(0..8)], [(0, false), (500, false), (800, true)]);
+    }
+
+    #[test]
+    fn load_that_has_ended_attracts_no_lease() {
+        let downtime = DowntimeTracker::new(Duration::from_secs(300));
+        let nodes = ClusterView { members: &[], downtime: &downtime, replication_factor: 3 };
+        // Node 1 has a light, steady load, and node 2 a heavy one during `busy`.
+        let attracts = |busy: std::ops::Range<u64>| {
+            let mut loads = LoadTracker::default();
+            for second in 0..=10 {
+                let bulk = 1_000 * (second.clamp(busy.start, busy.end) - busy.start);
+                let by_gateway = BTreeMap::from([(1, 50 * second), (2, bulk)]);
+                let counters = ShardLoad { lease: 1, operations: by_gateway.values().sum(), by_gateway };
+                loads.measure(second * 1_000_000_000, [(1, counters)]);
+            }
+            loads.closeness(1, 2, false, &nodes) > 0
+        };
+        assert_eq!([0..3, 0..8, 0..9, 4..10].map(attracts), [false, false, true, true]);
     }
 
     #[test]
