@@ -354,9 +354,14 @@ impl ProcessCluster {
         self.nodes[index].process.is_some()
     }
 
+    /// Returns a node's log, including what its earlier processes wrote.
+    pub fn log(&self, index: usize) -> String {
+        fs::read_to_string(&self.nodes[index].location.log).unwrap_or_default()
+    }
+
     /// Returns the last 5 lines of a node's log.
     pub fn log_tail(&self, index: usize) -> String {
-        let text = fs::read_to_string(&self.nodes[index].location.log).unwrap_or_default();
+        let text = self.log(index);
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(5)..].join("\n")
     }

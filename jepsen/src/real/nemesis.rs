@@ -150,6 +150,9 @@ impl Nemesis<'_> {
         let micros = self.rng.between(EXCESS_SKEW_MICROS.0, EXCESS_SKEW_MICROS.1) as i64;
         let micros = if self.rng.one_in(2) { micros } else { -micros };
         self.timeline.note(&format!("the clock of node {} is off by {micros} µs", victim + 1));
+        // Sessions log their errors after the report, so it need not be among the last lines.
+        let reports = |log: String| log.matches("this node's clock is off by at least").count();
+        let earlier_reports = reports(self.cluster.log(victim));
         self.cluster.send_command(victim, ControlCommand::Skew(micros)).await?;
         let deadline = Instant::now() + SELF_STOP_TIMEOUT;
         let status = loop {
@@ -162,7 +165,7 @@ impl Nemesis<'_> {
             }
         };
         let log_tail = self.cluster.log_tail(victim);
-        if status.success() || !log_tail.contains("this node's clock is off by at least") {
+        if status.success() || reports(self.cluster.log(victim)) <= earlier_reports {
             return Err(format!(
                 "node {} exited without reporting the clock offset ({status}):\n{log_tail}",
                 victim + 1
