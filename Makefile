@@ -59,13 +59,13 @@ measure: tools ## build an optimized binary that rebuilds quickly, to measure a 
 
 dist: release ## write a tarball, a wheel and a Debian package to target/dist
 	@.ci/setup dist
-	server/deploy/dist.sh $(CARGO_TARGET_DIR)/release/cairn target/dist
+	tools/deploy/dist.sh $(CARGO_TARGET_DIR)/release/cairn target/dist
 
 dist-test: setup dist ## as root: install, run and remove the package in a chroot; install the wheel
 	python3 -m venv --clear target/wheel-test
 	target/wheel-test/bin/pip install --no-index target/dist/*.whl
 	target/wheel-test/bin/cairn version
-	server/deploy/test-package.sh target/dist/*.deb
+	tools/deploy/test-package.sh target/dist/*.deb
 
 console-test: setup build ## test the web console in Chromium; writes screenshots to target/console
 	npm install --no-save --prefix target/console playwright-core@1
@@ -165,28 +165,28 @@ drill-smoke: suite ## perform all runbooks under a light load
 		| xargs -n 1 -P 3 $(SMOKE_DRILL)
 	$(SMOKE_DRILL) full-disk
 
-bench: setup postgresql release ## compare with PostgreSQL 18; for BENCH options see server/bench/bench.py --help
-	python3 server/bench/bench.py --cairn $(CARGO_TARGET_DIR)/release/cairn $(BENCH)
+bench: setup postgresql release ## compare with PostgreSQL 18; for BENCH options see tools/bench/bench.py --help
+	python3 tools/bench/bench.py --cairn $(CARGO_TARGET_DIR)/release/cairn $(BENCH)
 
 .PHONY: cliffs
-cliffs: setup postgresql $(if $(CAIRN),,release) ## find queries that are far slower than on PostgreSQL; CAIRN is a binary to use; for CLIFFS options see server/bench/cliffs.py --help
-	python3 server/bench/cliffs.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(CLIFFS)
+cliffs: setup postgresql $(if $(CAIRN),,release) ## find queries that are far slower than on PostgreSQL; CAIRN is a binary to use; for CLIFFS options see tools/bench/cliffs.py --help
+	python3 tools/bench/cliffs.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(CLIFFS)
 
 .PHONY: benchmarks
-benchmarks: setup postgresql $(if $(CAIRN),,release) ## regenerate docs/benchmarks; CAIRN and JEPSEN are binaries to use; for PAGES see server/bench/pages.py --help
+benchmarks: setup postgresql $(if $(CAIRN),,release) ## regenerate docs/benchmarks; CAIRN and JEPSEN are binaries to use; for PAGES see tools/bench/pages.py --help
 	@.ci/setup benchmarks
 	$(if $(JEPSEN),,.ci/cargo build --release -p cairn-jepsen)
-	clients=$$(.ci/clients benchmarks) && $$clients/py/bin/python server/bench/pages.py \
+	clients=$$(.ci/clients benchmarks) && $$clients/py/bin/python tools/bench/pages.py \
 		--cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) --jepsen $(or $(JEPSEN),$(CARGO_TARGET_DIR)/release/cairn-jepsen) $(PAGES)
 
 bench-smoke: postgresql suite
-	python3 server/bench/cliffs.py --cairn $(BUILT)/cairn --smoke
-	python3 server/bench/bench.py --cairn $(BUILT)/cairn --smoke
-	python3 server/bench/bench.py --cairn $(BUILT)/cairn --smoke --nodes 3
-	python3 server/bench/bench.py --cairn $(BUILT)/cairn --smoke --limits
+	python3 tools/bench/cliffs.py --cairn $(BUILT)/cairn --smoke
+	python3 tools/bench/bench.py --cairn $(BUILT)/cairn --smoke
+	python3 tools/bench/bench.py --cairn $(BUILT)/cairn --smoke --nodes 3
+	python3 tools/bench/bench.py --cairn $(BUILT)/cairn --smoke --limits
 
 clients: setup postgresql build ## run the client compatibility tests, or those in CLIENTS
-	python3 server/clients/run.py $(CARGO_TARGET_DIR)/bin/cairn $(CLIENTS)
+	python3 tools/clients/run.py $(CARGO_TARGET_DIR)/bin/cairn $(CLIENTS)
 
 check: export CAIRN_POSTGRESQL = required
 check: override export CAIRN_ROCKSDB = bundled
@@ -196,8 +196,8 @@ crash: setup ## run the process crash tests for 1,000 rounds
 	CAIRN_CRASH_ROUNDS=1000 .ci/cargo nextest run --workspace -E 'binary(crash)'
 
 .PHONY: soak asan
-soak: setup postgresql $(if $(CAIRN),,release) ## run five nodes under load and faults for MINUTES (60); writes target/soak; CAIRN is a binary to use; for SOAK options see server/bench/soak.py --help
-	$$(.ci/clients suite)/py/bin/python server/bench/soak.py \
+soak: setup postgresql $(if $(CAIRN),,release) ## run five nodes under load and faults for MINUTES (60); writes target/soak; CAIRN is a binary to use; for SOAK options see tools/bench/soak.py --help
+	$$(.ci/clients suite)/py/bin/python tools/bench/soak.py \
 		$(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(if $(MINUTES),--minutes $(MINUTES)) $(SOAK)
 
 asan: tools ## run the tests of the C++ iterator under AddressSanitizer
@@ -205,7 +205,7 @@ asan: tools ## run the tests of the C++ iterator under AddressSanitizer
 
 FUZZ_SECONDS ?= 600
 fuzz: tools ## run every fuzz target, or those in FUZZ_TARGETS, for FUZZ_SECONDS each
-	server/fuzz/run $(FUZZ_SECONDS) $(FUZZ_TARGETS)
+	tools/fuzz/run $(FUZZ_SECONDS) $(FUZZ_TARGETS)
 
 .PHONY: random-sql sqlsmith
 
@@ -222,5 +222,5 @@ random-sql: setup postgresql ## compare STATEMENT_COUNT random statements with P
 
 sqlsmith: $(if $(CAIRN),,build) ## run STATEMENT_COUNT statements of SQLsmith; CAIRN is a binary to use
 	@.ci/setup sqlsmith
-	$(IN_MEMORY) $$(.ci/clients suite)/py/bin/python server/fuzz/sqlsmith.py \
+	$(IN_MEMORY) $$(.ci/clients suite)/py/bin/python tools/fuzz/sqlsmith.py \
 		$(or $(CAIRN),$(CARGO_TARGET_DIR)/bin/cairn) --seed $(FIRST_SEED) --statements $(or $(STATEMENT_COUNT),100000)

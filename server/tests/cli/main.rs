@@ -223,7 +223,7 @@ fn help_and_version_are_readable() {
     let (success, stdout, _) = run(&["version"]);
     assert!(success);
     assert!(stdout.starts_with(concat!("cairn ", env!("CARGO_PKG_VERSION"), "\ncluster versions: ")));
-    // `deploy/dist.sh` names the packages after this output.
+    // `tools/deploy/dist.sh` names the packages after this output.
     assert_eq!(run(&["--version"]).1.trim_end(), concat!("cairn ", env!("CARGO_PKG_VERSION")));
 }
 

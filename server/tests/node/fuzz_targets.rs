@@ -1,6 +1,6 @@
 //! Runs each fuzz target without the fuzzer, on all prefixes of a valid input.
 
-#[path = "../../fuzz/src/lib.rs"]
+#[path = "../../../tools/fuzz/src/lib.rs"]
 mod targets;
 
 #[test]

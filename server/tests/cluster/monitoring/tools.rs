@@ -1,4 +1,4 @@
-//! Third-party monitoring tools, and the files in `server/deploy/monitoring`. `.ci/setup` installs
+//! Third-party monitoring tools, and the files in `tools/deploy/monitoring`. `.ci/setup` installs
 //! the tools.
 
 use std::process::{Child, Command, Stdio};
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-const DIRECTORY: &str = "deploy/monitoring";
+const DIRECTORY: &str = "../tools/deploy/monitoring";
 
 struct KillOnDrop(Child);
 

@@ -187,7 +187,7 @@ def markdown(results):
     lines = [
         "# Overload",
         "",
-        f"`server/bench/overload.py` at {results['commit']}. Three nodes and all clients share {results['cores']} cores.",
+        f"`tools/bench/overload.py` at {results['commit']}. Three nodes and all clients share {results['cores']} cores.",
         f"The clients run `pgbench -N` at scale {SCALE} through all nodes. All connections use TLS, and clients",
         f"log in with SCRAM. The peak is {results['peak_tps']:,} transactions per second.",
         *([] if results["keep_privileges"] else ["The nodes may not raise the priority of their threads."]),

@@ -4,8 +4,8 @@ import hashlib
 import re
 from pathlib import Path
 
-HERE = Path(__file__).parent
-SCRIPTS = HERE.parent / "tests" / "scripts" / "sql"
+HERE = Path(__file__).resolve().parent
+SCRIPTS = HERE.parents[1] / "server" / "tests" / "scripts" / "sql"
 DEFINITION = re.compile(r"(?i)CREATE (?:TABLE|TYPE|VIEW|FUNCTION|DOMAIN|SEQUENCE) (\w+)")
 # Inputs share one node, so they should neither commit nor wait.
 SKIPPED = re.compile(r"(?i)^\s*(COMMIT|ROLLBACK|END|ABORT)|pg_sleep|timeout|password|terminate")
