@@ -5,7 +5,8 @@
 //!
 //! - [`timestamp`] and [`hlc`]: hybrid logical time.
 //! - [`encoding`]: order-preserving key encoding.
-//! - [`engine`]: four column families behind one trait, implemented on RocksDB and in memory.
+//! - [`engine`]: four column families behind one trait, implemented in memory here, and on RocksDB
+//!   in `cairn-kv-rocks`.
 //! - [`effects`]: the writes of a replicated command, stored in the formats of [`version`] and
 //!   [`local_keys`].
 //! - [`mvcc`]: reads at a timestamp.

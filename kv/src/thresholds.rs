@@ -111,7 +111,7 @@ pub fn read_highest(engine: &dyn Engine) -> Result<Thresholds> {
 
 /// An engine's in-memory thresholds, shared with its compaction threads.
 #[derive(Debug, Default)]
-pub(crate) struct SharedThresholds {
+pub struct SharedThresholds {
     /// The highest thresholds of any shard, which reads are checked against. They only increase.
     gc: AtomicU64,
     tombstone: AtomicU64,
@@ -121,21 +121,21 @@ pub(crate) struct SharedThresholds {
 
 impl SharedThresholds {
     /// Raises the thresholds that reads are checked against.
-    pub(crate) fn raise(&self, to: Thresholds) {
+    pub fn raise(&self, to: Thresholds) {
         self.gc.fetch_max(to.gc.0, Ordering::SeqCst);
         self.tombstone.fetch_max(to.tombstone.0, Ordering::SeqCst);
         self.marker.fetch_max(to.marker.0, Ordering::SeqCst);
     }
 
     /// Installs new filter thresholds, after raising the read thresholds to cover them.
-    pub(crate) fn set_filter(&self, filter: FilterThresholds) {
+    pub fn set_filter(&self, filter: FilterThresholds) {
         self.raise(filter.highest());
         *self.filter.write() = Arc::new(filter);
     }
 
     /// Resets the thresholds after the engine has been rolled back to a state whose highest
     /// thresholds are `to`.
-    pub(crate) fn reset(&self, to: Thresholds) {
+    pub fn reset(&self, to: Thresholds) {
         self.gc.store(to.gc.0, Ordering::SeqCst);
         self.tombstone.store(to.tombstone.0, Ordering::SeqCst);
         self.marker.store(to.marker.0, Ordering::SeqCst);
@@ -143,7 +143,7 @@ impl SharedThresholds {
     }
 
     #[inline]
-    pub(crate) fn load(&self) -> Thresholds {
+    pub fn load(&self) -> Thresholds {
         Thresholds {
             gc: Timestamp(self.gc.load(Ordering::SeqCst)),
             tombstone: Timestamp(self.tombstone.load(Ordering::SeqCst)),
@@ -151,7 +151,7 @@ impl SharedThresholds {
         }
     }
 
-    pub(crate) fn filter(&self) -> Arc<FilterThresholds> {
+    pub fn filter(&self) -> Arc<FilterThresholds> {
         Arc::clone(&self.filter.read())
     }
 }

@@ -2,7 +2,6 @@
 
 mod cluster;
 mod disk_health;
-mod latency;
 mod log;
 mod membership;
 mod outages;

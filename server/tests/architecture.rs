@@ -10,7 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates from top to bottom. A crate may depend only on those after it.
-const LAYERS: [&str; 16] = [
+const LAYERS: [&str; 17] = [
     "jepsen",
     "server",
     "sql",
@@ -25,6 +25,7 @@ const LAYERS: [&str; 16] = [
     "txn",
     "txn/types",
     "raft",
+    "kv/rocks",
     "kv",
     "kv/macros",
 ];
@@ -82,6 +83,15 @@ fn the_lower_sql_crates_do_not_depend_on_transactions_or_raft() {
         for forbidden in ["cairn-txn", "cairn-raft"] {
             assert!(manifest["dependencies"].get(forbidden).is_none(), "{name} depends on {forbidden}");
         }
+    }
+}
+
+/// The other crates and their tests then build without a C++ compiler.
+#[test]
+fn only_the_programs_depend_on_rocksdb() {
+    for name in crates_except(["jepsen", "server"]).filter(|name| *name != "kv/rocks") {
+        let manifest = fs::read_to_string(workspace_root().join(name).join("Cargo.toml")).unwrap();
+        assert!(!manifest.contains("rocks"), "{name}");
     }
 }
 
@@ -226,7 +236,7 @@ fn expand_paths<'a>(prefix: &str, text: &'a str, paths: &mut Vec<String>) -> &'a
 /// Cargo does not discover the test files of these crates, so an undeclared one would never run.
 #[test]
 fn all_test_files_are_declared() {
-    for name in ["kv", "raft", "txn"] {
+    for name in ["kv", "kv/rocks", "raft", "txn"] {
         let directory = workspace_root().join(name).join("tests");
         let main = fs::read_to_string(directory.join("main.rs")).unwrap();
         for (path, _) in sources(&directory).iter().filter(|(path, _)| path.parent() == Some(&directory)) {
@@ -287,7 +297,7 @@ const FORBIDDEN: &[(&str, &str)] = &[
 /// Files that implement part of the environment, and the forbidden APIs that they may use.
 const EXCEPTIONS: &[(&str, &[&str])] = &[
     // RocksDB implements `Engine`. It uses real files and its own threads.
-    ("kv/src/engine/rocks.rs", &["std::fs"]),
+    ("kv/rocks/src/lib.rs", &["std::fs"]),
 ];
 
 #[test]

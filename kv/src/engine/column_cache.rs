@@ -97,7 +97,7 @@ pub struct ScannedRows {
 }
 
 /// A write in progress. It must be dropped only after the write has reached the engine.
-pub(crate) struct WriteGuard<'a>(&'a ColumnCache);
+pub struct WriteGuard<'a>(&'a ColumnCache);
 
 #[derive(Default)]
 struct RowGroups {
@@ -252,7 +252,7 @@ impl ColumnCache {
     }
 
     /// Announces a write of `batch`.
-    pub(crate) fn begin_write(&self, batch: &WriteBatch) -> WriteGuard<'_> {
+    pub fn begin_write(&self, batch: &WriteBatch) -> WriteGuard<'_> {
         self.begin_change(|state| {
             for op in &batch.ops {
                 match op {
@@ -268,7 +268,7 @@ impl ColumnCache {
 
     /// Announces an ingestion of keys from `first` to `last` inclusive. An empty `last` means no
     /// upper bound.
-    pub(crate) fn begin_ingestion(&self, cf: Cf, first: &[u8], last: &[u8]) -> Option<WriteGuard<'_>> {
+    pub fn begin_ingestion(&self, cf: Cf, first: &[u8], last: &[u8]) -> Option<WriteGuard<'_>> {
         (cf == Cf::Data).then(|| self.begin_change(|state| state.remove_overlapping(first, last)))
     }
 

@@ -16,10 +16,6 @@ mod cache_budget;
 mod column_cache;
 pub mod mem;
 pub mod overlay;
-pub mod rocks;
-#[cfg(batched_iterator)]
-mod rocks_iter;
-mod rocks_public_iter;
 mod row_cache;
 
 pub use ascending::AscendingReader;
@@ -27,8 +23,7 @@ pub use cache_budget::{CacheBudget, CacheCharge, cached_heap_bytes};
 pub use column_cache::{CachedColumn, ColumnCache, ColumnFill, ColumnLookup, ScannedRows};
 pub use mem::MemEngine;
 pub use overlay::OverlayEngine;
-pub use rocks::{IteratorKind, RocksEngine, RocksOptions};
-pub(crate) use row_cache::RowCache;
+pub use row_cache::RowCache;
 
 /// A column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

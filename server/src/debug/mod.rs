@@ -12,8 +12,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions};
+use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::{Timestamp, local_keys, mvcc, version};
+use cairn_kv_rocks::{RocksEngine, RocksOptions};
 use cairn_raft::debug::offline::OnLogDamage;
 use cairn_raft::wal::reader::{self, ReplicaInfo};
 use cairn_raft::{ShardId, StoreError, debug as log_debug};

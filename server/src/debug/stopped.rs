@@ -16,9 +16,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::engine::{Cf, Engine, OverlayEngine, RocksEngine, RocksOptions, SharedEngine, WriteBatch};
+use cairn_kv::engine::{Cf, Engine, OverlayEngine, SharedEngine, WriteBatch};
 use cairn_kv::env::{Clock, Disk, Env, NoPeers};
 use cairn_kv::{Timestamp, boxed, encoding, local_keys};
+use cairn_kv_rocks::{RocksEngine, RocksOptions};
 use cairn_raft::debug::offline::{OfflineStore, OnLogDamage, replay};
 use cairn_raft::wal::reader::{self, ReplicaInfo};
 use cairn_raft::{Store, StoreConfig};

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
-use cairn_kv::engine::rocks::SpaceReserve;
 use cairn_kv::engine::{BEYOND_ALL_KEYS, Cf, Engine};
 use cairn_kv::env::blocking;
+use cairn_kv_rocks::SpaceReserve;
 use cairn_raft::{DiskStatus, Store};
 use cairn_sql::session::SqlNode;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
@@ -278,7 +278,8 @@ fn compact_empty_spans(engine: &dyn Engine, cf: Cf) -> cairn_kv::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_kv::engine::{RocksEngine, RocksOptions, WriteBatch};
+    use cairn_kv::engine::WriteBatch;
+    use cairn_kv_rocks::{RocksEngine, RocksOptions};
 
     use super::*;
 

@@ -16,8 +16,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cairn_kv::engine::{Engine, RocksEngine};
+use cairn_kv::engine::Engine;
 use cairn_kv::env::{Clock, Disk, Runtime as _, Transport};
+use cairn_kv_rocks::RocksEngine;
 use cairn_raft::{Store, StoreConfig, StoreError};
 use cairn_txn::cluster_version::{BINARY_VERSIONS, VersionRange};
 use tokio::net::TcpListener;

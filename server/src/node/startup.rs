@@ -9,8 +9,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_kv::damage::DamageFlag;
-use cairn_kv::engine::{RocksEngine, RocksOptions};
 use cairn_kv::env::Env;
+use cairn_kv_rocks::{RocksEngine, RocksOptions};
 use cairn_raft::{BootstrapConfig, Store, StoreConfig};
 use cairn_sql_catalog::settings;
 use cairn_txn::{Db, DbConfig, SplitPolicy};

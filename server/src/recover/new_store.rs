@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions, SharedEngine, WriteBatch};
+use cairn_kv::engine::{Cf, Engine, SharedEngine, WriteBatch};
 use cairn_kv::env::{Clock, Env, NoPeers};
 use cairn_kv::mvcc::{self, Version};
 use cairn_kv::thresholds::Thresholds;
 use cairn_kv::{Timestamp, local_keys, version};
+use cairn_kv_rocks::{RocksEngine, RocksOptions};
 use cairn_raft::{Store, StoreConfig};
 use cairn_sql_catalog::counter::counters::LAST_BACKUP;
 use cairn_sql_catalog::rowenc::{ids, key};

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use cairn_kv::damage::DamageFlag;
-use cairn_kv::engine::RocksEngine;
+use cairn_kv_rocks::RocksEngine;
 use cairn_raft::ShardId;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};

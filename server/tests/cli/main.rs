@@ -26,9 +26,10 @@ use std::process::{Command, Stdio};
 
 use bytes::Bytes;
 use cairn::run;
-use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions, WriteBatch};
+use cairn_kv::engine::{Cf, Engine, WriteBatch};
 use cairn_kv::local_keys;
 use cairn_kv::version::HEADER_LEN;
+use cairn_kv_rocks::{RocksEngine, RocksOptions};
 use cairn_server::node::store_directory::StoreDirectory;
 use process::free_port;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, VersionWrite};
-use cairn_kv::engine::{RocksEngine, RocksOptions};
 use cairn_kv::env::{Env, NoPeers};
+use cairn_kv_rocks::{RocksEngine, RocksOptions};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{Store, StoreConfig};
 use cairn_server::env::disk::DirectoryDisk;

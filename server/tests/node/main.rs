@@ -13,6 +13,7 @@ mod process;
 mod recursion;
 mod round_trips;
 mod size_limits;
+mod store_latency;
 mod user_types;
 
 use std::process::Command;

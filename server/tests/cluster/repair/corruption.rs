@@ -2,7 +2,8 @@
 
 use std::os::unix::fs::FileExt;
 
-use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions, WriteBatch};
+use cairn_kv::engine::{Cf, Engine, WriteBatch};
+use cairn_kv_rocks::{RocksEngine, RocksOptions};
 
 use super::*;
 use crate::process::run;

@@ -101,7 +101,8 @@ async fn inconsistent_recovery_reports_wrong_indexes_and_foreign_keys() {
 
 /// Makes a stopped store look as if one shard had missed a commit.
 fn drop_first_row_of_last_shard(store: &Path) {
-    use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions, WriteBatch};
+    use cairn_kv::engine::{Cf, Engine, WriteBatch};
+    use cairn_kv_rocks::{RocksEngine, RocksOptions};
     let engine = RocksEngine::open(&store.join("data"), &RocksOptions::default()).unwrap();
     let prefix = cairn_kv::local_keys::shard_descriptor_prefix();
     let mut shards = engine.iter(Cf::Local, &prefix, &cairn_kv::encoding::prefix_end(&prefix)).unwrap();

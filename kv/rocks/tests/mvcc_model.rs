@@ -10,9 +10,10 @@ use cairn_kv::effects::{
     VersionWrite,
 };
 use cairn_kv::encoding::{self, Direction, prefix_end, put_bytes};
-use cairn_kv::engine::{Cf, Engine, MemEngine, RocksEngine, RocksOptions, WriteBatch};
+use cairn_kv::engine::{Cf, Engine, MemEngine, WriteBatch};
 use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, Scanner, Strength, TombstoneCache};
 use cairn_kv::{Error, Timestamp, gc, thresholds};
+use cairn_kv_rocks::{RocksEngine, RocksOptions};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use prost::Message;

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::effects::{self, EFFECTS_FORMAT, Effects, ThresholdUpdate};
 use cairn_kv::engine::{
-    AscendingReader, BEYOND_ALL_KEYS, Cf, Engine, EngineIter, EntrySink, IteratorKind, MemEngine,
-    RocksEngine, RocksOptions, SharedEngine, WriteBatch,
+    AscendingReader, BEYOND_ALL_KEYS, Cf, Engine, EngineIter, EntrySink, MemEngine, SharedEngine, WriteBatch,
 };
 use cairn_kv::sim::SimRng;
 use cairn_kv::thresholds::{FilterThresholds, Thresholds};
 use cairn_kv::{local_keys, version};
+use cairn_kv_rocks::{IteratorKind, RocksEngine, RocksOptions};
 
 /// An engine under test that supports simulated crashes.
 enum TestEngine {

@@ -1,5 +1,5 @@
 //! Benchmarks of commit and restart latency on a single store, with the real clock and runtime. Run
-//! them manually: `cargo test -p cairn-raft latency -- --ignored --nocapture`.
+//! them manually: `cargo test --test node store_latency -- --ignored --nocapture`.
 //!
 //! `CAIRN_BENCH_DIR` selects the directory for the benchmarks that use real files.
 
@@ -14,9 +14,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, VersionWrite};
 use cairn_kv::engine::mem::MemEngine;
-use cairn_kv::engine::rocks::{RocksEngine, RocksOptions};
 use cairn_kv::env::{BoxFuture, Clock, Disk, DiskFile, Env, NoPeers, Rng, Runtime};
 use cairn_kv::{Error, Result};
+use cairn_kv_rocks::{RocksEngine, RocksOptions};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{Store, StoreConfig};
 use parking_lot::Mutex;

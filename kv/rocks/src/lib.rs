@@ -5,6 +5,10 @@
 //! below the size at which RocksDB would flush automatically. If RocksDB does start a flush, for
 //! example before a manual compaction, that flush is atomic too and includes the applied index.
 
+#[cfg(batched_iterator)]
+mod batched_iter;
+mod public_iter;
+
 use std::collections::BTreeMap;
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
@@ -13,6 +17,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use cairn_kv::damage::DamageFlag;
+use cairn_kv::engine::{
+    BEYOND_ALL_KEYS, CacheBudget, Cf, ColumnCache, Engine, EngineIter, EngineSnapshot, EngineStats,
+    EntrySource, RowCache, SstWriter, ValueSink, WriteBatch, WriteOp,
+};
+use cairn_kv::thresholds::{self, FilterThresholds, SharedThresholds, Thresholds};
+use cairn_kv::version::escape;
+use cairn_kv::{Error, Result, gc, local_keys};
 use parking_lot::Mutex;
 use rocksdb::compaction_filter::{CompactionFilter, Decision};
 use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
@@ -23,16 +35,8 @@ use rocksdb::{
 };
 
 #[cfg(batched_iterator)]
-use super::rocks_iter::BatchedIter;
-use super::rocks_public_iter::PublicIter;
-use super::{
-    BEYOND_ALL_KEYS, CacheBudget, Cf, ColumnCache, Engine, EngineIter, EngineSnapshot, EngineStats,
-    EntrySource, RowCache, SstWriter, ValueSink, WriteBatch, WriteOp,
-};
-use crate::damage::DamageFlag;
-use crate::thresholds::{self, FilterThresholds, SharedThresholds, Thresholds};
-use crate::version::escape;
-use crate::{Error, Result, gc, local_keys};
+use crate::batched_iter::BatchedIter;
+use crate::public_iter::PublicIter;
 
 /// Disk space that is set aside for writes that must not fail.
 pub trait SpaceReserve: std::fmt::Debug + Send + Sync {
@@ -1241,7 +1245,7 @@ fn open_error(path: &Path, error: rocksdb::Error) -> Error {
 
 /// Builds a read error that names the column family and key. RocksDB's messages start with the
 /// error kind.
-pub(super) fn read_error(cf: Cf, key: Option<&[u8]>, message: &str) -> Error {
+fn read_error(cf: Cf, key: Option<&[u8]>, message: &str) -> Error {
     let key = key.map(|key| format!(" at key {}", escape(key))).unwrap_or_default();
     let text = format!("family {}{key}: {message}", cf.name());
     if message.starts_with("Corruption") { Error::Corruption(text) } else { Error::Io(text) }

@@ -1,7 +1,7 @@
 //! The batched iterator over a RocksDB column family. It is compiled only if the build script finds
 //! the private headers of the expected RocksDB version.
 //!
-//! The C++ side (`rocks_iter.cc`) returns entries in pages, so advancing usually just increments a
+//! The C++ side (`batched_iter.cc`) returns entries in pages, so advancing usually just increments a
 //! pointer.
 
 use std::ffi::{CStr, c_char};
@@ -10,13 +10,13 @@ use std::ptr::{self, NonNull};
 use std::slice;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use cairn_kv::Result;
+use cairn_kv::damage::DamageFlag;
+use cairn_kv::engine::{Cf, EngineIter};
 use librocksdb_sys::{rocksdb_column_family_handle_t, rocksdb_t};
 use rocksdb::{AsColumnFamilyRef, AsRawPtr, ColumnFamily, DB};
 
-use super::rocks::read_error;
-use super::{Cf, EngineIter};
-use crate::Result;
-use crate::damage::DamageFlag;
+use crate::read_error;
 
 /// The opaque C type `cairn_iterator`.
 #[repr(C)]
@@ -60,7 +60,7 @@ unsafe extern "C" {
 }
 
 /// An iterator over `[lower, upper)` that sees the state at its creation.
-pub(super) struct BatchedIter<'a> {
+pub(crate) struct BatchedIter<'a> {
     cf: Cf,
     raw: NonNull<Raw>,
     /// The remainder of the current page, starting with the current entry.
@@ -78,7 +78,7 @@ impl<'a> BatchedIter<'a> {
     /// Opens an iterator. An empty `upper` means unbounded. If `fill_cache` is set, blocks read
     /// from disk are added to the block cache. When the iterator is dropped, it adds the number of
     /// overwritten memtable entries that it skipped to `skip_counter`.
-    pub(super) fn open(
+    pub(crate) fn open(
         db: &'a DB,
         (cf, family): (Cf, &'a ColumnFamily),
         lower: &[u8],

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use cairn_kv::Error;
-use cairn_kv::engine::{Cf, Engine, IteratorKind, RocksEngine, RocksOptions, WriteBatch};
+use cairn_kv::engine::{Cf, Engine, WriteBatch};
 use cairn_kv::local_keys::{STORE_FORMAT, STORE_FORMAT_KEY};
+use cairn_kv_rocks::{IteratorKind, RocksEngine, RocksOptions};
 
 fn open(path: &Path) -> Result<RocksEngine, Error> {
     RocksEngine::open(path, &RocksOptions::default())
@@ -268,7 +269,7 @@ fn only_compactions_that_fit_run_while_space_is_short() {
     #[derive(Debug)]
     struct AlmostFull;
 
-    impl cairn_kv::engine::rocks::SpaceReserve for AlmostFull {
+    impl cairn_kv_rocks::SpaceReserve for AlmostFull {
         fn make_room(&self) -> Option<u64> {
             Some(512 << 10)
         }

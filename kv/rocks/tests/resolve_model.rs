@@ -12,10 +12,11 @@ use cairn_kv::effects::{
     VersionWrite,
 };
 use cairn_kv::encoding::{Direction, put_i64};
-use cairn_kv::engine::{Cf, Engine, MemEngine, RocksEngine, RocksOptions, WriteBatch, WriteOp};
+use cairn_kv::engine::{Cf, Engine, MemEngine, WriteBatch, WriteOp};
 use cairn_kv::mvcc::block::{self, PackedBlock};
 use cairn_kv::mvcc::{self, BLOCK_FORMAT, LOCK_FORMAT, LockValue, ProvisionalValue, Strength, TxnId};
 use cairn_kv::{Timestamp, version};
+use cairn_kv_rocks::{RocksEngine, RocksOptions};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use prost::Message;

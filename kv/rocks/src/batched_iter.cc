@@ -1,4 +1,4 @@
-// Batched iterators over a RocksDB column family. rocks_iter.rs documents the interface.
+// Batched iterators over a RocksDB column family. batched_iter.rs documents the interface.
 //
 // On every step, RocksDB's iterator checks for another source, an older version, a merge operand
 // and a blob. This iterator reads the memtables and SST files directly. It stays on one source

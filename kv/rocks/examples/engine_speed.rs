@@ -1,4 +1,4 @@
-//! Benchmarks the engine's hot paths: `cargo run --release -p cairn-kv --example engine_speed
+//! Benchmarks the engine's hot paths: `cargo run --release -p cairn-kv-rocks --example engine_speed
 //! [ROWS]`.
 //!
 //! Loads rows of about 100 bytes, then times point reads and scans, first from the memtable and
@@ -9,8 +9,9 @@ use std::time::Instant;
 use cairn_kv::Timestamp;
 use cairn_kv::effects::{Applier, EFFECTS_FORMAT, Effects, VersionWrite};
 use cairn_kv::encoding::{Direction, put_i64};
-use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions};
+use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::mvcc::{self, Scanner};
+use cairn_kv_rocks::{RocksEngine, RocksOptions};
 
 fn key(n: i64) -> Vec<u8> {
     let mut key = Vec::with_capacity(12);

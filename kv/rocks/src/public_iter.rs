@@ -1,15 +1,15 @@
 //! The iterator over a RocksDB column family that uses only RocksDB's public API. See
-//! [`IteratorKind::Public`](super::rocks::IteratorKind::Public).
+//! [`IteratorKind::Public`](crate::IteratorKind::Public).
 
+use cairn_kv::Result;
+use cairn_kv::damage::DamageFlag;
+use cairn_kv::engine::{Cf, EngineIter};
 use rocksdb::{ColumnFamily, DB, DBRawIterator, ReadOptions};
 
-use super::rocks::read_error;
-use super::{Cf, EngineIter};
-use crate::Result;
-use crate::damage::DamageFlag;
+use crate::read_error;
 
 /// An iterator over `[lower, upper)` that sees the state at its creation.
-pub(super) struct PublicIter<'a> {
+pub(crate) struct PublicIter<'a> {
     cf: Cf,
     raw: DBRawIterator<'a>,
     damage: &'a DamageFlag,
@@ -18,7 +18,7 @@ pub(super) struct PublicIter<'a> {
 impl<'a> PublicIter<'a> {
     /// Opens an iterator. An empty `upper` means unbounded. If `fill_cache` is set, blocks read
     /// from disk are added to the block cache.
-    pub(super) fn open(
+    pub(crate) fn open(
         db: &'a DB,
         (cf, family): (Cf, &'a ColumnFamily),
         lower: &[u8],
