@@ -21,7 +21,6 @@
 #[macro_use]
 mod injected_bugs;
 
-#[cfg(feature = "injected-bugs")]
 pub mod bug_counts;
 pub mod command;
 pub mod debug;
@@ -37,6 +36,7 @@ pub mod trace;
 pub mod wal;
 
 pub use command::SplitReason;
+pub use injected_bugs::HAS_INJECTED_BUGS;
 pub use lease::changes::LeaseChanges;
 pub use lease::closed_timestamp::ClosedTimestamp;
 pub use proto::DiskStatus;

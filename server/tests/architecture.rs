@@ -246,7 +246,7 @@ fn all_test_files_are_declared() {
     }
 }
 
-/// Tests always build with the `injected-bugs` feature, so the compiler does not check this.
+/// A switch that is read directly would leave its bug in the shipped binary.
 #[test]
 fn the_server_builds_without_injected_bugs() {
     for name in crates_except(["jepsen", "kv"]) {
@@ -257,6 +257,8 @@ fn the_server_builds_without_injected_bugs() {
             for (number, line) in production_lines(&text) {
                 let reads_switch = contains_path(line, "faults.") || contains_path(line, "faults().");
                 assert!(!reads_switch, "{}:{number}: use injected!", path.display());
+                let sets_switch = path.starts_with("../server/src/cli") && contains_path(line, "faults");
+                assert!(!sets_switch, "{}:{number}: no option may set a switch", path.display());
             }
         }
     }

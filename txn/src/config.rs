@@ -177,115 +177,113 @@ impl Default for SplitPolicy {
     }
 }
 
-cairn_raft::bug_switches! {
-    /// Injected bugs. Each breaks one part of the protocol, so that a test can prove that its
-    /// checker notices.
-    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub struct TestingKnobs {
-        /// Skips the read refresh when a transaction's timestamp moves.
-        pub no_refresh: bool,
-        /// Does not track the last write time of each table and index.
-        pub forget_writes: bool,
-        /// Does not record reads, so writes can commit below them.
-        pub no_timestamp_cache: bool,
-        /// Skips the commit-time check that the versions locked or overwritten are still the
-        /// newest.
-        pub no_validation: bool,
-        /// Does not record a read for versions observed under locks that are released early.
-        pub forget_released: bool,
-        /// Keeps the first snapshot of a READ COMMITTED transaction for all its statements.
-        pub one_snapshot: bool,
-        /// Makes reads ignore committed but unresolved intents.
-        pub ignore_unresolved_intents: bool,
-        /// Does not invalidate the tombstone span cache on writes.
-        pub stale_tombstone_cache: bool,
-        /// Reads a key referenced by a foreign key like any other: once, at the snapshot, without a
-        /// lock.
-        pub unlocked_references: bool,
-        /// Skips the duplicate key check of bulk inserts.
-        pub no_bulk_unique_check: bool,
-        /// Returns read results without confirming that the lease is still valid.
-        pub serve_after_lease_loss: bool,
-        /// Takes the snapshots of remote transactions from the gateway's clock.
-        pub gateway_snapshots: bool,
-        /// Offers transactions for resumption even though others may have held their locks in
-        /// between.
-        pub resume_with_lost_locks: bool,
-        /// Drops a commit's writes outside the range of its anchor.
-        pub partial_commits: bool,
-        /// Forgets earlier reads in a range created by a split.
-        pub forget_reads_at_split: bool,
-        /// Does not check whether the commit of a resumed transaction took effect under an earlier
-        /// lease.
-        pub resume_without_outcome: bool,
-        /// Continues a scan on local replicas without waiting for them to catch up.
-        pub read_lagging_replica: bool,
-        /// Does not check that a retried SQL transaction returns the same results as before.
-        pub unchecked_retry: bool,
-        /// Serves remote requests for any key, including keys that have moved to another shard.
-        pub serve_unowned_keys: bool,
-        /// Trusts slot versions taken under a different lease.
-        pub stale_slot_versions: bool,
-        /// Never cleans up the transactions of unresponsive gateways.
-        pub keep_dead_gateways: bool,
-        /// Lets readers skip the intents of a multi-shard commit as if they had pushed it, without
-        /// the anchor's knowledge.
-        pub push_prepared: bool,
-        /// Makes an anchor report an undecided transaction as aborted, yet lets it commit later.
-        pub unrecorded_abort: bool,
-        /// Uses a snapshot from one shard's leaseholder at any other, regardless of that one's
-        /// clock.
-        pub ignore_clock_skew: bool,
-        /// Does not notify the other shards of a catalog commit.
-        pub no_catalog_notice: bool,
-        /// Lets a transaction continue after it has missed a partial schema change.
-        pub ignore_partial_changes: bool,
-        /// Makes a participant that has lost its coordinator abort without asking the anchor.
-        pub presume_abort: bool,
-        /// Makes a participant that has lost its coordinator commit without asking the anchor.
-        pub presume_commit: bool,
-        /// Logs a vote even after reporting it as missing.
-        pub late_votes: bool,
-        /// Removes a prepare record before the anchor has stored the outcome.
-        pub forget_vote: bool,
-        /// Commits below a referenced key in a shard that the transaction does not write.
-        pub commit_below_reference: bool,
-        /// Lets a lock request that was sent before the lease began create a remote transaction.
-        pub late_first_request: bool,
-        /// Lets a participant vote although the anchor key has moved to its shard.
-        pub vote_beside_anchor: bool,
-        /// Accepts intents of a transaction whose recovered intents are still to be aborted.
-        pub rewrite_recovered_intents: bool,
-        /// Lets recovery resolve intent blocks before the in-doubt intents below them.
-        pub blocks_before_in_doubt: bool,
-        /// Never resolves the last intent that a resumed transaction wrote under an earlier lease.
-        pub skip_last_resumed_intent: bool,
-        /// Lets scans use the tombstone span cache while intents become versions.
-        pub tombstone_cache_while_resolving: bool,
-        /// Serves the keys of other shards to the leaseholder's own gateway.
-        pub local_unowned_keys: bool,
-        /// Does not validate that the duplicate key reported by a bulk insert still exists.
-        pub forget_bulk_duplicate: bool,
-        /// Loses every handover, as the failure of a leaseholder does. This is no bug.
-        pub lose_handovers: bool,
-        /// Hands transactions over without reserving their locks.
-        pub handover_without_locks: bool,
-        /// Writes a span without recalling its read leases.
-        pub no_read_lease_recall: bool,
-        /// Does not validate the keys that must exist if the transaction has no writes.
-        pub unchecked_read_only_references: bool,
-        /// Ends a reader without confirming its table locks at a remote leaseholder.
-        pub unconfirmed_table_locks: bool,
-        /// Relies on a lock while committed intents lie below the transaction's own intent block.
-        pub ignore_intents_below_block: bool,
-        /// Uses a snapshot that may miss the commits of a shard that the gateway does not know.
-        pub snapshot_misses_shard: bool,
-        /// Keeps the catalog version when a schema change with an unknown outcome releases its
-        /// locks.
-        pub unannounced_abandoned_ddl: bool,
-        /// Gives up the cleanup after a transaction if Raft rejects it while the lease continues.
-        pub abandon_rejected_cleanup: bool,
-    }
+/// Injected bugs. Each breaks one part of the protocol, so that a test can prove that its
+/// checker notices.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TestingKnobs {
+    /// Skips the read refresh when a transaction's timestamp moves.
+    pub no_refresh: bool,
+    /// Does not track the last write time of each table and index.
+    pub forget_writes: bool,
+    /// Does not record reads, so writes can commit below them.
+    pub no_timestamp_cache: bool,
+    /// Skips the commit-time check that the versions locked or overwritten are still the
+    /// newest.
+    pub no_validation: bool,
+    /// Does not record a read for versions observed under locks that are released early.
+    pub forget_released: bool,
+    /// Keeps the first snapshot of a READ COMMITTED transaction for all its statements.
+    pub one_snapshot: bool,
+    /// Makes reads ignore committed but unresolved intents.
+    pub ignore_unresolved_intents: bool,
+    /// Does not invalidate the tombstone span cache on writes.
+    pub stale_tombstone_cache: bool,
+    /// Reads a key referenced by a foreign key like any other: once, at the snapshot, without a
+    /// lock.
+    pub unlocked_references: bool,
+    /// Skips the duplicate key check of bulk inserts.
+    pub no_bulk_unique_check: bool,
+    /// Returns read results without confirming that the lease is still valid.
+    pub serve_after_lease_loss: bool,
+    /// Takes the snapshots of remote transactions from the gateway's clock.
+    pub gateway_snapshots: bool,
+    /// Offers transactions for resumption even though others may have held their locks in
+    /// between.
+    pub resume_with_lost_locks: bool,
+    /// Drops a commit's writes outside the range of its anchor.
+    pub partial_commits: bool,
+    /// Forgets earlier reads in a range created by a split.
+    pub forget_reads_at_split: bool,
+    /// Does not check whether the commit of a resumed transaction took effect under an earlier
+    /// lease.
+    pub resume_without_outcome: bool,
+    /// Continues a scan on local replicas without waiting for them to catch up.
+    pub read_lagging_replica: bool,
+    /// Does not check that a retried SQL transaction returns the same results as before.
+    pub unchecked_retry: bool,
+    /// Serves remote requests for any key, including keys that have moved to another shard.
+    pub serve_unowned_keys: bool,
+    /// Trusts slot versions taken under a different lease.
+    pub stale_slot_versions: bool,
+    /// Never cleans up the transactions of unresponsive gateways.
+    pub keep_dead_gateways: bool,
+    /// Lets readers skip the intents of a multi-shard commit as if they had pushed it, without
+    /// the anchor's knowledge.
+    pub push_prepared: bool,
+    /// Makes an anchor report an undecided transaction as aborted, yet lets it commit later.
+    pub unrecorded_abort: bool,
+    /// Uses a snapshot from one shard's leaseholder at any other, regardless of that one's
+    /// clock.
+    pub ignore_clock_skew: bool,
+    /// Does not notify the other shards of a catalog commit.
+    pub no_catalog_notice: bool,
+    /// Lets a transaction continue after it has missed a partial schema change.
+    pub ignore_partial_changes: bool,
+    /// Makes a participant that has lost its coordinator abort without asking the anchor.
+    pub presume_abort: bool,
+    /// Makes a participant that has lost its coordinator commit without asking the anchor.
+    pub presume_commit: bool,
+    /// Logs a vote even after reporting it as missing.
+    pub late_votes: bool,
+    /// Removes a prepare record before the anchor has stored the outcome.
+    pub forget_vote: bool,
+    /// Commits below a referenced key in a shard that the transaction does not write.
+    pub commit_below_reference: bool,
+    /// Lets a lock request that was sent before the lease began create a remote transaction.
+    pub late_first_request: bool,
+    /// Lets a participant vote although the anchor key has moved to its shard.
+    pub vote_beside_anchor: bool,
+    /// Accepts intents of a transaction whose recovered intents are still to be aborted.
+    pub rewrite_recovered_intents: bool,
+    /// Lets recovery resolve intent blocks before the in-doubt intents below them.
+    pub blocks_before_in_doubt: bool,
+    /// Never resolves the last intent that a resumed transaction wrote under an earlier lease.
+    pub skip_last_resumed_intent: bool,
+    /// Lets scans use the tombstone span cache while intents become versions.
+    pub tombstone_cache_while_resolving: bool,
+    /// Serves the keys of other shards to the leaseholder's own gateway.
+    pub local_unowned_keys: bool,
+    /// Does not validate that the duplicate key reported by a bulk insert still exists.
+    pub forget_bulk_duplicate: bool,
+    /// Loses every handover, as the failure of a leaseholder does. This is no bug.
+    pub lose_handovers: bool,
+    /// Hands transactions over without reserving their locks.
+    pub handover_without_locks: bool,
+    /// Writes a span without recalling its read leases.
+    pub no_read_lease_recall: bool,
+    /// Does not validate the keys that must exist if the transaction has no writes.
+    pub unchecked_read_only_references: bool,
+    /// Ends a reader without confirming its table locks at a remote leaseholder.
+    pub unconfirmed_table_locks: bool,
+    /// Relies on a lock while committed intents lie below the transaction's own intent block.
+    pub ignore_intents_below_block: bool,
+    /// Uses a snapshot that may miss the commits of a shard that the gateway does not know.
+    pub snapshot_misses_shard: bool,
+    /// Keeps the catalog version when a schema change with an unknown outcome releases its
+    /// locks.
+    pub unannounced_abandoned_ddl: bool,
+    /// Gives up the cleanup after a transaction if Raft rejects it while the lease continues.
+    pub abandon_rejected_cleanup: bool,
 }
 
 /// Returns whether the keys from `first` to `last` overlap `span`, if there is one. An empty end

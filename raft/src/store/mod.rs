@@ -140,60 +140,58 @@ impl Default for BootstrapConfig {
     }
 }
 
-bug_switches! {
-    /// Deliberate bugs, which tests enable to prove that the simulator finds them.
-    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub struct StoreTestingKnobs {
-        /// Calls the hook at each [`FaultPoint`]. This is not a bug.
-        pub fault_points: bool,
-        /// The log is written but never synced.
-        pub skip_sync: bool,
-        /// Support is granted before it is durable, and a restarted store skips the monotonic wait
-        /// before voting.
-        pub skip_support_sync: bool,
-        /// A proposal is acknowledged as soon as the leader has it, without a quorum.
-        pub ack_before_quorum: bool,
-        /// A closed timestamp takes effect before its log index is applied.
-        pub close_early: bool,
-        /// A restart ignores the durable HLC bound and the timestamps of replayed entries.
-        pub hlc_back_after_restart: bool,
-        /// The log is truncated up to the applied index before the engine is flushed.
-        pub truncate_before_flush: bool,
-        /// A leader serves reads for as long as it believes that it leads.
-        pub serve_beyond_support: bool,
-        /// Replicas campaign and vote regardless of the support that their stores have granted.
-        pub ignore_promises: bool,
-        /// A restarted store votes immediately, ignoring the support granted before the restart.
-        pub vote_after_restart: bool,
-        /// A leader keeps serving after starting a leadership transfer, until it hears from the new
-        /// leader.
-        pub serve_during_transfer: bool,
-        /// A new leader serves under the lease of an earlier term.
-        pub lease_of_older_term: bool,
-        /// A leader keeps using the voters from the start of its term for fortification.
-        pub keep_old_voters: bool,
-        /// The commit index is not persisted with new entries.
-        pub forget_commits: bool,
-        /// A former leader forwards its proposals to the new leader, and commands apply regardless
-        /// of their lease.
-        pub forward_proposals: bool,
-        /// A leader proposes each command a second time, and duplicates are applied.
-        pub propose_twice: bool,
-        /// A split that creates a shard does not end the old shard's lease.
-        pub keep_lease_at_shard_split: bool,
-        /// A frozen shard takes a new lease without waiting for the outcome of its merge.
-        pub merge_unfrozen: bool,
-        /// A store requests and installs a snapshot even if it overlaps other local replicas.
-        pub overlapping_snapshots: bool,
-        /// Snapshots omit the `history` column family.
-        pub snapshot_without_history: bool,
-        /// A snapshot is ingested without a redo marker.
-        pub no_redo_marker: bool,
-        /// Recovery accepts a torn last record.
-        pub accept_torn_tail: bool,
-        /// Compaction filters use a threshold that is neither replicated nor flushed.
-        pub filter_ahead_of_threshold: bool,
-    }
+/// Deliberate bugs, which tests enable to prove that the simulator finds them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StoreTestingKnobs {
+    /// Calls the hook at each [`FaultPoint`]. This is not a bug.
+    pub fault_points: bool,
+    /// The log is written but never synced.
+    pub skip_sync: bool,
+    /// Support is granted before it is durable, and a restarted store skips the monotonic wait
+    /// before voting.
+    pub skip_support_sync: bool,
+    /// A proposal is acknowledged as soon as the leader has it, without a quorum.
+    pub ack_before_quorum: bool,
+    /// A closed timestamp takes effect before its log index is applied.
+    pub close_early: bool,
+    /// A restart ignores the durable HLC bound and the timestamps of replayed entries.
+    pub hlc_back_after_restart: bool,
+    /// The log is truncated up to the applied index before the engine is flushed.
+    pub truncate_before_flush: bool,
+    /// A leader serves reads for as long as it believes that it leads.
+    pub serve_beyond_support: bool,
+    /// Replicas campaign and vote regardless of the support that their stores have granted.
+    pub ignore_promises: bool,
+    /// A restarted store votes immediately, ignoring the support granted before the restart.
+    pub vote_after_restart: bool,
+    /// A leader keeps serving after starting a leadership transfer, until it hears from the new
+    /// leader.
+    pub serve_during_transfer: bool,
+    /// A new leader serves under the lease of an earlier term.
+    pub lease_of_older_term: bool,
+    /// A leader keeps using the voters from the start of its term for fortification.
+    pub keep_old_voters: bool,
+    /// The commit index is not persisted with new entries.
+    pub forget_commits: bool,
+    /// A former leader forwards its proposals to the new leader, and commands apply regardless
+    /// of their lease.
+    pub forward_proposals: bool,
+    /// A leader proposes each command a second time, and duplicates are applied.
+    pub propose_twice: bool,
+    /// A split that creates a shard does not end the old shard's lease.
+    pub keep_lease_at_shard_split: bool,
+    /// A frozen shard takes a new lease without waiting for the outcome of its merge.
+    pub merge_unfrozen: bool,
+    /// A store requests and installs a snapshot even if it overlaps other local replicas.
+    pub overlapping_snapshots: bool,
+    /// Snapshots omit the `history` column family.
+    pub snapshot_without_history: bool,
+    /// A snapshot is ingested without a redo marker.
+    pub no_redo_marker: bool,
+    /// Recovery accepts a torn last record.
+    pub accept_torn_tail: bool,
+    /// Compaction filters use a threshold that is neither replicated nor flushed.
+    pub filter_ahead_of_threshold: bool,
 }
 
 /// The right to serve a shard.
