@@ -60,8 +60,8 @@ impl<C: SessionFactory + Clone> Listener<C> {
         Listener { sql, registry, budget, handshake, threads: ConnectionThreads::default() }
     }
 
-    /// Accepts connections until `stop` delivers a grace period. Then closes idle sessions
-    /// immediately, and sessions in a transaction when it ends or the grace period expires.
+    /// Accepts connections until `stop` delivers a grace period. Then closes idle sessions, and
+    /// sessions in a transaction after it ends or when the grace period expires.
     pub async fn serve(self, listener: TcpListener, stop: oneshot::Receiver<Duration>) {
         let mut connections = JoinSet::new();
         let mut pool = SocketPool::for_sql(self.registry.limit());

@@ -40,13 +40,14 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_sql::session::{Outcome, ResultSink, TimeoutKind, TransactionStatus};
 use cairn_sql::{SqlError, SqlState};
 use cairn_txn::CancelToken;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use backend::Backend;
 use frontend::{Bind, Call, Frame, Message, Target};
@@ -56,6 +57,11 @@ pub use reader::MessageBudget;
 use reader::{EndOfInput, Incoming, MAX_BLOCKING_WAIT, Reader};
 use registry::{ConnectionHandle, ShutdownPhase};
 use watch::{InterruptCause, InterruptConditions, StatementTimer};
+
+/// How long a draining node keeps a session after the end of its transaction, unless the client
+/// resets it earlier. A pool resets a connection before it returns to the application, and some
+/// report a failure of that as the result of the transaction, although it has committed.
+const RESET_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason for closing a connection.
 #[derive(Debug)]
@@ -83,8 +89,8 @@ impl From<CloseReason> for StatementFailure {
 /// The protocol state in which the connection waits for the next message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WaitState {
-    /// Between pipelines. Idle timeouts apply, and a drain closes the connection immediately unless
-    /// it is in a transaction.
+    /// Between pipelines. Idle timeouts apply, and a drain closes the connection unless it is in a
+    /// transaction; see [`RESET_TIMEOUT`].
     Ready,
     /// Inside an extended-protocol pipeline, before Sync.
     Pipeline,
@@ -101,6 +107,9 @@ struct Connection<B, R, W> {
     cancel: CancelToken,
     pace: Arc<StatementTimer>,
     idle_detector: IdleDetector,
+    /// When a drain closes the connection. Later requests do not move it, so that a busy client
+    /// cannot hold up the drain.
+    drain_deadline: Option<Instant>,
     /// Set after an error in the extended protocol: messages are ignored until Sync.
     skip_until_sync: bool,
     /// True if extended-protocol messages have arrived since the last Sync.
@@ -138,6 +147,7 @@ where
             cancel,
             pace,
             idle_detector: IdleDetector::default(),
+            drain_deadline: None,
             skip_until_sync: false,
             in_pipeline: false,
             statement: Bytes::new(),
@@ -555,7 +565,7 @@ where
     /// Waits for the next message. Returns `None` if the client is idle and notifications must be
     /// delivered first.
     async fn next_message(&mut self, wait_state: WaitState) -> Result<Option<Incoming>, CloseReason> {
-        let Connection { session, reader, handle, cancel, idle_detector, .. } = self;
+        let Connection { session, reader, output, handle, cancel, idle_detector, drain_deadline, .. } = self;
         let idle = match wait_state {
             WaitState::Ready => session.idle_timeout(),
             WaitState::Pipeline => session.transaction_timeout(),
@@ -565,6 +575,9 @@ where
         let mut canceled = pin!((wait_state == WaitState::Copy).then(|| cancel.canceled()));
         let in_transaction = session.status() != TransactionStatus::Idle;
         let reports_idle = wait_state == WaitState::Ready && in_transaction && session.needs_idle_callback();
+        let awaits_reset_since =
+            (wait_state == WaitState::Ready && !in_transaction && output.awaits_reset).then(Instant::now);
+        let mut drain_timer = None;
         // No timer fires during a blocking read.
         let may_block = wait_state == WaitState::Ready
             && idle.is_none_or(|limit| limit.duration > 10 * MAX_BLOCKING_WAIT);
@@ -575,6 +588,12 @@ where
                 match phase {
                     ShutdownPhase::Serving => {}
                     ShutdownPhase::Draining if wait_state != WaitState::Ready || in_transaction => {}
+                    ShutdownPhase::Draining
+                        if awaits_reset_since.is_some_and(|since| {
+                            let deadline = *drain_deadline.get_or_insert(since + RESET_TIMEOUT);
+                            let timer = drain_timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+                            Instant::now() < deadline && timer.as_mut().poll(cx).is_pending()
+                        }) => {}
                     ShutdownPhase::Draining | ShutdownPhase::Killed => {
                         return Poll::Ready(Err(CloseReason::Fatal(admin_shutdown())));
                     }

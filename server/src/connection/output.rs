@@ -55,6 +55,8 @@ pub struct Output<W> {
     encode_error: Option<SqlError>,
     /// Set while the session re-executes statements for a retry. Their output must not be sent.
     is_held: bool,
+    /// True if a command has completed, and the latest one was not a reset of the session.
+    pub(super) awaits_reset: bool,
     /// The error that broke the stream. Once set, all output is discarded.
     io_error: Option<io::Error>,
     handle: Arc<ConnectionHandle>,
@@ -76,6 +78,7 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
             statement_timer: Arc::default(),
             encode_error: None,
             is_held: false,
+            awaits_reset: false,
             io_error: None,
             handle,
             context: Arc::default(),
@@ -423,6 +426,7 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
     }
 
     fn complete(&mut self, tag: &str) {
+        self.awaits_reset = !matches!(tag, "RESET" | "DISCARD ALL");
         if !self.is_held {
             self.statement_timer.complete();
         }

@@ -442,7 +442,7 @@ impl Node {
         }
     }
 
-    /// Shuts down gracefully. Closes idle sessions immediately and gives open transactions `drain`
+    /// Shuts down gracefully. Closes idle sessions and gives open transactions `drain`
     /// to finish, then transfers this node's leases and flushes the store. Clients of other nodes
     /// are served throughout.
     pub async fn stop(self, drain: Duration) -> Result<()> {

@@ -152,6 +152,7 @@ impl MockSession {
                 self.status = TransactionStatus::Active;
                 sink.complete("BEGIN");
             }
+            "reset" => sink.complete("RESET"),
             "commit" => {
                 self.status = TransactionStatus::Idle;
                 sink.complete("COMMIT");
