@@ -86,7 +86,7 @@ pub struct NodeState {
     pub weights: Mutex<Vec<ShardWeight>>,
     /// Starts the next round of [`allocator::reconciler`] immediately.
     pub wake_reconciler: Notify,
-    pub health: Health,
+    pub health: Arc<Health>,
     pub repair: RepairState,
     pub(crate) history: Mutex<History>,
     stage: watch::Sender<NodeStage>,
@@ -169,7 +169,7 @@ impl NodeState {
             lease_targets: Mutex::default(),
             weights: Mutex::default(),
             wake_reconciler: Notify::new(),
-            health: Health::default(),
+            health: Arc::default(),
             repair: RepairState::new(&config.store),
             history: Mutex::default(),
             stage: watch::Sender::new(if config.join.is_empty() {

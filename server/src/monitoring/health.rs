@@ -48,6 +48,13 @@ pub struct Health {
     pub(super) disk: Mutex<DiskSpace>,
 }
 
+impl Health {
+    /// Returns whether the latest probe failed to reach a leaseholder of the catalog's shard.
+    pub fn is_catalog_unavailable(&self) -> bool {
+        self.is_catalog_unavailable.load(Ordering::Relaxed)
+    }
+}
+
 /// Returns why the node cannot serve clients, or `None` if it is ready.
 ///
 /// Of the shards, only the catalog's counts, because no client can log in without it. Any other
@@ -60,9 +67,7 @@ pub fn unready_reason(state: &NodeState) -> Option<&'static str> {
         _ if state.storage().is_some_and(|opened| opened.store.is_disk_stalled()) => "disk stalled",
         _ if state.storage().is_some_and(|opened| opened.store.has_stalled_threads()) => "threads stalled",
         NodeStage::Waiting if state.file.identity().is_none() => "waiting for a cluster",
-        NodeStage::Serving(_) if state.health.is_catalog_unavailable.load(Ordering::Relaxed) => {
-            "no quorum for the catalog"
-        }
+        NodeStage::Serving(_) if state.health.is_catalog_unavailable() => "no quorum for the catalog",
         NodeStage::Serving(_) => return None,
         _ => "starting",
     })

@@ -285,7 +285,7 @@ impl Node {
             TcpTransport::listen(socket, rpc_address, links, Some(admin::server(Arc::clone(&state))))
         };
         let runtime = TokioRuntime::current();
-        let readiness = Readiness::default();
+        let readiness = Readiness::new(Arc::clone(&state.health));
         if let Some(keyring) = keyring.clone() {
             runtime.spawn("certificates", Box::pin(async move { keyring.watch().await }));
         }

@@ -25,6 +25,10 @@ async fn node_without_a_quorum_is_live_but_not_ready() {
     wait_until("the node is unready", async || get(http, "/ready").0 == 503).await;
     assert_eq!(get(http, "/ready").1, "no quorum for the catalog\n");
     assert_eq!(get(http, "/health").0, 200);
+    // A login that had waited for the shard would get that request's error instead.
+    let refusal = crate::process::connect(cluster.nodes[0].sql_port).await.map(drop).unwrap_err();
+    let refusal = refusal.as_db_error().map(|error| (error.code().code(), error.message()));
+    assert_eq!(refusal, Some(("57P03", "the database system is not accepting connections")));
     assert_eq!(metric(http, "cairn_ready"), Some(0.0));
     let (success, nodes) = status(&cluster.nodes[0]);
     assert!(!success && nodes[0]["ready"] == false && nodes[1]["unready_reason"] == "unreachable", "{nodes}");
@@ -32,5 +36,6 @@ async fn node_without_a_quorum_is_live_but_not_ready() {
 
     cluster.nodes[1].relaunch(&[]);
     wait_until("the node is ready", async || get(http, "/ready").0 == 200).await;
+    cluster.nodes[0].connect().await;
     assert!(status(&cluster.nodes[0]).0, "a dead peer does not make this node unready");
 }
