@@ -9,7 +9,8 @@ import math
 import re
 import statistics
 
-# The title of each section, and for each bar its label, result file and a pattern for the row name.
+# The title of each section, and for each bar its label, result file and a pattern for the row name,
+# and the field of the row if that is not "ratio".
 # A bar for several rows shows their geometric mean, and is followed by a bar for the worst of them.
 SECTIONS = {
     "One node: transactions, 8 clients": [
@@ -26,7 +27,8 @@ SECTIONS = {
         ("pgbench -i", "results", r"pgbench -i"),
         ("CREATE INDEX", "results", r"CREATE INDEX"),
     ],
-    "One node: analytics, repeated queries": [("TPC-H (derived)", "tpch", ""), ("TPC-DS (derived)", "tpcds", "")],
+    "One node: analytics, first run": [("TPC-H (derived)", "tpch", "", "first_run"), ("TPC-DS (derived)", "tpcds", "", "first_run")],
+    "One node: analytics, repeated on unchanged tables": [("TPC-H (derived)", "tpch", ""), ("TPC-DS (derived)", "tpcds", "")],
     "Everyday statements": [
         ("one node", "everyday", ""),
         ("small cache", "everyday-small-cache", ""),
@@ -49,10 +51,10 @@ AXIS, DOUBLING = 520, 50
 FASTER, SLOWER, TEXT, GRID = "#2b6cb0", "#c05621", "#1a202c", "#cbd5e0"
 
 
-def bars_of(label, results, pattern):
+def bars_of(label, results, pattern, field="ratio"):
     """Returns the label and ratio of each bar for the matching rows. A trial run may have none."""
     rows = [row for value in results.values() if isinstance(value, list) for row in value if isinstance(row, dict)]
-    ratios = {row["name"]: row["ratio"] for row in rows if re.match(pattern, row["name"])}
+    ratios = {row["name"]: row[field] for row in rows if re.match(pattern, row["name"])}
     if len(ratios) <= 1:
         return [(label, ratio) for ratio in ratios.values()]
     worst = min(ratios, key=ratios.get)
@@ -87,9 +89,9 @@ def draw(load):
     for section, bars in SECTIONS.items():
         y += ROW_HEIGHT + 6
         body.append(text(12, y, section, weight="bold"))
-        for label, file, pattern in bars:
+        for label, file, *selection in bars:
             sources.append(load(file))
-            for name, ratio in bars_of(label, sources[-1], pattern):
+            for name, ratio in bars_of(label, sources[-1], *selection):
                 y += ROW_HEIGHT
                 body += bar(y, name, ratio)
     grid = []
