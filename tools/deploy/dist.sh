@@ -18,20 +18,6 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cd "$work"
 
-# Prints the license files of the downloaded crates in Cargo.lock, and of the code that they bundle.
-third_party_licenses() {
-  echo "==> uPlot <=="
-  cat "$repository/server/src/http/console/assets/uplot/LICENSE"
-  awk -F'"' '/^name/ { name = $2 } /^version = "/ { print name "-" $2 }' "$repository/Cargo.lock" |
-    while read -r crate; do
-      for source in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"$crate"; do
-        [ -d "$source" ] || continue
-        (cd "$source/.." && find "$crate" -type f \( -iname 'licen[sc]e*' -o -name 'NOTICE*' \) -print0 |
-          sort -z | xargs -0r tail -v -n +1)
-      done
-    done
-}
-
 # Writes standard input to a file, creating its directory.
 write() { mkdir -p "$(dirname "$1")" && cat > "$1"; }
 
@@ -47,7 +33,7 @@ gzip -9n $share/man/man1/*
 "$binary" generate completions bash | write $share/bash-completion/completions/cairn
 "$binary" generate completions zsh | write $share/zsh/vendor-completions/_cairn
 "$binary" generate completions fish | write $share/fish/vendor_completions.d/cairn.fish
-third_party_licenses | gzip -9n | write $share/doc/cairn/third-party-licenses.gz
+python3 -X utf8 "$deploy/notices.py" | gzip -9n | write $share/doc/cairn/third-party-licenses.gz
 gzip -9n < "$repository/CHANGELOG.md" | write $share/doc/cairn/changelog.gz
 
 name=cairn-$version-linux-$(uname -m)
