@@ -95,16 +95,16 @@ manual: ## build the manual as a searchable site in target/manual, and fail on b
 	@.ci/setup manual
 	PATH="$$PATH:$${CARGO_HOME:-$$HOME/.cargo}/bin" python3 docs/build.py
 
-test: suite ## run the test suite; `make check` adds the long simulations and smoke tests
-
-suite: setup
+test: tools ## run the tests that need no outside programs; `make check` adds the others
+	@.ci/setup test
 	.ci/cargo nextest run --workspace --no-fail-fast
 	.ci/cargo test --doc --workspace
-	@.ci/postgresql > /dev/null || \
-		echo "Cairn was compared with the recordings. Tests that need that server were skipped."
+
+suite: setup postgresql test ## also run the tests that need PostgreSQL, drivers or tools
+	.ci/cargo nextest run --workspace --no-fail-fast --run-ignored only -E 'not test(store_latency::)'
 
 # Uses the test suite's binaries, because a release build takes longer than it would save.
-simulation: suite ## simulate 500 single-node seeds and 152 cluster seeds
+simulation: test ## simulate 500 single-node seeds and 152 cluster seeds
 	$(BUILT)/cairn-jepsen sim --seed 1 --seeds 500 --twice 50 --quiet
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 40 --twice 4 --quiet
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 13 --nodes 5 --twice 1 --quiet
@@ -145,7 +145,7 @@ jepsen: setup ## run long simulations (SEED, SEEDS), then real clusters (FAULTS,
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --distributed --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/distributed
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --nodes 5 --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/five
 
-jepsen-smoke: suite ## run a real three-node cluster with a few kills and pauses
+jepsen-smoke: test ## run a real three-node cluster with a few kills and pauses
 	$(BUILT)/cairn-jepsen real --faults 4 --kinds kill,pause --workload bank --out $(CARGO_TARGET_DIR)/jepsen-smoke
 
 RELEASES = --old $(or $(OLD),$(BUILT)/cairn) --new $(or $(NEW),$(BUILT)/examples/next_version)
@@ -160,7 +160,7 @@ SMOKE_DRILL = $(BUILT)/cairn-jepsen drill --think-ms 100 $(RELEASES) --out $(CAR
 
 # The drills mostly wait, so three run at a time, the longest first. `full-disk` runs alone, because
 # it measures the free space of the file system.
-drill-smoke: suite ## perform all runbooks under a light load
+drill-smoke: test ## perform all runbooks under a light load
 	echo restore upgrade lost-quorum corruption rolling-restart lost-store new-addresses \
 		| xargs -n 1 -P 3 $(SMOKE_DRILL)
 	$(SMOKE_DRILL) full-disk
@@ -179,7 +179,7 @@ benchmarks: setup postgresql $(if $(CAIRN),,release) ## regenerate docs/benchmar
 	clients=$$(.ci/clients benchmarks) && $$clients/py/bin/python tools/bench/pages.py \
 		--cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) --jepsen $(or $(JEPSEN),$(CARGO_TARGET_DIR)/release/cairn-jepsen) $(PAGES)
 
-bench-smoke: postgresql suite
+bench-smoke: setup postgresql test
 	python3 tools/bench/cliffs.py --cairn $(BUILT)/cairn --smoke
 	python3 tools/bench/bench.py --cairn $(BUILT)/cairn --smoke
 	python3 tools/bench/bench.py --cairn $(BUILT)/cairn --smoke --nodes 3
@@ -188,9 +188,8 @@ bench-smoke: postgresql suite
 clients: setup postgresql build ## run the client compatibility tests, or those in CLIENTS
 	python3 tools/clients/run.py $(CARGO_TARGET_DIR)/bin/cairn $(CLIENTS)
 
-check: export CAIRN_POSTGRESQL = required
 check: override export CAIRN_ROCKSDB = bundled
-check: postgresql fmt deny clippy doc test simulation bench-smoke jepsen-smoke drill-smoke ## everything that CI runs
+check: postgresql fmt deny clippy doc suite simulation bench-smoke jepsen-smoke drill-smoke ## everything that CI runs
 
 crash: setup ## run the process crash tests for 1,000 rounds
 	CAIRN_CRASH_ROUNDS=1000 .ci/cargo nextest run --workspace -E 'binary(crash)'
@@ -216,9 +215,9 @@ IN_MEMORY := $(if $(wildcard /dev/shm),TMPDIR=/dev/shm)
 
 random-sql: setup postgresql ## compare STATEMENT_COUNT random statements with PostgreSQL; CAIRN is a binary to use
 	.ci/cargo test --workspace --test golden --no-run
-	$(IN_MEMORY) $(if $(CAIRN),CAIRN_BINARY=$(abspath $(CAIRN))) CAIRN_POSTGRESQL=required RUST_BACKTRACE=0 \
+	$(IN_MEMORY) $(if $(CAIRN),CAIRN_BINARY=$(abspath $(CAIRN))) RUST_BACKTRACE=0 \
 		CAIRN_RANDOM=$(FIRST_SEED):0:1000000 CAIRN_STATEMENTS=$(or $(STATEMENT_COUNT),50000) \
-		.ci/cargo test --workspace --test golden -- --nocapture random_statements_match_postgresql
+		.ci/cargo test --workspace --test golden -- --ignored --nocapture random_statements_match_postgresql
 
 sqlsmith: $(if $(CAIRN),,build) ## run STATEMENT_COUNT statements of SQLsmith; CAIRN is a binary to use
 	@.ci/setup sqlsmith

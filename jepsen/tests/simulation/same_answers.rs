@@ -222,9 +222,9 @@ fn cairn() -> PathBuf {
     let root = Path::new("..");
     let mut directories = Vec::new();
     for top in ["kv", "raft", "txn", "sql", "server"].map(|name| root.join(name)) {
-        // `txn` and `sql` contain further crates. The fuzz targets are not part of the binary.
+        // Some of these contain further crates.
         let nested = fs::read_dir(&top).unwrap().map(|entry| entry.unwrap().path());
-        let crates = nested.filter(|path| path.join("Cargo.toml").exists() && !path.ends_with("fuzz"));
+        let crates = nested.filter(|path| path.join("Cargo.toml").exists());
         directories.extend(crates.chain([top]).map(|path| path.join("src")));
     }
     while let Some(directory) = directories.pop() {

@@ -37,8 +37,9 @@ const CONTENTS: &str = "TABLE words; SELECT last_value FROM events_id_seq; SELEC
     SELECT rolpassword FROM pg_authid WHERE rolname = 'app'; SELECT rolconfig FROM pg_roles WHERE rolname = 'app'";
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn a_live_database_moves_in_and_back() {
-    let Some(postgresql) = PostgreSql::start() else { return };
+    let postgresql = PostgreSql::start();
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(&root.path().join("store"), &[]);
     let url = |port, name| format!("postgresql://postgres:{PASSWORD}@127.0.0.1:{port}/{name}");
@@ -94,8 +95,9 @@ fn a_live_database_moves_in_and_back() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn a_cutover_detects_clients_that_override_read_only() {
-    let Some(postgresql) = PostgreSql::start() else { return };
+    let postgresql = PostgreSql::start();
     let url = |name| format!("postgresql://postgres@127.0.0.1:{}/{name}", postgresql.address().port());
     let (old, new) = (&url("postgres"), &url("moved"));
     let cutover = || migrate(old, new, &["cutover", "--max-pause=15s"]);
@@ -127,8 +129,9 @@ fn a_cutover_detects_clients_that_override_read_only() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn canceling_without_the_target_needs_force() {
-    let Some(postgresql) = PostgreSql::start() else { return };
+    let postgresql = PostgreSql::start();
     let url = |name| format!("postgresql://postgres@127.0.0.1:{}/{name}", postgresql.address().port());
     let old = &url("postgres");
     // An interrupted cutover to a lost target leaves an inactive slot and a read-only source.
@@ -147,10 +150,9 @@ fn canceling_without_the_target_needs_force() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn the_check_covers_function_bodies_and_recorded_statements() {
-    let Some(postgresql) = PostgreSql::start_with(&["--shared_preload_libraries=pg_stat_statements"]) else {
-        return;
-    };
+    let postgresql = PostgreSql::start_with(&["--shared_preload_libraries=pg_stat_statements"]);
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(&root.path().join("store"), &[]);
     let url = |port| format!("postgresql://postgres@127.0.0.1:{port}/postgres");
@@ -186,10 +188,9 @@ fn the_check_covers_function_bodies_and_recorded_statements() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn the_check_runs_no_function_of_a_recorded_statement() {
-    let Some(postgresql) = PostgreSql::start_with(&["--shared_preload_libraries=pg_stat_statements"]) else {
-        return;
-    };
+    let postgresql = PostgreSql::start_with(&["--shared_preload_libraries=pg_stat_statements"]);
     let url = |name| format!("postgresql://postgres@127.0.0.1:{}/{name}", postgresql.address().port());
     let (old, new) = (&url("postgres"), &url("moved"));
     sql(old, "CREATE DATABASE moved");
@@ -211,9 +212,10 @@ fn the_check_runs_no_function_of_a_recorded_statement() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn reverse_replication_leads_back_without_a_copy() {
     const INSERT: &str = "INSERT INTO t DEFAULT VALUES RETURNING id";
-    let Some(postgresql) = PostgreSql::start() else { return };
+    let postgresql = PostgreSql::start();
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(&root.path().join("store"), &[]);
     let url = |port| format!("postgresql://postgres:{PASSWORD}@127.0.0.1:{port}/postgres");
@@ -246,8 +248,9 @@ fn reverse_replication_leads_back_without_a_copy() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn an_interrupted_reverse_cutover_keeps_all_rows() {
-    let Some(postgresql) = PostgreSql::start() else { return };
+    let postgresql = PostgreSql::start();
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(&root.path().join("store"), &[]);
     let url = |port| format!("postgresql://postgres@127.0.0.1:{port}/postgres");

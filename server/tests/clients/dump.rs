@@ -26,10 +26,8 @@ fn dump(node: &Node, database: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs pg_dump 18"]
 fn dump_and_restore_preserves_the_database() {
-    if !crate::process::has_current_clients() {
-        return;
-    }
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(&root.path().join("store"), &[]);
     let file = |name: &str| root.path().join(name).to_str().unwrap().to_owned();

@@ -43,16 +43,19 @@ fn run_script(program: &str, script: &str) {
 }
 
 #[test]
+#[ignore = "needs the drivers of .ci/clients"]
 fn psycopg_workload() {
     run_script("CLIENTS/py/bin/python", "day_psycopg.py");
 }
 
 #[test]
+#[ignore = "needs the drivers of .ci/clients"]
 fn asyncpg_workload() {
     run_script("CLIENTS/py/bin/python", "day_asyncpg.py");
 }
 
 #[test]
+#[ignore = "needs the drivers of .ci/clients"]
 fn node_postgres_workload() {
     run_script("node", "day_node_postgres.mjs");
 }

@@ -52,8 +52,9 @@ fn rows(session: &mut Session, sql: &str) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn catalog_rows_match_postgresql() {
-    let Some(server) = PostgreSql::start() else { return };
+    let server = PostgreSql::start();
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let address: SocketAddr = ([127, 0, 0, 1], node.port).into();

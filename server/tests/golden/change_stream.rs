@@ -101,8 +101,9 @@ const READS: [&str; 2] = [
 ];
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn random_transactions_are_decoded_as_in_postgresql() {
-    let Some(postgresql) = PostgreSql::start() else { return };
+    let postgresql = PostgreSql::start();
     let runtime = cairn_server::cli::build_runtime().unwrap();
     let demo = runtime.block_on(Demo::start(3)).unwrap();
     let number = |name: &str, default: u64| env::var(name).map_or(default, |value| value.parse().unwrap());

@@ -58,8 +58,9 @@ fn mutate(sql: &str, vocabulary: &[&str], rng: &mut SplitMix) -> String {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn grammar_matches_postgresql() {
-    let Some(server) = PostgreSql::start() else { return };
+    let server = PostgreSql::start();
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let address: SocketAddr = ([127, 0, 0, 1], node.port).into();

@@ -8,9 +8,9 @@
 //! An intended difference needs a directive with a reason before its statement (see [`script`]).
 //! Both responses are then recorded, and it is an error if they no longer differ.
 //!
-//! `CAIRN_RECORD=1 cargo nextest run --workspace -E 'binary(golden)'` records the responses again,
-//! from PostgreSQL and, where a directive allows it, from the node. Review the diff as carefully as
-//! code.
+//! `CAIRN_RECORD=1 cargo test --test golden -- --ignored postgresql_matches` records the responses
+//! again, from PostgreSQL and, where a directive allows it, from the node. Review the diff as
+//! carefully as code.
 
 mod catalogs;
 mod change_stream;
@@ -199,12 +199,10 @@ fn node_matches_recording_in_extended_protocol() {
 
 /// Checks PostgreSQL against the recorded responses, or records them if `CAIRN_RECORD` is set.
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn postgresql_matches_recording() {
     let record = env::var_os("CAIRN_RECORD").is_some();
-    let Some(server) = PostgreSql::start() else {
-        assert!(!record, "recording needs PostgreSQL");
-        return;
-    };
+    let server = PostgreSql::start();
     let mut report = check_or_record(&server, record);
     reset_database(server.address());
     fixture::check_postgresql(server.address(), record, &mut report);

@@ -126,8 +126,9 @@ struct Answer {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn every_operand_matches_postgresql_in_every_position() {
-    let Some(server) = PostgreSql::start() else { return };
+    let server = PostgreSql::start();
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let address: SocketAddr = ([127, 0, 0, 1], node.port).into();

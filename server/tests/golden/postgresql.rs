@@ -18,23 +18,16 @@ pub struct PostgreSql {
 }
 
 impl PostgreSql {
-    /// Starts a server, or returns `None` if PostgreSQL is not installed. With
-    /// `CAIRN_POSTGRESQL=required`, which `make check` sets so that no test is skipped, a missing
-    /// installation panics.
-    pub fn start() -> Option<PostgreSql> {
+    /// Starts a server. Panics if PostgreSQL is not installed.
+    pub fn start() -> PostgreSql {
         PostgreSql::start_with(&[])
     }
 
     /// Like [`PostgreSql::start`], with more arguments for the server.
-    pub fn start_with(args: &[&str]) -> Option<PostgreSql> {
+    pub fn start_with(args: &[&str]) -> PostgreSql {
         let found = Command::new("../.ci/postgresql").output().unwrap();
-        if !found.status.success() {
-            let reason = String::from_utf8_lossy(&found.stderr);
-            assert!(std::env::var("CAIRN_POSTGRESQL").as_deref() != Ok("required"), "{reason}");
-            eprintln!("SKIPPED: {reason}");
-            return None;
-        }
-        Some(PostgreSql::start_from(Path::new(String::from_utf8_lossy(&found.stdout).trim_end()), args))
+        assert!(found.status.success(), "{}", String::from_utf8_lossy(&found.stderr));
+        PostgreSql::start_from(Path::new(String::from_utf8_lossy(&found.stdout).trim_end()), args)
     }
 
     /// Starts a server with the programs in `bin`.

@@ -32,21 +32,25 @@ struct Pair {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn all_forms_of_changes_arrive() {
     run_scenario("changes");
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn conflicts_stop_the_stream() {
     run_scenario("conflicts");
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn privileges_and_secrets_are_kept() {
     run_scenario("security");
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn refresh_and_restore_lose_nothing_silently() {
     run_scenario("lifecycle");
 }
@@ -54,8 +58,9 @@ fn refresh_and_restore_lose_nothing_silently() {
 /// `log` has no key, so a repeated transaction shows as well as a lost one. `CAIRN_SEEDS` sets the
 /// number of kills.
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn transactions_apply_exactly_once_across_kills() {
-    let Some(mut pair) = Pair::start() else { return };
+    let mut pair = Pair::start();
     let schema =
         "CREATE TABLE account (id int PRIMARY KEY, total int); CREATE TABLE log (id int, amount int)";
     pair.run(&format!("pub {schema}; CREATE PUBLICATION p FOR ALL TABLES\nsub {schema}"));
@@ -99,8 +104,9 @@ fn transactions_apply_exactly_once_across_kills() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn passwords_and_certificates_are_checked() {
-    let Some(pair) = Pair::start() else { return };
+    let pair = Pair::start();
     let (certs, other) = (pair.dir.path().join("certs"), pair.dir.path().join("other"));
     cairn_server::tls::create::authority(&other).unwrap();
     cairn_server::tls::create::authority(&certs).unwrap();
@@ -119,9 +125,7 @@ fn passwords_and_certificates_are_checked() {
 }
 
 fn run_scenario(name: &str) {
-    if let Some(pair) = Pair::start() {
-        pair.run(&scenario(name));
-    }
+    Pair::start().run(&scenario(name));
 }
 
 fn scenario(name: &str) -> String {
@@ -129,13 +133,13 @@ fn scenario(name: &str) -> String {
 }
 
 impl Pair {
-    fn start() -> Option<Pair> {
+    fn start() -> Pair {
         let publisher = match env::var_os("CAIRN_PUBLISHER_BIN") {
             Some(bin) => PostgreSql::start_from(Path::new(&bin), &[]),
-            None => PostgreSql::start()?,
+            None => PostgreSql::start(),
         };
         let dir = tempfile::tempdir().unwrap();
-        Some(Pair { node: Node::start(&dir.path().join("store"), &[]), publisher, dir })
+        Pair { node: Node::start(&dir.path().join("store"), &[]), publisher, dir }
     }
 
     fn connection(&self) -> String {

@@ -48,8 +48,9 @@ fn statements(response: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn no_postgresql_builtin_is_reported_as_undefined() {
-    let Some(server) = PostgreSql::start() else { return };
+    let server = PostgreSql::start();
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let address: SocketAddr = ([127, 0, 0, 1], node.port).into();

@@ -23,6 +23,7 @@ fn run(program: &mut Command, secure: &SecureNode, password: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the drivers of .ci/clients"]
 async fn drivers_log_in() {
     let dir = drivers_dir();
     let secure = SecureNode::start("127.0.0.1").await;
@@ -55,6 +56,7 @@ impl Drop for PgBouncer {
 /// PgBouncer reads password verifiers from the catalog with `auth_query`, and then logs in to the
 /// node as the client's role.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PgBouncer"]
 async fn pgbouncer_logs_in() {
     let secure = SecureNode::start("127.0.0.1").await;
     let admin = log_in(secure.node.port, "postgres", Some("admin")).await.unwrap();

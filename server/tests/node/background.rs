@@ -30,10 +30,8 @@ async fn wait_for_ttl_jobs(admin: &Client) {
 }
 
 #[tokio::test]
+#[ignore = "needs pg_dump 18"]
 async fn row_ttl_waits_while_a_dump_is_restored() {
-    if !crate::process::has_current_clients() {
-        return;
-    }
     let ((node, root), admin, _) = start().await;
     let tables = format!(
         "CREATE TABLE parent (id int PRIMARY KEY, at date) {TTL}; CREATE TABLE child (id int REFERENCES parent);

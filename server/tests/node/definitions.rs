@@ -90,10 +90,8 @@ async fn definitions(client: &Client) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs pg_dump 18"]
 fn definitions_survive_a_dump_with_any_names_and_constants() {
-    if !crate::process::has_current_clients() {
-        return;
-    }
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let (cases, rng_seed) = std::env::var("PROPTEST_CASES")
         .map_or((8, RngSeed::Fixed(1)), |cases| (cases.parse().unwrap(), RngSeed::Random));

@@ -23,10 +23,8 @@ const SCHEMA: &str = "
     INSERT INTO t VALUES ('a.é-1', '{a,\"\"}', '!a|b*.*{2}', 'a&!b@', '{3,2}', '(0.1,-0),(1e300,NaN)')";
 
 #[tokio::test]
+#[ignore = "needs pg_dump 18"]
 async fn definitions_and_values_survive_a_dump_and_a_binary_copy() {
-    if !crate::process::has_current_clients() {
-        return;
-    }
     let ((node, root), admin, _) = start().await;
     execute(&admin, SCHEMA).await;
     let contents = "TABLE v; SELECT pg_get_viewdef('v'); SELECT indexdef FROM pg_indexes WHERE tablename = 't' ORDER BY 1";

@@ -124,6 +124,7 @@ async fn sql_execute_can_be_described_and_fetched_in_batches() {
 /// The statements of a pipeline form one transaction, which commits at Sync. The server retries it
 /// after any conflict, as long as the client has received no response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs pgbench"]
 async fn conflicts_in_short_transactions_are_retried_by_the_server() {
     const CLIENTS: usize = 8;
     const ROUNDS: i64 = 60;
@@ -500,6 +501,7 @@ fn show_max_connections_reflects_the_flag() {
 }
 
 #[test]
+#[ignore = "needs psql 18"]
 fn psql_describe_commands_work() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
@@ -519,11 +521,8 @@ fn psql_describe_commands_work() {
         assert!(table.contains(part), "{part} is missing:\n{table}");
     }
     assert!(psql(&node, &["\\dt"]).contains("| t "));
-    // An older psql reads a column of `pg_database` that PostgreSQL 17 renamed.
-    if process::has_current_clients() {
-        for command in ["\\l", "\\l+", "\\l postgres", "\\l+ postgres"] {
-            assert!(psql(&node, &[command]).contains("postgres"));
-        }
+    for command in ["\\l", "\\l+", "\\l postgres", "\\l+ postgres"] {
+        assert!(psql(&node, &[command]).contains("postgres"));
     }
     assert!(psql(&node, &["\\dn"]).contains("public"));
     // The catalog queries of all these psql commands must succeed.
@@ -537,6 +536,7 @@ fn psql_describe_commands_work() {
 }
 
 #[test]
+#[ignore = "needs pgbench"]
 fn pgbench_runs_unmodified() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
@@ -571,6 +571,7 @@ fn pgbench_runs_unmodified() {
 }
 
 #[test]
+#[ignore = "needs sysbench"]
 fn sysbench_runs_unmodified() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);

@@ -141,18 +141,3 @@ pub fn psql(node: &Node, commands: &[&str]) -> String {
     }
     output_of(&mut psql)
 }
-
-/// Returns whether the client programs in `PATH` are as new as the version that Cairn reports,
-/// which `pg_dump` requires. If not, reports the test as skipped, or panics with
-/// `CAIRN_POSTGRESQL=required`.
-pub fn has_current_clients() -> bool {
-    let version = output_of(Command::new("pg_dump").arg("--version"));
-    let major = version.split([' ', '.']).find_map(|word| word.parse::<u32>().ok());
-    if major >= Some(18) {
-        return true;
-    }
-    let reason = "the test needs pg_dump 18; `make postgresql` installs it";
-    assert!(std::env::var("CAIRN_POSTGRESQL").as_deref() != Ok("required"), "{reason}");
-    eprintln!("SKIPPED: {reason}");
-    false
-}

@@ -16,19 +16,17 @@ use crate::process::{Cluster, run};
 struct SmallFileSystem(Child);
 
 impl SmallFileSystem {
-    /// Makes `link` a symbolic link to a new file system. Returns `None` if the system forbids user
+    /// Makes `link` a symbolic link to a new file system. Panics if the system forbids user
     /// namespaces, as many container runtimes do.
-    fn mount(link: &Path) -> Option<SmallFileSystem> {
+    fn mount(link: &Path) -> SmallFileSystem {
         let script = "mount -t tmpfs -o size=64m tmpfs /tmp && echo && read line";
         let mut command = Command::new("unshare");
         command.args(["--map-root-user", "--mount", "sh", "-c", script]);
-        let mut mounted = SmallFileSystem(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().ok()?);
-        if mounted.0.stdout.as_mut().unwrap().read_exact(&mut [0]).is_err() {
-            eprintln!("skipped: cannot mount a file system in a user namespace");
-            return None;
-        }
+        let mut mounted =
+            SmallFileSystem(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+        mounted.0.stdout.as_mut().unwrap().read_exact(&mut [0]).expect("user namespaces are allowed");
         std::os::unix::fs::symlink(format!("/proc/{}/root/tmp", mounted.0.id()), link).unwrap();
-        Some(mounted)
+        mounted
     }
 }
 
@@ -46,10 +44,11 @@ fn fill_disk(path: &Path) {
 }
 
 #[test]
+#[ignore = "needs unshare and user namespaces"]
 fn a_log_file_grows_into_the_ballast() {
     let root = tempfile::tempdir().unwrap();
     let store = root.path().join("n1");
-    let Some(_mounted) = SmallFileSystem::mount(&store) else { return };
+    let _mounted = SmallFileSystem::mount(&store);
     let ballast = Ballast::new(&store);
     ballast.allocate(1 << 20).unwrap();
     let disk = DirectoryDisk::open(&store).unwrap().with_ballast(ballast.into());
@@ -60,10 +59,11 @@ fn a_log_file_grows_into_the_ballast() {
 }
 
 #[tokio::test]
+#[ignore = "needs unshare and user namespaces"]
 async fn node_runs_and_starts_when_another_program_has_filled_the_disk() {
     let root = tempfile::tempdir().unwrap();
     let store = root.path().join("n1");
-    let Some(_mounted) = SmallFileSystem::mount(&store) else { return };
+    let _mounted = SmallFileSystem::mount(&store);
     let (ballast, filler) = (Ballast::new(&store), store.join("filler"));
     let (mut node, http) = start(&store, &[], &[]);
     let client = node.connect().await;

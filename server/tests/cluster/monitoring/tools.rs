@@ -25,6 +25,7 @@ fn promtool(args: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn alerts_and_dashboard_are_valid_and_use_existing_metrics() {
     let root = tempfile::tempdir().unwrap();
     promtool(&["check", "config", "prometheus.yml"]);
@@ -57,6 +58,7 @@ fn alerts_and_dashboard_are_valid_and_use_existing_metrics() {
 }
 
 #[tokio::test]
+#[ignore = "needs postgres_exporter"]
 async fn postgres_exporter_scrapes_without_error() {
     let root = tempfile::tempdir().unwrap();
     let ((node, _), port) = (start(&root.path().join("n1"), &[], &[]), free_port());

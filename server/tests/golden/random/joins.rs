@@ -176,8 +176,9 @@ impl Generator {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn random_joins_match_postgresql_with_any_rules() {
-    let Some(server) = PostgreSql::start() else { return };
+    let server = PostgreSql::start();
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
     let address: SocketAddr = ([127, 0, 0, 1], node.port).into();

@@ -110,9 +110,8 @@ enum Verdict {
 }
 
 impl Servers {
-    /// Starts both servers, or returns `None` if PostgreSQL is not installed.
-    fn start() -> Option<Servers> {
-        let postgresql = PostgreSql::start()?;
+    fn start() -> Servers {
+        let postgresql = PostgreSql::start();
         let directory = tempfile::tempdir().unwrap();
         let binary = env::var("CAIRN_BINARY").unwrap_or_else(|_| crate::cairn().to_owned());
         // The log goes to a file, so that it can be read while the node runs.
@@ -122,7 +121,7 @@ impl Servers {
         let addresses = [postgresql.address(), ([127, 0, 0, 1], node.port).into()];
         let mut sessions = ServerPair(addresses.map(|address| Session::connect(address, "postgres")));
         sessions.execute(include_str!("setup.sql"));
-        Some(Servers { postgresql, node, sessions, directory })
+        Servers { postgresql, node, sessions, directory }
     }
 
     /// Returns the lines of the node's log that report a panic.
@@ -291,7 +290,7 @@ fn run_scenario(servers: &mut Servers, seed: u64, minimize: bool, totals: &mut T
 /// Runs the scenarios `numbers` of `seed` until `limit` statements are compared. Prints each
 /// difference and the totals, and panics if there is any difference.
 fn run_scenarios(seed: u64, numbers: Range<u64>, limit: usize) {
-    let Some(mut servers) = Servers::start() else { return };
+    let mut servers = Servers::start();
     let minimize = numbers.end - numbers.start == 1;
     let (start, mut totals) = (Instant::now(), Totals::default());
     for number in numbers {
@@ -302,7 +301,7 @@ fn run_scenarios(seed: u64, numbers: Range<u64>, limit: usize) {
         // A search continues after a node has crashed or hung.
         let differences = catch_unwind(AssertUnwindSafe(scenario)).unwrap_or_else(|_| {
             let report = format!("the scenario ended with the panic above\n{}", servers.panics());
-            servers = Servers::start().expect("PostgreSQL is installed");
+            servers = Servers::start();
             vec![report]
         });
         for difference in differences {
@@ -321,6 +320,7 @@ fn run_scenarios(seed: u64, numbers: Range<u64>, limit: usize) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 18"]
 fn random_statements_match_postgresql() {
     let config = env::var("CAIRN_RANDOM").unwrap_or_else(|_| "1:0:4".into());
     let config: Vec<u64> = config.split(':').map(|number| number.parse().expect("a number")).collect();
