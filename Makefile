@@ -6,21 +6,7 @@ STORE ?= cairn-data
 # Directory of the binaries that the test suite builds.
 BUILT := $(CARGO_TARGET_DIR)/debug
 
-# Parameters of `make jepsen`: the simulation seeds, the number of faults injected into real
-# processes, and the longest unavailability allowed after a fault. With these counts it takes over
-# 20 minutes on 2 cores, after a release build that takes about as long.
-SEED ?= 1000
-SEEDS ?= 200
-CLUSTER_SEEDS ?= 40
-# Enough seeds to reach every fault point; the run fails if they do not.
-COVERAGE_SEEDS ?= 100
-FAULTS ?= 25
-GAP_MS ?= 1000
-
-# Workloads that no seed selects by default: clients that catch errors, and statements that read at
-# several shards.
-CATCH := --workload catch,catch,catch,catch,catch,catch
-STATEMENTS := --workload statements,statements,statements,statements,statements,statements
+BUILD_JEPSEN := .ci/cargo build --release -p cairn-jepsen --features injected-bugs
 
 .PHONY: setup tools postgresql build release measure run test suite simulation jepsen jepsen-smoke bench bench-smoke clients crash fuzz check fmt clippy doc deny
 
@@ -72,7 +58,7 @@ console-test: setup build ## test the web console in Chromium; writes screenshot
 	NODE_PATH=target/console/node_modules node server/tests/console/browser.cjs $(CARGO_TARGET_DIR)/bin/cairn target/console
 
 drill: setup ## perform all runbooks but the upgrade, or those in RUNBOOKS, on real clusters under load
-	.ci/cargo build --release -p cairn-jepsen
+	$(BUILD_JEPSEN)
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen drill $(RUNBOOKS)
 
 fmt:
@@ -105,45 +91,12 @@ suite: setup postgresql test ## also run the tests that need PostgreSQL, drivers
 
 # Uses the test suite's binaries, because a release build takes longer than it would save.
 simulation: test ## simulate 500 single-node seeds and 152 cluster seeds
-	$(BUILT)/cairn-jepsen sim --seed 1 --seeds 500 --twice 50 --quiet
-	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 40 --twice 4 --quiet
-	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 13 --nodes 5 --twice 1 --quiet
-	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 20 --spares 2 --twice 2 --quiet
-	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 20 --resize --twice 2 --quiet
-	$(BUILT)/cairn-jepsen cluster --multi-shard --seed 1 --seeds 20 --twice 2 --quiet
-	$(BUILT)/cairn-jepsen cluster --multi-shard --seed 21 --seeds 7 --nodes 5 --twice 1 --quiet
-	$(BUILT)/cairn-jepsen cluster --multi-shard --seed 31 --seeds 10 --spares 2 --twice 1 --quiet
-	$(BUILT)/cairn-jepsen cluster $(CATCH) --seed 1 --seeds 4 --twice 1 --quiet
-	$(BUILT)/cairn-jepsen cluster $(CATCH) --multi-shard --seed 1 --seeds 6 --twice 1 --quiet
-	$(BUILT)/cairn-jepsen cluster $(STATEMENTS) --multi-shard --seed 1 --seeds 2 --seconds 3 --twice 1 --quiet
-	$(BUILT)/cairn-jepsen cluster --multi-shard --distributed --seed 1 --seeds 4 --twice 1 --quiet
-	$(BUILT)/cairn-jepsen cluster --mixed --seed 21 --seeds 6 --twice 2 --quiet
+	$(BUILT)/cairn-jepsen preset check
 
-jepsen: setup ## run long simulations (SEED, SEEDS), then real clusters (FAULTS, GAP_MS); writes jepsen-out
-	.ci/cargo build --release -p cairn-jepsen
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen sim --seed $(SEED) --seeds $(SEEDS) --twice $(SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --nodes 5 --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --spares 2 --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --nodes 5 --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --multi-shard --seed $(SEED) --seeds $(COVERAGE_SEEDS) --spares 2 --check-coverage --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --resize --nodes 5 --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --resize --multi-shard --spares 2 --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --stragglers --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --stragglers --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --swarm --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster $(CATCH) --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster $(CATCH) --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster $(STATEMENTS) --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --random-sql --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --random-sql --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --multi-shard --distributed --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --mixed --seed $(SEED) --seeds $(SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --single-shard --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/single-shard
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/multi-shard
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --distributed --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/distributed
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --nodes 5 --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/five
+# Takes over 20 minutes on 2 cores, after a release build that takes about as long.
+jepsen: setup ## run long simulations from SEED, then real clusters; for SEARCH options see cairn-jepsen preset search --help
+	$(BUILD_JEPSEN)
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen preset search $(if $(SEED),--seed $(SEED)) $(SEARCH)
 
 jepsen-smoke: test ## run a real three-node cluster with a few kills and pauses
 	$(BUILT)/cairn-jepsen real --faults 4 --kinds kill,pause --workload bank --out $(CARGO_TARGET_DIR)/jepsen-smoke
@@ -175,7 +128,7 @@ cliffs: setup postgresql $(if $(CAIRN),,release) ## find queries that are far sl
 .PHONY: benchmarks
 benchmarks: setup postgresql $(if $(CAIRN),,release) ## regenerate docs/benchmarks; CAIRN and JEPSEN are binaries to use; for PAGES see tools/bench/pages.py --help
 	@.ci/setup benchmarks
-	$(if $(JEPSEN),,.ci/cargo build --release -p cairn-jepsen)
+	$(if $(JEPSEN),,$(BUILD_JEPSEN))
 	clients=$$(.ci/clients benchmarks) && $$clients/py/bin/python tools/bench/pages.py \
 		--cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) --jepsen $(or $(JEPSEN),$(CARGO_TARGET_DIR)/release/cairn-jepsen) $(PAGES)
 

@@ -21,6 +21,9 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Run a standard series of the other commands.
+    #[command(subcommand)]
+    Preset(command::preset::Preset),
     /// Simulate one node in one thread, with virtual time, crashes and workloads derived from a
     /// seed.
     Sim(command::sim::SimArgs),
@@ -40,13 +43,26 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    match Cli::parse().command {
-        Command::Sim(arguments) => command::sim::run(&arguments),
-        Command::Cluster(arguments) => command::cluster::run(&arguments),
-        Command::Scale(arguments) => command::scale::run(&arguments),
-        Command::PastBugs(arguments) => command::past_bugs::run(&arguments),
-        Command::Real(arguments) => command::real::run(&arguments),
-        Command::Drill(arguments) => command::drill::run(&arguments),
-        Command::Node(arguments) => command::node::run(&arguments),
+    let command = Cli::parse().command;
+    // Without the fault points, a search would pass although it had left out the targeted faults.
+    if !cairn_raft::HAS_INJECTED_BUGS {
+        eprintln!("error: an optimized build of cairn-jepsen needs `--features injected-bugs`");
+        return ExitCode::FAILURE;
+    }
+    command.run()
+}
+
+impl Command {
+    fn run(self) -> ExitCode {
+        match self {
+            Command::Preset(preset) => command::preset::run(&preset),
+            Command::Sim(arguments) => command::sim::run(&arguments),
+            Command::Cluster(arguments) => command::cluster::run(&arguments),
+            Command::Scale(arguments) => command::scale::run(&arguments),
+            Command::PastBugs(arguments) => command::past_bugs::run(&arguments),
+            Command::Real(arguments) => command::real::run(&arguments),
+            Command::Drill(arguments) => command::drill::run(&arguments),
+            Command::Node(arguments) => command::node::run(&arguments),
+        }
     }
 }

@@ -4,6 +4,7 @@ pub mod cluster;
 pub mod drill;
 pub mod node;
 pub mod past_bugs;
+pub mod preset;
 pub mod real;
 pub mod scale;
 pub mod sim;
