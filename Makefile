@@ -159,12 +159,16 @@ FUZZ_SECONDS ?= 600
 fuzz: tools ## run every fuzz target, or those in FUZZ_TARGETS, for FUZZ_SECONDS each
 	tools/fuzz/run $(FUZZ_SECONDS) $(FUZZ_TARGETS)
 
-.PHONY: random-sql sqlsmith
+.PHONY: properties random-sql sqlsmith
 
 # Each run of these searches takes a new seed, unless FIRST_SEED is given. The node's store is in
 # memory, because waiting for the disk would only slow the search.
 FIRST_SEED ?= $(shell date +%s)
 IN_MEMORY := $(if $(wildcard /dev/shm),TMPDIR=/dev/shm)
+
+properties: setup postgresql ## run every property test with ROUNDS (100) times its cases
+	.ci/cargo test --workspace --no-run
+	$(IN_MEMORY) python3 tools/fuzz/properties.py $(FIRST_SEED) $(or $(ROUNDS),100)
 
 random-sql: setup postgresql ## compare STATEMENT_COUNT random statements with PostgreSQL; CAIRN is a binary to use
 	.ci/cargo test --workspace --test golden --no-run

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use cairn_sql_parser::parse::parse;
 use proptest::prelude::*;
-use proptest::test_runner::{RngSeed, TestRunner};
+use proptest::test_runner::TestRunner;
 use tokio_postgres::Client;
 
 use crate::process::{Node, output_of, psql};
@@ -93,15 +93,9 @@ async fn definitions(client: &Client) -> Vec<String> {
 #[ignore = "needs pg_dump 18"]
 fn definitions_survive_a_dump_with_any_names_and_constants() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let (cases, rng_seed) = std::env::var("PROPTEST_CASES")
-        .map_or((8, RngSeed::Fixed(1)), |cases| (cases.parse().unwrap(), RngSeed::Random));
-    let config = ProptestConfig {
-        cases,
-        rng_seed,
-        max_shrink_iters: 0,
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    };
+    let cases = std::env::var("PROPTEST_CASES").map_or(8, |cases| cases.parse().unwrap());
+    let config =
+        ProptestConfig { cases, max_shrink_iters: 0, failure_persistence: None, ..ProptestConfig::default() };
     let inputs = (prop::collection::vec(text(), 26), prop::collection::vec(text(), 31));
     let outcome = TestRunner::new(config).run(&inputs, |(names, constants)| {
         runtime.block_on(async {
