@@ -25,7 +25,7 @@ postgresql: ## install the pinned PostgreSQL release from conda-forge; needs mic
 	@.ci/postgresql install > /dev/null
 
 # The library builds first because it does not link RocksDB, so both can compile in parallel. The
-# binary is copied because the test suite replaces it with one that contains the injected bugs.
+# binary is copied to a directory that is fit for PATH.
 build: tools
 	.ci/cargo build -p cairn-server --lib
 	.ci/cargo build -p cairn-server
