@@ -9,7 +9,7 @@
 mod batched_iter;
 mod public_iter;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
 use std::ptr::NonNull;
@@ -535,6 +535,22 @@ impl RocksEngine {
         Ok(())
     }
 
+    /// Returns the SST files that overlap `[start, end]`, by first key. An empty `end` is unbounded.
+    fn files_in(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<Vec<FileOverlap>> {
+        let files = self.db.live_files().map_err(|error| read_error(cf, None, error.as_ref()))?;
+        let mut overlaps = Vec::new();
+        for file in files.into_iter().filter(|file| file.column_family_name == cf.name()) {
+            let first = file.start_key.unwrap_or_default().max(start.to_vec());
+            let last = file.end_key.unwrap_or_default();
+            let last = if end.is_empty() { last } else { last.min(end.to_vec()) };
+            if first <= last {
+                overlaps.push(FileOverlap { first, last, name: file.name });
+            }
+        }
+        overlaps.sort_unstable_by(|a, b| a.first.cmp(&b.first));
+        Ok(overlaps)
+    }
+
     fn new_sst_writer(&self, cf: Cf) -> Result<RocksSstWriter> {
         self.prepare_file_write()?;
         let dir = self.path.join(STAGING_DIR);
@@ -767,13 +783,24 @@ impl Engine for RocksEngine {
         if let Some(reason) = self.damage.reason() {
             return Err(Error::Corruption(format!("cannot compact a damaged store: {reason}")));
         }
-        let mut options = CompactOptions::default();
-        options.set_exclusive_manual_compaction(false);
-        // Include the bottommost level, where the garbage is, but do not rewrite files that this
+        let compact = |start: &[u8], end: &[u8], last_level| {
+            let mut options = CompactOptions::default();
+            options.set_exclusive_manual_compaction(false);
+            options.set_bottommost_level_compaction(last_level);
+            let bound = |key: &[u8]| (!key.is_empty()).then(|| key.to_vec());
+            self.db.compact_range_cf_opt(self.handle(cf), bound(start), bound(end), &options);
+        };
+        let old: BTreeSet<String> =
+            self.files_in(cf, start, end)?.into_iter().map(|file| file.name).collect();
+        // Include the last level, where the garbage is, but do not rewrite files that this
         // compaction has just produced.
-        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
-        let bound = |key: &[u8]| (!key.is_empty()).then(|| key.to_vec());
-        self.db.compact_range_cf_opt(self.handle(cf), bound(start), bound(end), &options);
+        compact(start, end, BottommostLevelCompaction::ForceOptimized);
+        // In that mode RocksDB stops after the first run of old files in the last level.
+        for run in self.files_in(cf, start, end)?.split(|file| !old.contains(&file.name)) {
+            if let Some(last) = run.iter().map(|file| &file.last).max() {
+                compact(&run[0].first, last, BottommostLevelCompaction::Force);
+            }
+        }
         // The C API drops the compaction's status. RocksDB repeats an error at the next write.
         let probe = self.db.write_opt(rocksdb::WriteBatch::default(), &self.write);
         probe.map_err(|error| self.damage.observe(write_error("compaction", error)))
@@ -1077,6 +1104,13 @@ impl CompactionFilterFactory for FilterFactory {
     fn name(&self) -> &CStr {
         c"cairn.garbage"
     }
+}
+
+/// The part of an SST file's key range that lies in some span. Both bounds are inclusive.
+struct FileOverlap {
+    first: Vec<u8>,
+    last: Vec<u8>,
+    name: String,
 }
 
 /// A compaction filter that drops garbage, using the thresholds from the start of the compaction.

@@ -536,10 +536,20 @@ proptest! {
             gc::collect(engine, b"", b"").unwrap();
         }
         for cf in Cf::ALL {
-            let digest = |engine: &dyn Engine| cairn_kv::engine::digest(engine, cf).unwrap();
-            prop_assert_eq!(digest(&rocks), digest(&mem), "{:?}", cf);
+            prop_assert_eq!(entries(&rocks, cf), entries(&mem, cf), "{:?}", cf);
         }
     }
+}
+
+fn entries(engine: &dyn Engine, cf: Cf) -> Vec<(Bytes, Bytes)> {
+    let (mut iter, mut found) = (engine.iter(cf, b"", b"").unwrap(), Vec::new());
+    iter.seek_to_first();
+    while iter.valid() {
+        found.push((Bytes::copy_from_slice(iter.key()), Bytes::copy_from_slice(iter.value())));
+        iter.next();
+    }
+    iter.status().unwrap();
+    found
 }
 
 #[test]
