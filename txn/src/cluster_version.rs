@@ -16,7 +16,11 @@ pub type ClusterVersion = u32;
 pub const FIRST_VERSION: ClusterVersion = 3;
 
 /// The versions that this binary can run at. A new cluster starts at the newest.
-pub const BINARY_VERSIONS: VersionRange = VersionRange { min: 3, max: 3 };
+pub const BINARY_VERSIONS: VersionRange = VersionRange { min: 3, max: 4 };
+
+/// From this version on, every gateway records the new key of a row whose primary key it changes.
+/// Before, a statement cannot tell such a row from a deleted one.
+pub const ROW_FORWARDING: ClusterVersion = 4;
 
 /// An inclusive range of cluster versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
