@@ -11,8 +11,7 @@ use std::fmt;
 
 pub type ClusterVersion = u32;
 
-/// The version of the first release. A store that records a lower one, or none, is converted to it
-/// when all nodes start with this binary. They refuse older binaries as peers.
+/// The version of the first release. A store that records a lower one, or none, is refused.
 pub const FIRST_VERSION: ClusterVersion = 3;
 
 /// The versions that this binary can run at. A new cluster starts at the newest.

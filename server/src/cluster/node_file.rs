@@ -9,8 +9,11 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::env::NodeId;
-use cairn_txn::cluster_version::{FIRST_VERSION, VersionRange};
+use cairn_kv::local_keys::STORE_FORMAT_KEY;
+use cairn_kv_rocks::{RocksEngine, RocksOptions};
+use cairn_txn::cluster_version::VersionRange;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +21,7 @@ use super::format_cluster_id;
 use super::message::Peer;
 use super::version::StoredVersions;
 use crate::error::{Error, Result, describe_io_error};
+use crate::node::store_directory::StoreDirectory;
 use crate::transport::NodeIdentity;
 
 /// Newest supported format version. Format 2 keeps out binaries that ignore the cluster version.
@@ -39,7 +43,7 @@ struct NodeFileContents {
     /// True once a store has been created under this node id.
     #[serde(default)]
     founded: bool,
-    #[serde(default)]
+    #[serde(default = "StoredVersions::unrecorded")]
     cluster_version: StoredVersions,
     #[serde(default)]
     peers: Vec<Peer>,
@@ -90,10 +94,7 @@ impl NodeFile {
     }
 
     pub fn versions(&self) -> StoredVersions {
-        // The file keeps a lower version until the node has reached its cluster, so that the old
-        // binary can still use the store if the other nodes were not stopped.
-        let StoredVersions { active, accepted } = self.contents.lock().cluster_version;
-        StoredVersions { active: active.max(FIRST_VERSION), accepted: accepted.max(FIRST_VERSION) }
+        self.contents.lock().cluster_version
     }
 
     /// Durably records the cluster version. Once the node has an identity, the numbers only rise.
@@ -107,10 +108,14 @@ impl NodeFile {
         })
     }
 
-    /// Fails unless a binary with the `supported` cluster versions may open the store.
-    pub fn check_versions(&self, supported: VersionRange) -> Result<()> {
-        self.versions().check(supported).map_err(|error| {
-            let directory = self.path.parent().expect("the file has a parent directory").display();
+    /// Fails unless a binary with the `supported` cluster versions may open the store. It changes
+    /// nothing in the store.
+    pub fn check_versions(&self, store: &StoreDirectory, supported: VersionRange) -> Result<()> {
+        // A store that was just created or recovered can lack the file too.
+        let predates_file = !self.path.exists() && has_first_engine_format(store);
+        let versions = if predates_file { StoredVersions::unrecorded() } else { self.versions() };
+        versions.check(supported).map_err(|error| {
+            let directory = store.path().display();
             Error::new(format!("the store in {directory} cannot be used: {}", error.message()))
         })
     }
@@ -174,6 +179,14 @@ impl NodeFile {
             Error::new(format!("cannot write {}: {}", self.path.display(), describe_io_error(&error)))
         })
     }
+}
+
+/// Returns false also if the engine is unreadable, which is reported when the store is opened.
+fn has_first_engine_format(store: &StoreDirectory) -> bool {
+    let mut format = Vec::new();
+    RocksEngine::open_read_only(&store.data_dir(), &RocksOptions::default())
+        .and_then(|engine| engine.get(Cf::Local, STORE_FORMAT_KEY, &mut format))
+        .is_ok_and(|_| format == 1_u32.to_be_bytes())
 }
 
 fn parse(text: &str, path: &Path) -> Result<NodeFileContents> {

@@ -78,7 +78,7 @@ impl StoppedStore {
     /// Opens the store read-only and replays its log in memory.
     pub fn open(path: &Path, on_damage: OnLogDamage) -> Result<StoppedStore> {
         let directory = StoreDirectory::open_stopped(path)?;
-        NodeFile::open(path)?.check_versions(BINARY_VERSIONS)?;
+        NodeFile::open(path)?.check_versions(&directory, BINARY_VERSIONS)?;
         let options = RocksOptions { cache_bytes: CACHE_BYTES, ..RocksOptions::default() };
         let flushed = RocksEngine::open_read_only(&directory.data_dir(), &options)
             .map_err(|error| store_error(path, &error.into()))?;

@@ -251,7 +251,7 @@ impl Node {
         let file = NodeFile::open(directory.path())?;
         let is_new = directory.has_no_log()?;
         if !is_new || file.identity().is_some() {
-            file.check_versions(config.supported_versions)?;
+            file.check_versions(&directory, config.supported_versions)?;
         }
         if let Some(NodeIdentity { cluster, node }) =
             file.identity().filter(|_| is_new && file.has_created_store())

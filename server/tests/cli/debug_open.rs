@@ -166,12 +166,12 @@ fn store_killed_under_load_has_every_acknowledged_row() {
 }
 
 #[test]
-fn store_predating_ranges_shows_one_range_and_later_splits() {
+fn stopped_store_shows_one_range_and_later_splits() {
     let root = tempfile::tempdir().unwrap();
-    let mut unpack = Command::new("tar");
-    unpack.args(["-xzf", "tests/golden/fixture/store-1.tar.gz", "-C"]).arg(root.path());
-    assert!(unpack.status().unwrap().success());
     let store = root.path().join("store");
+    let node = Node::start(&store, &[]);
+    psql(node.port, &[], "CREATE TABLE heap AS SELECT generate_series(1, 5)");
+    node.kill();
     let inspect = || {
         let opened = DebugServer::start(&store);
         let ranges = "SELECT start_key IS NULL, end_key IS NULL FROM cairn_internal.ranges ORDER BY range_id";

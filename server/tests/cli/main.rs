@@ -4,7 +4,6 @@
 mod backup;
 mod blocked_log;
 mod cairn;
-mod conversion;
 mod debug_open;
 mod docs;
 mod migrate;
@@ -88,6 +87,36 @@ fn locked_foreign_and_newer_directories_are_reported() {
         "none",
     ]);
     assert!(line.contains("cannot create the store directory"), "{line}");
+}
+
+#[test]
+fn stores_older_than_the_first_release_are_refused_unchanged() {
+    let root = tempfile::tempdir().unwrap();
+    let path = root.path().join("s");
+    store::write(&path, &["apple"], true);
+    let store = path.to_str().unwrap();
+    let assert_refused = || {
+        let contents =
+            || (snapshot(&path.join("data")), snapshot(&path.join("log")), fs::read(path.join("NODE")).ok());
+        let before = contents();
+        let line = start_error(&["--store", store, "--sql-addr", "127.0.0.1:0", "--http-addr", "none"]);
+        assert!(line.contains("older than Cairn 0.1.0: dump") && line.contains("restore"), "{line}");
+        assert!(contents() == before, "the store has changed");
+    };
+    for versions in ["", "cluster_version = { active = 2, accepted = 2 }"] {
+        fs::write(path.join("NODE"), format!("format = 2\ntoken = \"{:032}\"\n{versions}", 0)).unwrap();
+        assert_refused();
+    }
+
+    // The oldest stores have no NODE file.
+    fs::remove_file(path.join("NODE")).unwrap();
+    let engine = RocksEngine::open(&path.join("data"), &RocksOptions::default()).unwrap();
+    let mut batch = WriteBatch::default();
+    batch.put(Cf::Local, local_keys::STORE_FORMAT_KEY, 1_u32.to_be_bytes().to_vec());
+    engine.write(&batch).unwrap();
+    engine.flush().unwrap();
+    drop(engine);
+    assert_refused();
 }
 
 #[test]

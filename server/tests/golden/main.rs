@@ -16,7 +16,6 @@ mod catalogs;
 mod change_stream;
 #[path = "../wire/fields.rs"]
 mod fields;
-mod fixture;
 mod grammar;
 mod matrix;
 mod postgresql;
@@ -202,10 +201,7 @@ fn node_matches_recording_in_extended_protocol() {
 #[ignore = "needs PostgreSQL 18"]
 fn postgresql_matches_recording() {
     let record = env::var_os("CAIRN_RECORD").is_some();
-    let server = PostgreSql::start();
-    let mut report = check_or_record(&server, record);
-    reset_database(server.address());
-    fixture::check_postgresql(server.address(), record, &mut report);
+    let report = check_or_record(&PostgreSql::start(), record);
     assert!(report.is_empty(), "{report}");
 }
 

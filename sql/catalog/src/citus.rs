@@ -12,28 +12,30 @@ use cairn_sql_types::builtin::{Bool, Int4, Regclass, Text, Void};
 use cairn_sql_types::{Oid, TypeKind};
 
 use crate::descriptor::routine::{ArgDesc, Language, ResultDesc};
+use crate::tree::{Constant, Definition, Expr, Form};
 use crate::{DescriptorKind, ObjectHeader, RoutineDefinition, RoutineDesc, oids};
 
 /// The OID of the first function. The others follow in order, so new ones must be appended.
 const FIRST_OID: Oid = 13_960;
 
 /// The name, type and default of an argument.
-type Argument = (&'static str, TypeKind, Option<&'static str>);
+type Argument = (&'static str, TypeKind, Option<Constant>);
 
 static ROUTINES: LazyLock<[Arc<RoutineDesc>; 4]> = LazyLock::new(|| {
-    let table: Argument = ("table_name", Regclass, None);
+    const TABLE: Argument = ("table_name", Regclass, None);
+    let default = |text: &str| Some(Constant::Text(text.to_owned()));
     let distribute = [
-        table,
+        TABLE,
         ("distribution_column", Text, None),
-        ("distribution_type", Text, Some("'hash'")),
-        ("colocate_with", Text, Some("'default'")),
-        ("shard_count", Int4, Some("NULL")),
+        ("distribution_type", Text, default("hash")),
+        ("colocate_with", Text, default("default")),
+        ("shard_count", Int4, Some(Constant::Null)),
     ];
-    let undistribute = [table, ("cascade_via_foreign_keys", Bool, Some("false"))];
-    let column = [table, ("column_var_text", Text, None)];
+    let undistribute = [TABLE, ("cascade_via_foreign_keys", Bool, default("f"))];
+    let column = [TABLE, ("column_var_text", Text, None)];
     [
         routine(0, "create_distributed_table", &distribute, Void, CREATE_DISTRIBUTED_TABLE),
-        routine(1, "create_reference_table", &[table], Void, CREATE_REFERENCE_TABLE),
+        routine(1, "create_reference_table", &[TABLE], Void, CREATE_REFERENCE_TABLE),
         routine(2, "undistribute_table", &undistribute, Void, UNDISTRIBUTE_TABLE),
         routine(3, "column_to_column_name", &column, Text, COLUMN_TO_COLUMN_NAME),
     ]
@@ -54,7 +56,9 @@ fn routine(number: Oid, name: &str, args: &[Argument], result: TypeKind, source:
         name: (*name).to_owned(),
         mode: ArgMode::In,
         ty: (*kind).into(),
-        default: default.map(str::to_owned),
+        default: default
+            .clone()
+            .map(|value| Definition::of_expr(Expr::leaf(Form::Const(value), *kind)).encode()),
     };
     let definition = RoutineDefinition {
         is_procedure: false,
@@ -71,7 +75,6 @@ fn routine(number: Oid, name: &str, args: &[Argument], result: TypeKind, source:
         settings: Vec::new(),
         source: source.to_owned(),
         sql_body: None,
-        bindings: None,
         aggregate: None,
     };
     let header = ObjectHeader::new(DescriptorKind::Routine, FIRST_OID + number, oids::PG_CATALOG, name);

@@ -4,22 +4,22 @@
 //! unknown fields, which is unsafe for some features. Each descriptor therefore carries a format
 //! number, and a binary rejects formats newer than [`FORMAT`].
 //!
-//! A new field that holds an OID, or SQL text that contains one, must also be handled by
+//! A new field that holds an OID, or a definition that contains one, must also be handled by
 //! [`Renumbering`].
 
-mod bindings;
 mod collation;
 mod define;
-mod embedded;
 mod partition;
 mod policy;
 mod publication;
+mod release;
 mod renumber;
 mod routine;
 mod rule;
 mod statistics;
 mod text_search;
 
+pub use release::{DUMP_AND_RESTORE, check_released, time_stamp_default};
 pub use renumber::Renumbering;
 
 use cairn_sql_parser::ast::{ExclusionOp, TriggerState};
@@ -41,7 +41,7 @@ use crate::proto::{
     StoredDefaultPrivileges, StoredDomainCheck, StoredEventTrigger, StoredExpression, StoredFkTriggerState,
     StoredForeignKey, StoredIndex, StoredIndexColumn, StoredIndexStats, StoredLabel, StoredPart,
     StoredPartitionFkName, StoredPolicy, StoredRule, StoredSequence, StoredSetting, StoredTable,
-    StoredTrigger, StoredType, StoredView, StoredViewColumn, StoredViewRelation,
+    StoredTrigger, StoredType, StoredView,
 };
 use crate::rowenc::value;
 use crate::{
@@ -49,7 +49,7 @@ use crate::{
     DescriptorKind, DroppedColumn, ExtensionDesc, FIRST_USER_OID, ForeignKeyDesc, Identity, IndexColumn,
     IndexDesc, IndexKey, IndexMethod, Inherited, NotNullDesc, ObjectHeader, OnCommit, OperatorDesc,
     PartitionBound, ReferentialAction, ReplicaIdentity, RoutineDesc, RowExpression, SchemaDesc, SequenceDesc,
-    TableDesc, TableStats, TypeDesc, TypeForm, ViewColumn, ViewDesc, ViewRelation, choose_name, oids,
+    TableDesc, TableStats, TypeDesc, TypeForm, ViewDesc, choose_name, oids,
 };
 
 /// The newest descriptor format that this binary reads. Each descriptor is written in the oldest
@@ -138,7 +138,7 @@ impl From<StoredStats> for TableStats {
 pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
     // Only relations use `next_attnum`. Other objects store 1, or 0 if bootstrap created them.
     let common = StoredTable { format: required_format(object), next_attnum: 1, ..encode_header(object) };
-    let mut stored = match object {
+    let stored = match object {
         Descriptor::Relation(table) => encode_relation(table, common)?,
         Descriptor::Type(ty) => StoredTable { definition: Some(encode_definition(ty)), ..common },
         Descriptor::TextSearch(search) => {
@@ -174,9 +174,6 @@ pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
             StoredTable { role_settings: encode_settings(&of_role.settings), ..common }
         }
     };
-    if let Some(objects) = object.as_database().and_then(|database| database.embedded.as_ref()) {
-        embedded::add(objects, &mut stored);
-    }
     Ok(stored.encode_to_vec())
 }
 
@@ -705,45 +702,12 @@ impl TryFrom<StoredExpression> for RowExpression {
     }
 }
 
-impl From<&ViewRelation> for StoredViewRelation {
-    fn from(relation: &ViewRelation) -> StoredViewRelation {
-        let column = |column: &ViewColumn| StoredViewColumn {
-            attnum: column.attnum.into(),
-            name: column.name.clone(),
-            is_used: column.is_used,
-        };
-        StoredViewRelation {
-            id: relation.id,
-            name: relation.name.clone(),
-            columns: relation.columns.iter().map(column).collect(),
-            by_key: relation.grouped_by_key,
-        }
-    }
-}
-
 impl From<&ViewDesc> for StoredView {
     fn from(view: &ViewDesc) -> StoredView {
         StoredView {
             query: view.query.clone(),
-            relations: view.relations.iter().map(Into::into).collect(),
             options: view.options.iter().flat_map(|(name, value)| [name.clone(), value.clone()]).collect(),
             is_empty: view.is_unpopulated,
-        }
-    }
-}
-
-impl From<StoredViewRelation> for ViewRelation {
-    fn from(relation: StoredViewRelation) -> ViewRelation {
-        let column = |column: StoredViewColumn| ViewColumn {
-            attnum: column.attnum as i16,
-            name: column.name,
-            is_used: column.is_used,
-        };
-        ViewRelation {
-            id: relation.id,
-            name: relation.name,
-            columns: relation.columns.into_iter().map(column).collect(),
-            grouped_by_key: relation.by_key,
         }
     }
 }
@@ -751,12 +715,7 @@ impl From<StoredViewRelation> for ViewRelation {
 impl From<StoredView> for ViewDesc {
     fn from(stored: StoredView) -> ViewDesc {
         let options = stored.options.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
-        ViewDesc {
-            query: stored.query,
-            relations: stored.relations.into_iter().map(Into::into).collect(),
-            options: options.collect(),
-            is_unpopulated: stored.is_empty,
-        }
+        ViewDesc { query: stored.query, options: options.collect(), is_unpopulated: stored.is_empty }
     }
 }
 
@@ -875,7 +834,7 @@ fn decode_definition(header: ObjectHeader, stored: StoredType) -> Result<TypeDes
             TypeForm::Domain(Domain {
                 base: decode_type(&value)?,
                 not_null: value.not_null.then(|| value.not_null_name.unwrap_or_else(derived_name)),
-                default: value.default_text,
+                default: value.default_text.map(release::domain_default),
                 checks: stored.checks.into_iter().map(check).collect(),
             })
         }
@@ -993,8 +952,7 @@ fn decode_default_privileges(stored: Vec<StoredDefaultPrivileges>) -> Result<Vec
     stored.into_iter().map(DefaultPrivileges::try_from).collect()
 }
 
-fn decode_database(mut header: ObjectHeader, mut stored: StoredTable) -> Result<DatabaseDesc> {
-    let embedded = embedded::take(&mut header, &mut stored)?;
+fn decode_database(header: ObjectHeader, stored: StoredTable) -> Result<DatabaseDesc> {
     // A tombstone has no options.
     let options = stored.database.unwrap_or_default();
     Ok(DatabaseDesc {
@@ -1003,7 +961,6 @@ fn decode_database(mut header: ObjectHeader, mut stored: StoredTable) -> Result<
         is_template: options.is_template,
         allows_connections: !options.refuses_connections,
         connection_limit: options.connection_limit.unwrap_or(-1),
-        embedded,
         subscriptions: stored.subscriptions,
         settings: decode_settings(options.settings),
         plpgsql_comment: options.plpgsql_comment,

@@ -9,15 +9,14 @@
 
 use std::collections::BTreeSet;
 
-use cairn_sql_parser::parse::lex::{self, Token, TokenKind};
 use cairn_sql_types::{Domain, Oid, Type, TypeKind};
 
 use crate::descriptor::cast::UserCastMethod;
 use crate::object_index::ObjectKey;
-use crate::tree::{Definition, is_tree, objects_in};
+use crate::tree::{Definition, objects_in};
 use crate::{
     CastDesc, Catalog, ColumnDesc, Descriptor, DescriptorKind, FunctionRef, IndexColumn, ObjectHeader,
-    OperatorDesc, RoutineDesc, RowExpression, TableDesc, TypeDesc, TypeForm, ViewDesc, ViewRelation,
+    OperatorDesc, RoutineDesc, RowExpression, TableDesc, TypeDesc, TypeForm,
 };
 
 /// A part of an object that can be dropped on its own.
@@ -35,7 +34,7 @@ pub enum Part {
     Index(Oid),
     Trigger(Oid),
     Policy(Oid),
-    /// A publication of a database, or the membership of a table or schema in one.
+    /// The membership of a table or schema in a publication.
     Publication(Oid),
     Rule(Oid),
     Statistics(Oid),
@@ -117,8 +116,7 @@ impl Descriptor {
         }
         let collations = self.declared_collations().into_iter();
         deps.extend(collations.map(|(part, oid)| Dependency::normal(part, ObjectRef::whole(oid))));
-        let mut named: Vec<_> =
-            self.bound_texts().flat_map(|(dependent, text)| text_deps(text, dependent)).collect();
+        let mut named = Vec::new();
         for (dependent, stored) in self.queries() {
             let used = Definition::read(stored, |definition| {
                 definition.references(self.as_table().map(|table| table.id))
@@ -129,18 +127,13 @@ impl Descriptor {
         named.retain(|needed| needed.referenced.object >= crate::FIRST_USER_OID);
         let named = named.into_iter();
         deps.extend(named.filter(|needed| needed.referenced != self.part_ref(Part::Whole)));
-        deps.extend(
-            self.bindings().flat_map(|(dependent, bindings)| column_deps(&bindings.relations, dependent)),
-        );
         deps
     }
 
     /// Returns the OIDs of the objects that this one depends on, excluding itself and its schema.
     pub fn referenced_objects(&self) -> BTreeSet<Oid> {
         let needed = self.dependencies().into_iter().map(|needed| needed.referenced.object);
-        let viewed = self.view().into_iter().flat_map(|view| &view.relations).map(|relation| relation.id);
-        let members = self.bindings().flat_map(|(_, bindings)| &bindings.members).map(|member| member.object);
-        needed.chain(viewed).chain(members).filter(|id| *id != self.id && *id != self.schema).collect()
+        needed.filter(|id| *id != self.id && *id != self.schema).collect()
     }
 
     /// Returns the user-defined types in the object's declaration: those of its columns, fields,
@@ -179,11 +172,6 @@ impl Descriptor {
         let parents = self.as_table().into_iter().flat_map(|table| &table.parents);
         declared.chain(subtype.map(|ty| ty.object)).chain(parents.copied()).collect()
     }
-
-    /// Returns the query of a view or materialized view.
-    fn view(&self) -> Option<&ViewDesc> {
-        self.as_table()?.view.as_ref()
-    }
 }
 
 impl ObjectHeader {
@@ -199,16 +187,12 @@ impl TableDesc {
         } else if self.is_view() {
             self.add_trigger_deps(deps);
         }
-        deps.extend(self.view.iter().flat_map(|view| query_deps(view, Part::Whole)));
         let owner = self.sequence.as_ref().and_then(|sequence| sequence.owned_by);
         deps.extend(owner.map(|(object, column)| {
             Dependency::auto(Part::Whole, ObjectRef { object, part: Part::Column(column) })
         }));
         for rule in &self.rules {
-            let dependent = Part::Rule(rule.id);
-            deps.push(Dependency::auto(dependent, self.part_ref(Part::Whole)));
-            let used = rule.uses.iter().filter(|used| **used != self.part_ref(Part::Whole));
-            deps.extend(used.map(|used| Dependency::normal(dependent, *used)));
+            deps.push(Dependency::auto(Part::Rule(rule.id), self.part_ref(Part::Whole)));
         }
     }
 
@@ -274,12 +258,7 @@ impl TableDesc {
             }
         }
         for policy in &self.policies {
-            let dependent = Part::Policy(policy.id);
-            deps.push(Dependency::auto(dependent, self.part_ref(Part::Whole)));
-            let used = policy.conditions().flat_map(|condition| query_deps(condition, dependent));
-            // A policy's conditions refer to the table itself, which is already an automatic
-            // dependency.
-            deps.extend(used.filter(|needed| needed.referenced != self.part_ref(Part::Whole)));
+            deps.push(Dependency::auto(Part::Policy(policy.id), self.part_ref(Part::Whole)));
         }
         for key in &self.foreign_keys {
             let dependent = Part::Constraint(key.id);
@@ -414,16 +393,6 @@ impl Catalog {
         let mut deps: Vec<_> =
             needed.map(|dependency| (object.part_ref(dependency.dependent), dependency)).collect();
         // A query that groups by a primary key, and selects other columns, depends on that key.
-        let view_relations = object.view().into_iter().map(|view| (Part::Whole, &view.relations));
-        for (dependent, relations) in view_relations
-            .chain(object.bindings().map(|(dependent, bindings)| (dependent, &bindings.relations)))
-        {
-            deps.extend(relations.iter().filter(|used| used.grouped_by_key).filter_map(|used| {
-                let key = self.table(used.id)?.indexes.first()?.id;
-                let referenced = ObjectRef { object: used.id, part: Part::Constraint(key) };
-                Some((object.part_ref(dependent), Dependency::normal(dependent, referenced)))
-            }));
-        }
         for (dependent, stored) in object.queries() {
             let keys = Definition::read(stored, |mut definition| {
                 let grouped = definition.grouped_tables().into_iter();
@@ -440,13 +409,6 @@ impl Catalog {
             deps.extend(keys.into_iter().flatten().map(|(table, key)| {
                 let referenced = ObjectRef { object: table, part: Part::Constraint(key) };
                 (object.part_ref(dependent), Dependency::normal(dependent, referenced))
-            }));
-        }
-        for (dependent, bindings) in object.bindings() {
-            deps.extend(bindings.members.iter().filter_map(|member| {
-                let referenced =
-                    ObjectRef { object: member.object, part: member.find(self.get(member.object)?)? };
-                Some((object.part_ref(dependent), Dependency::normal(dependent, referenced)))
             }));
         }
         // A foreign key depends on the unique index of the referenced columns. Only the referenced
@@ -514,20 +476,6 @@ pub(crate) fn type_ref(ty: impl Into<Type>) -> Option<ObjectRef> {
     TypeKind::from_oid(object).is_none().then_some(ObjectRef { object, part })
 }
 
-/// Returns the dependencies of a query that is SQL text. [`Descriptor::queries`] has the trees.
-fn query_deps(query: &ViewDesc, dependent: Part) -> impl Iterator<Item = Dependency> {
-    let text = if is_tree(&query.query) { "" } else { &query.query };
-    text_deps(text, dependent).chain(column_deps(&query.relations, dependent))
-}
-
-fn column_deps(relations: &[ViewRelation], dependent: Part) -> impl Iterator<Item = Dependency> {
-    let columns = relations.iter().flat_map(|relation| {
-        let used = relation.columns.iter().filter(|column| column.is_used);
-        used.map(|column| ObjectRef { object: relation.id, part: Part::Column(column.attnum) })
-    });
-    columns.map(move |column| Dependency::normal(dependent, column))
-}
-
 fn text_deps(text: &str, dependent: Part) -> impl Iterator<Item = Dependency> {
     objects_in(text).into_iter().map(move |referenced| Dependency::normal(dependent, referenced))
 }
@@ -537,99 +485,4 @@ fn body_deps(expression: &RowExpression, dependent: Part) -> Vec<Dependency> {
     let mut ids: BTreeSet<Oid> = expression.body_objects.iter().copied().collect();
     ids.retain(|id| objects_in(&expression.text).iter().all(|named| named.object != *id));
     ids.into_iter().map(|id| Dependency::normal(dependent, ObjectRef::whole(id))).collect()
-}
-
-/// Pseudo-schemas by which the SQL text of an old catalog refers to objects by OID, as in
-/// `pg_type."16390"`.
-const OID_SCHEMAS: [&str; 4] = ["pg_type", "pg_class", "pg_proc", "pg_collation"];
-
-/// Returns the objects to which the SQL text of an old catalog refers.
-pub(crate) fn objects_in_text(text: &str) -> Vec<ObjectRef> {
-    // Fast path: most defaults and conditions refer to no objects.
-    if ![":reg", "OPERATOR("].iter().chain(&OID_SCHEMAS).any(|word| text.contains(word)) {
-        return Vec::new();
-    }
-    let object = |(token, part): (Token, Part)| {
-        let object = text.get(token.start + 1..token.end - 1)?.parse().ok()?;
-        Some(ObjectRef { object, part })
-    };
-    find_oid_tokens(text, |ty| matches!(ty, "regclass" | "regconfig" | "regdictionary"))
-        .into_iter()
-        .filter_map(object)
-        .collect()
-}
-
-/// Returns `text` with every object OID mapped by `renumber`.
-pub(crate) fn renumber_text(text: &str, renumber: &dyn Fn(&mut Oid)) -> String {
-    let (mut out, mut copied) = (String::with_capacity(text.len()), 0);
-    for (token, _) in find_oid_tokens(text, |ty| ty.starts_with("reg")) {
-        let written = &text[token.start..token.end];
-        if written.replace("NULL", "").contains(char::is_alphabetic) {
-            continue;
-        }
-        out += &text[copied..token.start];
-        // An array literal contains several OIDs.
-        for piece in written.split_inclusive(|c: char| !c.is_ascii_digit()) {
-            let digits = piece.trim_end_matches(|c: char| !c.is_ascii_digit());
-            match digits.parse() {
-                Ok(mut object) => {
-                    renumber(&mut object);
-                    out += &format!("{object}{}", &piece[digits.len()..]);
-                }
-                Err(_) => out += piece,
-            }
-        }
-        copied = token.end;
-    }
-    out + &text[copied..]
-}
-
-/// Returns the tokens of `text` that contain object OIDs. A string literal counts if `is_oid_type`
-/// accepts the type to which it is cast.
-fn find_oid_tokens(text: &str, is_oid_type: fn(&str) -> bool) -> Vec<(Token, Part)> {
-    let Some(tokens) = lex::tokens(text) else { return Vec::new() };
-    let word = |i: usize| tokens.get(i).map_or("", |token| &text[token.start..token.end]);
-    let mut found = Vec::new();
-    for (i, token) in tokens.iter().enumerate() {
-        let is_mention = match token.kind {
-            // `pg_type."16390"`
-            TokenKind::Quoted if i >= 2 && word(i - 1) == "." => OID_SCHEMAS.contains(&word(i - 2)),
-            // `OPERATOR("16390".+)`
-            TokenKind::Quoted => i >= 2 && word(i - 1) == "(" && word(i - 2) == "OPERATOR",
-            // `'16390'::regclass`
-            TokenKind::String => word(i + 1) == "::" && is_oid_type(word(i + 2)),
-            _ => false,
-        };
-        if is_mention {
-            let is_array = word(i + 1) == "[" && word(i + 2) == "]";
-            found.push((*token, if is_array { Part::Array } else { Part::Whole }));
-        }
-    }
-    found
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn finds_objects_referenced_in_text() {
-        let text = "(\"$1\" = ANY ('{1}'::pg_type.\"20001\"[])) AND nextval('20002'::regclass) > 'pg_type.\"3\"'::text \
-                    AND pg_proc.\"20004\"(1) AND (\"$2\")::pg_type.\"20005\" IS NULL OR 1 OPERATOR(\"20006\".+) 2";
-        let found = objects_in_text(text);
-        let array = ObjectRef { object: 20_001, part: Part::Array };
-        let others = [20_002, 20_004, 20_005, 20_006].map(ObjectRef::whole);
-        assert_eq!(found, [&[array], &others[..]].concat());
-        assert!(objects_in_text("'x'::regclass").is_empty() && objects_in_text("1 + 1").is_empty());
-    }
-
-    #[test]
-    fn renumbers_only_object_references() {
-        let text = |oid: u32| {
-            format!(
-                "'{{{oid},NULL,{oid}}}'::regclass[], '{oid}'::regtype, pg_proc.\"{oid}\"(7), 't7'::regclass, '7'::text"
-            )
-        };
-        assert_eq!(renumber_text(&text(7), &|oid| *oid += 10), text(17));
-    }
 }

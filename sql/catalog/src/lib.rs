@@ -12,12 +12,10 @@
 //! - `rowenc` encodes rows and index entries as key-value pairs.
 
 pub mod activity;
-mod bindings;
 pub mod cache;
 pub mod change_log;
 mod citus;
 pub mod codec;
-pub mod conversion;
 pub mod counter;
 pub mod ctid;
 pub mod dependency;
@@ -41,6 +39,7 @@ pub mod settings;
 pub mod shared_map;
 pub mod statistics;
 pub mod store;
+mod stored_search_path;
 pub mod system;
 pub mod tree;
 pub mod unsupported;
@@ -54,7 +53,6 @@ use cairn_sql_types::{Datum, Oid, Type, TypeKind};
 
 use self::dependency::Part;
 
-pub use bindings::{Bindings, NamedMember};
 pub use cache::{Catalog, InheritanceCache};
 pub use cairn_sql_parser::ast::{OnCommit, ReferentialAction};
 pub use descriptor::aggregate::AggregateDesc;
@@ -81,7 +79,7 @@ pub use descriptor::rule::RuleDesc;
 pub use descriptor::statistics::StatisticsDesc;
 pub use descriptor::trigger::TriggerDesc;
 pub use descriptor::user_type::{TypeDesc, TypeForm};
-pub use descriptor::view::{CheckOption, ViewColumn, ViewDesc, ViewRelation};
+pub use descriptor::view::{CheckOption, ViewDesc};
 pub use statistics::{ColumnStats, EstimatedRows, PlannerStats, TableStats};
 
 /// First OID of user objects, as in PostgreSQL.

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_kv::encoding::{self, Direction};
-use cairn_sql_types::text::split_name;
 use cairn_sql_types::{Oid, Result, SqlError};
 use cairn_txn::{Scan, Txn};
 
@@ -76,17 +75,16 @@ pub async fn refresh(
     rows.retain(|id, row| catalog.rows.get(id) != Some(&*row));
     for (id, row) in &rows {
         let mut object = match row.is_empty() {
-            true if catalog.get(*id).is_some_and(|object| catalog.is_embedded(object)) => continue,
             true => namespace::initial().find(|object| object.id == *id),
-            false => Some(codec::decode(row)?).filter(|object| !object.name.is_empty()),
+            false => Some(codec::check_released(codec::decode(row)?, row)?)
+                .filter(|object| !object.name.is_empty()),
         };
         object.iter_mut().for_each(|object| stamp(catalog.get(*id), object));
-        catalog.update_from_row(*id, object.as_ref());
+        catalog.update(*id, object.as_ref());
         if object.is_some() {
             catalog.rows.insert(*id, row.clone());
         }
     }
-    upgrade_serial_defaults(catalog, rows.into_keys());
     if changed.is_none_or(|changed| !changed.iter().all(|key| is_descriptor(&key))) {
         let mut roles = Roles::default();
         for (_, value) in scan_all(txn, ids::ROLES).await? {
@@ -97,42 +95,6 @@ pub async fn refresh(
         }
     }
     Ok(())
-}
-
-/// Upgrades SERIAL defaults written by earlier versions, which referred to the sequence by name
-/// instead of by OID.
-fn upgrade_serial_defaults(catalog: &mut Catalog, ids: impl IntoIterator<Item = Oid>) {
-    let mut changed = Vec::new();
-    for table in ids.into_iter().filter_map(|id| catalog.table(id)) {
-        let by_oid = |text: &String| {
-            resolve_nextval_name(
-                Some(text).filter(|text| !crate::tree::is_tree(text))?,
-                table.schema,
-                catalog,
-            )
-        };
-        let found: Vec<_> =
-            table.columns.iter().map(|column| column.default.as_ref().and_then(by_oid)).collect();
-        if found.iter().any(Option::is_some) {
-            let mut table = (**table).clone();
-            for (column, default) in table.columns.iter_mut().zip(found) {
-                column.default = default.or(column.default.take());
-            }
-            changed.push(Arc::new(table));
-        }
-    }
-    changed.into_iter().for_each(|table| catalog.put(table));
-}
-
-/// Replaces the sequence name in a `nextval` call by its OID. Returns `None` if the text names no
-/// existing sequence or already uses an OID.
-fn resolve_nextval_name(text: &str, schema: Oid, catalog: &Catalog) -> Option<String> {
-    let (before, rest) = text.split_once("nextval('")?;
-    let (quoted, after) = rest.split_once("'::regclass)")?;
-    let name = quoted.replace("''", "'");
-    let named = |name: &str| catalog.find(schema, name).filter(|found| found.sequence.is_some());
-    let found = named(&name).or_else(|| named(split_name(&name)?.last()?))?;
-    Some(format!("{before}{}{after}", format_args!("nextval('{}'::regclass)", found.id)))
 }
 
 /// Reads one descriptor.
@@ -222,50 +184,5 @@ pub async fn scan_all(txn: &mut Txn, table: u32) -> Result<Vec<(u64, Bytes)>> {
             Some(next) => scan.start = next,
             None => return Ok(rows),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{ColumnDesc, DescriptorKind, SequenceDesc, TableDesc, oids};
-    use cairn_sql_types::TypeKind;
-
-    #[test]
-    fn serial_defaults_are_upgraded_to_oids() {
-        let mut catalog = Catalog::default();
-        let named = |id: Oid, name: &str| TableDesc {
-            header: ObjectHeader {
-                id,
-                schema: oids::PUBLIC,
-                name: name.into(),
-                kind: DescriptorKind::Sequence,
-                ..ObjectHeader::default()
-            },
-            sequence: Some(SequenceDesc::new(TypeKind::Int8, id, None)),
-            ..TableDesc::default()
-        };
-        catalog.put(Arc::new(named(20_001, "t_a_seq")));
-        catalog.put(Arc::new(named(20_002, "T_it's_seq")));
-        let defaults = [
-            ("nextval('t_a_seq'::regclass)", "nextval('20001'::regclass)"),
-            ("nextval('\"T_it''s_seq\"'::regclass)", "nextval('20002'::regclass)"),
-            // The earliest versions did not quote the name.
-            ("1 + nextval('T_it''s_seq'::regclass)", "1 + nextval('20002'::regclass)"),
-            ("nextval('20001'::regclass)", "nextval('20001'::regclass)"),
-            ("nextval('gone'::regclass)", "nextval('gone'::regclass)"),
-        ];
-        let column = |text: &str| ColumnDesc { default: Some(text.into()), ..ColumnDesc::default() };
-        let columns = defaults.iter().map(|(stored, _)| column(stored)).collect();
-        let table = TableDesc {
-            header: ObjectHeader { id: 20_003, schema: oids::PUBLIC, ..ObjectHeader::default() },
-            columns,
-            ..TableDesc::default()
-        };
-        catalog.put(Arc::new(table));
-        upgrade_serial_defaults(&mut catalog, [20_003]);
-        let found =
-            catalog.table(20_003).unwrap().columns.iter().map(|column| column.default.clone().unwrap());
-        assert!(found.eq(defaults.iter().map(|(_, by_oid)| (*by_oid).to_owned())));
     }
 }

@@ -156,10 +156,10 @@ pub(crate) async fn prepare_restore(node: &SqlNode, user: &str, request: Restore
     let now = env(node).clock.wall_micros();
     let (manifest, timestamp) =
         choose::choose_restore_point(&repository, database.as_deref(), as_of, now).await?;
-    let mut contents = RestorePoint::read(&repository, &manifest, timestamp).await?.contents;
+    let contents = RestorePoint::read(&repository, &manifest, timestamp).await?.contents;
     node.refresh_catalog(&CancelToken::default()).await?;
     let target = node.catalog();
-    let mut source = decode_catalog(&contents.descriptors, &contents.roles, &mut contents.next_oid, &target)?;
+    let mut source = decode_catalog(&contents.descriptors, &contents.roles, &target)?;
     let mut payload = RestorePayload {
         repository: repository.access(&url),
         manifest,

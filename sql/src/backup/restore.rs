@@ -65,8 +65,7 @@ async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
     let mut point = RestorePoint::read(&repository, &payload.manifest, timestamp).await?;
     node.refresh_catalog(&claim.stop).await?;
     let contents = &mut point.contents;
-    let source =
-        decode_catalog(&contents.descriptors, &contents.roles, &mut contents.next_oid, &node.catalog())?;
+    let source = decode_catalog(&contents.descriptors, &contents.roles, &node.catalog())?;
     for position in &mut contents.sequences {
         if let Some(sequence) = source.table(position.sequence).and_then(|found| found.sequence.as_ref()) {
             let sequence = sequence.counter();

@@ -78,8 +78,7 @@ impl Snapshot {
     /// Reads the catalog. Fails with 3D000 if `database` did not exist at the timestamp.
     pub async fn open(node: &Arc<SqlNode>, timestamp: u64, database: Option<&str>) -> Result<Snapshot> {
         let catalog = node.catalog_at(Timestamp(timestamp)).await?;
-        let mut objects: Vec<Descriptor> =
-            catalog.all().filter(|object| !catalog.is_embedded(object)).cloned().collect();
+        let mut objects: Vec<Descriptor> = catalog.all().cloned().collect();
         let mut roles: Vec<Role> = catalog.roles.iter().map(|role| Role::clone(role)).collect();
         match database {
             Some(name) => {

@@ -34,7 +34,7 @@ pub(super) fn supervisor(node: &Arc<SqlNode>) -> Supervisor {
 }
 
 /// Returns a process id for a task, searching this node's range from the offset `from`.
-pub(crate) fn unused_id(node: &SqlNode, from: u32) -> u32 {
+fn unused_id(node: &SqlNode, from: u32) -> u32 {
     let first_id = FIRST_MAINTENANCE_ID + (node.db().node() % ID_RANGES) as u32 * IDS_PER_NODE;
     let mut ids = (from..from + IDS_PER_NODE).map(|offset| first_id + offset % IDS_PER_NODE);
     ids.find(|id| node.session(*id).is_none()).expect("only a few tasks run at once")

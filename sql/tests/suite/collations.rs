@@ -8,7 +8,7 @@ use cairn_sql_types::order::StableHasher;
 use cairn_txn::CancelToken;
 
 use crate::nodes::{Client, with_nodes};
-use crate::unbound_bodies::rewrite;
+use crate::stored_formats::rewrite;
 
 /// Returns a collator for each predefined tailoring, and for each option.
 fn collators() -> Vec<Collator> {

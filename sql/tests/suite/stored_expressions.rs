@@ -200,15 +200,6 @@ fn every_function_call_round_trips() {
     assert!(mismatches.is_empty(), "{} of {count}:\n{}", mismatches.len(), mismatches.join("\n"));
 }
 
-/// Older catalogs stored `array[1][2]` as `(array[1])[2]`.
-#[test]
-fn nested_subscripts_from_older_catalogs_are_merged() {
-    cairn_sql_system::install();
-    let read = |text: &str| TestCatalog::default().deparse(text);
-    let now = read("(string_to_array(version(), ' '))[1][2][3]");
-    assert_eq!(read("(((string_to_array(version(), ' '))[1])[2])[3]"), now);
-}
-
 #[test]
 fn null_default_is_not_stored() {
     cairn_sql_system::install();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_sql_catalog::system::{self, SystemView};
+use cairn_sql_catalog::tree::{Constant, Definition, Expr, Form};
 use cairn_sql_catalog::{
     CatalogReader, ColumnDesc, DescriptorKind, IndexColumn, IndexDesc, ObjectHeader, TableDesc, oids,
 };
@@ -49,7 +50,7 @@ impl TestCatalog {
                         name: c.name.clone(),
                         ty: c.ty,
                         not_null: c.not_null.is_some(),
-                        default: if c.sequence.is_some() { Some("1".into()) } else { c.default.clone() },
+                        default: if c.sequence.is_some() { Some(stored_one()) } else { c.default.clone() },
                         attnum: i as i16 + 1,
                         ..ColumnDesc::default()
                     })
@@ -165,4 +166,9 @@ pub fn with_tables(statements: &[&str]) -> TestCatalog {
         }
     }
     catalog
+}
+
+/// Returns the stored form of the constant 1, which stands for the next value of a sequence.
+fn stored_one() -> String {
+    Definition::of_expr(Expr::leaf(Form::Const(Constant::Text("1".into())), TypeKind::Int4)).encode()
 }

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::env::NodeId;
 use cairn_sql::{Result, SqlError, SqlState};
+use cairn_sql_catalog::codec::DUMP_AND_RESTORE;
 use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::store::system_key;
 use cairn_txn::cluster_version::{ClusterVersion, FIRST_VERSION, VersionRange};
@@ -53,8 +54,16 @@ impl Default for StoredVersions {
 }
 
 impl StoredVersions {
+    /// Returns the versions of a store from a build that recorded none.
+    pub(crate) fn unrecorded() -> StoredVersions {
+        StoredVersions { active: 0, accepted: 0 }
+    }
+
     /// Fails with 55000 unless a binary with the `supported` versions may run.
     pub fn check(self, supported: VersionRange) -> Result<()> {
+        if self.active < FIRST_VERSION {
+            return Err(refusal(format!("it is older than Cairn 0.1.0: {DUMP_AND_RESTORE}")));
+        }
         let (version, remedy) = if self.accepted > supported.max {
             (self.accepted, "use a newer cairn")
         } else if self.active < supported.min {
@@ -186,13 +195,8 @@ fn decode(db: &Db, value: Option<Bytes>) -> Result<VersionRecord> {
             nodes: Vec::new(),
         });
     };
-    let record = VersionRecord::decode(value)
-        .map_err(|_| SqlError::new(SqlState::DATA_CORRUPTED, "malformed cluster version"))?;
-    Ok(VersionRecord {
-        active: record.active.max(FIRST_VERSION),
-        target: record.target.max(FIRST_VERSION),
-        ..record
-    })
+    VersionRecord::decode(value)
+        .map_err(|_| SqlError::new(SqlState::DATA_CORRUPTED, "malformed cluster version"))
 }
 
 fn key() -> Bytes {

@@ -41,6 +41,9 @@ impl TryFrom<StoredPolicy> for PolicyDesc {
 impl StoredPolicy {
     pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
         renumbering.map_oid(&mut self.id);
-        self.using.iter_mut().chain(&mut self.check).for_each(|condition| renumbering.map_view(condition));
+        self.using
+            .iter_mut()
+            .chain(&mut self.check)
+            .for_each(|condition| renumbering.map_text(&mut condition.query));
     }
 }

@@ -16,13 +16,13 @@ impl From<&PublicationDesc> for StoredPublication {
             columns: widen_attnums(&member.columns),
             filter: member.filter.as_ref().map(Into::into),
         });
-        StoredPublication { all_tables, actions, via_root, members: members.collect(), ..Default::default() }
+        StoredPublication { all_tables, actions, via_root, members: members.collect() }
     }
 }
 
 impl StoredPublication {
     pub(super) fn into_descriptor(self, header: ObjectHeader) -> Result<PublicationDesc> {
-        let StoredPublication { all_tables, actions, via_root, members, .. } = self;
+        let StoredPublication { all_tables, actions, via_root, members } = self;
         let members = members.into_iter().map(|StoredPublicationMember { id, object, columns, filter }| {
             let filter = filter.map(TryInto::try_into).transpose()?;
             Ok(PublicationMember { id, object, columns: narrow_attnums(columns), filter })

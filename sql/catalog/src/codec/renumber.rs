@@ -10,9 +10,10 @@ use cairn_sql_types::{Datum, Oid, Record, Result, Type, TypeKind};
 use prost::Message;
 
 use super::{corrupt, decode, decode_part, encode, encode_part};
-use crate::dependency::{self, Part};
+use crate::dependency::Part;
 use crate::descriptor::constraint::FIRST_DERIVED_OID;
-use crate::proto::{StoredColumn, StoredExpression, StoredIndexColumn, StoredPart, StoredTable, StoredView};
+use crate::proto::{StoredColumn, StoredExpression, StoredIndexColumn, StoredPart, StoredTable};
+use crate::tree::Definition;
 use crate::{Descriptor, FIRST_USER_OID};
 
 /// Maps old OIDs to new ones.
@@ -72,7 +73,7 @@ impl Renumbering {
         if let Some(search) = &mut stored.text_search {
             self.map_oids(search.dictionaries.iter_mut().chain(&mut search.template));
         }
-        stored.view.iter_mut().for_each(|view| self.map_view(view));
+        stored.view.iter_mut().for_each(|view| self.map_text(&mut view.query));
         stored.routine.iter_mut().for_each(|routine| routine.renumber(self));
         stored.operator.iter_mut().for_each(|operator| operator.renumber(self));
         stored.cast.iter_mut().for_each(|cast| cast.renumber(self));
@@ -186,12 +187,7 @@ impl Renumbering {
 
     pub(super) fn map_text(&self, text: &mut String) {
         let map = |oid: &mut Oid| self.map_oid(oid);
-        *text = match crate::tree::is_tree(text) {
-            true => crate::tree::Definition::edit(text, |definition| {
-                definition.renumber(&map, &|kind| self.map_kind(kind))
-            }),
-            false => dependency::renumber_text(text, &map),
-        };
+        *text = Definition::edit(text, |definition| definition.renumber(&map, &|kind| self.map_kind(kind)));
     }
 
     pub(super) fn map_column(&self, column: &mut StoredColumn) {
@@ -204,11 +200,6 @@ impl Renumbering {
     pub(super) fn map_index_column(&self, part: &mut StoredIndexColumn) {
         self.map_oid(&mut part.collation_oid);
         part.expression.iter_mut().for_each(|expression| self.map_expression(expression));
-    }
-
-    pub(super) fn map_view(&self, view: &mut StoredView) {
-        self.map_text(&mut view.query);
-        self.map_oids(view.relations.iter_mut().map(|relation| &mut relation.id));
     }
 
     fn map_expression(&self, expression: &mut StoredExpression) {

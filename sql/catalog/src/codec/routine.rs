@@ -1,7 +1,5 @@
 //! Encoding of routines, triggers and event triggers.
 
-use std::sync::Arc;
-
 use cairn_sql_expr::func::Volatility;
 use cairn_sql_parser::ast::{ArgMode, CommandEvent, TriggerState, TriggerTiming};
 use cairn_sql_types::{Result, SqlError};
@@ -10,9 +8,7 @@ use super::{Renumbering, corrupt, decode_type, encode_type};
 use crate::descriptor::event_trigger::EventTriggerDesc;
 use crate::descriptor::routine::{ArgDesc, Language, ResultDesc, RoutineDefinition};
 use crate::descriptor::trigger::TriggerDesc;
-use crate::proto::{
-    StoredAggregate, StoredBindings, StoredColumn, StoredEventTrigger, StoredRoutine, StoredTrigger,
-};
+use crate::proto::{StoredAggregate, StoredColumn, StoredEventTrigger, StoredRoutine, StoredTrigger};
 
 const LANGUAGES: [Language; 2] = [Language::Sql, Language::PlPgSql];
 const VOLATILITIES: [Volatility; 3] = [Volatility::Immutable, Volatility::Stable, Volatility::Volatile];
@@ -56,7 +52,6 @@ impl From<&RoutineDefinition> for StoredRoutine {
                 .collect(),
             source: routine.source.clone(),
             sql_body: routine.sql_body.clone(),
-            bindings: routine.bindings.as_deref().map(StoredBindings::from),
             aggregate: routine.aggregate.as_ref().map(StoredAggregate::from),
         }
     }
@@ -95,7 +90,6 @@ impl TryFrom<StoredRoutine> for RoutineDefinition {
                 .collect(),
             source: stored.source,
             sql_body: stored.sql_body,
-            bindings: stored.bindings.map(|bindings| Arc::new(bindings.into())),
             aggregate: stored.aggregate.map(TryInto::try_into).transpose()?,
         })
     }
@@ -192,9 +186,7 @@ impl StoredRoutine {
     pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
         self.args.iter_mut().chain(&mut self.result).for_each(|value| renumbering.map_column(value));
         self.aggregate.iter_mut().for_each(|aggregate| aggregate.renumber(renumbering));
-        self.bindings.iter_mut().for_each(|bindings| bindings.renumber(renumbering));
-        let has_oids = |body: &&mut String| self.bindings.is_some() || crate::tree::is_tree(body);
-        self.sql_body.iter_mut().filter(has_oids).for_each(|body| renumbering.map_text(body));
+        self.sql_body.iter_mut().for_each(|body| renumbering.map_text(body));
     }
 }
 

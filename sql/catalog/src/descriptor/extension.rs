@@ -10,8 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_sql_expr::func::{function_by_oid, lookup_function, routine_by_oid};
-use cairn_sql_parser::parse::lex;
-use cairn_sql_types::{Oid, Repr, TypeKind, type_by_name};
+use cairn_sql_types::{Oid, Repr, TypeKind};
 
 use crate::dependency::{ObjectRef, Part};
 use crate::object_index::ObjectKey;
@@ -336,16 +335,11 @@ impl Extension {
             }
             _ => {}
         }
-        used.extend(
-            dependent
-                .bound_texts()
-                .chain(dependent.queries())
-                .map(|(part, text)| (part, self.is_used_in(text))),
-        );
+        used.extend(dependent.queries().into_iter().map(|(part, text)| (part, self.is_used_in(text))));
         used.into_iter().filter_map(|(part, is_used)| is_used.then_some(part)).collect()
     }
 
-    /// Adds the parts of a relation, except its rules, each with whether it uses this extension.
+    /// Adds the parts of a relation, except its queries, each with whether it uses this extension.
     fn add_relation_parts(&self, dependent: &TableDesc, used: &mut Vec<(Part, bool)>) {
         for column in &dependent.columns {
             let part = if dependent.view.is_some() { Part::Whole } else { Part::Column(column.attnum) };
@@ -373,14 +367,6 @@ impl Extension {
                 trigger.condition.iter().map(|text| (Part::Trigger(trigger.id), self.is_used_in(text))),
             );
         }
-        for policy in &dependent.policies {
-            used.extend(
-                policy
-                    .conditions()
-                    .map(|condition| (Part::Policy(policy.id), self.is_used_in(&condition.query))),
-            );
-        }
-        used.extend(dependent.view.iter().map(|view| (Part::Whole, self.is_used_in(&view.query))));
     }
 
     fn has_type(&self, kind: TypeKind) -> bool {
@@ -420,18 +406,8 @@ impl Extension {
                     && self.has_type(expr.ty.kind)
             }
         };
-        if let Ok(is_used) =
-            Definition::read(text, |definition| definition.roots().any(|root| root.find(&mut uses).is_some()))
-        {
-            return is_used;
-        }
-        let tokens = lex::tokens(text).unwrap_or_default();
-        let words: Vec<&str> = tokens.iter().map(|token| &text[token.start..token.end]).collect();
-        words.windows(2).any(|pair| match *pair {
-            [name, "("] => is_member(name),
-            ["::", name] => type_by_name(name).is_some_and(|kind| self.has_type(kind)),
-            _ => false,
-        })
+        Definition::read(text, |definition| definition.roots().any(|root| root.find(&mut uses).is_some()))
+            .unwrap_or(false)
     }
 }
 

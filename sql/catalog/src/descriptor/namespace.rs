@@ -42,8 +42,6 @@ pub struct DatabaseDesc {
     pub subscriptions: Vec<super::subscription::SubscriptionDesc>,
     /// Session defaults for all roles, as names and values.
     pub settings: Vec<(String, String)>,
-    /// Set if the stored row predates cluster version 3 and holds other objects.
-    pub embedded: Option<crate::conversion::EmbeddedObjects>,
     /// The comment on extension `plpgsql`, which has no descriptor. `None` means the default
     /// comment; an empty string means no comment.
     pub plpgsql_comment: Option<String>,
@@ -72,7 +70,6 @@ impl DatabaseDesc {
             is_template: false,
             allows_connections: true,
             connection_limit: -1,
-            embedded: None,
             subscriptions: Vec::new(),
             settings: Vec::new(),
             plpgsql_comment: None,

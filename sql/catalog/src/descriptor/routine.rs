@@ -12,7 +12,7 @@ use cairn_sql_parser::ast::ArgMode;
 use cairn_sql_types::{Oid, Type, TypeKind};
 
 use super::aggregate::AggregateDesc;
-use crate::{Bindings, DescriptorKind, ObjectHeader};
+use crate::{DescriptorKind, ObjectHeader};
 
 /// The descriptor of a function, procedure or aggregate.
 #[derive(Clone, Debug)]
@@ -52,8 +52,6 @@ pub struct RoutineDefinition {
     pub source: String,
     /// The `BEGIN ATOMIC … END` or `RETURN` body as a stored tree.
     pub sql_body: Option<String>,
-    /// Only if `sql_body` is SQL text; see [`crate::conversion`].
-    pub bindings: Option<Arc<Bindings>>,
     /// Set if the routine is an aggregate, which has no body.
     pub aggregate: Option<AggregateDesc>,
 }

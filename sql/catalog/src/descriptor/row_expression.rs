@@ -129,24 +129,3 @@ pub fn configurations_in(scalar: &Scalar) -> Vec<Oid> {
     });
     ids
 }
-
-/// Replaces each `"$n"` in the SQL text of an old catalog by `column(n)`, unless that is `None`.
-pub(crate) fn replace_columns(text: &str, column: impl Fn(i16) -> Option<String>) -> String {
-    let mut out = String::with_capacity(text.len());
-    let mut rest = text;
-    // Skip string literals, which may contain anything. Only quoted identifiers can be column
-    // references.
-    while let Some(start) = rest.find(['\'', '"']) {
-        let quote = &rest[start..=start];
-        let Some(len) = rest[start + 1..].find(quote) else { break };
-        let (before, quoted) = (&rest[..start], &rest[start + 1..start + 1 + len]);
-        out.push_str(before);
-        let number = quoted.strip_prefix('$').filter(|_| quote == "\"");
-        match number.and_then(|number| column(number.parse().ok()?)) {
-            Some(column) => out += &column,
-            None => out.extend([quote, quoted, quote]),
-        }
-        rest = &rest[start + 2 + len..];
-    }
-    out + rest
-}

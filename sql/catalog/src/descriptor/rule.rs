@@ -1,13 +1,8 @@
 //! Descriptors of rewrite rules (CREATE RULE). A rule is stored with its relation, and runs
 //! commands in addition to, or instead of, an INSERT, UPDATE or DELETE on it.
 
-use std::sync::Arc;
-
 use cairn_sql_parser::ast::RuleEvent;
 use cairn_sql_types::Oid;
-
-use crate::Bindings;
-use crate::dependency::ObjectRef;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleDesc {
@@ -21,10 +16,6 @@ pub struct RuleDesc {
     pub condition: Option<String>,
     /// The commands as stored trees.
     pub actions: Vec<String>,
-    /// Only for a rule that has SQL text in place of trees; see [`crate::conversion`].
-    pub bindings: Option<Arc<Bindings>>,
-    /// Dependencies of such a rule without `bindings`; otherwise empty.
-    pub uses: Vec<ObjectRef>,
 }
 
 impl RuleDesc {

@@ -2,7 +2,7 @@
 //!
 //! A view's query is stored as a query tree ([`crate::tree`]), whose meaning no rename affects.
 
-use cairn_sql_types::{Oid, Result, SqlError, SqlState};
+use cairn_sql_types::{Result, SqlError, SqlState};
 
 use crate::{DescriptorKind, TableDesc};
 
@@ -11,35 +11,10 @@ use crate::{DescriptorKind, TableDesc};
 pub struct ViewDesc {
     /// The stored tree of the query, or of the condition of a policy.
     pub query: String,
-    /// Only if `query` is SQL text ([`crate::conversion`]): the relations that it uses.
-    pub relations: Vec<ViewRelation>,
     /// The view's options, with their values as written. [`validate_option`] validates them.
     pub options: Vec<(String, String)>,
     /// True for a materialized view that has not been populated.
     pub is_unpopulated: bool,
-}
-
-/// A relation as it was when the SQL text of an old catalog was stored.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ViewRelation {
-    pub id: Oid,
-    /// The name at bind time.
-    pub name: String,
-    /// The columns at bind time.
-    pub columns: Vec<ViewColumn>,
-    /// True if the query groups by this relation's primary key and uses other columns that
-    /// functionally depend on it.
-    pub grouped_by_key: bool,
-}
-
-/// A column of a [`ViewRelation`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ViewColumn {
-    pub attnum: i16,
-    /// The name at bind time.
-    pub name: String,
-    /// Whether the query uses it.
-    pub is_used: bool,
 }
 
 /// WITH CHECK OPTION: the conditions that rows written through a view must satisfy.
@@ -98,15 +73,6 @@ pub fn validate_option(name: &str, value: &str) -> Result<()> {
             .detail("Valid values are \"local\" and \"cascaded\"."),
         _ => invalid_parameter(format!("unrecognized parameter \"{name}\"")),
     })
-}
-
-impl ViewRelation {
-    /// Returns the name by which the query refers to a column, or `None` if the column was added
-    /// later.
-    pub fn name_of(&self, attnum: i16) -> Option<&str> {
-        let column = self.columns.iter().find(|column| column.attnum == attnum);
-        column.map(|column| column.name.as_str())
-    }
 }
 
 impl TableDesc {

@@ -9,7 +9,6 @@ use cairn_txn::{Db, Txn, TxnOptions};
 use super::definition::DEFINITIONS;
 use super::value::parse_with_previous;
 use super::{DEFAULTS, SettingContext, Settings, cannot_change, find, is_identity_setting, unknown_setting};
-use crate::counter::format_key;
 use crate::role::{CLUSTER_SETTINGS_ROW, Role, Roles};
 use crate::rowenc::ids;
 use crate::store::{system_key, write_role};
@@ -91,9 +90,6 @@ impl Settings {
 
 /// Stores `initial` (names and values) as the settings of a new cluster. Must run before
 /// `SqlNode::open`, and does nothing if the cluster already has its settings.
-///
-/// A store that has a catalog but no cluster settings dates from when SERIALIZABLE was the built-in
-/// default. Its applications may depend on that, so the level is stored instead of `initial`.
 pub fn bootstrap<'a>(db: &'a Arc<Db>, initial: &'a [(String, String)]) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
         let mut txn = db.begin(TxnOptions::default());
@@ -110,12 +106,8 @@ async fn store_if_absent(txn: &mut Txn, initial: &[(String, String)]) -> Result<
         return Ok(());
     }
     let mut row = Role::new(CLUSTER_SETTINGS_ROW, "");
-    if txn.get(&format_key()).await?.is_some() {
-        row.settings.push(("default_transaction_isolation".into(), "serializable".into()));
-    } else {
-        for (name, value) in initial {
-            row.settings.push((Settings::canonical_name(name).to_owned(), value.clone()));
-        }
+    for (name, value) in initial {
+        row.settings.push((Settings::canonical_name(name).to_owned(), value.clone()));
     }
     write_role(txn, &row).await?;
     txn.commit().await?;

@@ -2,8 +2,7 @@
 //!
 //! A descriptor holds each definition as a string: the JSON encoding of a [`Definition`], like
 //! PostgreSQL's `pg_node_tree`. The names of the tree's fields and variants are therefore part of
-//! the stored format. Catalogs that predate cluster version 3 have SQL text in the same places; see
-//! [`crate::conversion`].
+//! the stored format.
 
 use std::collections::BTreeSet;
 
@@ -48,11 +47,6 @@ pub struct Definition {
     pub owners: Vec<(Oid, Oid)>,
 }
 
-/// Returns true if a stored definition is a query tree. SQL text never starts like one.
-pub fn is_tree(stored: &str) -> bool {
-    stored.starts_with('{')
-}
-
 impl Definition {
     pub fn of_expr(expr: Expr) -> Definition {
         Definition { expr: Some(expr), ..Definition::of_statements(Vec::new()) }
@@ -94,7 +88,7 @@ impl Definition {
         }
     }
 
-    /// Returns a stored definition as `change` leaves it. One that is not a tree stays as it is.
+    /// Returns a stored definition as `change` leaves it. A malformed one stays as it is.
     pub fn edit(stored: &str, change: impl FnOnce(&mut Definition)) -> String {
         let edited = Definition::read(stored, |mut definition| {
             change(&mut definition);

@@ -19,7 +19,7 @@ mod query;
 mod stored;
 mod walk;
 
-pub use definition::{Definition, is_tree};
+pub use definition::Definition;
 pub use expr::{
     Behavior, Bound, Call, CallStyle, Cast, CastBy, Constant, Expr, Form, Function, JsonOptions, Subquery,
     SubqueryKind, Syntax,
@@ -32,7 +32,7 @@ pub use query::{
     Body, Column, Cte, Cycle, FromItem, GroupItem, Join, JsonRowPath, JsonTable, Locking, Query, Relation,
     Sample, Search, Select, SetLink, Source, TableCall, TableHandle, Window, relations,
 };
-pub use stored::{DefinitionSlot, columns_in, objects_in, remap_columns};
+pub use stored::{columns_in, objects_in, remap_columns};
 pub use walk::{Node, NodeMut};
 
 /// The number of a query, FROM item or CTE within a statement.

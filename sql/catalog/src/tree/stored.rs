@@ -3,101 +3,42 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_sql_types::Oid;
-
-use super::{Definition, Form, NEW_ROW, ROW, is_tree};
-use crate::dependency::{ObjectRef, Part, objects_in_text};
-use crate::descriptor::row_expression::{RowExpression, replace_columns};
-use crate::{Descriptor, IndexKey, RoutineDefinition, RuleDesc, TableDesc, TypeForm, ViewDesc};
-
-/// A place in a descriptor that holds a definition.
-pub enum DefinitionSlot<'d> {
-    /// The default of a column, domain or argument.
-    Default(&'d mut String),
-    /// An expression over the row of its own table.
-    OverRow(&'d mut String),
-    /// A publication's condition on the table with this OID.
-    RowFilter(Oid, &'d mut String),
-    DomainCheck(&'d mut String),
-    TriggerCondition(&'d mut String),
-    View(&'d mut ViewDesc),
-    Policy(&'d mut ViewDesc),
-    Rule(&'d mut RuleDesc),
-    /// A routine with a SQL-standard body.
-    Body(&'d mut RoutineDefinition),
-}
-
-impl<'d> DefinitionSlot<'d> {
-    /// Returns its stored definitions.
-    pub fn into_stored(self) -> Vec<&'d mut String> {
-        match self {
-            DefinitionSlot::Default(stored)
-            | DefinitionSlot::OverRow(stored)
-            | DefinitionSlot::RowFilter(_, stored)
-            | DefinitionSlot::DomainCheck(stored)
-            | DefinitionSlot::TriggerCondition(stored) => vec![stored],
-            DefinitionSlot::View(view) | DefinitionSlot::Policy(view) => vec![&mut view.query],
-            DefinitionSlot::Rule(rule) => rule.condition.iter_mut().chain(&mut rule.actions).collect(),
-            DefinitionSlot::Body(routine) => routine.sql_body.iter_mut().collect(),
-        }
-    }
-}
+use super::{Definition, Form, NEW_ROW, ROW};
+use crate::dependency::{ObjectRef, Part};
+use crate::descriptor::row_expression::RowExpression;
+use crate::{Descriptor, IndexKey, TableDesc, TypeForm};
 
 impl Descriptor {
-    /// Calls `visit` with each place that holds a definition.
-    pub fn for_each_definition(&mut self, visit: &mut dyn FnMut(DefinitionSlot<'_>)) {
+    /// Calls `visit` with each stored definition.
+    pub(crate) fn for_each_definition(&mut self, visit: &mut dyn FnMut(&mut String)) {
         match self {
             Descriptor::Relation(table) => Arc::make_mut(table).for_each_definition(visit),
             Descriptor::Type(ty) => {
                 if let TypeForm::Domain(domain) = &mut Arc::make_mut(ty).form {
-                    domain.default.iter_mut().map(DefinitionSlot::Default).for_each(&mut *visit);
-                    domain
-                        .checks
-                        .iter_mut()
-                        .for_each(|check| visit(DefinitionSlot::DomainCheck(&mut check.condition)));
+                    let checks = domain.checks.iter_mut().map(|check| &mut check.condition);
+                    checks.chain(&mut domain.default).for_each(visit);
                 }
             }
             Descriptor::Routine(routine) => {
                 let routine = &mut Arc::make_mut(routine).definition;
-                routine
-                    .args
-                    .iter_mut()
-                    .flat_map(|arg| &mut arg.default)
-                    .map(DefinitionSlot::Default)
-                    .for_each(&mut *visit);
-                if routine.sql_body.is_some() {
-                    visit(DefinitionSlot::Body(routine));
-                }
+                let defaults = routine.args.iter_mut().flat_map(|arg| &mut arg.default);
+                defaults.chain(&mut routine.sql_body).for_each(visit);
             }
             Descriptor::Publication(publication) => {
-                for member in &mut Arc::make_mut(publication).members {
-                    member
-                        .filter
-                        .iter_mut()
-                        .for_each(|filter| visit(DefinitionSlot::RowFilter(member.object, &mut filter.text)));
-                }
+                let members = Arc::make_mut(publication).members.iter_mut();
+                members.flat_map(|member| &mut member.filter).for_each(|filter| visit(&mut filter.text));
             }
             _ => {}
         }
     }
 
-    /// Returns all its stored definitions.
-    pub fn definitions(&self) -> Vec<String> {
-        let mut all = Vec::new();
-        self.clone()
-            .for_each_definition(&mut |slot| all.extend(slot.into_stored().into_iter().map(std::mem::take)));
-        all
-    }
-
     /// Returns a copy in which `change` has edited every tree, or `None` if it has changed none.
     pub fn edit_definitions(&self, change: &dyn Fn(&mut Definition)) -> Option<Descriptor> {
         let (mut edited, mut is_changed) = (self.clone(), false);
-        edited.for_each_definition(&mut |slot| {
-            for stored in slot.into_stored() {
-                let new = Definition::edit(stored, change);
-                is_changed |= new != *stored;
-                *stored = new;
-            }
+        edited.for_each_definition(&mut |stored| {
+            let new = Definition::edit(stored, change);
+            is_changed |= new != *stored;
+            *stored = new;
         });
         edited.as_table_mut().into_iter().for_each(TableDesc::unbind_expressions);
         is_changed.then_some(edited)
@@ -121,30 +62,22 @@ impl Descriptor {
                 all.extend(policy.conditions().map(|condition| (Part::Policy(policy.id), &condition.query)));
             }
         }
-        all.retain(|(_, stored)| is_tree(stored));
         all
     }
 }
 
 impl TableDesc {
-    fn for_each_definition(&mut self, visit: &mut dyn FnMut(DefinitionSlot<'_>)) {
-        self.expressions_mut().for_each(|expression| visit(DefinitionSlot::OverRow(&mut expression.text)));
-        self.columns
-            .iter_mut()
-            .flat_map(|column| &mut column.default)
-            .map(DefinitionSlot::Default)
-            .for_each(&mut *visit);
-        self.checks.iter_mut().for_each(|check| visit(DefinitionSlot::OverRow(&mut check.condition)));
-        self.triggers
-            .iter_mut()
-            .flat_map(|trigger| &mut trigger.condition)
-            .map(DefinitionSlot::TriggerCondition)
-            .for_each(&mut *visit);
-        self.view.iter_mut().map(DefinitionSlot::View).for_each(&mut *visit);
+    fn for_each_definition(&mut self, visit: &mut dyn FnMut(&mut String)) {
+        self.expressions_mut().for_each(|expression| visit(&mut expression.text));
+        self.columns.iter_mut().flat_map(|column| &mut column.default).for_each(&mut *visit);
+        self.checks.iter_mut().for_each(|check| visit(&mut check.condition));
+        self.triggers.iter_mut().flat_map(|trigger| &mut trigger.condition).for_each(&mut *visit);
         let conditions =
             self.policies.iter_mut().flat_map(|policy| policy.using.iter_mut().chain(&mut policy.check));
-        conditions.map(DefinitionSlot::Policy).for_each(&mut *visit);
-        self.rules.iter_mut().map(DefinitionSlot::Rule).for_each(visit);
+        conditions.chain(&mut self.view).for_each(|stored| visit(&mut stored.query));
+        for rule in &mut self.rules {
+            rule.condition.iter_mut().chain(&mut rule.actions).for_each(&mut *visit);
+        }
     }
 
     fn expressions_mut(&mut self) -> impl Iterator<Item = &mut RowExpression> {
@@ -173,11 +106,8 @@ impl TableDesc {
 
 /// Returns the objects, and the columns and fields of other objects, that a stored definition uses.
 pub fn objects_in(stored: &str) -> Vec<ObjectRef> {
-    match is_tree(stored) {
-        true => Definition::read(stored, |definition| definition.references(None).into_iter().collect())
-            .unwrap_or_default(),
-        false => objects_in_text(stored),
-    }
+    Definition::read(stored, |definition| definition.references(None).into_iter().collect())
+        .unwrap_or_default()
 }
 
 /// Returns the attribute numbers of the columns of its own row, or rows, that an expression uses.
@@ -190,9 +120,6 @@ pub fn columns_in(stored: &str) -> BTreeSet<i16> {
 /// Returns a stored expression over a row with its attribute numbers mapped by `number`. Unmapped
 /// numbers are unchanged.
 pub fn remap_columns(stored: &str, number: &dyn Fn(i16) -> Option<i16>) -> String {
-    if !is_tree(stored) {
-        return replace_columns(stored, |attnum| Some(format!("\"${}\"", number(attnum)?)));
-    }
     Definition::edit(stored, |definition| {
         definition.for_each_expr(&mut |expr| {
             if let Form::Column(ROW | NEW_ROW, attnum) = &mut expr.form {

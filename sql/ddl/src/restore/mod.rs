@@ -81,19 +81,13 @@ pub struct IndexRewriter {
     renumbering: Arc<Renumbering>,
 }
 
-/// Decodes the catalog of a backup. Fails with 0A000 if one of its range types has the OID of a
-/// different one in `target`, because a process can register only one of them.
-///
-/// `next_oid` is the OID counter of the backup. The conversion of an old backup advances it.
-pub fn decode_catalog(
-    descriptors: &[Bytes],
-    roles: &[Bytes],
-    next_oid: &mut u64,
-    target: &Catalog,
-) -> Result<Catalog> {
+/// Decodes the catalog of a backup. Fails with 0A000 if it has a format older than 0.1.0, or if one
+/// of its range types has the OID of a different one in `target`, because a process can register
+/// only one of them.
+pub fn decode_catalog(descriptors: &[Bytes], roles: &[Bytes], target: &Catalog) -> Result<Catalog> {
     let mut catalog = Catalog::empty();
     for stored in descriptors {
-        let object = codec::decode_unregistered(stored)?;
+        let object = codec::check_released(codec::decode_unregistered(stored)?, stored)?;
         if let Some(ty) = object.as_type() {
             if target.types().any(|existing| range_types_collide(ty, existing)) {
                 let feature = format!("restoring range type \"{}\" beside another with its OID", ty.name);
@@ -106,11 +100,6 @@ pub fn decode_catalog(
     for stored in roles {
         catalog.roles.put(Arc::new(Role::decode(stored)?));
     }
-    let new_oid = || {
-        *next_oid = u64::from(FIRST_USER_OID).max(*next_oid) + 1;
-        (*next_oid - 1) as Oid
-    };
-    catalog.converted_rows(new_oid).into_iter().for_each(|row| catalog.put(row));
     Ok(catalog)
 }
 

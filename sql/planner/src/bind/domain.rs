@@ -60,7 +60,7 @@ impl Binder<'_> {
     }
 
     /// Binds a domain constraint. The checked value is column 1 of [`ROW`].
-    pub(crate) fn bind_domain_condition(&mut self, expr: &ast::Expr, domain: &Domain) -> Result<Expr> {
+    fn bind_domain_condition(&mut self, expr: &ast::Expr, domain: &Domain) -> Result<Expr> {
         // As in PostgreSQL, VALUE has the collation of the underlying type and not the domain's
         // own.
         let parent = domain.base.domain().and_then(|oid| self.domain(oid));

@@ -23,7 +23,7 @@ mod view;
 use std::sync::Arc;
 
 use cairn_sql_catalog::tree::{Expr, Id, NEW_ROW, NO_POSITION};
-use cairn_sql_catalog::{CatalogReader, ViewRelation, unsupported};
+use cairn_sql_catalog::{CatalogReader, unsupported};
 use cairn_sql_parser::ast::{ObjectName, TypeName};
 use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::name::TYPES_BY_OID;
@@ -95,11 +95,6 @@ pub struct Binder<'a> {
     last_srf_position: usize,
     /// True if the tree will be stored.
     is_definition: bool,
-    /// True for SQL text that Cairn has generated, or that an earlier version has stored. It names
-    /// objects by OID, and ignores the search path.
-    is_generated: bool,
-    /// For text that an earlier version has stored: the names that its relations had then.
-    former_names: Vec<ViewRelation>,
     /// True if the text may call internal functions.
     allows_internal: bool,
 
@@ -134,8 +129,6 @@ impl<'a> Binder<'a> {
             srf_count: 0,
             last_srf_position: 0,
             is_definition: false,
-            is_generated: false,
-            former_names: Vec::new(),
             allows_internal: false,
 
             required_privileges: RequiredPrivileges::default(),
@@ -222,18 +215,13 @@ impl<'a> Binder<'a> {
         Ok(ty)
     }
 
-    /// Returns whether a user-defined type of the same name takes precedence over a built-in one.
-    /// Names such as `vector` are free in PostgreSQL. Stored text has user-defined types by OID.
-    fn can_shadow(&self, kind: TypeKind) -> bool {
-        kind.is_extension() && !self.is_generated
-    }
-
     /// Looks up a built-in or user-defined type by name.
     fn lookup_type(&self, schema: Option<&str>, name: &str) -> Option<Type> {
         if let Some(kind) = type_by_name(name)
             && (schema.is_none_or(|schema| schema == "pg_catalog") || kind.is_extension())
         {
-            let names = self.settings.text.names.as_ref().filter(|_| self.can_shadow(kind));
+            // Names such as `vector` are free in PostgreSQL, so a user-defined type has precedence.
+            let names = self.settings.text.names.as_ref().filter(|_| kind.is_extension());
             return names.and_then(|names| names.type_by_name(schema, name)).or(Some(kind.into()));
         }
         match schema {
@@ -299,11 +287,6 @@ impl<'a> Binder<'a> {
     /// Returns the variables of the enclosing routine.
     pub(crate) fn variables(&self) -> Option<&'a Arc<Variables>> {
         self.settings.variables.as_ref()
-    }
-
-    /// Returns true if an unqualified routine or operator name always means a built-in one.
-    pub(crate) fn ignores_search_path(&self) -> bool {
-        self.is_generated
     }
 
     /// Fails with 42501 if the session must not run code from the definition of `object`. A job

@@ -17,11 +17,9 @@ impl Binder<'_> {
     /// Requires USAGE on the schema if `name` is schema-qualified, both now and whenever the plan
     /// runs. `schema` is the schema of the object that the name resolved to.
     pub(crate) fn require_schema_usage(&mut self, name: &ObjectName, schema: Oid) -> Result<()> {
-        let qualifier = name.schema.as_ref().and_then(|qualifier| {
-            // A name can also be an OID in a pseudo-schema. Only stored text is then exempt.
-            self.catalog.schema_oid(qualifier).or((!self.ignores_search_path()).then_some(schema))
-        });
-        if let Some(qualifier) = qualifier {
+        if let Some(qualifier) = &name.schema {
+            // A name can also be an OID in a pseudo-schema.
+            let qualifier = self.catalog.schema_oid(qualifier).unwrap_or(schema);
             self.required_privileges.add_schema(0, qualifier, Some(name.position));
         }
         self.check_schema_usage(name.schema.as_deref(), schema, name.position)
@@ -43,7 +41,7 @@ impl Binder<'_> {
         schema: Oid,
         position: usize,
     ) -> Result<()> {
-        if qualifier.is_none() || self.ignores_search_path() {
+        if qualifier.is_none() {
             return Ok(());
         }
         self.settings.text.check_schema_by_oid(schema).map_err(|error| with_position(error, position))

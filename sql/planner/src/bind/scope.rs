@@ -203,7 +203,7 @@ impl Binder<'_> {
     /// Returns true if `relation.name` can be read as a call of a user-defined function on the
     /// relation's row.
     fn has_function_of_row(&self, parts: &[Ident]) -> Result<bool> {
-        let Some((name, relation)) = parts.split_last().filter(|_| !self.ignores_search_path()) else {
+        let Some((name, relation)) = parts.split_last() else {
             return Ok(false);
         };
         for depth in (0..self.levels.len()).rev().filter(|depth| self.levels[*depth].visible) {

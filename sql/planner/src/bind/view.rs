@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::view::validate_option;
 use cairn_sql_catalog::tree::{Column, Definition, Node, Query, ROW, Statement};
-use cairn_sql_catalog::{ColumnDesc, TableDesc, ViewDesc, ViewRelation};
+use cairn_sql_catalog::{ColumnDesc, TableDesc, ViewDesc};
 use cairn_sql_parser::ast::{self, Ident, StorageOptions};
 use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::{Category, Oid, Result, TypeKind};
@@ -39,7 +39,7 @@ impl Binder<'_> {
     fn define_view(&self, written: &ast::Query) -> Result<(Query, ViewDesc)> {
         // The variables of an enclosing routine are not visible.
         let settings = PlanSettings { variables: None, ..self.settings.without_policies() };
-        let mut binder = self.definition_binder(&settings, None);
+        let mut binder = self.definition_binder(&settings);
         let query = binder.bind_query(written)?;
         reject_parameters(Node::Query(&query))?;
         let statement = Statement::Query(Box::new(query.clone()));
@@ -97,21 +97,15 @@ impl Binder<'_> {
         condition: &ast::Expr,
     ) -> Result<(ViewDesc, Vec<(Oid, u64)>)> {
         // PostgreSQL reports no position for these errors.
-        let query = self.define_policy(table, condition, None).map_err(without_position)?;
+        let query = self.define_policy(table, condition).map_err(without_position)?;
         let uses = self.versions_used([&query], Some(table));
         Ok((ViewDesc { query, ..ViewDesc::default() }, uses))
     }
 
-    /// Returns the stored tree of a policy's condition. `former_names` is set if an earlier version
-    /// has generated the text.
-    pub(crate) fn define_policy(
-        &self,
-        table: &Arc<TableDesc>,
-        condition: &ast::Expr,
-        former_names: Option<&[ViewRelation]>,
-    ) -> Result<String> {
+    /// Returns the stored tree of a policy's condition.
+    fn define_policy(&self, table: &Arc<TableDesc>, condition: &ast::Expr) -> Result<String> {
         let settings = PlanSettings { variables: None, ..self.settings.clone() };
-        let mut binder = self.definition_binder(&settings, former_names);
+        let mut binder = self.definition_binder(&settings);
         let level =
             QueryLevel::new(Scope::of(binder.table_item(ROW, table)), Clause::Other("policy expressions"));
         let condition = binder.in_level(level, |binder| binder.bind_condition(condition, "POLICY"))?;

@@ -189,7 +189,7 @@ impl Planner<'_> {
 
     /// Lowers the stored constraint of a domain. Column 0 of the result is the checked value.
     pub fn domain_check(&mut self, stored: &str, domain: &Domain) -> Result<Scalar> {
-        let condition = self.binder.load_domain_check(stored, domain)?;
+        let condition = self.binder.load_expr(stored)?;
         self.over_value(&condition, domain.base)
     }
 

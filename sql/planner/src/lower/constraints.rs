@@ -424,7 +424,7 @@ impl Planner<'_> {
             let condition = match &trigger.condition {
                 Some(text) => {
                     self.settings.text.check_code(StoredCode::TriggerConditions(table.id))?;
-                    let condition = self.binder.load_trigger_condition(text, &table.columns)?;
+                    let condition = self.binder.load_expr(text)?;
                     let condition = self.binder.planner().over_rows(&condition, &table.columns, 2)?;
                     Some(self.binder.expand_virtual(condition, &table.columns)?)
                 }

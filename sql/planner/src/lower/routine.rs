@@ -60,7 +60,7 @@ impl Planner<'_> {
             values.push(match (&arg.form, &parameter.default) {
                 (Form::Omitted, Some(stored)) => {
                     self.binder.check_code_of(id)?;
-                    let default = self.binder.load_default(stored)?;
+                    let default = self.binder.load_expr(stored)?;
                     let default = self.binder.coerce(default, arg.ty, CastContext::Assignment)?;
                     self.with_nesting_limit(|planner| planner.standalone(&default))?
                 }

@@ -629,8 +629,8 @@ pub fn compile_called(
         is_procedure: routine.is_procedure,
         is_trigger: routine.is_trigger(),
     };
-    if let Some(body) = binder.body_tree(&called.shared_descriptor())? {
-        return sql::compile_stored(&body, &context);
+    if let Some(body) = &routine.sql_body {
+        return sql::compile_stored(body, &context);
     }
     match routine.language {
         Language::Sql => sql::compile(&routine.source, &context),

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::tree::{CallStyle, Expr, Form, NEW_ROW, ROW, Statement, Syntax};
 use cairn_sql_catalog::{ColumnDesc, RoutineDesc, RuleDesc, TableDesc, ViewDesc};
+use cairn_sql_types::Result;
 use cairn_sql_types::error::{SqlError, SqlState};
-use cairn_sql_types::{Domain, Result};
 
 use super::{DisplayedExpr, Layout, Printer};
 use crate::bind::Binder;
@@ -32,7 +32,7 @@ impl Binder<'_> {
         columns: &[ColumnDesc],
         pretty: bool,
     ) -> Result<DisplayedExpr> {
-        let expr = self.load_over_row(stored, columns)?;
+        let expr = self.load_expr(stored)?;
         let mut printer =
             Printer { unqualified: Some(ROW), ..Printer::new(self, Layout { pretty, wrap: 0 }) };
         printer.declare_row(ROW, "", columns);
@@ -41,8 +41,8 @@ impl Binder<'_> {
     }
 
     /// Formats the constraint of a domain.
-    pub fn deparse_domain_check(&self, stored: &str, domain: &Domain, pretty: bool) -> Result<String> {
-        let condition = self.load_domain_check(stored, domain)?;
+    pub fn deparse_domain_check(&self, stored: &str, pretty: bool) -> Result<String> {
+        let condition = self.load_expr(stored)?;
         let mut printer = Printer { is_domain_check: true, ..Printer::new(self, Layout { pretty, wrap: 0 }) };
         printer.expr_uncast(&condition);
         Ok(printer.out)
@@ -50,7 +50,7 @@ impl Binder<'_> {
 
     /// Formats a trigger's WHEN condition.
     pub fn deparse_trigger_condition(&self, table: &TableDesc, stored: &str, pretty: bool) -> Result<String> {
-        let condition = self.load_trigger_condition(stored, &table.columns)?;
+        let condition = self.load_expr(stored)?;
         let mut printer = Printer::new(self, Layout { pretty, wrap: 0 });
         printer.declare_rule_rows(&table.columns);
         printer.expr_uncast(&condition);
@@ -59,7 +59,7 @@ impl Binder<'_> {
 
     /// Formats a policy's condition.
     pub fn deparse_policy(&self, table: &Arc<TableDesc>, stored: &ViewDesc) -> Result<String> {
-        let condition = self.load_policy(table, stored)?;
+        let condition = self.load_expr(&stored.query)?;
         let mut printer = Printer { unqualified: Some(ROW), ..Printer::new(self, Layout::default()) };
         printer.declare_row(ROW, &table.name, &table.columns);
         printer.expr_uncast(&condition);
@@ -73,7 +73,6 @@ impl Binder<'_> {
         rule: &RuleDesc,
         pretty: bool,
     ) -> Result<(Option<String>, Vec<String>)> {
-        let rule = self.rule_trees(table, rule)?;
         let condition = rule
             .condition
             .as_ref()
@@ -91,8 +90,8 @@ impl Binder<'_> {
 
     /// Formats a routine's SQL-standard body, or returns `None` if its body is a string.
     pub fn deparse_body(&self, desc: &Arc<RoutineDesc>) -> Result<Option<String>> {
-        let Some(stored) = self.body_tree(desc)? else { return Ok(None) };
-        let (statements, is_return) = self.load_body(&stored)?;
+        let Some(stored) = &desc.definition.sql_body else { return Ok(None) };
+        let (statements, is_return) = self.load_body(stored)?;
         let mut printer =
             Printer { routine: Some(desc), is_one_line: is_return, ..Printer::new(self, Layout::default()) };
         if let (true, [Statement::Query(query)]) = (is_return, &statements[..])

@@ -157,7 +157,7 @@ impl Binder<'_> {
         }
         let of_domain = column.ty.domain().and_then(|oid| self.domain(oid)?.default);
         let mut value = match column.default.as_ref().or(of_domain.as_ref()) {
-            Some(stored) => self.load_default(stored)?,
+            Some(stored) => self.load_expr(stored)?,
             None => Expr::constant(Datum::Null, column.ty.base()),
         };
         // The sequence of an identity column needs no privilege.

@@ -102,7 +102,7 @@ impl<'a> Rewriter<'_, 'a> {
             if self.expanding.iter().filter(|id| **id == table.id).count() > 1 {
                 return Err(infinite_recursion("policy", table));
             }
-            let mut condition = self.binder.load_policy(table, stored)?;
+            let mut condition = self.binder.load_expr(&stored.query)?;
             let depth = self.adopt(NodeMut::Expr(&mut condition), row)?;
             self.in_definition(table.id, self.role, depth, |rewriter| {
                 rewriter.declare_row(row, None);

@@ -54,7 +54,6 @@ impl Rewriter<'_, '_> {
         let (mut steps, mut result, mut returns) = (Vec::new(), None, false);
         self.events.push((table.id, event));
         for rule in rules {
-            let rule = self.binder.rule_trees(table, rule)?;
             let condition = rule
                 .condition
                 .as_ref()
@@ -153,7 +152,7 @@ impl Rewriter<'_, '_> {
         let mut new: Vec<_> = new.collect();
         for (n, column) in table.columns.iter().filter(|column| !column.hidden).enumerate() {
             let Some(generated) = &column.generated else { continue };
-            let mut value = self.binder.load_over_row(&generated.text, &table.columns)?;
+            let mut value = self.binder.load_expr(&generated.text)?;
             substitute(self.binder, NodeMut::Expr(&mut value), &|reference| row_value(&new, reference))?;
             new[n].1 = self.binder.coerce_to_column(value, &column.name, column.ty)?;
         }

@@ -71,11 +71,8 @@ impl CatalogHistory {
         let (options, mut last) = (self.options.clone(), self.committed.catalog.clone());
         for (ts, writes) in read_commits(&options, after, upto).await? {
             let mut catalog = Catalog::clone(&last);
-            // The conversion of an old row also writes the publications that were embedded in it.
-            let (databases, others): (Vec<_>, Vec<_>) =
-                writes.iter().partition(|(id, _)| last.database_by_id(**id).is_some());
-            for (id, object) in databases.into_iter().chain(others) {
-                catalog.update_from_row(*id, object.as_ref());
+            for (id, object) in &writes {
+                catalog.update(*id, object.as_ref());
             }
             last = Arc::new(catalog);
             self.later.push_back((ts, last.clone()));

@@ -143,8 +143,7 @@ async fn store_stats(cx: &mut CommandContext<'_>, table: &Arc<TableDesc>, stats:
         };
         Arc::unwrap_or_clone(stored)
     };
-    // Descriptors written by older versions contain texts in an older form. The cached copy was
-    // upgraded when it was loaded, so prefer it.
+    // The cached copy has its expressions bound already.
     if let Some(cached) =
         cx.current_catalog().table(table.id).filter(|cached| cached.version == newest.version)
     {

@@ -100,8 +100,9 @@ pub(super) async fn execute(
             let prepared = backup::prepare_restore(&node, &user, restore_request(session, restore, options)?);
             let spec = unless_canceled(&cancel, prepared).await??;
             rows.push(run_job(session, &spec, is_detached, sink).await?);
-            if !is_detached && node.refresh_catalog(&cancel).await.is_ok() {
-                node.convert_objects().await;
+            if !is_detached {
+                // Another node may have run the job. The restore has succeeded even if this fails.
+                let _ = node.refresh_catalog(&cancel).await;
             }
         }
         JobStatement::ShowBackups { url, options } => {

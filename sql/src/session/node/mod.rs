@@ -1,7 +1,6 @@
 //! What the sessions of a node share.
 
 pub(crate) mod cluster_sessions;
-mod conversion;
 mod disk_full;
 pub mod listeners;
 pub(crate) mod metrics;
@@ -170,9 +169,6 @@ impl SqlNode {
                 maintenance_context(&weak.upgrade().ok_or(cairn_txn::TxnError::Canceled)?, table, cancel)
             })
         });
-        if node.offline_notice.is_none() {
-            node.convert_catalog().await?;
-        }
         let collector = Arc::downgrade(&node.env);
         let runtime = node.db().store().env().runtime.clone();
         runtime.spawn(
@@ -186,9 +182,6 @@ impl SqlNode {
         node.db().set_broadcast_handler(Box::new(move |request| {
             weak_node.upgrade().map_or_else(Bytes::new, |node| node.handle_sessions_request(request))
         }));
-        if node.offline_notice.is_none() {
-            node.convert_objects().await;
-        }
         Ok(node)
     }
 

@@ -22,7 +22,6 @@ use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::PlanSettings;
 use cairn_sql_planner::print::{DisplayedExpr, Layout};
 use cairn_sql_planner::rewrite::Updatability;
-use cairn_sql_types::domain::Domain;
 use cairn_sql_types::domain::NOT_NULL_NUMBER;
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{Oid, Result, TextContext};
@@ -64,14 +63,9 @@ pub fn expression(
 pub(crate) const LIST_SEPARATOR: &str = "\n";
 
 /// Deparses the CHECK condition of a domain.
-pub(crate) fn domain_condition(
-    source: &dyn CatalogSource,
-    text: &str,
-    domain: &Domain,
-    pretty: bool,
-) -> String {
+pub(crate) fn domain_condition(source: &dyn CatalogSource, text: &str, pretty: bool) -> String {
     let context = source.text();
-    let shown = with_binder(source, &context, |binder| binder.deparse_domain_check(text, domain, pretty));
+    let shown = with_binder(source, &context, |binder| binder.deparse_domain_check(text, pretty));
     shown.unwrap_or_else(|| text.to_owned())
 }
 
@@ -274,7 +268,7 @@ pub fn constraint(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<
         }
         let mut checks = (1..).zip(&domain.checks);
         if let Some((_, check)) = checks.find(|(place, _)| domain_constraint_oid(ty.id, *place) == oid) {
-            let condition = domain_condition(source, &check.condition, domain, pretty);
+            let condition = domain_condition(source, &check.condition, pretty);
             let valid = if check.validated { "" } else { " NOT VALID" };
             return Some(format!("CHECK ({condition}){valid}"));
         }

@@ -91,15 +91,11 @@ fn pg_get_expr(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
     let table = source.relation(oid(&args[1]));
     let columns = table.as_ref().map_or(&[][..], |table| &table.columns);
     let is_pretty = args.get(2).and_then(Datum::as_bool) == Some(true);
-    let stored = text(&args[0]);
-    // The conditions of policies are deparsed already.
-    if !cairn_sql_catalog::tree::is_tree(stored) {
-        return Ok(args[0].clone());
-    }
-    let items = stored
-        .split(deparse::LIST_SEPARATOR)
-        .map(|item| deparse::expression(&*source, item, columns, is_pretty).text);
-    Ok(Datum::text(items.collect::<Vec<_>>().join(", ")))
+    let stored: Vec<&str> = text(&args[0]).split(deparse::LIST_SEPARATOR).collect();
+    let shown: Vec<String> =
+        stored.iter().map(|item| deparse::expression(&*source, item, columns, is_pretty).text).collect();
+    // The conditions of policies are deparsed already, and can have several lines.
+    Ok(if shown[0] == stored[0] { args[0].clone() } else { Datum::text(shown.join(", ")) })
 }
 
 /// `pg_basetype`: the type under any domains, or NULL if the type does not exist.

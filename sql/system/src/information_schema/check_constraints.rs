@@ -33,8 +33,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     for ty in source.types() {
         let Some(domain) = ty.domain().filter(|_| source.has_privs_of_role(ty.owner)) else { continue };
         let checks = domain.checks.iter();
-        let checks = checks
-            .map(|check| (&check.name, deparse::domain_condition(source, &check.condition, domain, false)));
+        let checks =
+            checks.map(|check| (&check.name, deparse::domain_condition(source, &check.condition, false)));
         let not_null = domain.not_null.iter().map(|constraint| (constraint, "VALUE IS NOT NULL".to_owned()));
         for (constraint, condition) in checks.chain(not_null) {
             rows.push(VIEW.row(&[

@@ -60,11 +60,8 @@ impl Binder<'_> {
             error.fields_mut().position = None;
             with_position(error, position)
         })?;
-        // Stored text must not depend on the search path, and names only predefined collations.
-        let predefined =
-            (self.is_generated && schema.is_none()).then(|| collation::by_name(&name.name)).flatten();
-        let found = predefined.map(|found| found.oid).or_else(|| self.catalog.collation(schema, &name.name));
-        let is_stored = self.is_generated || schema == Some(collation::COLLATIONS_BY_OID);
+        let found = self.catalog.collation(schema, &name.name);
+        let is_stored = schema == Some(collation::COLLATIONS_BY_OID);
         if !is_stored && let Some(found) = found.and_then(collation::by_oid) {
             found.locale.check_supported().map_err(|error| with_position(error, position))?;
         }

@@ -132,7 +132,7 @@ impl Binder<'_> {
     /// each time the default is used.
     fn check_default(&mut self, column: &ColumnDesc, ty: Type) -> Result<()> {
         let Some(text) = &column.default else { return Ok(()) };
-        let value = self.load_default(text)?;
+        let value = self.load_expr(text)?;
         match self.try_coerce(value, ty, CastContext::Assignment)? {
             Ok(_) => Ok(()),
             Err(_) => Err(datatype_mismatch(format!(
@@ -167,7 +167,7 @@ impl Binder<'_> {
             if is_virtual {
                 super::row_expression::check_virtual_type(column)?;
             }
-            let value = self.load_over_row(&text, &old.columns)?;
+            let value = self.load_expr(&text)?;
             if self.try_coerce(value, ty, CastContext::Assignment)?.is_err() {
                 let to = self.format_type(ty.unmodified());
                 return Err(datatype_mismatch(format!(

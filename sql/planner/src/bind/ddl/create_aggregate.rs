@@ -146,7 +146,6 @@ impl Binder<'_> {
             settings: Vec::new(),
             source: String::new(),
             sql_body: None,
-            bindings: None,
             aggregate: Some(aggregate),
         })
     }

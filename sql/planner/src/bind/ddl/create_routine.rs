@@ -202,7 +202,6 @@ impl Binder<'_> {
             settings: Vec::new(),
             source,
             sql_body,
-            bindings: None,
             aggregate: None,
         };
         let uses = self.bind_new_body(&create.name.name, &mut routine, position)?;
@@ -368,13 +367,12 @@ impl Binder<'_> {
         start: Option<usize>,
     ) -> Result<Vec<(Oid, u64)>> {
         let Some(source) = &routine.sql_body else { return Ok(Vec::new()) };
-        let body = self.bind_routine_body(&self.sample_call(name, routine)?, source, None).map_err(
-            |mut error| {
+        let body =
+            self.bind_routine_body(&self.sample_call(name, routine)?, source).map_err(|mut error| {
                 let position = &mut error.fields_mut().position;
                 *position = position.zip(start).and_then(|(position, start)| position.checked_add(start));
                 error
-            },
-        )?;
+            })?;
         let uses = self.versions_used([&body], None);
         routine.sql_body = Some(body);
         Ok(uses)

@@ -341,7 +341,7 @@ impl Binder<'_> {
             && defs.is_partition
         {
             for index in &parent.indexes {
-                copy_index(self, parent, index, table.name.position, copied)?;
+                copy_index(parent, index, table.name.position, copied);
             }
         }
         Ok(columns)

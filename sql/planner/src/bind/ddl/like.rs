@@ -146,7 +146,7 @@ impl Binder<'_> {
         }
         if like.indexes {
             for index in &source.indexes {
-                copy_index(self, &source, index, name.position, copied)?;
+                copy_index(&source, index, name.position, copied);
             }
         }
         copied.likes.push((like.clone(), source));
@@ -160,7 +160,7 @@ impl Binder<'_> {
         index: &IndexDesc,
     ) -> Result<(Vec<Constraint>, Vec<CreateIndex>)> {
         let mut copied = CopiedDefs::default();
-        copy_index(self, table, index, NO_POSITION, &mut copied)?;
+        copy_index(table, index, NO_POSITION, &mut copied);
         let exclusions = copied.exclusions.into_iter().map(|new| Constraint::Exclusion(Box::new(new)));
         Ok((copied.keys.into_iter().map(Constraint::Key).chain(exclusions).collect(), copied.indexes))
     }
@@ -257,15 +257,9 @@ fn duplicate_column(column: &str) -> SqlError {
     SqlError::new(SqlState::DUPLICATE_COLUMN, format!("column \"{column}\" specified more than once"))
 }
 
-pub(crate) fn copy_index(
-    binder: &Binder<'_>,
-    table: &TableDesc,
-    index: &IndexDesc,
-    position: usize,
-    copied: &mut CopiedDefs,
-) -> Result<()> {
+pub(crate) fn copy_index(table: &TableDesc, index: &IndexDesc, position: usize, copied: &mut CopiedDefs) {
     if index.name.is_empty() {
-        return Ok(());
+        return;
     }
     let ident = |name: &str| Ident { name: name.to_owned(), position };
     let name = |at: usize| ident(&table.columns[at].name);
@@ -287,23 +281,23 @@ pub(crate) fn copy_index(
             deferred,
             position,
         });
-        return Ok(());
+        return;
     }
     let column = |at: usize| Expr { kind: ExprKind::Column(vec![name(at)]), position };
     // The column names are the same in the new table.
-    let shown = |name: &str, expression: &RowExpression| -> Result<Expr> {
-        let tree = binder.row_tree(&expression.text, &table.columns)?.into_owned();
+    let shown = |name: &str, expression: &RowExpression| {
+        let tree = expression.text.clone();
         let columns = table.columns.iter().map(|column| (column.attnum, column.name.clone())).collect();
-        Ok(Expr {
+        Expr {
             kind: ExprKind::Stored(Box::new(ast::StoredExpr { tree, columns, name: name.to_owned() })),
             position,
-        })
+        }
     };
     let mut columns = Vec::with_capacity(index.columns.len());
     for part in &index.columns {
         let expr = match &part.key {
             IndexKey::Column(at) => column(*at),
-            IndexKey::Expression(name, expression) => shown(name, expression)?,
+            IndexKey::Expression(name, expression) => shown(name, expression),
         };
         // Only B-tree indexes accept NULLS FIRST and NULLS LAST.
         let nulls_first = Some(part.nulls_first).filter(|_| index.method == IndexMethod::default());
@@ -341,7 +335,7 @@ pub(crate) fn copy_index(
         included: index.included.iter().map(included).collect(),
         nulls_not_distinct: index.nulls_not_distinct,
         options,
-        filter: index.predicate.as_ref().map(|predicate| shown("", predicate)).transpose()?,
+        filter: index.predicate.as_ref().map(|predicate| shown("", predicate)),
     };
     if is_exclusion {
         let conflicts = index.columns.iter().map(|part| part.exclusion_op).collect();
@@ -349,5 +343,4 @@ pub(crate) fn copy_index(
     } else {
         copied.indexes.push(new);
     }
-    Ok(())
 }

@@ -120,7 +120,7 @@ impl Binder<'_> {
         columns: &[ColumnDesc],
         purpose: RowExprKind,
     ) -> Result<Expr> {
-        self.bind_over_item(expr, self.row_item(ROW, alias, columns, false), purpose)
+        self.bind_over_item(expr, ScopeItem::of_row(ROW, alias, columns), purpose)
     }
 
     /// Binds an expression over the columns of `item`.
@@ -155,7 +155,7 @@ impl Binder<'_> {
         purpose: RowExprKind,
     ) -> Result<(Expr, Scalar)> {
         let value = self.define(|binder| {
-            let mut item = binder.row_item(ROW, table, columns, false);
+            let mut item = ScopeItem::of_row(ROW, table, columns);
             for attnum in [TABLE_OID_ATTNUM, CTID_ATTNUM, XMIN_ATTNUM, XMAX_ATTNUM] {
                 item.add_system_column(attnum);
             }
@@ -222,7 +222,7 @@ impl Binder<'_> {
         columns: &[ColumnDesc],
         purpose: RowExprKind,
     ) -> Result<Scalar> {
-        self.lower_stored(&self.load_over_row(stored, columns)?, columns, purpose)
+        self.lower_stored(&self.load_expr(stored)?, columns, purpose)
     }
 
     fn lower_stored(&self, value: &Expr, columns: &[ColumnDesc], purpose: RowExprKind) -> Result<Scalar> {
@@ -235,8 +235,7 @@ impl Binder<'_> {
     /// Lowers the stored expression of the generated column at `position`, and adds the cast to the
     /// column's type.
     fn lower_generation(&self, stored: &str, columns: &[ColumnDesc], position: usize) -> Result<Scalar> {
-        let value =
-            self.planner().binder.coerce_default(self.load_over_row(stored, columns)?, &columns[position])?;
+        let value = self.planner().binder.coerce_default(self.load_expr(stored)?, &columns[position])?;
         self.lower_stored(&value, columns, RowExprKind::Generation)
     }
 

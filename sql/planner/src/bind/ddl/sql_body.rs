@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::ViewRelation;
 use cairn_sql_catalog::tree::Definition;
 use cairn_sql_expr::ResolvedRoutine;
 use cairn_sql_parser::{ast, parse};
@@ -19,19 +18,13 @@ use crate::plpgsql::sql::{is_return, statement_list};
 
 impl Binder<'_> {
     /// Binds a body and returns its stored tree. Error positions are offsets in `source`.
-    /// `former_names` is set if an earlier version has generated the text.
-    pub(crate) fn bind_routine_body(
-        &self,
-        called: &ResolvedRoutine,
-        source: &str,
-        former_names: Option<&[ViewRelation]>,
-    ) -> Result<String> {
+    pub(crate) fn bind_routine_body(&self, called: &ResolvedRoutine, source: &str) -> Result<String> {
         let variables = Arc::new(argument_variables(self, called));
         let settings = PlanSettings { values: None, ..self.settings.clone() }.with_variables(Some(variables));
         let (text, mut statements) = (statement_list(source), Vec::new());
         for parsed in parse::parse(&text)? {
             check_allowed(&parsed.statement, &text[parsed.text.clone()])?;
-            let mut binder = self.definition_binder(&settings, former_names);
+            let mut binder = self.definition_binder(&settings);
             binder.is_outermost = true;
             statements.push(with_stack(|| binder.bind_query_statement(&parsed.statement))?);
             if let Some((index, position)) = binder.param_positions.first() {

@@ -1,9 +1,7 @@
 //! Binds CREATE RULE. [`crate::rewrite`] applies the rules.
 
-use std::sync::Arc;
-
 use cairn_sql_catalog::tree::{Definition, NEW_ROW, Node, ROW};
-use cairn_sql_catalog::{RuleDesc, TableDesc, ViewRelation};
+use cairn_sql_catalog::{RuleDesc, TableDesc};
 use cairn_sql_parser::ast::{self, CreateRule, RuleEvent};
 use cairn_sql_parser::parse::{parse_expression, parse_one};
 use cairn_sql_types::Result;
@@ -20,40 +18,29 @@ pub(crate) const RULE_ACTION: Clause = Clause::Other("rule actions");
 impl Binder<'_> {
     pub(crate) fn bind_create_rule(&self, create: &CreateRule) -> Result<NewRule> {
         let table = self.lookup_target_relation(&create.table)?;
-        let written = RuleDesc {
-            id: 0,
-            name: create.name.name.clone(),
-            event: create.event,
-            is_instead: create.is_instead,
-            condition: create.condition.clone(),
-            actions: create.actions.clone(),
-            bindings: None,
-            uses: Vec::new(),
-        };
-        let rule = self.bind_rule(&table, &written, None).map_err(without_position)?;
+        let rule = self.bind_rule(&table, create).map_err(without_position)?;
         let uses = self.versions_used(rule.definitions(), Some(&table));
         Ok(NewRule { table: create.table.clone(), replace: create.replace, rule, uses })
     }
 
-    /// Returns a rule whose condition and actions are the trees of the SQL texts in `written`.
-    /// `former_names` is set if an earlier version has generated those texts.
-    pub(crate) fn bind_rule(
-        &self,
-        table: &Arc<TableDesc>,
-        written: &RuleDesc,
-        former_names: Option<&[ViewRelation]>,
-    ) -> Result<RuleDesc> {
+    fn bind_rule(&self, table: &TableDesc, written: &CreateRule) -> Result<RuleDesc> {
         let settings = PlanSettings { variables: None, ..self.settings.clone() };
-        let mut binder = self.definition_binder(&settings, former_names);
+        let mut binder = self.definition_binder(&settings);
         let rows = [(ROW, "old", RuleEvent::Insert), (NEW_ROW, "new", RuleEvent::Delete)];
         let mut scope = Scope::default();
         for (id, alias, _) in rows.into_iter().filter(|(.., absent)| *absent != written.event) {
-            let mut item =
+            let item =
                 ScopeItem { row: Some(table.row_type()), ..ScopeItem::of_row(id, alias, &table.columns) };
-            binder.apply_former_names(&mut item, table.id);
-            scope.relations.push(ScopeItem { alias: alias.to_owned(), ..item });
+            scope.relations.push(item);
         }
-        let mut rule = RuleDesc { actions: Vec::new(), bindings: None, uses: Vec::new(), ..written.clone() };
+        let mut rule = RuleDesc {
+            id: 0,
+            name: written.name.name.clone(),
+            event: written.event,
+            is_instead: written.is_instead,
+            condition: written.condition.clone(),
+            actions: Vec::new(),
+        };
         if let Some(text) = &mut rule.condition {
             // Unlike an action, a condition may reference columns without OLD or NEW.
             let columns = scope.relations.iter().flat_map(|item| item.columns.iter().cloned()).collect();

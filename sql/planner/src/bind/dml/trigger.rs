@@ -8,7 +8,7 @@ use cairn_sql_types::error::{SqlError, SqlState};
 
 use crate::bind::Binder;
 use crate::bind::expr::subquery::reject_subqueries;
-use crate::bind::scope::{Clause, QueryLevel, Scope};
+use crate::bind::scope::{Clause, QueryLevel, Scope, ScopeItem};
 use crate::plan::NewTrigger;
 
 impl Binder<'_> {
@@ -18,8 +18,8 @@ impl Binder<'_> {
         expr: &ast::Expr,
         columns: &[ColumnDesc],
     ) -> Result<Expr> {
-        let mut scope = Scope::of(self.row_item(ROW, "old", columns, true));
-        scope.join(Scope::of(self.row_item(NEW_ROW, "new", columns, true)))?;
+        let mut scope = Scope::of(ScopeItem::of_row(ROW, "old", columns));
+        scope.join(Scope::of(ScopeItem::of_row(NEW_ROW, "new", columns)))?;
         let level = QueryLevel::new(scope, Clause::Other("trigger WHEN conditions"));
         let condition = self.in_level(level, |binder| binder.bind_condition(expr, "WHEN"))?;
         reject_subqueries(&condition, "trigger WHEN condition")?;

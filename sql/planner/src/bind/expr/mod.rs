@@ -615,8 +615,7 @@ impl Binder<'_> {
             let collation = self.input_collation(&args)?;
             return Ok(Expr::new(Form::Array, args, to.base().with_collation(collation)).at(position));
         }
-        let is_stored_xml = self.is_generated && matches!(to.kind, TypeKind::Xml | TypeKind::XmlArray);
-        if (ty.schema.as_deref() == Some(TYPES_BY_OID) || is_stored_xml)
+        if ty.schema.as_deref() == Some(TYPES_BY_OID)
             && let ExprKind::Literal(Literal::String(text)) = &operand.kind
         {
             // A constant in generated text refers to objects by OID, and ignores `xmloption`.

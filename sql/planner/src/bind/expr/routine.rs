@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::descriptor::extension::has_function;
 use cairn_sql_catalog::descriptor::routine::{ArgDesc, is_polymorphic_arg};
 use cairn_sql_catalog::tree::{Call, Expr, Form, Function, NO_POSITION, Select, Statement};
 use cairn_sql_catalog::{RoutineDefinition, RoutineDesc};
@@ -122,14 +121,6 @@ impl Binder<'_> {
         if call.name.schema.as_deref() == Some(ROUTINES_BY_OID) {
             let found = call.name.name.parse().ok().and_then(|oid| self.catalog.routine(oid));
             return found.into_iter().collect();
-        }
-        // Stored text keeps the schema of an extension's function. A routine that is created there
-        // later must not capture the call.
-        let is_extension = || self.is_generated && has_function(&call.name.name);
-        if self.ignores_search_path() && call.name.schema.is_none() || is_extension() {
-            // In stored text, an unqualified name always means a built-in function, regardless of
-            // the search path.
-            return Vec::new();
         }
         self.catalog.routines(call.name.schema.as_deref(), &call.name.name)
     }

@@ -27,22 +27,6 @@ fn geometric_element_type(kind: TypeKind) -> Option<TypeKind> {
     }
 }
 
-/// Removes the parentheses from a chain of subscripts.
-fn strip_parentheses(expr: &ast::Expr) -> ast::Expr {
-    let inner = |array: &ast::Expr| Box::new(strip_parentheses(array));
-    let kind = match &expr.kind {
-        ExprKind::Grouped(operand) => return strip_parentheses(operand),
-        ExprKind::Subscript { array, index } => {
-            ExprKind::Subscript { array: inner(array), index: index.clone() }
-        }
-        ExprKind::Slice { array, low, high } => {
-            ExprKind::Slice { array: inner(array), low: low.clone(), high: high.clone() }
-        }
-        _ => return expr.clone(),
-    };
-    ast::Expr { kind, position: expr.position }
-}
-
 /// Returns the column reference at the start of an indirection.
 pub(crate) fn indirection_root(part: &ast::Expr) -> &ast::Expr {
     match &part.kind {
@@ -66,13 +50,6 @@ impl Binder<'_> {
         if kind == TypeKind::JsonbArray && links.len() > 1 && links.iter().all(is_index) {
             let document = self.subscript(value, &links[..1])?;
             return self.subscript(document, &links[1..]);
-        }
-        // Earlier versions stored `array[1][2]` as `(array[1])[2]`.
-        let is_container = kind.is_array()
-            || matches!(kind, TypeKind::Jsonb | TypeKind::Hstore | TypeKind::Name)
-            || geometric_element_type(kind).is_some();
-        if self.is_generated && !is_container && matches!(whole.kind, ExprKind::Grouped(_)) {
-            return self.bind_subscripts(&strip_parentheses(expr));
         }
         self.subscript(value, &links)
     }

@@ -29,9 +29,6 @@ impl Binder<'_> {
             self.check_schema_usage(schema, found.schema, position)?;
             return Ok(Some(found));
         }
-        if self.ignores_search_path() && schema.is_none() {
-            return Ok(None);
-        }
         let operands = |desc: &Arc<OperatorDesc>| desc.definition.operands();
         let mut user_defined = self.catalog.operators(schema, symbol);
         user_defined.retain(|desc| operands(desc).len() == given.len());

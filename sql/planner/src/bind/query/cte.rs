@@ -275,9 +275,7 @@ impl Binder<'_> {
                 )
                 .at_position(position)
             };
-            // Earlier versions accepted a domain in the non-recursive term only, and stored such
-            // queries.
-            if overall != own && !(self.is_generated && overall == own.base()) {
+            if overall != own {
                 return Err(differs(
                     SqlState::DATATYPE_MISMATCH,
                     "type",

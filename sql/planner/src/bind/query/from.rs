@@ -239,7 +239,6 @@ impl Binder<'_> {
                 if view.is_table() {
                     item.add_system_column(XMIN_ATTNUM);
                 }
-                self.apply_former_names(&mut item, view.oid);
                 (view.oid, item)
             }
             None => {
@@ -272,7 +271,6 @@ impl Binder<'_> {
                 item.add_system_column(attnum);
             }
         }
-        self.apply_former_names(&mut item, table.id);
         item
     }
 
