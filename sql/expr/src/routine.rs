@@ -37,6 +37,8 @@ pub enum CallMode {
     /// Like `Isolated`, but with default settings, because the result is stored in or compared with
     /// an index or a generated column. The call counts as immutable.
     Stored,
+    /// Like `Stored`, but with the caller's clock, for a check constraint that a job validates.
+    Validation,
 }
 
 /// A routine as resolved for one call, with its polymorphic types replaced by the actual ones.

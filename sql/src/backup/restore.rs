@@ -34,7 +34,7 @@ use super::throttle::Throttle;
 use crate::jobs::owner::{CheckpointTimer, Claim, JobHandler};
 use crate::jobs::store;
 use crate::proto::{JobProgress, JobRecord, OidRange, RestoreCheckpoint, RestorePayload, Segment};
-use crate::session::isolated::maintenance_context_in;
+use crate::session::isolated::{maintenance_context_in, validation_context};
 use crate::{Result, SqlError, SqlState};
 
 /// Loads are almost as large as a command can be. Each becomes a file, and the engine ingests files
@@ -147,7 +147,7 @@ impl<'a> Restore<'a> {
             // Listing every index enlarges the checkpoint, so do it only if a value may name one.
             if checkpoint.keeps_original_oids
                 && indexes.iter().all(|index| skipped.contains(&u64::from(*index)))
-                && self.selection.tables_with_oids().next().is_some()
+                && self.selection.depends_on_oids()
             {
                 checkpoint.loading = OidRange::default();
                 checkpoint.loading_originals = indexes.into_iter().rev().collect();
@@ -240,7 +240,7 @@ impl<'a> Restore<'a> {
         });
         txn.begin_statement().await?;
         let mut owners = self.write_large_objects(plan, &mut txn).await?;
-        let dangling = self.rewrite_stored_oids(plan, &mut txn, &mut owners).await?;
+        let dangling = self.rewrite_and_validate(plan, &mut txn, &mut owners).await?;
         let positions: BTreeMap<Oid, Bytes> = self
             .point
             .contents
@@ -257,32 +257,43 @@ impl<'a> Restore<'a> {
         node.commit_changes(&mut txn, &changes).await.map(drop)
     }
 
-    /// Renumbers the values of `regclass` and similar types. Adds the roles that they name to
-    /// `roles`, and returns warnings.
-    async fn rewrite_stored_oids(
+    /// Renumbers the values of `regclass` and similar types, and validates check constraints. Adds
+    /// the roles that those values name to `roles`, and returns warnings.
+    async fn rewrite_and_validate(
         &self,
         plan: &mut RestorePlan,
         txn: &mut Txn,
         roles: &mut BTreeSet<Oid>,
     ) -> Result<Vec<String>> {
-        let (node, tables) = (&self.claim.node, plan.tables_with_oids());
-        if tables.is_empty() {
+        let (node, stop) = (&self.claim.node, &self.claim.stop);
+        node.refresh_catalog(stop).await?;
+        let target = node.catalog();
+        let mut rewriter = plan.oid_rewriter(&target, self.is_same_cluster());
+        let (to_rewrite, to_validate) = (plan.tables_with_oids(), plan.tables_to_validate(&rewriter));
+        if to_rewrite.is_empty() && to_validate.is_empty() {
             return Ok(Vec::new());
         }
-        node.refresh_catalog(&self.claim.stop).await?;
-        let target = node.catalog();
-        let (mut rewriter, mut catalogs) =
-            (plan.oid_rewriter(&target, self.is_same_cluster()), BTreeMap::new());
         plan.map_bounds(&mut rewriter)?;
-        let restored = Arc::new(plan.preview(&target)?);
-        for id in tables {
+        let (restored, mut catalogs) = (Arc::new(plan.preview(&target)?), BTreeMap::new());
+        let mut with_catalog = |id: Oid| {
             let table = restored.table(id).expect("the preview has all restored tables");
             let database = restored.database_of(table);
             let catalog: &Arc<_> = catalogs.entry(database).or_insert_with(|| {
                 restored.for_database(database).map_or_else(|| restored.clone(), Arc::new)
             });
-            let text = maintenance_context_in(node, catalog, table, &self.claim.stop)?;
-            rewriter.rewrite(node, txn, catalog, table, &text).await?;
+            (table.clone(), catalog.clone())
+        };
+        for id in to_rewrite {
+            let (table, catalog) = with_catalog(id);
+            let text = maintenance_context_in(node, &catalog, &table, stop)?;
+            rewriter.rewrite(node, txn, &catalog, &table, &text).await?;
+        }
+        // Only a new statement sees the rewritten rows.
+        txn.begin_statement().await?;
+        for id in to_validate {
+            let (table, catalog) = with_catalog(id);
+            let eval = validation_context(node, &catalog, &table, stop)?;
+            rewriter.differences(id).validate(txn, &catalog, &table, &eval).await?;
         }
         roles.extend(rewriter.named_roles);
         Ok(rewriter.warnings)

@@ -14,7 +14,7 @@ use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::Role;
 use cairn_sql_catalog::settings::Settings;
 use cairn_sql_catalog::{Catalog, TableDesc};
-use cairn_sql_expr::{CallMode, ResolvedRoutine};
+use cairn_sql_expr::{CallMode, EvalContext, ResolvedRoutine};
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{Datum, Oid, TextContext};
@@ -70,6 +70,11 @@ impl IsolatedSessions {
         if called.desc.is_strict() && args.iter().any(Datum::is_null) {
             return Ok(Datum::Null);
         }
+        let time =
+            if called.mode == CallMode::Stored { TextContext::NO_CLOCK } else { caller.transaction_time };
+        if called.mode == CallMode::Validation {
+            called.mode = CallMode::Stored;
+        }
         let (is_stored, function) = (called.mode == CallMode::Stored, called.descriptor());
         let key = (caller.role, is_stored.then_some((function.schema, function.owner)));
         let idle = {
@@ -82,7 +87,6 @@ impl IsolatedSessions {
             required.add(0, called.desc.id(), Privileges::EXECUTE);
             session.check_privileges(&required)?;
         }
-        let time = if is_stored { TextContext::NO_CLOCK } else { caller.transaction_time };
         session.statement_time = Some(time);
         session.txn.as_deref_mut().expect("it is always in a transaction").start = time;
         let polled = {
@@ -160,10 +164,34 @@ pub(crate) fn maintenance_context_in(
     table: &TableDesc,
     cancel: &CancelToken,
 ) -> Result<Arc<TextContext>> {
+    Ok(owner_session(node, catalog, table, cancel)?.current_text_context())
+}
+
+/// Returns the context in which a job evaluates the check constraints of a table. Functions run as
+/// its owner. If that is a superuser, those of other roles fail with 42501.
+pub(crate) fn validation_context(
+    node: &Arc<SqlNode>,
+    catalog: &Arc<Catalog>,
+    table: &TableDesc,
+    cancel: &CancelToken,
+) -> Result<EvalContext> {
+    let mut session = owner_session(node, catalog, table, cancel)?;
+    if catalog.roles.get(table.owner).is_some_and(|owner| owner.is_superuser) {
+        session.set_unattended();
+    }
+    Ok(session.eval_context(Arc::new([]), 0))
+}
+
+fn owner_session(
+    node: &Arc<SqlNode>,
+    catalog: &Arc<Catalog>,
+    table: &TableDesc,
+    cancel: &CancelToken,
+) -> Result<Box<Session>> {
     let owner = catalog.roles.get(table.owner).ok_or(TxnError::Canceled)?.clone();
     let settings = Settings::new(&owner.name);
     let sessions = IsolatedSessions::new(0, owner, cancel.clone());
-    Ok(sessions.session(node, catalog, settings, CallMode::Stored)?.current_text_context())
+    sessions.session(node, catalog, settings, CallMode::Stored)
 }
 
 impl Session {

@@ -24,6 +24,7 @@ use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
 pub use self::stored_oids::OidRewriter;
 use self::stored_oids::{bounds_store_records, ranges_store_records};
+pub use self::validation::Differences;
 use crate::database::duplicate_database;
 use crate::duplicate_relation;
 use crate::template::TemplateIndex;

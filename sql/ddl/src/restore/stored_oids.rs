@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_sql_catalog::cache::CatalogView;
+use cairn_sql_catalog::codec::Renumbering;
 use cairn_sql_catalog::inheritance_tree::{InheritanceTree, TreeMember, spans_of};
 use cairn_sql_catalog::rowenc::bucket::continue_scan;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
@@ -21,21 +22,24 @@ use cairn_sql_catalog::rowenc::large_value::decode_row;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::row::xid_of;
 use cairn_sql_catalog::{
-    Catalog, Descriptor, DescriptorKind, FIRST_USER_OID, PartitionBound, RangeBoundDatum, RowExpression,
-    TableDesc, TypeForm,
+    Catalog, Descriptor, DescriptorKind, FIRST_USER_OID, IndexDesc, PartitionBound, RangeBoundDatum,
+    RowExpression, TableDesc, TypeForm,
 };
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_expr::EvalContext;
+use cairn_sql_parser::ast::ExclusionOp;
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::{PlanSettings, with_limits};
 use cairn_sql_types::range::{self, Range};
 use cairn_sql_types::{
-    Datum, Multirange, Oid, Record, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind, compare,
+    Datum, Field, Multirange, Oid, Record, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind,
+    compare,
 };
 use cairn_txn::{Scan, Txn};
 
-use super::validation::RowValidator;
+use super::validation::Differences;
 use super::{RestorePlan, RestoreScope, Selection};
+use crate::index::conflicts::ConflictDetector;
 
 /// Rewrites the tables of one attempt to publish a restore.
 pub struct OidRewriter {
@@ -44,8 +48,9 @@ pub struct OidRewriter {
     /// The roles that the values so far name, by their OIDs in the backup.
     pub named_roles: BTreeSet<Oid>,
     pub warnings: Vec<String>,
-    /// The tables whose loaded entries have been deleted, each with the validator of its new rows.
-    cleared: BTreeMap<Oid, RowValidator>,
+    /// The tables whose loaded entries have been deleted, each with its exclusion constraints.
+    cleared: BTreeMap<Oid, Vec<ConflictDetector>>,
+    differences: Differences,
     /// Counts the values of the current table that get another OID.
     changed: usize,
     /// Whether a value of the current table names no object of the target.
@@ -70,8 +75,15 @@ impl OidMap {
 }
 
 impl Selection {
+    /// Returns whether new OIDs can alter a stored value or the result of a check constraint.
+    pub fn depends_on_oids(&self) -> bool {
+        let differences = Differences { has_new_oids: true, has_changed_routines: false };
+        self.tables_with_oids().next().is_some()
+            || self.tables().any(|table| differences.affect_table(&self.source, table))
+    }
+
     /// Returns the OIDs in the backup of the tables that need [`OidRewriter::rewrite`].
-    pub fn tables_with_oids(&self) -> impl Iterator<Item = Oid> {
+    fn tables_with_oids(&self) -> impl Iterator<Item = Oid> {
         let source = &self.source;
         let found = self.tables().filter(move |table| {
             let has_storage = !table.indexes.is_empty() && !table.is_partitioned();
@@ -83,9 +95,17 @@ impl Selection {
 }
 
 impl RestorePlan {
-    /// Returns the new OIDs of [`Selection::tables_with_oids`].
+    /// Returns the new OIDs of the tables that need [`OidRewriter::rewrite`].
     pub fn tables_with_oids(&self) -> Vec<Oid> {
         self.selection.tables_with_oids().map(|table| self.new_oid(table)).collect()
+    }
+
+    /// Returns the new OIDs of the tables that may need [`Differences::validate`].
+    pub fn tables_to_validate(&self, rewriter: &OidRewriter) -> Vec<Oid> {
+        let differences = Differences { has_new_oids: true, ..rewriter.differences };
+        let tables =
+            self.selection.tables().filter(|table| differences.affect_table(&self.selection.source, table));
+        tables.map(|table| self.new_oid(table.id)).collect()
     }
 
     /// Renumbers the partition bounds. It must precede [`RestorePlan::preview`] and
@@ -112,6 +132,7 @@ impl RestorePlan {
         let (source, mut counterparts) = (&self.selection.source, self.renumbering.0.clone());
         counterparts.extend(self.selection.oids().into_iter().map(|old| (old, self.new_oid(old))));
         let mut taken: BTreeSet<Oid> = counterparts.values().copied().collect();
+        let mut has_changed_routines = false;
         if let RestoreScope::Table { source: root, database, .. } = &self.selection.scope {
             let before = names(source, source.database_of(&self.selection.objects[root]));
             let now = names(target, *database);
@@ -127,7 +148,18 @@ impl RestorePlan {
                 }
             }
             taken.extend(existing);
+            // A body that is a string can call any routine of the database.
+            let renumbering = Renumbering(counterparts.clone());
+            let is_unchanged = |copy: Descriptor| {
+                copy.as_routine()
+                    .zip(target.routine(copy.id))
+                    .is_some_and(|(old, new)| old.name == new.name && old.definition == new.definition)
+            };
+            has_changed_routines = before.values().filter_map(|id| source.routine(*id)).any(|old| {
+                !counterparts.contains_key(&old.id) || !renumbering.copy(&old.into()).is_ok_and(is_unchanged)
+            });
         }
+        let has_new_oids = counterparts.range(FIRST_USER_OID..).any(|(old, new)| old != new);
         OidRewriter {
             objects: OidMap { counterparts, taken },
             roles: OidMap {
@@ -137,6 +169,7 @@ impl RestorePlan {
             named_roles: BTreeSet::new(),
             warnings: Vec::new(),
             cleared: BTreeMap::new(),
+            differences: Differences { has_new_oids, has_changed_routines },
             changed: 0,
             has_dangling: false,
             has_invalid_range: false,
@@ -145,13 +178,19 @@ impl RestorePlan {
 }
 
 impl OidRewriter {
+    /// Returns what can alter the results of a table's constraints, once all tables are rewritten.
+    pub fn differences(&self, table: Oid) -> Differences {
+        let has_new_oids = self.differences.has_new_oids || self.cleared.contains_key(&table);
+        Differences { has_new_oids, ..self.differences }
+    }
+
     /// Rewrites a loaded table in the running statement of `txn`, unless no value changes.
     /// `catalog` has the table's database as restored, and `text` evaluates its index expressions.
     /// Rows can move between partitions, so that statement must rewrite all tables of
     /// [`RestorePlan::tables_with_oids`].
     ///
     /// Fails with 0A000 if a range or a partition bound becomes invalid, or if a row cannot move,
-    /// and with 23505, 23514 or 23P01 if the new values violate a constraint.
+    /// and with 23505 or 23P01 if the new values violate a unique or exclusion constraint.
     #[boxed]
     pub async fn rewrite(
         &mut self,
@@ -173,7 +212,6 @@ impl OidRewriter {
         // An index expression can return an OID that is in no column. Any expression can compare a
         // value that does not change with a constant that does.
         self.changed = table.row_expressions().filter(|key| uses_oids(catalog, table, key)).count();
-        self.changed += usize::from(RowValidator::new(catalog, table, text)?.may_have_checks());
         // The bounds can move past a row that does not change.
         self.changed += usize::from(is_partitioned_by_oids(catalog, table));
         if self.changed > 0 && self.objects.is_identity() && self.roles.is_identity() {
@@ -189,7 +227,7 @@ impl OidRewriter {
             }
         }
         if self.changed > 0 {
-            self.clear(txn, catalog, table, text).await?;
+            self.clear(txn, catalog, table).await?;
             // The layouts of the other partitions that have received rows, by member index.
             let mut destinations: BTreeMap<usize, TableLayout> = BTreeMap::new();
             rest = Some(table.row_storage().scan_rows());
@@ -212,7 +250,7 @@ impl OidRewriter {
                             check_move(catalog, tree, table, member)?;
                             entry.insert(TableLayout::new(&member.table));
                         }
-                        self.clear(txn, catalog, &member.table, text).await?;
+                        self.clear(txn, catalog, &member.table).await?;
                         let (layout, mut moved) = (&destinations[&to], member.to_member_row(root_row));
                         // The destination may use the same row id, if one table is a restored copy.
                         let hidden = member.table.columns.iter().position(|column| column.hidden);
@@ -221,19 +259,13 @@ impl OidRewriter {
                             let id = layout.new_row_id(number, |at| moved[at].clone());
                             moved[hidden] = Datum::Int8(id);
                         }
-                        self.validate(&member.table, &moved)?;
+                        self.check_exclusions(&member.table, &moved, &eval)?;
                         write_row(txn, &member.table, layout, &moved, xid_of(&value), text).await?;
                     } else {
-                        self.validate(table, &row)?;
+                        self.check_exclusions(table, &row, &eval)?;
                         write_row(txn, table, &layout, &row, xid_of(&value), text).await?;
                     }
                 }
-            }
-            for name in &self.cleared[&table.id].unverified {
-                self.warnings.push(format!(
-                    "check constraint \"{name}\" was not verified for table \"{}\"",
-                    table.name
-                ));
             }
             if !destinations.is_empty() {
                 self.warnings.push(format!("rows of table \"{}\" moved to other partitions", table.name));
@@ -248,15 +280,9 @@ impl OidRewriter {
     /// Deletes the loaded entries of a table, once. This must precede any write to it, because a
     /// row's new key can be the old key of another. The statement does not see its own writes, so
     /// it can still read the old rows afterwards.
-    async fn clear(
-        &mut self,
-        txn: &mut Txn,
-        catalog: &Arc<Catalog>,
-        table: &TableDesc,
-        text: &Arc<TextContext>,
-    ) -> Result<()> {
+    async fn clear(&mut self, txn: &mut Txn, catalog: &Arc<Catalog>, table: &TableDesc) -> Result<()> {
         if let Entry::Vacant(entry) = self.cleared.entry(table.id) {
-            entry.insert(RowValidator::new(catalog, table, text)?);
+            entry.insert(exclusions_on_oids(catalog, table)?);
             for index in &table.indexes {
                 let mut rest = Some(table.storage_of(index).scan_entries());
                 while rest.is_some() {
@@ -269,9 +295,9 @@ impl OidRewriter {
         Ok(())
     }
 
-    fn validate(&mut self, table: &TableDesc, row: &[Datum]) -> Result<()> {
-        let validator = self.cleared.get_mut(&table.id).expect("a table is cleared before it is written");
-        validator.validate(row).map_err(|error| {
+    fn check_exclusions(&mut self, table: &TableDesc, row: &[Datum], eval: &EvalContext) -> Result<()> {
+        let detectors = self.cleared.get_mut(&table.id).expect("a table is cleared before it is written");
+        detectors.iter_mut().try_for_each(|detector| detector.add(row.to_vec(), eval)).map_err(|error| {
             error.hint(format!("Restore table \"{}\" into a new cluster, which keeps the OIDs.", table.name))
         })
     }
@@ -371,6 +397,26 @@ pub(super) fn bounds_store_records(catalog: &Catalog, table: &TableDesc) -> bool
     partition_key_kinds(table).any(|kind| has_records(catalog, kind))
 }
 
+/// Returns a detector for each exclusion constraint that can depend on the order of OIDs.
+fn exclusions_on_oids(catalog: &Catalog, table: &TableDesc) -> Result<Vec<ConflictDetector>> {
+    let mut detectors = Vec::new();
+    for (position, _) in table.deferred_keys() {
+        let index = &table.indexes[position];
+        // Equality of columns is not affected, because distinct values stay distinct.
+        let compares_oids = index
+            .columns
+            .iter()
+            .any(|part| part.exclusion_op != ExclusionOp::Equal && has_aliases(catalog, part.ty(table).kind));
+        if compares_oids || index.expressions().any(|key| uses_oids(catalog, table, key)) {
+            // No index is read, so one that awaits REINDEX is no obstacle.
+            let mut table = table.clone();
+            table.indexes.iter_mut().for_each(IndexDesc::refresh_collation_version);
+            detectors.push(ConflictDetector::new(&table, position)?);
+        }
+    }
+    Ok(detectors)
+}
+
 /// Fails with 0A000 if the bounds of a table's partitions are reversed or overlap.
 fn check_bounds(catalog: &Catalog, table: &TableDesc) -> Result<()> {
     let key = table.partition_key_columns();
@@ -443,31 +489,35 @@ fn stored_kinds(table: &TableDesc) -> impl Iterator<Item = TypeKind> {
 }
 
 /// Returns whether an expression reads or returns a value that contains an OID alias type.
-pub(super) fn uses_oids(catalog: &Catalog, table: &TableDesc, expression: &RowExpression) -> bool {
+fn uses_oids(catalog: &Catalog, table: &TableDesc, expression: &RowExpression) -> bool {
     let read = table.columns.iter().filter(|column| expression.columns.contains(&column.attnum));
     read.map(|column| column.ty).chain([expression.ty]).any(|ty| has_aliases(catalog, ty.kind))
 }
 
-pub(super) fn has_records(catalog: &Catalog, kind: TypeKind) -> bool {
+fn has_records(catalog: &Catalog, kind: TypeKind) -> bool {
     contains(catalog, kind, &|part| part.repr() == Repr::Record)
 }
 
-pub(super) fn has_aliases(catalog: &Catalog, kind: TypeKind) -> bool {
+fn has_aliases(catalog: &Catalog, kind: TypeKind) -> bool {
     contains(catalog, kind, &TypeKind::is_oid_alias)
 }
 
 /// Returns whether a type, or that of an element, field or bound at any depth, satisfies `test`.
-fn contains(catalog: &Catalog, kind: TypeKind, test: &dyn Fn(TypeKind) -> bool) -> bool {
+pub(super) fn contains(catalog: &Catalog, kind: TypeKind, test: &dyn Fn(TypeKind) -> bool) -> bool {
     let kind = kind.element().unwrap_or(kind);
     if let Some(subtype) = range_subtype(catalog, kind) {
         return test(kind) || contains(catalog, subtype, test);
     }
-    let fields = match catalog.get(kind.oid()) {
+    test(kind) || fields_of(catalog, kind).iter().any(|field| contains(catalog, field.ty.kind, test))
+}
+
+/// Returns the fields of a composite type or row type. Other types have none.
+pub(super) fn fields_of(catalog: &Catalog, kind: TypeKind) -> &[Field] {
+    match catalog.get(kind.oid()) {
         Some(Descriptor::Type(ty)) => ty.fields().unwrap_or_default(),
         Some(Descriptor::Relation(table)) => table.row_fields(),
-        _ => return test(kind),
-    };
-    test(kind) || fields.iter().any(|field| contains(catalog, field.ty.kind, test))
+        _ => &[],
+    }
 }
 
 fn range_subtype(catalog: &Catalog, kind: TypeKind) -> Option<TypeKind> {
@@ -518,7 +568,7 @@ pub(super) fn with_binder<T>(
 }
 
 /// Reads the next chunk of a scan, and leaves what remains of the scan in `rest`.
-async fn next_entries(txn: &mut Txn, rest: &mut Option<Scan>) -> Result<Vec<(Bytes, Bytes)>> {
+pub(super) async fn next_entries(txn: &mut Txn, rest: &mut Option<Scan>) -> Result<Vec<(Bytes, Bytes)>> {
     let mut entries = Vec::new();
     if let Some(scan) = rest.take() {
         let mut collect = |key: &[u8], value: &[u8]| {

@@ -305,6 +305,8 @@ fn new_oids_that_violate_a_check_or_exclusion_constraint_fail_the_restore() {
     // `{}` stands for a name. In a copy, table a sorts before table z, and its index after it.
     for (definition, rows, state) in [
         ("r regclass CHECK (r < 'z'::regclass)", "('{}')", "23514"),
+        ("r regclass CHECK (is_early(r))", "('{}')", "23514"),
+        ("r regclass CHECK (r < to_regclass('z'))", "('{}')", "23514"),
         ("r early", "('{}')", "23514"),
         ("r early[]", "(ARRAY['{}'::early]), (NULL)", "23514"),
         ("r link[]", "(ARRAY[ROW(1, '{}')::link])", "23514"),
@@ -316,6 +318,7 @@ fn new_oids_that_violate_a_check_or_exclusion_constraint_fail_the_restore() {
             admin
                 .script(&format!(
                     "CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE z ()
+                 CREATE FUNCTION is_early(regclass) RETURNS bool LANGUAGE plpgsql AS $$BEGIN RETURN $1 < 'z'::regclass; END$$
                  CREATE DOMAIN early AS regclass CHECK (VALUE < 'z'::regclass)
                  CREATE TYPE link AS (n int, r early); CREATE TYPE regrange AS RANGE (subtype = regclass)
                  CREATE TABLE t ({definition}); INSERT INTO t VALUES {valid}
@@ -331,16 +334,67 @@ fn new_oids_that_violate_a_check_or_exclusion_constraint_fail_the_restore() {
 }
 
 #[test]
-fn check_constraints_that_need_a_session_or_are_not_valid_do_not_block_a_restore() {
+fn a_restore_validates_checks_as_the_owner_or_fails() {
     with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
         admin.script(
-            "CREATE FUNCTION is_table(regclass) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS $$BEGIN RETURN (SELECT relkind = 'r' FROM pg_class WHERE oid = $1); END$$
-             CREATE TABLE t (r regclass CONSTRAINT kind CHECK (is_table(r)) CONSTRAINT size CHECK (pg_relation_size(r) >= 0))
-             INSERT INTO t VALUES ('t'); ALTER TABLE t ADD CHECK (r IS NULL) NOT VALID
+            "CREATE FUNCTION is_table(regclass) RETURNS bool LANGUAGE plpgsql AS $$BEGIN RETURN (SELECT relkind = 'r' FROM pg_class WHERE oid = $1); EXCEPTION WHEN OTHERS THEN RETURN true; END$$
+             CREATE FUNCTION is_ann(regclass) RETURNS bool RETURN current_user = 'ann' AND now() > '2001-01-01'
+             CREATE ROLE ann; ALTER FUNCTION is_ann OWNER TO ann
+             CREATE TABLE reads (r regclass CHECK (is_table(r))); INSERT INTO reads VALUES ('reads')
+             CREATE TABLE empty (r regclass CHECK (is_table(r)))
+             CREATE TABLE unsure (r regclass CHECK (r::int > random())); INSERT INTO unsure VALUES ('unsure')
+             CREATE TABLE invalid AS SELECT 'reads'::regclass AS r; ALTER TABLE invalid ADD CHECK (r IS NULL) NOT VALID
+             CREATE TABLE number (n int8); INSERT INTO number VALUES ('number'::regclass::int8)
+             ALTER TABLE number ADD CHECK (n = 'number'::regclass::int8)
+             CREATE TABLE own (r regclass CHECK (is_ann(r))); ALTER TABLE own OWNER TO ann
+             CREATE TABLE lent (r regclass CHECK (is_ann(r))); GRANT INSERT ON lent TO ann
+             SET ROLE ann; INSERT INTO own VALUES ('own'); INSERT INTO lent VALUES ('lent'); RESET ROLE
              BACKUP INTO 'all'
-             RESTORE DATABASE postgres FROM 'all' WITH (new_name = 'copy')",
+             RESTORE TABLE reads FROM 'all' WITH (new_name = 'refused') => 0A000
+             RESTORE TABLE unsure FROM 'all' WITH (new_name = 'refused') => 0A000
+             RESTORE TABLE lent FROM 'all' WITH (new_name = 'refused') => 0A000
+             RESTORE TABLE number FROM 'all' WITH (new_name = 'refused') => 23514
+             RESTORE TABLE empty FROM 'all' WITH (new_name = 'empty_copy')
+             RESTORE TABLE invalid FROM 'all' WITH (new_name = 'invalid_copy')
+             RESTORE TABLE own FROM 'all' WITH (new_name = 'own_copy')",
         ).await;
-        assert_eq!(admin.last_job().await.matches("was not verified").count(), 2);
+    });
+}
+
+#[test]
+fn a_new_cluster_restores_checks_that_cannot_be_validated() {
+    let storage = MemoryStorage::default();
+    with_cluster(1, &storage, async |_, mut admin, _| {
+        admin.sql("CREATE TABLE t (o oid CHECK (o::int > random())); INSERT INTO t VALUES (7)").await;
+        admin.sql("BACKUP INTO 'all'").await;
+    });
+    for restore in ["RESTORE FROM 'all'", "RESTORE DATABASE postgres FROM 'all' WITH (new_name = 'copy')"] {
+        with_cluster(2, &storage, async move |_, mut admin, _| {
+            admin.sql(restore).await;
+        });
+    }
+}
+
+#[test]
+fn a_table_is_validated_against_functions_that_changed_after_its_backup() {
+    with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
+        admin.script(
+            "CREATE FUNCTION most() RETURNS int RETURN 10 + random()
+             CREATE FUNCTION fits(int) RETURNS bool LANGUAGE sql AS 'SELECT $1 <= most()'
+             CREATE TABLE t (n int CHECK (fits(n))) PARTITION BY LIST (n); CREATE TABLE t_all PARTITION OF t DEFAULT
+             CREATE INDEX ON t ((n + 1)); INSERT INTO t VALUES (1), (7)
+             CREATE DOMAIN small AS int CHECK (fits(VALUE)); CREATE TYPE holder AS (items small[])
+             CREATE TABLE d (k int PRIMARY KEY, h holder) WITH (distribution_column = k)
+             INSERT INTO d VALUES (1, NULL), (2, ROW('{1,7}'))
+             BACKUP INTO 'all'
+             RESTORE TABLE t FROM 'all' WITH (new_name = 'unchanged')
+             CREATE OR REPLACE FUNCTION most() RETURNS int RETURN 7
+             RESTORE TABLE t FROM 'all' WITH (new_name = 't_copy')
+             RESTORE TABLE d FROM 'all' WITH (new_name = 'd_copy')
+             CREATE OR REPLACE FUNCTION most() RETURNS int RETURN 6
+             RESTORE TABLE t FROM 'all' WITH (new_name = 'refused') => 23514
+             RESTORE TABLE d FROM 'all' WITH (new_name = 'refused') => 23514",
+        ).await;
     });
 }
 
