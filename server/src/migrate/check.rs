@@ -152,6 +152,9 @@ impl Migration<'_> {
                 report(format!("warning: {warning}"));
             }
         }
+        if self.omits_distribution() && self.source.exists("FROM pg_dist_partition").await? {
+            report("warning: distributed and reference tables become ordinary tables");
+        }
         if !self.can_read_passwords().await? {
             report("warning: passwords are not copied, because the source's user cannot read pg_authid");
         }

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use cairn_kv::boxed;
+use cairn_sql_catalog::descriptor::distribution::{DISTRIBUTION_COLUMN, REFERENCE_TABLE};
 use cairn_sql_expr::func::quote_literal;
 use cairn_sql_parser::parse::lex;
 use ring::digest::{SHA256, digest};
@@ -39,7 +40,21 @@ impl Migration<'_> {
         let mut all = self.role_definitions().await?;
         all.extend(split_dump(&self.dump().await?)?);
         all.extend(self.database_definitions().await?);
+        if self.omits_distribution() {
+            all.retain(|found| !matches!(&*found.label, "EXTENSION citus" | "COMMENT EXTENSION citus"));
+            for table in all.iter_mut().filter(|found| found.label.starts_with("TABLE ")) {
+                if let Some(sql) = without_distribution(&table.sql) {
+                    table.sql = sql;
+                }
+            }
+        }
         Ok(all)
+    }
+
+    /// Returns whether distributed and reference tables become ordinary ones. Their declarations
+    /// affect no result, and PostgreSQL rejects them.
+    pub(super) fn omits_distribution(&self) -> bool {
+        self.source.is_cairn && !self.target.is_cairn
     }
 
     /// Records the definitions with which [`Migration::check_unchanged`] compares.
@@ -121,6 +136,27 @@ fn split_dump(dump: &str) -> Result<Vec<Definition>> {
         previous_end = token.end;
     }
     Ok(all)
+}
+
+/// Returns the dump of a table as it would be if the table were not distributed, or `None` if its
+/// CREATE TABLE has no storage parameters.
+fn without_distribution(sql: &str) -> Option<String> {
+    let tokens = lex::tokens(sql)?;
+    let words: Vec<&str> = tokens.iter().map(|token| &sql[token.start..token.end]).collect();
+    if words.first() != Some(&"CREATE") {
+        // ATTACH PARTITION has the same kind of label, and can end with a WITH too.
+        return None;
+    }
+    // The parameters end the statement, and their list has no nested parentheses.
+    let close = words.iter().position(|word| *word == ";")?.checked_sub(1)?;
+    let with = words[..close].iter().rposition(|word| *word == "(")?.checked_sub(1)?;
+    let ["WITH", "(", list @ .., ")"] = &words[with..=close] else { return None };
+    let parameters = list.split(|word| *word == ",");
+    let kept = parameters
+        .filter(|parameter| !matches!(parameter.first(), Some(&(DISTRIBUTION_COLUMN | REFERENCE_TABLE))));
+    let kept: Vec<String> = kept.map(|parameter| parameter.concat()).collect();
+    let clause = if kept.is_empty() { String::new() } else { format!("\nWITH ({})", kept.join(", ")) };
+    Some(format!("{}{clause}{}", sql[..tokens[with].start].trim_end(), &sql[tokens[close].end..]))
 }
 
 /// Converts `orders; Type: TABLE; Schema: public; Owner: app` to `TABLE public.orders`.

@@ -96,6 +96,36 @@ fn a_live_database_moves_in_and_back() {
 
 #[test]
 #[ignore = "needs PostgreSQL 18"]
+fn distributed_tables_become_ordinary_ones_in_postgresql() {
+    let postgresql = PostgreSql::start();
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(&root.path().join("store"), &[]);
+    let url = |port| format!("postgresql://postgres@127.0.0.1:{port}/postgres");
+    let (old, new) = (&url(node.port), &url(postgresql.address().port()));
+    sql(
+        old,
+        r#"CREATE EXTENSION citus;
+        CREATE TABLE shared (id int PRIMARY KEY, note text DEFAULT ') WITH (reference_table=true);');
+        CREATE TABLE t ("a, (b" bigserial PRIMARY KEY, id int REFERENCES shared) WITH (fillfactor = 70);
+        CREATE TABLE p (k int PRIMARY KEY) PARTITION BY HASH (k);
+        CREATE TABLE p0 PARTITION OF p FOR VALUES WITH (MODULUS 1, REMAINDER 0);
+        SELECT create_reference_table('shared'), create_distributed_table('t', 'a, (b'), create_distributed_table('p', 'k');
+        INSERT INTO shared VALUES (1); INSERT INTO t (id) VALUES (1); INSERT INTO p VALUES (1), (2)"#,
+    );
+    migrate(old, new, &["--detach"]).unwrap();
+    // The target needs no counterpart of this schema change.
+    sql(old, "SELECT undistribute_table('shared')");
+    sql(old, "UPDATE p SET k = 3 WHERE k = 1; INSERT INTO t (id) VALUES (1)");
+    migrate(old, new, &["cutover", "--max-pause=60s"]).unwrap();
+    sql(new, "INSERT INTO shared VALUES (2); INSERT INTO t (id) VALUES (2)");
+    let contents =
+        "SELECT sum(k) FROM p; SELECT count(*), count(DISTINCT note) FROM t JOIN shared USING (id);
+        SELECT reloptions FROM pg_class WHERE relname = 't'";
+    assert_eq!(sql(new, contents), "5\n3|1\n{fillfactor=70}\n");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL 18"]
 fn a_cutover_detects_clients_that_override_read_only() {
     let postgresql = PostgreSql::start();
     let url = |name| format!("postgresql://postgres@127.0.0.1:{}/{name}", postgresql.address().port());
