@@ -77,6 +77,7 @@ pub struct StoppedStore {
 impl StoppedStore {
     /// Opens the store read-only and replays its log in memory.
     pub fn open(path: &Path, on_damage: OnLogDamage) -> Result<StoppedStore> {
+        crate::node::check_collation_data()?;
         let directory = StoreDirectory::open_stopped(path)?;
         NodeFile::open(path)?.check_versions(&directory, BINARY_VERSIONS)?;
         let options = RocksOptions { cache_bytes: CACHE_BYTES, ..RocksOptions::default() };

@@ -20,6 +20,7 @@ use cairn_kv::engine::Engine;
 use cairn_kv::env::{Clock, Disk, Runtime as _, Transport};
 use cairn_kv_rocks::RocksEngine;
 use cairn_raft::{Store, StoreConfig, StoreError};
+use cairn_sql_types::collation;
 use cairn_txn::cluster_version::{BINARY_VERSIONS, VersionRange};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -213,6 +214,7 @@ impl Node {
     /// waits for startup to finish, which may require other nodes to be started.
     pub async fn launch(config: &NodeConfig, hooks: TestHooks) -> Result<Node> {
         // Do the cheap checks first, because recovery may take a second.
+        check_collation_data()?;
         let keyring = config.certs_dir.as_deref().map(Keyring::load).transpose()?.map(Arc::new);
         let host_rules = config.hba_file.as_deref().map(HostRules::load).transpose()?.map(Arc::new);
         let registry = session_registry(config)?;
@@ -465,6 +467,19 @@ impl Node {
         listener.map_err(|_| Error::new("the listener panicked"))?;
         closed.map_err(|error| store_error(self.directory.path(), &error))
     }
+}
+
+/// Fails if this binary would compute other index keys than its collation version stands for
+/// (invariant `collation-version`).
+pub(crate) fn check_collation_data() -> Result<()> {
+    if collation::fingerprint() == collation::FINGERPRINT {
+        return Ok(());
+    }
+    Err(Error::new(format!(
+        "this cairn was built with ICU4X data that differs from collation version {}, and would corrupt \
+         indexes: build it again with Cargo's option --locked",
+        collation::VERSION
+    )))
 }
 
 /// Creates the session registry. Lowers `max_connections` to what the file descriptor limit allows,

@@ -76,6 +76,7 @@ fn keys_match_the_collation_version() {
         (2, 14_767_581_827_016_934_815),
         "changed keys need a new version"
     );
+    assert_eq!(collation::fingerprint(), collation::FINGERPRINT);
 }
 
 #[test]

@@ -9,6 +9,7 @@
 mod case;
 mod collator;
 mod derivation;
+mod fingerprint;
 mod interruptible;
 mod locale;
 
@@ -18,6 +19,7 @@ use std::sync::LazyLock;
 pub use collator::{Collator, VERSION};
 pub(crate) use collator::{FUNCTIONS, text_of_key};
 pub use derivation::Derivation;
+pub use fingerprint::{FINGERPRINT, fingerprint};
 pub use locale::Locale;
 
 use crate::Oid;
