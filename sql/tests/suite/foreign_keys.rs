@@ -13,6 +13,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::nodes::{self, with_nodes};
 use crate::sink::BigintSink;
 use crate::world::{SeededRng, TestRuntime, World};
 use cairn_kv::env::{Rng, Runtime};
@@ -210,4 +211,32 @@ fn detects_unlocked_foreign_key_checks() {
     let found = (0..60).filter(|seed| run(*seed, faults).1 > 0).count();
     println!("orphans in {found} of 60 seeds");
     assert!(found >= 10, "orphans in {found} seeds");
+}
+
+#[test]
+fn rollback_to_savepoint_releases_existence_locks() {
+    for gateway in 0..2 {
+        with_nodes(1, async move |_, nodes| {
+            let (mut client, mut other) =
+                (nodes::Client::new(&nodes[gateway], 1), nodes::Client::new(&nodes[0], 2));
+            let schema = "CREATE TABLE p (id int PRIMARY KEY); CREATE TABLE c (id int REFERENCES p)
+                INSERT INTO p SELECT generate_series(1, 8); SET lock_timeout = 10
+                BEGIN; DELETE FROM p WHERE id = 8";
+            other.script(schema).await;
+            let undone = "BEGIN ISOLATION LEVEL READ COMMITTED; SET lock_timeout = 10
+                INSERT INTO c VALUES (1); SAVEPOINT s
+                INSERT INTO c VALUES (2), (3); DELETE FROM p WHERE id = 4; ROLLBACK TO s
+                INSERT INTO c VALUES (1); SELECT FROM p WHERE id IN (1, 5) FOR UPDATE; ROLLBACK TO s
+                SELECT FROM p WHERE id = 6 FOR KEY SHARE
+                INSERT INTO c VALUES (7), (8) => 55P03
+                ROLLBACK TO s; INSERT INTO c VALUES (3)";
+            client.script(undone).await;
+            let probes = "COMMIT; INSERT INTO c VALUES (4), (5); DELETE FROM p WHERE id IN (2, 6, 7)
+                DELETE FROM p WHERE id = 1 => 55P03
+                DELETE FROM p WHERE id = 3 => 55P03
+                INSERT INTO c VALUES (1)";
+            other.script(probes).await;
+            client.script("COMMIT\nTABLE c ORDER BY id => 1,1,3,4,5").await;
+        });
+    }
 }

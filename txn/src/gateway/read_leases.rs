@@ -124,7 +124,7 @@ pub(crate) struct LeasedCommit {
 }
 
 impl ReadLease {
-    fn get(&self, key: &[u8]) -> Option<&Bytes> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Bytes> {
         self.rows.binary_search_by(|row| row.key[..].cmp(key)).ok().map(|position| &self.rows[position].value)
     }
 

@@ -13,6 +13,11 @@
 //! Thousands of rows in one transaction may reference the same few keys, as when restoring a dump.
 //! A key that was verified once stays verified until the transaction deletes it or rolls back to a
 //! savepoint.
+//!
+//! A rollback to a savepoint releases the existence locks requested since. Below SERIALIZABLE, the
+//! commit then no longer requires those keys to exist.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
@@ -24,11 +29,25 @@ use super::deadlock::with_deadlock_detection;
 use super::participant::TxnParts;
 use crate::error::read_write_conflict;
 use crate::gateway::moves::following_moves;
+use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
-use crate::{LockStrength, Txn, TxnError};
+use crate::strength::StrengthSet;
+use crate::{LockStrength, Savepoint, Txn, TxnError};
 
 /// The cache is cleared when it reaches this many keys.
 const MAX_VERIFIED_KEYS: usize = 1 << 16;
+
+/// A request to check that a key exists, or to take its existence lock.
+///
+/// Participants hold existence locks as object locks, because they must not become intents, so
+/// only these records tell which savepoint a lock belongs to.
+pub(crate) struct ExistenceRequest {
+    seq: SeqNum,
+    /// The referenced key, without the prefix of its lock.
+    key: Bytes,
+    /// `None` for a check that takes no existence lock.
+    strength: Option<LockStrength>,
+}
 
 /// Keys that the transaction has found to exist, and that no other transaction can delete before it
 /// ends.
@@ -99,6 +118,7 @@ impl Txn {
         let mut unverified: Vec<usize> = (0..keys.len()).filter(|position| !found[*position]).collect();
         unverified.retain(|&position| {
             let key = &keys[position];
+            self.record_existence_request(key.clone(), locks.get(position).map(|_| LockStrength::Share));
             let Some(exists) = locks.get(position).and_then(|lock| self.check_reference_in_copy(key, lock))
             else {
                 self.note_unleased_read(key);
@@ -242,6 +262,62 @@ impl Txn {
             let lock = participant.lock_objects(&ctx, held, std::mem::replace(&mut locks, rest));
             with_deadlock_detection(ctx.db, ctx.options, lock).await?;
         }
+        Ok(())
+    }
+
+    pub(crate) fn record_existence_request(&mut self, key: Bytes, strength: Option<LockStrength>) {
+        self.existence_requests.push(ExistenceRequest { seq: self.write_seq, key, strength });
+    }
+
+    /// Releases the existence locks that only requests after `savepoint` need, and forgets the keys
+    /// that only those have referenced. Can be repeated after an error.
+    #[boxed]
+    pub(crate) async fn undo_existence_requests(&mut self, savepoint: Savepoint) -> Result<(), TxnError> {
+        let kept = self.existence_requests.partition_point(|request| request.seq <= savepoint.0);
+        let (earlier, later) = self.existence_requests.split_at(kept);
+        let Some(prefix) = self.db.config.existence_lock_prefix.filter(|_| !later.is_empty()) else {
+            return Ok(());
+        };
+        let mut unreferenced: BTreeSet<Bytes> = later.iter().map(|request| request.key.clone()).collect();
+        let mut retained: BTreeMap<Bytes, StrengthSet> =
+            unreferenced.iter().map(|key| (key.clone(), StrengthSet::NONE)).collect();
+        for ExistenceRequest { key, strength, .. } in earlier {
+            if let Some(retained) = retained.get_mut(key) {
+                *retained = strength.map_or(*retained, |strength| retained.strengthened(strength));
+                unreferenced.remove(key);
+            }
+        }
+        // A recall may already have passed the locks under a read lease on to the leaseholder.
+        self.surrender_leases(|lease| unreferenced.iter().any(|key| lease.get(key).is_some())).await?;
+        let retained: BTreeMap<Bytes, StrengthSet> = retained
+            .into_iter()
+            .map(|(key, strengths)| ([&[prefix], &key[..]].concat().into(), strengths))
+            .collect();
+        // Under SERIALIZABLE, the transaction may still act on having found the keys.
+        let keeps_references = self.tracks_reads();
+        for rank in 0..self.participants.count() {
+            let handle = self.participants.use_rank(rank);
+            let state = &mut self.participants[handle];
+            if !keeps_references {
+                state.reads.remove_referenced(&unreferenced);
+                state.earlier_reads.remove_referenced(&unreferenced);
+            }
+            // The locks of a failed request would be sent again, and some may have been granted.
+            let remote = state.participant.as_remote();
+            let failed = remote.map(|remote| remote.cancel_deferred_locks(|key| retained.contains_key(key)));
+            let (failed, mut released) = (failed.unwrap_or_default(), Vec::new());
+            for (key, retained) in &retained {
+                let hash = KeyHash::of(key);
+                let retained = match state.locks.find(key, hash) {
+                    Some(lock) if lock.strengths().iter().any(|held| !retained.covers(held)) => *retained,
+                    None if failed.contains(key) => StrengthSet::NONE,
+                    _ => continue,
+                };
+                released.push(LockRelease { key: key.clone(), hash, was_observed: false, retained });
+            }
+            self.release_locks(handle, &released).await?;
+        }
+        self.existence_requests.truncate(kept);
         Ok(())
     }
 

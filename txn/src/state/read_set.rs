@@ -10,7 +10,7 @@
 //! level. They are referenced keys, which only have to keep existing, and spans that were found to
 //! contain no reference to a deleted key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
@@ -116,6 +116,12 @@ impl ReadSet {
     /// Records that a key exists and must still exist at commit.
     pub fn add_referenced(&mut self, key: &[u8], hash: KeyHash, slot_version: SlotVersion) {
         self.referenced.add(key, hash, slot_version);
+    }
+
+    /// Undoes [`ReadSet::add_referenced`] for `keys`.
+    pub fn remove_referenced(&mut self, keys: &BTreeSet<Bytes>) {
+        let PointArena { arena, points } = &mut self.referenced;
+        points.retain(|point| !keys.contains(&arena[point.offset..][..point.len as usize]));
     }
 
     /// Records a read of `[start, end)`.

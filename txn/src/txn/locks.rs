@@ -26,8 +26,13 @@ impl Txn {
     /// conflicting holders.
     ///
     /// Unlike a row lock, it survives [`Txn::rollback_to`], because plans and reads made under it
-    /// may still be in use.
+    /// may still be in use. The exception is an existence lock ([`Txn::check_references`]).
     pub async fn lock(&mut self, key: &[u8], strength: LockStrength) -> Result<(), TxnError> {
+        if let Some(referenced) =
+            self.db.config.existence_lock_prefix.and_then(|prefix| key.strip_prefix(&[prefix]))
+        {
+            self.record_existence_request(Bytes::copy_from_slice(referenced), Some(strength));
+        }
         following_moves!(self, self.lock_once(key, strength).await)
     }
 

@@ -49,7 +49,7 @@ use crate::gateway::moves::Moves;
 use crate::gateway::partial_changes::{CommitResolver, PartialState};
 use crate::gateway::participant::Participant;
 use crate::gateway::read_leases::LeasedReads;
-use crate::gateway::references::VerifiedKeys;
+use crate::gateway::references::{ExistenceRequest, VerifiedKeys};
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::state::buffer::{ReadPoints, WriteBuffer};
 use crate::{CancelToken, Db, Isolation, LockStrength, TxnError, TxnOptions};
@@ -121,6 +121,8 @@ pub struct Txn {
     log: Option<Box<ChangeLog>>,
     /// Keys referenced by foreign keys that are known to exist.
     pub(crate) verified_keys: VerifiedKeys,
+    /// In the order of their sequence numbers.
+    pub(crate) existence_requests: Vec<ExistenceRequest>,
     /// Rows that the client has read and may go on to write ([`crate::gateway::contention_queue`]).
     pub(crate) write_candidates: WriteCandidates,
     /// Set once the transaction has written intents.
@@ -173,6 +175,7 @@ impl Txn {
             buffer: WriteBuffer::default(),
             log: None,
             verified_keys: VerifiedKeys::default(),
+            existence_requests: Vec::new(),
             write_candidates: WriteCandidates::default(),
             intents: None,
             rows_since_yield: 0,

@@ -140,7 +140,7 @@ impl Participants {
 
     /// Returns the participant at position `rank`, which becomes the last used. The previous one is
     /// kept, and takes that position.
-    pub(super) fn use_rank(&mut self, rank: usize) -> ParticipantHandle {
+    pub(crate) fn use_rank(&mut self, rank: usize) -> ParticipantHandle {
         self.promote(self.index_of_rank(rank));
         self.last_used()
     }

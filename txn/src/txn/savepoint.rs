@@ -96,8 +96,8 @@ impl Txn {
         }
     }
 
-    /// Undoes all writes after `savepoint` and releases the row locks taken since, so that waiters
-    /// can proceed. Keys that were written as intents stay locked until the transaction ends.
+    /// Undoes all writes after `savepoint` and releases the row and existence locks taken since.
+    /// Keys that were written as intents stay locked until the transaction ends.
     ///
     /// Reads made after the savepoint still count. That includes versions observed under the
     /// released locks: they were protected by the lock so far, and now become ordinary reads
@@ -116,6 +116,7 @@ impl Txn {
         if !self.moves.is_settled() {
             return Err(crate::error::leaseholder_changed());
         }
+        self.undo_existence_requests(savepoint).await?;
         for rank in 0..self.participants.count() {
             // This exchanges only this rank with rank zero, so each participant is visited
             // once.

@@ -717,6 +717,12 @@ impl RemoteParticipant {
         deferred.expected = expected;
     }
 
+    /// Withdraws the deferred locks whose keys match `condition`, and returns those keys.
+    pub(crate) fn cancel_deferred_locks(&mut self, condition: impl Fn(&[u8]) -> bool) -> Vec<Bytes> {
+        let Some(deferred) = &mut self.deferred else { return Vec::new() };
+        deferred.locks.extract_if(.., |lock| condition(&lock.key)).map(|lock| lock.key).collect()
+    }
+
     pub(crate) fn has_deferred_locks(&self) -> bool {
         self.deferred.is_some()
     }
