@@ -42,7 +42,7 @@ use crate::operator::cte::{CteScanPlan, WithPlan};
 use crate::operator::distinct::DistinctPlan;
 use crate::operator::filter::{FilterPlan, ProjectPlan};
 use crate::operator::limit::LimitPlan;
-use crate::operator::lock_rows::{LimitHint, LockRowsPlan};
+use crate::operator::lock_rows::LockRowsPlan;
 use crate::operator::recursive::RecursivePlan;
 use crate::operator::row_order::{Effects, RowByRowPlan};
 use crate::operator::set_op::SetOpPlan;
@@ -266,8 +266,6 @@ struct Compiler<'a> {
     is_plain_insert: bool,
     /// Side effects of the ancestor operators that process each row as soon as it is produced.
     ancestor_effects: Effects,
-    /// LIMIT and OFFSET of the parent, if they determine how many rows it fetches.
-    limit_hint: Option<LimitHint>,
     /// Output columns of the next node that its parent does not read.
     unused_columns: Vec<usize>,
     omitted: OmittedOutputs,
@@ -280,7 +278,6 @@ impl Compiler<'_> {
         Compiler {
             next_number: 0,
             ancestor_effects: Effects::default(),
-            limit_hint: None,
             unused_columns: Vec::new(),
             omitted: OmittedOutputs::default(),
             is_plain_insert: false,
@@ -364,8 +361,7 @@ impl Compiler<'_> {
     }
 
     fn compile_operator(&mut self, node: &Node, kinds: &Arc<[TypeKind]>) -> Result<Arc<dyn Plan>> {
-        let (limit_hint, mut unused_columns) =
-            (self.limit_hint.take(), std::mem::take(&mut self.unused_columns));
+        let mut unused_columns = std::mem::take(&mut self.unused_columns);
         Ok(match &node.op {
             Op::Values { rows } => Arc::new(ValuesPlan {
                 row_at_a_time: {
@@ -463,7 +459,6 @@ impl Compiler<'_> {
             Op::Project { input, exprs } => {
                 let sequences = sequences_used(exprs);
                 let effects = Effects::of(exprs);
-                self.limit_hint = limit_hint;
                 if let Op::TableScan { columns, .. } = &input.op {
                     let mut is_used = vec![false; columns.len()];
                     exprs.iter().for_each(|expr| expr.for_each_column(&mut |column| is_used[column] = true));
@@ -579,11 +574,6 @@ impl Compiler<'_> {
             }
             Op::Limit { input, limit, offset, ties } => {
                 let (limit, offset) = (compile_shared(limit)?, compile_shared(offset)?);
-                let is_volatile = |program: &Option<Arc<Program>>| {
-                    program.as_ref().is_some_and(|program| program.is_volatile())
-                };
-                let is_known = ties.is_empty() && !is_volatile(&limit) && !is_volatile(&offset);
-                self.limit_hint = is_known.then(|| (limit.clone(), offset.clone()));
                 // Rows beyond the limit must not cause side effects.
                 self.ancestor_effects.is_unknown = true;
                 let ties = Program::compile_all(ties)?.into();
@@ -729,7 +719,6 @@ impl Compiler<'_> {
                 strength: *strength,
                 wait: *wait,
                 is_referenced: !table.referenced_by.is_empty(),
-                limit_hint,
             })),
         })
     }

@@ -56,6 +56,19 @@ pub trait Operator: Send {
     /// Offers a runtime filter. The operator may omit rows that the filter rejects, but does not
     /// have to. Called before the first call of [`Operator::next`].
     fn push_runtime_filter(&mut self, _filter: &RuntimeFilter) {}
+    /// Declares that the consumer may stop after `rows` more rows, at least 1, so that no others
+    /// are locked. Applies to each later call of [`Operator::next`]; the initial demand is
+    /// [`ALL_ROWS`]. A batch can still be larger. An operator that needs its whole input ignores
+    /// this.
+    fn set_demand(&mut self, _rows: usize) {}
+}
+
+/// The demand of a consumer that reads to the end ([`Operator::set_demand`]).
+pub const ALL_ROWS: usize = usize::MAX;
+
+/// Returns the demand on an input of which one row may satisfy a demand for `rows`.
+fn join_demand(rows: usize) -> usize {
+    if rows == ALL_ROWS { ALL_ROWS } else { 1 }
 }
 
 /// A compiled plan node.
@@ -170,5 +183,9 @@ impl Operator for InstrumentedOperator {
 
     fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
         self.operator.push_runtime_filter(filter);
+    }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.operator.set_demand(rows);
     }
 }

@@ -13,7 +13,7 @@ use cairn_sql_catalog::notify::NotifyMessage;
 use cairn_sql_catalog::settings::Settings;
 use cairn_sql_exec::copy::Format;
 use cairn_sql_exec::spill::TempSpace;
-use cairn_sql_exec::{Context, MemoryAccount, Operator};
+use cairn_sql_exec::{ALL_ROWS, Context, MemoryAccount, Operator};
 use cairn_sql_expr::{EvalContext, SessionView};
 use cairn_sql_parser::parse;
 use cairn_sql_planner::plan::{PlannedStatement, QueryKind, QueryPlan};
@@ -806,6 +806,7 @@ impl Session {
             if left == 0 {
                 return Ok(false);
             }
+            running.set_demand(if max_rows == 0 { ALL_ROWS } else { left as usize });
             let batch = self.next_checked_batch(running).await?;
             self.flush_notices(sink);
             match batch {

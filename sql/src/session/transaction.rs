@@ -677,11 +677,6 @@ impl Session {
     pub(super) async fn undo_to_position(&mut self, position: usize, keeps_locks: bool) -> Result<()> {
         let txn = self.txn.as_deref_mut().expect("savepoints require a transaction");
         let last_portal = txn.savepoints[position].last_portal;
-        // Keep the locks if a surviving portal has locked rows that it has not returned yet.
-        let keeps_locks = keeps_locks
-            || self.portals.values().any(|p| p.number <= last_portal && p.is_locking_rows())
-            || self.cursors.has_row_locker(last_portal);
-        let txn = self.txn.as_deref_mut().expect("savepoints require a transaction");
         txn.savepoints.truncate(position + 1);
         let (saved, modes) = (txn.savepoints[position].settings.clone(), txn.savepoints[position].modes);
         let (point, advisory) = (txn.savepoints[position].point, txn.savepoints[position].advisory);

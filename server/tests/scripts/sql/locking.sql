@@ -85,8 +85,7 @@ UPDATE a SET x = 8 WHERE id = 1;
 --! session main
 COMMIT;
 SELECT * FROM a ORDER BY id;
--- A portal suspended before the savepoint keeps its locks, because they cover rows that it has not
--- returned yet.
+-- A suspended portal has not locked the rows that it has yet to return.
 BEGIN ISOLATION LEVEL READ COMMITTED;
 --! bind c
 SELECT * FROM b ORDER BY id FOR UPDATE;
@@ -95,10 +94,8 @@ SAVEPOINT s;
 c 1;
 ROLLBACK TO s;
 --! session other
---! differs: PostgreSQL locks a row when it is fetched
 UPDATE b SET y = 9 WHERE id = 2;
 --! session main
---! differs: PostgreSQL locks a row when it is fetched
 --! fetch
 c 0;
 COMMIT;

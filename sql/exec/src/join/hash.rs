@@ -492,6 +492,10 @@ impl Operator for HashJoin {
             _ => {}
         }
     }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.left.set_demand(crate::join_demand(rows));
+    }
 }
 
 pub fn null_column(kind: TypeKind, rows: usize) -> Column {

@@ -401,4 +401,8 @@ impl Operator for LookupJoin {
             self.left.push_runtime_filter(&filter);
         }
     }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.left.set_demand(crate::join_demand(rows));
+    }
 }

@@ -17,7 +17,7 @@ use crate::row_hash::{MaterializedRows, count_fitting_pairs, materialize};
 use crate::scan::prefetch::{IndexLookup, PrefetchProgress, prefetch_correlated};
 use crate::scan::read_row;
 use crate::spill::{RunScan, SpillRun, TempFile};
-use crate::{Context, ExecState, Operator, Plan, PlanRef};
+use crate::{ALL_ROWS, Context, ExecState, Operator, Plan, PlanRef};
 
 pub struct NestedLoopPlan {
     pub kind: JoinKind,
@@ -280,6 +280,10 @@ impl Operator for NestedLoop {
             }
         })
     }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.left.set_demand(crate::join_demand(rows));
+    }
 }
 
 impl SpilledRightSide {
@@ -390,6 +394,7 @@ struct LateralJoin {
     /// The running right side for that row.
     right: Option<LateralRightSide>,
     pairs: Option<RowMatches>,
+    demand: usize,
 }
 
 /// One execution of the right side of a LATERAL join.
@@ -413,6 +418,7 @@ impl Plan for Arc<LateralJoinPlan> {
             prefetched: PrefetchProgress::default(),
             right: None,
             pairs: None,
+            demand: ALL_ROWS,
         })
     }
 }
@@ -466,6 +472,7 @@ impl Operator for LateralJoin {
                     }
                 };
                 let row = crate::operator::limit::slice(batch.clone(), *i, *i + 1).compact();
+                right.operator.set_demand(self.demand);
                 match right.operator.next(cx).await? {
                     Some(right_batch) => {
                         let right_batch = right_batch.compact();
@@ -487,5 +494,10 @@ impl Operator for LateralJoin {
                 }
             }
         })
+    }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.demand = rows;
+        self.left.set_demand(crate::join_demand(rows));
     }
 }

@@ -11,7 +11,7 @@ use cairn_sql_types::{Result, TypeKind};
 use super::sort::SortColumn;
 use super::sorted_merge::SortedMerge;
 use crate::scan::runtime_filter::RuntimeFilter;
-use crate::{Context, ExecState, Operator, Plan, PlanRef};
+use crate::{ALL_ROWS, Context, ExecState, Operator, Plan, PlanRef};
 
 /// Concatenates or merges several inputs.
 pub struct AppendPlan {
@@ -37,6 +37,7 @@ struct PendingInputs {
 struct Append {
     pending: PendingInputs,
     current: Option<Box<dyn Operator>>,
+    demand: usize,
 }
 
 /// Merges sorted inputs and preserves their order.
@@ -56,7 +57,7 @@ impl Plan for AppendPlan {
             runtime_filters: Vec::new(),
         };
         if self.order.is_empty() {
-            return Box::new(Append { pending, current: None });
+            return Box::new(Append { pending, current: None, demand: ALL_ROWS });
         }
         Box::new(MergeAppend { pending, kinds: self.kinds.clone(), order: self.order.clone(), merge: None })
     }
@@ -83,10 +84,11 @@ impl Operator for Append {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
             loop {
-                if let Some(input) = &mut self.current
-                    && let Some(batch) = input.next(cx).await?
-                {
-                    return Ok(Some(batch));
+                if let Some(input) = &mut self.current {
+                    input.set_demand(self.demand);
+                    if let Some(batch) = input.next(cx).await? {
+                        return Ok(Some(batch));
+                    }
                 }
                 self.current = self.pending.open_next(cx)?;
                 if self.current.is_none() {
@@ -98,6 +100,10 @@ impl Operator for Append {
 
     fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
         self.pending.runtime_filters.push(filter.clone());
+    }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.demand = rows;
     }
 }
 

@@ -18,7 +18,7 @@ use crate::row_hash::has_anonymous_records;
 use crate::scan::prefetch::{IndexLookup, PrefetchProgress, prefetch_correlated};
 use crate::scan::read_row;
 use crate::scan::runtime_filter::{KeyFilteredInput, RuntimeFilter};
-use crate::{Context, ExecState, Operator, Plan, PlanRef};
+use crate::{ALL_ROWS, Context, ExecState, Operator, Plan, PlanRef};
 
 /// How the rows of a subquery are reduced to a value.
 pub enum SubplanKind {
@@ -106,6 +106,9 @@ impl Subquery {
     /// Runs the subplan and collects its first column. EXISTS stops after the first row.
     async fn run(&self, exec_state: &ExecState, cx: &mut Context<'_>) -> Result<Vec<Datum>> {
         let mut subplan = self.subplan.open(exec_state);
+        if matches!(self.kind, SubplanKind::Exists) {
+            subplan.set_demand(1);
+        }
         let (mut values, mut bytes) = (Vec::new(), 0);
         while let Some(batch) = subplan.next(cx).await? {
             cx.check_cancel()?;
@@ -311,6 +314,11 @@ impl InputReader {
         InputReader { input, row_at_a_time, pending: None }
     }
 
+    /// See [`Operator::set_demand`].
+    pub fn set_demand(&mut self, rows: usize) {
+        self.input.set_demand(rows);
+    }
+
     /// Returns the next rows as a dense batch.
     pub async fn next(&mut self, cx: &mut Context<'_>) -> Result<Option<Batch>> {
         let Some((batch, next)) = self.pending.take() else {
@@ -370,5 +378,12 @@ impl Operator for Apply {
         {
             self.input.input.push_runtime_filter(filter);
         }
+    }
+
+    fn set_demand(&mut self, rows: usize) {
+        // Each run of the subquery may lock rows.
+        self.input.row_at_a_time |=
+            rows != ALL_ROWS && self.plan.has_effects && !self.plan.subquery.slots.is_empty();
+        self.input.set_demand(rows);
     }
 }

@@ -51,4 +51,8 @@ impl Operator for CommitTimestamp {
             Ok(Some(batch))
         })
     }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.input.set_demand(rows);
+    }
 }

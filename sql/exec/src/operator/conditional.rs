@@ -91,4 +91,8 @@ impl Operator for Conditional {
             Ok(Some(batch))
         })
     }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.input.set_demand(rows);
+    }
 }

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use crate::dml::foreign_key::ForeignKeyChecks;
 use crate::dml::writer::{SharedWriteState, WriteState};
 use crate::spill::RowBuffer;
-use crate::{Context, ExecState, Operator, Plan, PlanRef};
+use crate::{ALL_ROWS, Context, ExecState, Operator, Plan, PlanRef};
 
 /// A set of CTEs and the query that reads them.
 pub struct WithPlan {
@@ -84,6 +84,7 @@ struct CteScan {
     table: SharedCte,
     columns: Arc<[usize]>,
     next: usize,
+    demand: usize,
 }
 
 impl ExecState {
@@ -197,7 +198,7 @@ impl Operator for RuleSequence {
 impl Plan for CteScanPlan {
     fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
         let (table, columns) = (exec_state.find_cte(self.number), self.columns.clone());
-        Box::new(CteScan { table, columns, next: 0 })
+        Box::new(CteScan { table, columns, next: 0, demand: ALL_ROWS })
     }
 }
 
@@ -236,11 +237,18 @@ impl Operator for CteScan {
         Box::pin(async move {
             cx.yield_now().await?;
             let mut table = self.table.lock().take().expect("only one operator reads a CTE at a time");
+            if let Some(source) = &mut table.source {
+                source.set_demand(self.demand);
+            }
             let batch = table.batch(self.next, cx).await;
             *self.table.lock() = Some(table);
             self.next += 1;
             let Some(Batch { columns, rows, .. }) = batch? else { return Ok(None) };
             Ok(Some(Batch::new(self.columns.iter().map(|c| columns[*c].clone()).collect(), rows)))
         })
+    }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.demand = rows;
     }
 }

@@ -110,6 +110,10 @@ impl Operator for Distinct {
             }
         })
     }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.input.set_demand(rows);
+    }
 }
 
 /// Returns the first row for each key of a sorted input.
@@ -148,5 +152,9 @@ impl Operator for DistinctOn {
             }
             Ok(None)
         })
+    }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.input.set_demand(rows);
     }
 }

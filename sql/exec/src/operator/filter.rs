@@ -46,6 +46,10 @@ impl Operator for Filter {
             self.input.push_runtime_filter(filter);
         }
     }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.input.set_demand(rows);
+    }
 }
 
 /// Computes expressions.
@@ -110,6 +114,10 @@ impl Operator for Project {
         {
             self.input.push_runtime_filter(&filter);
         }
+    }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.input.set_demand(rows);
     }
 }
 

@@ -50,4 +50,8 @@ impl Operator for InitialSlots {
             self.input.next(cx).await
         })
     }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.input.set_demand(rows);
+    }
 }

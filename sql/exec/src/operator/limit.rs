@@ -7,7 +7,7 @@ use cairn_sql_expr::Program;
 use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, interrupt};
 
-use crate::{Context, ExecState, Operator, Plan, PlanRef};
+use crate::{ALL_ROWS, Context, ExecState, Operator, Plan, PlanRef};
 
 pub struct LimitPlan {
     pub input: PlanRef,
@@ -28,6 +28,7 @@ struct Limit {
     /// Rows still to skip and still to return (`u64::MAX` for no limit). `None` until the
     /// expressions are evaluated.
     remaining: Option<(u64, u64)>,
+    demand: usize,
 }
 
 impl Plan for LimitPlan {
@@ -39,6 +40,7 @@ impl Plan for LimitPlan {
             ties: self.ties.clone(),
             last_keys: None,
             remaining: None,
+            demand: ALL_ROWS,
         })
     }
 }
@@ -53,6 +55,8 @@ impl Operator for Limit {
             }
             let (skip, take) = self.remaining.as_mut().expect("the limits were evaluated above");
             while *take > 0 {
+                let wanted = (*take).min(self.demand as u64).saturating_add(*skip);
+                self.input.set_demand(usize::try_from(wanted).unwrap_or(ALL_ROWS));
                 let Some(batch) = self.input.next(cx).await? else { return Ok(None) };
                 let len = batch.len() as u64;
                 if *skip >= len {
@@ -71,6 +75,7 @@ impl Operator for Limit {
                 return Ok(Some(slice(batch, from, to)));
             }
             while self.last_keys.is_some() {
+                self.input.set_demand(1);
                 let Some(batch) = self.input.next(cx).await? else { return Ok(None) };
                 let tied = self.count_ties(batch.clone(), cx)?;
                 if tied > 0 {
@@ -79,6 +84,10 @@ impl Operator for Limit {
             }
             Ok(None)
         })
+    }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.demand = rows;
     }
 }
 

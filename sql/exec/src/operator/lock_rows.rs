@@ -4,8 +4,8 @@
 //! keys reference the table, FOR UPDATE also takes the key's existence lock
 //! ([`crate::dml::foreign_key`]).
 //!
-//! Rows are locked only as the parent fetches them, so LIMIT 1 locks one row. SKIP LOCKED skips
-//! rows that other transactions have locked, and tries all rows of a batch in one request. At
+//! Rows are locked only as the consumer demands them ([`Operator::set_demand`]). SKIP LOCKED skips
+//! rows that other transactions have locked, and tries many rows in one request. At
 //! isolation levels below SERIALIZABLE, its scan also does not wait for commits in flight
 //! ([`cairn_txn::Txn::set_skip_locked_scan`]).
 
@@ -15,19 +15,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::env::BoxFuture;
-use cairn_sql_expr::Program;
 use cairn_sql_parser::ast::{LockWait, RowLock};
 use cairn_sql_types::batch::{Batch, ColumnValues};
 use cairn_sql_types::{Result, SqlError, SqlState};
 use cairn_txn::{ExpectedLock, Isolation, LockKind, LockStrength, RetryReason, TxnError};
 
-use super::limit::{eval_row_count, slice};
+use super::limit::slice;
 use crate::dml::expected_locks::ExpectedLocks;
 use crate::dml::foreign_key::existence_lock;
-use crate::{Context, ExecState, Operator, Plan, PlanRef};
+use crate::{ALL_ROWS, Context, ExecState, Operator, Plan, PlanRef};
 
-/// The LIMIT and OFFSET expressions of the parent node.
-pub type LimitHint = (Option<Arc<Program>>, Option<Arc<Program>>);
+/// The number of rows that SKIP LOCKED tries at once, unless more are demanded.
+const SKIP_LOCKED_CANDIDATES: usize = 256;
 
 /// Locks each input row and returns it.
 pub struct LockRowsPlan {
@@ -44,8 +43,6 @@ pub struct LockRowsPlan {
     /// Whether the input may use the non-waiting SKIP LOCKED scan. This requires that it reads only
     /// this table and that the lock prevents changes to the row.
     pub is_skip_locked_scan: bool,
-    /// Set if the parent's LIMIT determines how many rows it fetches.
-    pub limit_hint: Option<LimitHint>,
 }
 
 struct LockRows {
@@ -53,8 +50,8 @@ struct LockRows {
     input: Box<dyn Operator>,
     /// The current batch and the index of its first unprocessed row.
     pending: Option<(Batch, usize)>,
-    /// Number of rows still to return. `None` until the limit is evaluated.
-    remaining: Option<usize>,
+    /// The maximum number of rows to lock for one batch.
+    demand: usize,
     /// The timestamp at which the SKIP LOCKED scan read.
     read_ts: Option<Timestamp>,
 }
@@ -65,7 +62,7 @@ impl Plan for Arc<LockRowsPlan> {
             plan: self.clone(),
             input: self.input.open(exec_state),
             pending: None,
-            remaining: None,
+            demand: ALL_ROWS,
             read_ts: None,
         })
     }
@@ -169,17 +166,19 @@ impl LockRowsPlan {
     }
 
     /// Locks up to `max_rows` rows starting at `from`, skipping those that other transactions have
-    /// locked. Returns the indexes of the locked rows.
+    /// locked. Returns the indexes of the locked rows, and that of the first row not tried.
     async fn lock_skip_locked(
         &self,
         cx: &mut Context<'_>,
         batch: &Batch,
         from: usize,
         max_rows: usize,
-    ) -> Result<Vec<usize>> {
-        let rows = (from..batch.len()).filter_map(|i| Some((i, self.key(batch, i)?)));
+    ) -> Result<(Vec<usize>, usize)> {
+        let end = batch.len().min(from.saturating_add(max_rows.max(SKIP_LOCKED_CANDIDATES)));
+        let rows = (from..end).filter_map(|i| Some((i, self.key(batch, i)?)));
         let (rows, keys): (Vec<usize>, Vec<Bytes>) = rows.unzip();
         let acquired = cx.txn.lock_skip_locked(&keys, self.lock_strength(), max_rows).await?;
+        let to = acquired.get(max_rows - 1).map_or(end, |last| rows[*last] + 1);
         let mut locked = Vec::with_capacity(acquired.len());
         if self.strength == RowLock::Update && self.is_referenced && acquired.len() > 1 {
             let mut locks = ExpectedLocks::default();
@@ -197,7 +196,7 @@ impl LockRowsPlan {
             }
         }
         cx.txn.finish_expected_locks().await?;
-        Ok(locked)
+        Ok((locked, to))
     }
 }
 
@@ -212,29 +211,12 @@ impl LockRows {
         self.read_ts = cx.txn.current_snapshot();
         batch
     }
-
-    /// Returns the maximum number of rows to lock for the next batch.
-    fn batch_limit(&mut self, cx: &Context<'_>) -> Result<usize> {
-        if self.remaining.is_none() {
-            let total = match &self.plan.limit_hint {
-                None => None,
-                Some((limit, offset)) => {
-                    let skipped = eval_row_count(offset.as_deref(), cx, "OFFSET", b"2201X")?.unwrap_or(0);
-                    let limit = eval_row_count(limit.as_deref(), cx, "LIMIT", b"2201W")?;
-                    limit.and_then(|limit| usize::try_from(limit.saturating_add(skipped)).ok())
-                }
-            };
-            self.remaining = Some(total.unwrap_or(usize::MAX));
-        }
-        // If the parent fetches more rows than expected, lock them one at a time.
-        Ok(self.remaining.unwrap_or(usize::MAX).max(1))
-    }
 }
 
 impl Operator for LockRows {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
-            let max_rows = self.batch_limit(cx)?;
+            let max_rows = self.demand;
             loop {
                 if self.read_ts.is_some() && self.read_ts != cx.txn.current_snapshot() {
                     // The read timestamp has advanced, and the scan's results are not known to be
@@ -251,12 +233,7 @@ impl Operator for LockRows {
                 let plan = self.plan.clone();
                 let (locked, to) = match plan.wait {
                     LockWait::SkipLocked => {
-                        let acquired = plan.lock_skip_locked(cx, &batch, from, max_rows).await?;
-                        let to = if acquired.len() < max_rows {
-                            batch.len()
-                        } else {
-                            acquired[acquired.len() - 1] + 1
-                        };
+                        let (acquired, to) = plan.lock_skip_locked(cx, &batch, from, max_rows).await?;
                         let selection = acquired.iter().map(|i| batch.physical(*i) as u32).collect();
                         (Batch { selection: Some(selection), ..batch.clone() }, to)
                     }
@@ -272,11 +249,16 @@ impl Operator for LockRows {
                     self.pending = Some((batch, to));
                 }
                 if !locked.is_empty() {
-                    self.remaining = self.remaining.map(|left| left.saturating_sub(locked.len()));
                     return Ok(Some(locked));
                 }
                 cx.check_cancel()?;
             }
         })
+    }
+
+    fn set_demand(&mut self, rows: usize) {
+        assert!(rows > 0, "a consumer demands at least one row");
+        self.demand = rows;
+        self.input.set_demand(rows);
     }
 }

@@ -113,4 +113,8 @@ impl Operator for RowByRow {
             Ok(None)
         })
     }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.input.set_demand(rows);
+    }
 }

@@ -236,6 +236,10 @@ impl Operator for KeyFilteredInput {
             self.filters.push(filter.clone());
         }
     }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.input.set_demand(rows);
+    }
 }
 
 #[cfg(test)]

@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::system::CursorEntry;
-use cairn_sql_exec::ExecState;
 use cairn_sql_exec::copy::Format;
 use cairn_sql_exec::spill::RowBuffer;
+use cairn_sql_exec::{ALL_ROWS, ExecState};
 use cairn_sql_parser::ast::{self, CursorDirection, Statement};
 use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, QueryPlan};
 use cairn_sql_types::batch::Batch;
@@ -146,13 +146,6 @@ impl Cursors {
     /// Closes the cursors declared after portal `number`, on rollback to a savepoint.
     pub fn close_after(&mut self, number: u64) {
         self.retain(|cursor| cursor.is_held || cursor.number <= number);
-    }
-
-    /// Returns whether a running cursor numbered `number` or lower locks rows. It may have locked
-    /// rows that it has not returned yet.
-    pub fn has_row_locker(&self, number: u64) -> bool {
-        let locks = |cursor: &Cursor| cursor.number <= number && cursor.plan.locks_rows;
-        self.open.values().any(|cursor| cursor.running.is_some() && locks(cursor))
     }
 
     /// Returns the read points of the running cursors.
@@ -407,9 +400,9 @@ async fn fetch_forward(
     count: u64,
     mut output: Option<FetchOutput<'_>>,
 ) -> Result<u64> {
-    let mut remaining = count;
+    let (mut remaining, last) = (count, cursor.position.saturating_add(count));
     while remaining > 0 {
-        let Some((batch, index)) = seek_row(session, cursor, cursor.position + 1).await? else {
+        let Some((batch, index)) = seek_row(session, cursor, cursor.position + 1, last).await? else {
             cursor.position = cursor.end.expect("the cursor reached its end") + 1;
             break;
         };
@@ -442,7 +435,7 @@ async fn fetch_backward(
             break;
         }
         if let Some(output) = &mut output {
-            let found = seek_row(session, cursor, cursor.position).await?;
+            let found = seek_row(session, cursor, cursor.position, cursor.position).await?;
             let (batch, index) = found.expect("the row was read before");
             output.row(&batch, index, &cursor.plan);
             if output.sink.is_full() {
@@ -455,14 +448,26 @@ async fn fetch_backward(
 }
 
 /// Returns the batch that contains row number `row` and the index within it, reading more if
-/// needed. Returns `None` past the last row.
-async fn seek_row(session: &mut Session, cursor: &mut Cursor, row: u64) -> Result<Option<(Batch, usize)>> {
+/// needed. Locks no row after number `last`. Returns `None` past the end.
+async fn seek_row(
+    session: &mut Session,
+    cursor: &mut Cursor,
+    row: u64,
+    last: u64,
+) -> Result<Option<(Batch, usize)>> {
     if row <= cursor.rows.discarded {
         cursor.rewind();
     }
     loop {
         if let Some(found) = cursor.rows.find(row)? {
             return Ok(Some(found));
+        }
+        if let Some(running) = &mut cursor.running {
+            running.set_demand(if last == u64::MAX {
+                ALL_ROWS
+            } else {
+                (last - cursor.rows.count()) as usize
+            });
         }
         if cursor.end.is_some_and(|end| row > end) || !read_cursor_batch(session, cursor).await? {
             return Ok(None);

@@ -149,11 +149,14 @@ impl Portal {
     pub fn is_fresh(&self) -> bool {
         matches!(self.state, PortalState::Fresh)
     }
+}
 
-    /// Returns whether the portal is suspended and locks the rows that it returns.
-    pub fn is_locking_rows(&self) -> bool {
-        let query = self.compiled.as_ref().and_then(|compiled| compiled.query.as_ref());
-        matches!(self.state, PortalState::Running(_)) && query.is_some_and(|query| query.plan.locks_rows)
+impl RunningQuery {
+    /// Makes each later batch lock at most `rows` rows; see [`Operator::set_demand`].
+    pub fn set_demand(&mut self, rows: usize) {
+        if self.compiled.planned.query().is_some_and(|plan| plan.locks_rows) {
+            self.operator.set_demand(rows);
+        }
     }
 }
 

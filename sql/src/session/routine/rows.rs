@@ -53,6 +53,13 @@ impl NestedRows {
             _point: None,
         }
     }
+
+    /// See [`RunningQuery::set_demand`].
+    pub fn set_demand(&mut self, rows: usize) {
+        if let Some(running) = &mut self.running {
+            running.set_demand(rows);
+        }
+    }
 }
 
 impl ResultBuffer {

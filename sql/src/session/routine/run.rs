@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::routine::CalledRoutine;
+use cairn_sql_exec::ALL_ROWS;
 use cairn_sql_expr::ResolvedRoutine;
 use cairn_sql_parser::ast::Statement;
 use cairn_sql_planner::plan::{PlannedStatement, Utility, with_stack};
@@ -25,6 +26,11 @@ use super::value::field_values;
 use super::{INVALID_TRANSACTION_TERMINATION, NO_DATA_FOUND, TOO_MANY_ROWS};
 use crate::session::{Session, Severity};
 use crate::{Result, SqlError, SqlState};
+
+/// The numbers of rows that a FOR loop over a query locks at first and in each later step, as in
+/// PostgreSQL.
+const FIRST_LOOP_ROWS: usize = 10;
+const LATER_LOOP_ROWS: usize = 50;
 
 impl Session {
     /// Runs a frame until the routine returns.
@@ -186,6 +192,11 @@ impl Session {
             }
             Step::ForRowsNext { number, into, end } => {
                 let mut rows = frame.rows[*number].take().expect("the loop's query is open");
+                rows.set_demand(match frame.loops[*number].has_run {
+                    _ if rows.cursor.is_some() || !frame.is_atomic => 1,
+                    false => FIRST_LOOP_ROWS,
+                    true => LATER_LOOP_ROWS,
+                });
                 let mut row = self.next_row(&mut rows).await;
                 let columns = rows.columns.clone();
                 if let (Some(name), Ok(row)) = (&rows.cursor, &mut row) {
@@ -251,7 +262,8 @@ impl Session {
                 frame.set_found(count > 0);
             }
             Step::Sql(statement, into) => {
-                let (mut rows, count) = self.run_fragment(frame, *statement).await?;
+                let max_rows = into.as_ref().map_or(ALL_ROWS, |(_, strict)| 1 + usize::from(*strict));
+                let (mut rows, count) = self.run_fragment(frame, *statement, max_rows).await?;
                 match into {
                     Some((into, strict)) => {
                         // A data-modifying statement has no order that could choose among its rows.
@@ -273,7 +285,7 @@ impl Session {
                 }
             }
             Step::Perform(statement) => {
-                let (mut rows, _) = self.run_fragment(frame, *statement).await?;
+                let (mut rows, _) = self.run_fragment(frame, *statement, ALL_ROWS).await?;
                 let mut count = 0;
                 while self.next_row(&mut rows).await?.is_some() {
                     count += 1;
@@ -366,13 +378,18 @@ impl Session {
         Ok(false)
     }
 
-    async fn run_fragment(&mut self, frame: &mut Frame, fragment: usize) -> Result<(NestedRows, u64)> {
+    async fn run_fragment(
+        &mut self,
+        frame: &mut Frame,
+        fragment: usize,
+        max_rows: usize,
+    ) -> Result<(NestedRows, u64)> {
         let prepared = self.prepare_fragment(frame, fragment).await?;
         let routine = frame.routine.clone();
         let Some(program) = &prepared.program else {
             let params = frame.eval.params.clone();
             let scope = routine.code.fragments[fragment].scope;
-            let opened = self.open_rows(frame, scope, &prepared, params).await;
+            let opened = self.open_rows(frame, scope, &prepared, params, max_rows).await;
             if routine.code.is_sql {
                 return opened;
             }
@@ -448,7 +465,7 @@ impl Session {
     ) -> Result<(NestedRows, u64)> {
         let prepared = self.prepare_fragment(frame, query).await?;
         if prepared.program.is_some() {
-            return self.run_fragment(frame, query).await;
+            return self.run_fragment(frame, query, ALL_ROWS).await;
         }
         let params = frame.eval.params.clone();
         let routine = frame.routine.clone();
@@ -480,6 +497,11 @@ impl Session {
         frame.row_count = u64::from(found);
         if sets_found {
             frame.set_found(found);
+        } else {
+            // Unlike SELECT INTO, EXECUTE runs its query to the end.
+            while self.next_row(&mut rows).await?.is_some() {
+                frame.row_count += 1;
+            }
         }
         Ok(())
     }
@@ -588,7 +610,8 @@ impl Session {
     /// Runs the last statement of a SQL function and stores its result.
     async fn run_result_statement(&mut self, frame: &mut Frame, statement: usize) -> Result<()> {
         let routine = frame.routine.clone();
-        let (mut rows, _) = self.run_fragment(frame, statement).await?;
+        let (mut rows, _) =
+            self.run_fragment(frame, statement, if routine.is_set { ALL_ROWS } else { 1 }).await?;
         let (actual, expected) = (rows.columns.clone(), routine.columns.clone());
         // A row returned as a single record value is used as it is.
         let is_record_value =
@@ -603,7 +626,6 @@ impl Session {
             };
             return Err(SqlError::new(SqlState(*b"42P13"), message).detail(detail));
         }
-        let mut first = true;
         while let Some(row) = self.next_row(&mut rows).await? {
             let whole = if is_record_value { row[0].clone() } else { Datum::Null };
             let is_missing = is_record_value && whole.is_null();
@@ -622,22 +644,19 @@ impl Session {
                 self.add_row(frame, &row)?;
                 continue;
             }
-            if first {
-                frame.returned = match routine.returns_row() {
-                    true if is_missing => Datum::Null,
-                    // Only the value itself describes its fields.
-                    true if is_record_value && expected.is_empty() => whole,
-                    true => {
-                        let kinds = if expected.is_empty() { &actual } else { &expected };
-                        Datum::record(kinds.iter().map(|field| field.ty.kind).zip(row).collect())
-                            .checked_nesting()?
-                    }
-                    false => row.into_iter().next().unwrap_or(Datum::Null),
-                };
-            }
-            first = false;
+            frame.returned = match routine.returns_row() {
+                true if is_missing => Datum::Null,
+                // Only the value itself describes its fields.
+                true if is_record_value && expected.is_empty() => whole,
+                true => {
+                    let kinds = if expected.is_empty() { &actual } else { &expected };
+                    Datum::record(kinds.iter().map(|field| field.ty.kind).zip(row).collect())
+                        .checked_nesting()?
+                }
+                false => row.into_iter().next().unwrap_or(Datum::Null),
+            };
             if !routine.uses_caller_snapshot {
-                continue;
+                self.apply_effects().await?;
             }
             break;
         }

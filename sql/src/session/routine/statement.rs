@@ -8,7 +8,7 @@ use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_exec::copy::Format;
-use cairn_sql_exec::{ExecState, MemoryAccount};
+use cairn_sql_exec::{ALL_ROWS, ExecState, MemoryAccount};
 use cairn_sql_expr::EvalContext;
 use cairn_sql_parser::ast::{Execute, Statement};
 use cairn_sql_planner::plan::variables::Variables;
@@ -41,13 +41,14 @@ pub struct UtilityResult {
 
 impl Session {
     /// Starts a nested statement. A data-modifying statement runs to completion, and the count is
-    /// then the number of rows that it changed.
+    /// then the number of rows that it changed. The caller reads at most `max_rows` rows.
     pub(super) async fn open_rows(
         &mut self,
         frame: &mut Frame,
         scope: usize,
         prepared_fragment: &PreparedFragment,
         params: Arc<[Datum]>,
+        max_rows: usize,
     ) -> Result<(NestedRows, u64)> {
         let can_conflict = || {
             let compiled = prepared_fragment.statement.as_ref().map(|(_, compiled)| compiled.lock().clone());
@@ -56,12 +57,14 @@ impl Session {
             })
         };
         if self.routines.retries_nested && can_conflict() {
-            return self.run_with_retries(frame, scope, prepared_fragment, params).await;
+            return self.run_with_retries(frame, scope, prepared_fragment, params, max_rows).await;
         }
-        self.open_statement(frame, scope, prepared_fragment, params, false).await
+        let (mut rows, count) = self.open_statement(frame, scope, prepared_fragment, params, false).await?;
+        rows.set_demand(max_rows);
+        Ok((rows, count))
     }
 
-    /// Runs a nested statement to completion, and again at a new snapshot after each conflict.
+    /// Runs a nested statement up to `max_rows`, and again at a new snapshot after each conflict.
     #[boxed]
     async fn run_with_retries(
         &mut self,
@@ -69,6 +72,7 @@ impl Session {
         scope: usize,
         prepared_fragment: &PreparedFragment,
         params: Arc<[Datum]>,
+        max_rows: usize,
     ) -> Result<(NestedRows, u64)> {
         // Queue earlier notifications before the savepoint, so that a retry does not discard them.
         self.apply_effects().await?;
@@ -80,7 +84,10 @@ impl Session {
                 let (mut rows, count) =
                     self.open_statement(frame, scope, prepared_fragment, params.clone(), false).await?;
                 let mut all = VecDeque::new();
-                while let Some(row) = self.next_row(&mut rows).await? {
+                rows.set_demand(max_rows);
+                while all.len() < max_rows
+                    && let Some(row) = self.next_row(&mut rows).await?
+                {
                     all.push_back(row);
                 }
                 rows.ready = all;
@@ -346,6 +353,7 @@ impl Session {
             let Some(mut rows) = frame.rows[n].take_if(|rows| rows.running.is_some()) else { continue };
             let kinds = rows.columns.iter().map(|column| column.ty.kind).collect();
             let mut saved = Box::new(ResultBuffer::new(kinds, self.memory()));
+            rows.set_demand(ALL_ROWS);
             while let Some(row) = self.next_row(&mut rows).await? {
                 if saved.push(&row)? {
                     self.flush_result_batch(&mut saved)?;

@@ -36,7 +36,7 @@ impl Session {
         }
         let scope = frame.routine.code.fragments[fragment].scope;
         let params = frame.eval.params.clone();
-        let (mut rows, _) = Box::pin(self.open_rows(frame, scope, &prepared, params)).await?;
+        let (mut rows, _) = Box::pin(self.open_rows(frame, scope, &prepared, params, 2)).await?;
         let row = Box::pin(self.next_row(&mut rows)).await?;
         if row.is_some() && Box::pin(self.next_row(&mut rows)).await?.is_some() {
             let text = &frame.routine.code.fragments[fragment].text;
