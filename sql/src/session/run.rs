@@ -74,6 +74,8 @@ struct Attempt {
     may_restart: bool,
     /// The statement has started in the transaction.
     has_begun: bool,
+    /// An earlier attempt had a stale plan, so this one locks its tables before it starts.
+    locks_first: bool,
 }
 
 /// Returns the command name of a query, for error messages.
@@ -312,7 +314,8 @@ impl Session {
     ) -> Result<(Option<String>, PortalState)> {
         // A custom plan is built for one execution, so the generic one keeps the history.
         let predictor = &compiled.query.as_ref().expect("a query").shard_predictor;
-        let mut attempt = Attempt { may_restart: predictor.expects_one_shard(), has_begun: false };
+        let mut attempt =
+            Attempt { may_restart: predictor.expects_one_shard(), has_begun: false, locks_first: false };
         let mut compiled = self.choose_plan(compiled, prepared, &params)?;
         self.begin_outermost().await;
         let mark = sink.mark();
@@ -353,6 +356,7 @@ impl Session {
                 }
                 Err(error) => error,
             };
+            attempt.locks_first |= error.fields().stale;
             let can_retry =
                 self.can_retry_statement(&error, tries) || self.wait_for_intact_replica(&error, tries).await;
             if !can_retry || self.must_report_conflict(&error) || !sink.rewind(mark) {
@@ -446,8 +450,11 @@ impl Session {
                 locked = compiled.clone();
                 let executable = locked.query.as_ref().expect("a query");
                 let footprint = self.route_statement(executable, params)?;
-                if self.try_lock_free_read(executable, compiled.version, fetch.open_only)
-                    || self.try_defer_table_locks(executable, compiled.version)
+                if self.try_lock_free_read(
+                    executable,
+                    compiled.version,
+                    fetch.open_only || attempt.locks_first,
+                ) || !attempt.locks_first && self.try_defer_table_locks(executable, compiled.version)
                 {
                     break footprint;
                 }
@@ -508,7 +515,7 @@ impl Session {
                 return Err(TxnError::StaleCatalog.into());
             }
             self.check_locks_after_error(error).await?;
-            self.check_unlocked_plan()?;
+            self.check_unlocked_plan(executable).await?;
         }
         outcome
     }
@@ -596,7 +603,7 @@ impl Session {
             if txn.needs_snapshot_check() && !plan.changes_rows && !plan.locks_rows {
                 Box::pin(txn.txn.read_ts()).await?;
             }
-            self.check_unlocked_plan()?;
+            self.check_unlocked_plan(executable).await?;
             if let Err(error) = self.check_reads(executable).await {
                 sink.rewind(before_rows);
                 return Err(error);
@@ -669,7 +676,7 @@ impl Session {
         // An error may be due to a stale plan, so check in that case too. For a write, the caller
         // does so once it has the deferred table locks.
         if batch.is_ok() || !self.cancel.is_canceled() && !executable.writes {
-            self.check_unlocked_plan()?;
+            self.check_unlocked_plan(executable).await?;
         }
         batch
     }
@@ -845,7 +852,7 @@ impl Session {
             && super::commands::ranges::may_span_shards(self.node.db(), executable)
         {
             txn.txn.fix_snapshot().await?;
-            self.check_unlocked_plan()?;
+            self.check_unlocked_plan(executable).await?;
         }
         Ok(())
     }

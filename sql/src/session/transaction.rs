@@ -72,9 +72,8 @@ pub struct Transaction {
     has_reported_error: bool,
     /// The relation locks held.
     pub(super) locked: Vec<(Oid, LockStrength)>,
-    /// Set while the statement runs without having locked its objects first: the catalog version of
-    /// its plan, and the snapshot for which the plan was validated.
-    unlocked: Option<(u64, Option<Timestamp>)>,
+    /// Set while the statement runs without having locked its objects first.
+    unlocked: Option<UnlockedPlan>,
     /// The last [`Session::lock_tables`] checked its plan against an up-to-date catalog.
     pub(super) is_plan_checked: bool,
     /// The catalog and roles that the running statement was planned with, until it is revalidated.
@@ -172,6 +171,16 @@ impl Transaction {
                 .iter()
                 .any(|savepoint| shares_index(earlier(savepoint).as_ref().and_then(Descriptor::as_table)))
     }
+}
+
+/// A plan that runs without having locked its objects first.
+struct UnlockedPlan {
+    /// The catalog version of the plan.
+    version: u64,
+    /// The catalog and roles at that version, if the plan only reads.
+    planned_with: Option<Arc<SessionContext>>,
+    /// The snapshot for which the plan was validated.
+    validated_at: Option<Timestamp>,
 }
 
 /// A SQL savepoint and the session state to restore on rollback to it.
@@ -758,18 +767,18 @@ impl Session {
     /// a check fails: changes by other nodes are detected when the snapshot is acquired, and local
     /// ones by [`Session::check_unlocked_plan`]. Plans that call routines do not qualify, because
     /// their statements may acquire or move the snapshot before the plan reads its tables.
-    /// Neither do cursors: they read after their statement has ended, when it cannot be retried.
+    /// `needs_locks` is set for a cursor, which cannot be retried, and after a stale plan.
     pub(super) fn try_lock_free_read(
         &mut self,
         executable: &Executable,
         version: u64,
-        is_cursor: bool,
+        needs_locks: bool,
     ) -> bool {
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.unlocked = None;
         let reads_only = !executable.writes && !executable.reads_catalog && !executable.calls_routines;
         let reads_only = reads_only && txn.changes.is_empty() && !executable.needs_catalog_check;
-        let is_alone = !txn.explicit && txn.statements == 0 && !is_cursor;
+        let is_alone = !txn.explicit && txn.statements == 0 && !needs_locks;
         if !is_alone || !reads_only || self.node.db().has_read_blocking_lock() {
             return false;
         }
@@ -780,26 +789,34 @@ impl Session {
         }
         txn.prepare_read(executable);
         txn.txn.expect_catalog_version(watch);
-        (txn.unlocked, txn.is_watched) = (Some((version, None)), true);
+        let derived = self.derived.as_ref().filter(|derived| derived.version == version);
+        let planned_with = derived.map(|derived| derived.view.clone());
+        (txn.unlocked, txn.is_watched) =
+            (Some(UnlockedPlan { version, planned_with, validated_at: None }), true);
         true
     }
 
     /// Fails with a stale-plan error if a local schema change may precede the snapshot of a
     /// statement that has not locked its tables. Call it after the first read, which acquires the
-    /// snapshot, or after a failure.
+    /// snapshot, or after a failure. A read fails only if it uses something that has changed.
     ///
     /// A change older than the snapshot was already committing when the snapshot was acquired, so
     /// it is visible here. Under SERIALIZABLE the snapshot moves at each new shard, and the check
     /// is then repeated.
-    pub(super) fn check_unlocked_plan(&mut self) -> Result<()> {
+    pub(super) async fn check_unlocked_plan(&mut self, executable: &Executable) -> Result<()> {
         let Some(txn) = self.txn.as_deref_mut() else { return Ok(()) };
-        let Some((version, validated_at)) = txn.unlocked.take() else { return Ok(()) };
+        let Some(plan) = txn.unlocked.take() else { return Ok(()) };
         let snapshot = Some(txn.txn.current_snapshot().unwrap_or(Timestamp::ZERO));
-        if validated_at != snapshot && (self.node.is_publishing() || self.node.catalog_version() != version) {
-            return Err(TxnError::StaleCatalog.into());
+        if plan.validated_at != snapshot
+            && !executable.tables.is_empty()
+            && (self.node.is_publishing() || self.node.catalog_version() != plan.version)
+        {
+            let planned_with = plan.planned_with.as_ref().ok_or(TxnError::StaleCatalog)?;
+            self.revalidate_unlocked(executable, planned_with).await?;
         }
+        let txn = self.txn.as_deref_mut().expect("it is still open");
         if txn.is_watched && txn.options.isolation == Isolation::Serializable {
-            txn.unlocked = Some((version, snapshot));
+            txn.unlocked = Some(UnlockedPlan { validated_at: snapshot, ..plan });
         }
         Ok(())
     }
@@ -929,7 +946,7 @@ impl Session {
         }
         txn.txn.defer_locks(requested.iter().map(|(id, strength)| (object_lock(*id), *strength)), watch);
         txn.locked.extend(requested);
-        txn.unlocked = Some((version, None));
+        txn.unlocked = Some(UnlockedPlan { version, planned_with: None, validated_at: None });
         true
     }
 

@@ -297,6 +297,18 @@ impl Roles {
         self.by_id == other.by_id && self.cluster == other.cluster
     }
 
+    /// Returns whether `member`, and each role that it belongs to, has the same name, memberships
+    /// and exemptions from privilege checks in `other`.
+    pub fn has_same_memberships(&self, other: &Roles, member: Oid) -> bool {
+        let differs = |id: Oid| {
+            let [own, other] = [self, other].map(|roles| {
+                roles.get(id).map(|role| (&role.name, &role.member_of, role.is_superuser, role.bypasses_rls))
+            });
+            own != other
+        };
+        self.find_reachable(member, |_| true, differs).is_none()
+    }
+
     /// Returns whether `member` is `role`, or a direct or indirect member of it with any options.
     pub fn is_member(&self, member: Oid, role: Oid) -> bool {
         self.find_reachable(member, |_| true, |id| id == role).is_some()

@@ -171,9 +171,12 @@ impl Executable {
     /// `catalog`.
     pub fn is_current(&self, catalog: &Catalog) -> bool {
         let has_roles = self.plan.roles.as_ref().is_none_or(|roles| roles.same_as(&catalog.roles));
-        has_roles
-            && self.plan.constraints.is_logging_current(catalog)
-            && self.tables.iter().all(|t| catalog.table(t.id).is_some_and(|now| now.version == t.version))
+        has_roles && self.plan.constraints.is_logging_current(catalog) && self.has_current_tables(catalog)
+    }
+
+    /// Returns whether the tables and views are unchanged in `catalog`.
+    pub fn has_current_tables(&self, catalog: &Catalog) -> bool {
+        self.tables.iter().all(|t| catalog.table(t.id).is_some_and(|now| now.version == t.version))
     }
 }
 

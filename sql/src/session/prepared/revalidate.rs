@@ -10,6 +10,7 @@
 //! A plan that could reveal data through a side effect, calls `setval` or computes the argument of
 //! `nextval` is not started this way: [`Session::lock_tables`] fetches the catalog version first.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_kv::boxed;
@@ -65,8 +66,41 @@ impl Session {
         } else {
             self.node.refresh_catalog(&self.cancel).await?;
         }
-        if self.derived().version == planned_with.catalog.version {
+        if self.is_plan_valid(executable, planned_with, sees_new_rows)? {
             return Ok(());
+        }
+        // A table may have changed because the transaction lost its lock. A new plan would hide
+        // that.
+        let txn = self.txn.as_deref_mut().expect("statements run in transactions");
+        txn.txn.verify_locks().await?;
+        Err(TxnError::StaleCatalog.into())
+    }
+
+    /// Fails with a stale-plan error if a read without table locks uses anything that has changed.
+    #[boxed]
+    pub(crate) async fn revalidate_unlocked(
+        &mut self,
+        executable: &Executable,
+        planned_with: &SessionContext,
+    ) -> Result<()> {
+        self.node.refresh_catalog(&self.cancel).await?;
+        // The next attempt reports a revoked privilege.
+        let is_valid = executable.has_current_tables(&self.node.catalog())
+            && self.is_plan_valid(executable, planned_with, true).unwrap_or(false);
+        if is_valid { Ok(()) } else { Err(TxnError::StaleCatalog.into()) }
+    }
+
+    /// Returns whether a plan means the same in the cached catalog as in that of `planned_with`.
+    /// `sees_new_rows` indicates that its snapshot may follow the changes. Fails with 42501 if a
+    /// privilege was revoked.
+    fn is_plan_valid(
+        &mut self,
+        executable: &Executable,
+        planned_with: &SessionContext,
+        sees_new_rows: bool,
+    ) -> Result<bool> {
+        if self.derived().version == planned_with.catalog.version {
+            return Ok(true);
         }
         let (plan, view) = (&executable.plan, self.derived().view.clone());
         self.check_privileges(&plan.required_privileges)?;
@@ -83,20 +117,16 @@ impl Session {
             (Some(old), Some(new)) => old.version == new.version || has_same_definition(old, new),
             (old, _) => old.is_none(),
         };
-        let is_valid = view.environment == planned_with.environment
+        let has_same_roles = || {
+            let users = [view.acting.current.id, view.acting.session.id];
+            users.into_iter().all(|user| old.roles.has_same_memberships(&new.roles, user))
+        };
+        Ok(view.environment == planned_with.environment
             && plan.required_privileges.check_policies(new, old, view.acting.current.id).is_ok()
             && plan.required_privileges.objects().all(is_usable)
             && plan.sequences.iter().copied().all(is_unchanged)
             // Policies and views may call pg_has_role; new rows may hold new enum labels.
-            && (!sees_new_rows || old.roles.same_as(&new.roles) && old.types().all(|ty| is_unchanged(ty.id)));
-        if is_valid {
-            return Ok(());
-        }
-        // A table may have changed because the transaction lost its lock. A new plan would hide
-        // that.
-        let txn = self.txn.as_deref_mut().expect("statements run in transactions");
-        txn.txn.verify_locks().await?;
-        Err(TxnError::StaleCatalog.into())
+            && (!sees_new_rows || has_same_roles() && column_types(old, &executable.tables).into_iter().all(is_unchanged)))
     }
 
     /// Fetches current privileges for a statement that this node could answer from local data
@@ -111,6 +141,16 @@ impl Session {
         }
         self.node.refresh_catalog(&self.cancel).await
     }
+}
+
+/// Returns the user-defined types that the rows of `tables` can contain, at any depth.
+fn column_types(catalog: &Catalog, tables: &[Arc<TableDesc>]) -> BTreeSet<Oid> {
+    let (mut found, mut pending) = (BTreeSet::new(), Vec::from_iter(tables.iter().map(|table| table.id)));
+    while let Some(id) = pending.pop() {
+        let components = catalog.get(id).into_iter().flat_map(Descriptor::components);
+        pending.extend(components.filter(|component| found.insert(*component)));
+    }
+    found
 }
 
 /// Returns whether a plan for `old` reads the same data from `new`. A locked table can differ here
