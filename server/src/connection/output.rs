@@ -57,6 +57,8 @@ pub struct Output<W> {
     is_held: bool,
     /// True if a command has completed, and the latest one was not a reset of the session.
     pub(super) awaits_reset: bool,
+    /// See [`ResultSink::set_repeating`].
+    is_repeating: bool,
     /// The error that broke the stream. Once set, all output is discarded.
     io_error: Option<io::Error>,
     handle: Arc<ConnectionHandle>,
@@ -79,6 +81,7 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
             encode_error: None,
             is_held: false,
             awaits_reset: false,
+            is_repeating: false,
             io_error: None,
             handle,
             context: Arc::default(),
@@ -111,7 +114,7 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
         self.relay.rewind(self.sent);
         self.buffer.clear();
         self.written = 0;
-        (self.encode_error, self.is_held) = (None, false);
+        (self.encode_error, self.is_held, self.is_repeating) = (None, false, false);
     }
 
     /// Appends a message without converting its text to the client encoding.
@@ -427,7 +430,7 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
 
     fn complete(&mut self, tag: &str) {
         self.awaits_reset = !matches!(tag, "RESET" | "DISCARD ALL");
-        if !self.is_held {
+        if !self.is_repeating {
             self.statement_timer.complete();
         }
         self.relay.result_buffered();
@@ -518,6 +521,10 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
     fn output_since(&self, mark: usize) -> Option<Cow<'_, [u8]>> {
         let is_whole = self.written == 0 && mark >= self.sent;
         is_whole.then(|| Cow::Borrowed(&self.buffer[mark - self.sent..]))
+    }
+
+    fn set_repeating(&mut self, is_repeating: bool) {
+        self.is_repeating = is_repeating;
     }
 
     fn set_flush_blocked(&mut self, holds: bool) {

@@ -74,6 +74,29 @@ async fn sessions_share_the_memory_budget() {
 }
 
 #[tokio::test]
+async fn statement_timeout_counts_across_transaction_retries() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), &[]);
+    let (client, other) = (connect(&node).await, connect(&node).await);
+    client.batch_execute("CREATE TABLE t AS SELECT 1 v; SET statement_timeout = '1s'").await.unwrap();
+    // Each attempt of the UPDATE is shorter than the timeout, and the first one loses a conflict.
+    other.batch_execute("BEGIN; UPDATE t SET v = 2").await.unwrap();
+    let sql = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM t; UPDATE t SET v = 3 FROM pg_sleep(0.7)";
+    let commit = async {
+        let has_read = "SELECT FROM pg_locks WHERE relation = 't'::regclass \
+                        AND mode = 'RowExclusiveLock' AND pid <> pg_backend_pid()";
+        while other.query(has_read, &[]).await.unwrap().is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        other.batch_execute("COMMIT").await.unwrap();
+        std::future::pending().await
+    };
+    let state = tokio::select! { state = state_of(&client, sql) => state, never = commit => never };
+    assert_eq!(state, "57014");
+    node.stop();
+}
+
+#[tokio::test]
 async fn transaction_timeout_ends_the_session() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);

@@ -170,6 +170,9 @@ pub trait ResultSink: Send {
     fn output_since(&self, _mark: usize) -> Option<Cow<'_, [u8]>> {
         None
     }
+    /// Begins or ends the repetition of earlier statements for a retry. Their completion must not
+    /// restart the timeout of the running statement.
+    fn set_repeating(&mut self, _is_repeating: bool) {}
     /// Blocks or unblocks sending. While it is blocked, [`ResultSink::flush`] fails.
     fn set_flush_blocked(&mut self, _blocked: bool) {}
     /// Returns whether the caller should flush before it produces more output.

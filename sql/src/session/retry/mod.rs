@@ -547,6 +547,7 @@ impl Session {
         let (sent, bytes) = (self.journal.sent, self.journal.bytes);
         let (time, in_block) = (self.statement_time, self.journal.in_block);
         let status = self.txn.as_deref().map_or((false, false), |txn| (txn.explicit, txn.is_committing));
+        let deadline_nanos = self.txn.as_deref().and_then(|txn| txn.deadline_nanos);
         let from = steps.get(sent).map_or(start, |step| step.start);
         let output = sink.take_since(from).map(Bytes::from);
         if output.is_none() {
@@ -575,6 +576,8 @@ impl Session {
             let (start, outcome) = match self.repeat_steps(&mut steps, sent, &trailing, &live, sink).await {
                 Ok(()) => {
                     self.ensure_transaction();
+                    // A repeated SET of `transaction_timeout` has started the time again.
+                    self.txn.as_deref_mut().expect("just opened").deadline_nanos = deadline_nanos;
                     self.restore_step(time, in_block, Vec::new());
                     let here = self.current_write_point();
                     let bound = |portal: &&mut Box<Portal>| live.bound.contains(&portal.number);
@@ -652,7 +655,9 @@ impl Session {
             self.ensure_transaction();
             self.restore_step(step.time, step.in_block, step.volatile_values.clone());
             sink.set_flush_blocked(is_sent);
+            sink.set_repeating(true);
             let outcome = self.repeat_action(&step.action, false, live, sink).await;
+            sink.set_repeating(false);
             self.flush_notices(sink);
             sink.set_flush_blocked(false);
             let error = outcome.err();
