@@ -469,6 +469,11 @@ impl TableDesc {
             }
         }
     }
+
+    /// Returns the unique index that lets a materialized view be refreshed concurrently.
+    pub fn refresh_key(&self) -> Option<&IndexDesc> {
+        self.indexes.iter().skip(1).find(|index| index.unique && index.is_plain() && !index.is_incomplete)
+    }
 }
 
 /// Parameters of a sequence.

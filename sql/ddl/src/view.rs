@@ -77,11 +77,8 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Executes the first part of REFRESH MATERIALIZED VIEW, which discards the old rows. Returns
-    /// the descriptor to populate, or `None` for WITH NO DATA.
-    ///
-    /// With or without CONCURRENTLY, readers see the old rows until the refresh commits, unless
-    /// they are in a transaction that began earlier.
+    /// Executes the first part of REFRESH MATERIALIZED VIEW, which locks the view and, without
+    /// CONCURRENTLY, discards its rows. Returns the view to populate, or `None` for WITH NO DATA.
     #[boxed]
     pub async fn refresh_view(&mut self, refresh: &RefreshView) -> Result<Option<Arc<TableDesc>>> {
         self.check_schema_usage(refresh.name.schema.as_deref())?;
@@ -104,12 +101,15 @@ impl Ddl<'_> {
             let message = "CONCURRENTLY cannot be used when the materialized view is not populated";
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
         }
-        if refresh.concurrently && !view.indexes[1..].iter().any(|index| index.unique && index.is_plain()) {
+        if refresh.concurrently && view.refresh_key().is_none() {
             let qualified = format!("{}.{name}", self.catalog().schema_name(view.schema));
             let message = format!("cannot refresh materialized view \"{qualified}\" concurrently");
             let hint =
                 "Create a unique index with no WHERE clause on one or more columns of the materialized view.";
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(hint));
+        }
+        if refresh.concurrently {
+            return Ok(Some(view));
         }
         self.empty_tables(vec![view.id], false).await?;
         let mut view = (**self.catalog().table(view.id).expect("a locked object exists")).clone();

@@ -15,8 +15,8 @@ use cairn_sql_planner::optimize::{filter_without_recheck, filters_build_side};
 use cairn_sql_planner::plan::access::AccessPlan;
 use cairn_sql_planner::plan::choice::PruningPlan;
 use cairn_sql_planner::plan::physical::{
-    AggregateCall, ApplyKind, Assignment, LazySubquery, MergeAction, MergeClause, Node, OnConflict, Op,
-    RowSource, SortKey, WindowCall, children,
+    AggregateCall, ApplyKind, Assignment, JoinKind, LazySubquery, MergeAction, MergeClause, Node, OnConflict,
+    Op, RowSource, SortKey, WindowCall, children,
 };
 use cairn_sql_planner::plan::{WriteConstraints, has_table_oid_column};
 use cairn_sql_types::{Result, TypeKind};
@@ -231,6 +231,10 @@ fn may_read_table(node: &Node, table: &TableDesc) -> bool {
 /// Returns true if the plan contains a join and may therefore return a table row more than once,
 /// even if no column of the other side is projected.
 fn contains_join(node: &Node) -> bool {
+    // An anti join repeats no row, and the keys of the changed rows could exceed `work_mem`.
+    if let Op::HashJoin { kind: JoinKind::Anti, left, .. } = &node.op {
+        return contains_join(left);
+    }
     let matches_here = matches!(
         node.op,
         Op::LookupJoin { .. } | Op::NestedLoopJoin { .. } | Op::HashJoin { .. } | Op::LateralJoin { .. }

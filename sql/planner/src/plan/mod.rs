@@ -100,6 +100,8 @@ pub struct PlanSettings {
     /// The statement applies rows for a subscription. It may assign identity columns, fires no
     /// statement-level triggers, and ignores FORCE ROW LEVEL SECURITY.
     pub is_applying: bool,
+    /// The statement is a step of a concurrent refresh, and may change a materialized view.
+    pub is_refreshing: bool,
     /// Partitions that are being detached. They are no longer read or written through their
     /// parents.
     pub detached: Vec<Oid>,
@@ -151,6 +153,7 @@ impl Default for PlanSettings {
             is_replica: false,
             changes_search_configuration: false,
             is_applying: false,
+            is_refreshing: false,
             detached: Vec::new(),
             is_examining_body: false,
         }

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 
 use super::concurrent_ddl::{is_concurrent_ddl, is_concurrent_detach, run_concurrent_ddl};
 use super::event_trigger_data::{catalog_for_event_triggers, fire_ddl_end_triggers};
-use super::fill::{QueryInputs, fill_table, fill_view, lock_sources};
+use super::fill::{QueryInputs, ViewFill, fill_table, fill_view, lock_sources};
 use super::reindex::reindex_all;
 use super::schema::create_schema;
 use crate::replication::subscriber;
@@ -402,21 +402,23 @@ async fn try_schema_change(
     if let Utility::Truncate(truncate) = utility {
         fire_truncate(session, truncate, TriggerTiming::After).await?;
     }
-    if let Some(view) = refreshed {
-        fill_view(session, &view, None).await?;
+    if let (Some(view), Utility::RefreshView(refresh)) = (&refreshed, utility) {
+        fill_view(session, view, ViewFill::Refresh { concurrently: refresh.concurrently }).await?;
     }
     let tag = match created {
         None => ddl_command_tag(utility).to_owned(),
         Some((table, query)) => {
             let rows = match table.kind {
-                DescriptorKind::MaterializedView => fill_view(session, &table, Some(query)).await?,
+                DescriptorKind::MaterializedView => {
+                    fill_view(session, &table, ViewFill::Create(query)).await?
+                }
                 _ => fill_table(session, &table, &query, inputs).await?,
             };
             format!("SELECT {rows}")
         }
     };
     if let Some(before) = before_event {
-        fire_ddl_end_triggers(session, utility, &before).await?;
+        fire_ddl_end_triggers(session, utility, &before, refreshed.map(|view| view.id)).await?;
     }
     Ok(tag)
 }
@@ -507,6 +509,7 @@ fn ddl_lock_strength(utility: &Utility) -> LockStrength {
         Utility::AlterTable(alter) => {
             alter.actions.iter().map(of_action).max().unwrap_or(LockStrength::SchemaChange)
         }
+        Utility::RefreshView(refresh) if refresh.concurrently => LockStrength::Exclusive,
         Utility::CreateTrigger(_) => LockStrength::ShareRowExclusive,
         Utility::GrantRights(_) | Utility::Comment(_) | Utility::Statistics(_) | Utility::Publication(_) => {
             LockStrength::ShareUpdateExclusive

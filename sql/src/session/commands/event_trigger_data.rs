@@ -160,12 +160,14 @@ pub(crate) fn catalog_for_event_triggers(session: &mut Session, utility: &Utilit
     has_triggers.then_some(catalog)
 }
 
-/// Fires the `sql_drop` and `ddl_command_end` event triggers.
+/// Fires the `sql_drop` and `ddl_command_end` event triggers. A `refreshed` view is reported even
+/// if its descriptor is unchanged.
 #[boxed]
 pub(crate) async fn fire_ddl_end_triggers(
     session: &mut Session,
     utility: &Utility,
     before: &Catalog,
+    refreshed: Option<Oid>,
 ) -> Result<()> {
     let (tag, now) = (ddl_command_tag(utility), session.derived().view.catalog.clone());
     let mut touched = now.changed_since(before);
@@ -173,6 +175,7 @@ pub(crate) async fn fire_ddl_end_triggers(
         (Some(now), Some(before)) => !now.ptr_eq(before),
         _ => true,
     });
+    touched.extend(refreshed.filter(|view| !touched.contains(view)));
     let dropped = dropped_rows(&touched, before, &now, tag);
     if !dropped.is_empty() {
         session.fire_event(CommandEvent::Drop, tag, dropped).await?;

@@ -13,6 +13,7 @@ use cairn_sql_planner::plan::{QueryPlan, WriteConstraints, plan_view};
 use cairn_sql_types::Datum;
 use cairn_txn::Isolation;
 
+use super::concurrent_refresh::refresh_concurrently;
 use super::ranges::can_bulk_load;
 use crate::Result;
 use crate::session::Session;
@@ -27,6 +28,15 @@ pub(crate) struct QueryInputs {
     pub meters: ExecState,
     /// The catalog version at which the query was planned.
     pub catalog_version: u64,
+}
+
+/// The statement that fills a materialized view.
+pub(super) enum ViewFill {
+    /// CREATE MATERIALIZED VIEW, with its planned query.
+    Create(Arc<QueryPlan>),
+    Refresh {
+        concurrently: bool,
+    },
 }
 
 /// Locks the tables of a query that was planned at the catalog `version`. Returns false if it must
@@ -95,23 +105,18 @@ pub(crate) async fn fill_table(
     Ok(count)
 }
 
-/// Fills a materialized view from `query`, if it was just created, or else from its stored
-/// query. Functions in the query run as the view's owner, and their changes to settings are
-/// undone afterwards. The search path is fixed, or a role with MAINTAIN could make them call its
-/// own functions.
+/// Fills a materialized view. Functions in its query run as the view's owner, and their changes to
+/// settings are undone afterwards. The search path is fixed, or a role with MAINTAIN could make
+/// them call its own functions.
 #[boxed]
-pub(super) async fn fill_view(
-    session: &mut Session,
-    view: &Arc<TableDesc>,
-    query: Option<Arc<QueryPlan>>,
-) -> Result<u64> {
+pub(super) async fn fill_view(session: &mut Session, view: &Arc<TableDesc>, fill: ViewFill) -> Result<u64> {
     let saved = session.settings.save();
     session.settings.set("search_path", Some("pg_catalog, pg_temp"), true)?;
     let caller = session.switch_role(view.owner);
     let was_restricted = std::mem::replace(&mut session.effects.lock().is_restricted, true);
-    let filled = match query {
-        Some(query) => fill_table(session, view, &query, &QueryInputs::default()).await,
-        None => refill_view(session, view).await,
+    let filled = match fill {
+        ViewFill::Create(query) => fill_table(session, view, &query, &QueryInputs::default()).await,
+        ViewFill::Refresh { concurrently } => refill_view(session, view, concurrently).await,
     };
     let filled = match filled {
         Ok(rows) => session.apply_effects().await.map(|()| rows),
@@ -127,7 +132,7 @@ pub(super) async fn fill_view(
     filled
 }
 
-async fn refill_view(session: &mut Session, view: &Arc<TableDesc>) -> Result<u64> {
+async fn refill_view(session: &mut Session, view: &Arc<TableDesc>, concurrently: bool) -> Result<u64> {
     loop {
         let settings = session.plan_settings();
         let reader = session.derived().view.catalog.clone();
@@ -135,7 +140,10 @@ async fn refill_view(session: &mut Session, view: &Arc<TableDesc>) -> Result<u64
         let query = plan_view(view, &reader, &settings)?;
         session.check_privileges(&query.required_privileges)?;
         if lock_sources(session, &query, reader.catalog.version).await? {
-            return fill_table(session, view, &query, &QueryInputs::default()).await;
+            return match concurrently {
+                true => refresh_concurrently(session, view, &query).await,
+                false => fill_table(session, view, &query, &QueryInputs::default()).await,
+            };
         }
     }
 }

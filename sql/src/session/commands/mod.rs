@@ -12,6 +12,7 @@ pub(crate) mod analyze;
 mod call;
 mod checkpoint;
 mod concurrent_ddl;
+mod concurrent_refresh;
 pub(crate) mod constraints;
 pub(crate) mod context;
 pub(crate) mod copy;

@@ -172,6 +172,7 @@ impl Session {
             is_replica: self.settings.is_replica(),
             changes_search_configuration: self.settings.changes_search_configuration(),
             is_applying: self.apply_settings.is_some() && !self.routines.is_nested(),
+            is_refreshing: false,
             detached: self.derived().detached.clone(),
             is_examining_body: false,
         }

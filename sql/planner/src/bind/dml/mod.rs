@@ -562,7 +562,9 @@ impl Binder<'_> {
     pub(crate) fn lookup_target_relation(&self, name: &ObjectName) -> Result<Arc<TableDesc>> {
         // Try user relations first. System catalogs cannot be modified.
         if let Some(table) = self.catalog.table(name.schema.as_deref(), &name.name) {
-            if !matches!(table.kind, DescriptorKind::Table | DescriptorKind::View) {
+            if !matches!(table.kind, DescriptorKind::Table | DescriptorKind::View)
+                && !self.settings.is_refreshing
+            {
                 let message = format!("cannot change {} \"{}\"", table.kind.noun(), table.name);
                 return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
             }
