@@ -355,8 +355,8 @@ pub struct TableDesc {
     /// transaction that reads the table's rows must have refreshed past this timestamp (invariant
     /// `catalog-freshness`).
     pub layout_changed_at: Timestamp,
-    /// Indexes that queries must not scan, because the REPEATABLE READ transaction that wrote this
-    /// version built them from rows newer than its snapshot. Not stored; cleared at commit.
+    /// Indexes that queries must not scan, because they were built from rows newer than the
+    /// snapshot. Set only in a transaction's private catalog.
     pub indexes_after_snapshot: Vec<Oid>,
 }
 

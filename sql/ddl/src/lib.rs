@@ -135,8 +135,8 @@ struct OverlayCache(Arc<Mutex<Option<CachedOverlay>>>);
 struct CachedOverlay {
     base: Arc<Catalog>,
     descriptors: DescriptorChanges,
-    /// True if roles or default privileges were changed, which `descriptors` does not reflect.
-    has_roles: bool,
+    /// True if there were changes that `descriptors` does not reflect, such as those to roles.
+    has_other_changes: bool,
     temporary: Arc<TempRelations>,
     result: Arc<Catalog>,
 }
@@ -223,9 +223,10 @@ impl SchemaChanges {
         if let Some(cached) = cached.filter(|cached| cached.result.version == version) {
             return cached.result.clone();
         }
-        let has_roles = !self.roles.is_empty() || self.has_pending_writes();
+        let has_other_changes =
+            !self.roles.is_empty() || self.has_pending_writes() || !self.indexes_after_snapshot.is_empty();
         let can_update = |cached: &&CachedOverlay| {
-            !has_roles && !cached.has_roles && Arc::ptr_eq(&cached.temporary, &self.temporary)
+            !has_other_changes && !cached.has_other_changes && Arc::ptr_eq(&cached.temporary, &self.temporary)
         };
         let mut catalog = match cached.filter(can_update).and_then(|cached| self.update_cached(base, cached))
         {
@@ -234,6 +235,7 @@ impl SchemaChanges {
                 let mut catalog = base.private_copy();
                 self.overlay(&mut catalog);
                 self.apply_to(&mut catalog, None);
+                self.mark_indexes_after_snapshot(&mut catalog);
                 catalog
             }
         };
@@ -243,11 +245,23 @@ impl SchemaChanges {
         *last = Some(CachedOverlay {
             base: base.clone(),
             descriptors,
-            has_roles,
+            has_other_changes,
             temporary,
             result: result.clone(),
         });
         result
+    }
+
+    /// Copies `indexes_after_snapshot` to the tables of those indexes and to their ancestors.
+    fn mark_indexes_after_snapshot(&self, catalog: &mut Catalog) {
+        let tables = self.indexes_after_snapshot.iter().filter_map(|index| catalog.index_by_id(*index));
+        let ids: BTreeSet<Oid> =
+            tables.flat_map(|(table, _)| catalog.ancestors(table).into_iter().chain([table.id])).collect();
+        for id in ids {
+            let mut table = TableDesc::clone(catalog.table(id).expect("it was found above"));
+            table.indexes_after_snapshot.clone_from(&self.indexes_after_snapshot);
+            catalog.put(Descriptor::from(table));
+        }
     }
 
     /// Updates the cached result with the descriptors that have changed since. Returns `None` if it
@@ -400,7 +414,7 @@ impl Ddl<'_> {
             table.indexes_after_snapshot.clone_from(&self.changes.indexes_after_snapshot);
         }
         self.changes.descriptors.insert(object.id, Some(object.clone()));
-        if self.strength == LockStrength::SchemaChange {
+        if self.strength == LockStrength::SchemaChange || self.command == "CREATE INDEX" {
             self.changes.layout_changed.insert(object.id);
         }
         self.changes.count += 1;

@@ -22,6 +22,7 @@ mod identity;
 mod invoker;
 pub(crate) mod isolated;
 mod monitoring;
+mod newer_tables;
 mod node;
 mod notice_queue;
 pub(crate) mod prepared;

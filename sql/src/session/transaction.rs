@@ -33,6 +33,7 @@ use super::commands::constraints::{ConstraintTiming, check_all_deferred};
 use super::commands::cursor::hold_cursors;
 use super::commands::ddl::DdlEnvironment;
 use super::context::SessionContext;
+use super::newer_tables::NewerTables;
 use super::prepared::footprint::Footprint;
 use super::prepared::plan_cache::Executable;
 use super::prepared::portal::PortalState;
@@ -81,6 +82,7 @@ pub struct Transaction {
     /// Snapshots are acquired on condition that the catalog watch is unchanged.
     is_watched: bool,
     pub(super) changes: SchemaChanges,
+    pub(super) newer_tables: NewerTables,
     /// For a historical read, the catalog as of its timestamp.
     pub(super) historical_catalog: Option<Arc<Catalog>>,
     /// The historical read is a follower read or uses an exported snapshot.
@@ -251,6 +253,7 @@ impl Session {
             unvalidated: None,
             is_watched: false,
             changes: self.session_changes.clone(),
+            newer_tables: NewerTables::new(),
             historical_catalog: None,
             is_recent_history: false,
             pending_detach: pending_detach_for(&self.node, effective_isolation(modes.isolation)),
@@ -907,13 +910,18 @@ impl Session {
             }
         }
         let txn = self.txn.as_deref_mut().expect("it is still open");
-        if txn.options.isolation == Isolation::ReadCommitted && txn.txn.current_snapshot().is_none() {
+        if txn.options.isolation == Isolation::ReadCommitted
+            && (txn.txn.current_snapshot().is_none() || !self.routines.is_nested())
+        {
             // The statement's snapshot will be later than all known changes.
             return Ok(true);
         }
-        for table in &executable.tables {
-            if !table.layout_changed_at.is_zero() && table.layout_changed_at > txn.txn.read_ts().await? {
-                txn.txn.refresh_to(table.layout_changed_at).await?;
+        for (table, (_, strength)) in executable.tables.iter().zip(executable.locks(false)) {
+            if !table.layout_changed_at.is_zero()
+                && table.layout_changed_at > txn.txn.read_ts().await?
+                && !txn.use_newer_table(&node, table, strength).await?
+            {
+                return Ok(false);
             }
         }
         Ok(true)

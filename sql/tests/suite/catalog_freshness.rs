@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_kv::env::Runtime;
 use cairn_sql::SqlState;
 
-use crate::nodes::{Client, with_nodes};
+use crate::nodes::{Client, with_node, with_nodes};
 use crate::sink::TextSink;
 use crate::world::{RpcFault, TestRuntime};
 
@@ -183,4 +183,69 @@ fn partitioned_node_serves_health_checks_and_pool_resets() {
             user.sql(statement).await;
         }
     });
+}
+
+/// The read sleeps between its planning and its snapshot, and the catalog changes meanwhile.
+#[test]
+fn read_without_locks_restarts_once_and_only_for_what_it_uses() {
+    for (change, expected, restarts) in [
+        ("ALTER ROLE me SET work_mem = '5MB'; CREATE ROLE new; DROP TYPE unused", "{a}", 0),
+        ("CREATE TABLE u (); ANALYZE u", "{a}", 0),
+        ("TRUNCATE t; INSERT INTO t VALUES ('{}')", "{}", 1),
+        ("ALTER TYPE used ADD VALUE 'b'\nUPDATE t SET v = '{b}'", "{b}", 1),
+        ("REVOKE readers FROM me", "42501", 1),
+        ("REVOKE insiders FROM me", "NULL", 1),
+        // The second change waits for the locks of the second attempt.
+        ("ALTER TABLE t ADD w int\nSELECT pg_sleep(1)\nTRUNCATE t", "{a}", 1),
+    ] {
+        with_node(1, async move |_, node| {
+            let (mut reader, mut admin) = (Client::new(&node, 1), Client::new(&node, 2));
+            let schema = "CREATE TYPE used AS ENUM ('a'); CREATE TYPE unused AS ENUM ()
+                CREATE TABLE t (v used[]); INSERT INTO t VALUES ('{a}')
+                CREATE ROLE readers; CREATE ROLE insiders; CREATE ROLE me IN ROLE readers, insiders
+                CREATE VIEW w AS SELECT v FROM t WHERE pg_has_role('insiders', 'member')
+                GRANT SELECT ON w TO readers; SET ROLE me";
+            reader.script(schema).await;
+            let read = format!(
+                "SELECT (SELECT v::text FROM w WHERE s::text = '' OR v IS NULL) FROM pg_sleep(1) s => {expected}"
+            );
+            let change = format!("SELECT pg_sleep(0.5)\n{change}");
+            futures_util::join!(reader.script(&read), admin.script(&change));
+            assert_eq!(node.metrics().statement_retries.get(), restarts, "{change}");
+        });
+    }
+}
+
+#[test]
+fn older_snapshot_does_not_scan_a_new_index() {
+    for gateway in 0..2 {
+        with_nodes(1, async move |_, nodes| {
+            let (mut reader, mut admin) = (Client::new(&nodes[gateway], 1), Client::new(&nodes[0], 2));
+            let schema = "CREATE TABLE t (v int) PARTITION BY LIST (v); CREATE TABLE p PARTITION OF t DEFAULT
+                CREATE TABLE u (v int) PARTITION BY LIST (v); CREATE TABLE q PARTITION OF u DEFAULT
+                INSERT INTO t VALUES (1), (1), (2); SET lock_timeout = '1s'
+                CREATE FUNCTION f() RETURNS bigint LANGUAGE plpgsql AS 'BEGIN RETURN count(*) FROM p WHERE v = 1; END'";
+            admin.script(schema).await;
+            reader
+                .script("SET enable_seqscan = off\nBEGIN ISOLATION LEVEL REPEATABLE READ; SAVEPOINT s")
+                .await;
+            let read =
+                "SELECT count(*) FROM t WHERE v = 1 => 2\nROLLBACK TO s\nSELECT f() => 2\nCOPY p TO STDOUT";
+            reader.script(read).await;
+            for change in [
+                "DELETE FROM t WHERE v = 1",
+                "CREATE UNIQUE INDEX ON t (v)",
+                "ANALYZE t",
+                "CREATE INDEX ON p (v)",
+            ] {
+                admin.sql(change).await;
+                reader.script(read).await;
+            }
+            admin.sql("TRUNCATE q").await;
+            reader
+                .script("TABLE u => 40001\nROLLBACK TO s\nINSERT INTO t VALUES (2) => 40001\nROLLBACK")
+                .await;
+            assert!(reader.sql("EXPLAIN SELECT v FROM p WHERE v = 1").await.concat().contains("p_v_idx"));
+        });
+    }
 }

@@ -66,7 +66,7 @@ impl SchemaChanges {
     /// Returns whether the session's catalog equals the node's: there are no changes and no
     /// temporary relations.
     pub fn has_no_overlay(&self) -> bool {
-        self.is_empty() && self.temporary.relations.is_empty()
+        self.is_empty() && self.temporary.relations.is_empty() && self.indexes_after_snapshot.is_empty()
     }
 
     /// Returns whether any role or non-temporary object was changed.

@@ -150,7 +150,7 @@ async fn lock_for_copy(session: &mut Session, table: &Arc<TableDesc>) -> Result<
         return Ok(false);
     }
     if table.layout_changed_at > txn.txn.read_ts().await? {
-        txn.txn.refresh_to(table.layout_changed_at).await?;
+        return txn.use_newer_table(&node, table, LockStrength::RowExclusive).await;
     }
     Ok(true)
 }

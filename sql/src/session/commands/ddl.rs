@@ -510,6 +510,8 @@ fn ddl_lock_strength(utility: &Utility) -> LockStrength {
             alter.actions.iter().map(of_action).max().unwrap_or(LockStrength::SchemaChange)
         }
         Utility::RefreshView(refresh) if refresh.concurrently => LockStrength::Exclusive,
+        // SHARE would let two builds write the table's descriptor at once.
+        Utility::CreateIndex(index) if !index.concurrently => LockStrength::ShareRowExclusive,
         Utility::CreateTrigger(_) => LockStrength::ShareRowExclusive,
         Utility::GrantRights(_) | Utility::Comment(_) | Utility::Statistics(_) | Utility::Publication(_) => {
             LockStrength::ShareUpdateExclusive
