@@ -36,6 +36,7 @@ mod pipelines;
 mod plan;
 mod plan_cache;
 mod privileges;
+mod progress;
 mod pushdown;
 mod ranges;
 mod retries;

@@ -42,6 +42,11 @@ pub struct Cluster {
     ended: TaskNames,
 }
 
+thread_local! {
+    /// The virtual time that the computation before a yield takes in the task being polled.
+    pub static YIELD_TIME: Cell<Option<Duration>> = const { Cell::new(None) };
+}
+
 type TaskNames = Arc<Mutex<Vec<&'static str>>>;
 
 /// A runtime that records the names of spawned and finished tasks.
@@ -63,7 +68,7 @@ impl Runtime for TrackingRuntime {
     }
 
     fn yield_now(&self) -> BoxFuture<'static, ()> {
-        self.0.yield_now()
+        YIELD_TIME.get().map_or_else(|| self.0.yield_now(), |time| self.0.sleep(time))
     }
 
     fn blocking(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {

@@ -7,7 +7,7 @@ mod historical_source;
 mod publisher;
 mod restore;
 mod row_ttl;
-mod storage;
+pub(crate) mod storage;
 
 use std::sync::Arc;
 use std::time::Duration;
