@@ -113,6 +113,7 @@ def measure(args, peers, root):
     results["tpcc"] = [tpcc.measure(args, peers, compare)]
     results["sysbench"] = oltp.measure(peers, args.oltp_rows, args.seconds, args.runs, compare)
     results["bulk"] = bulk.measure(peers, root, args.copy_rows, args.runs, compare)
+    results["bulk"].append(bulk.update_beside_writer(peers, root, args.copy_rows, args.runs, compare))
     sizes = (args.child_rows, args.tables, args.steps)
     results["applications"] = applications.measure(peers, root, *sizes, args.seconds, args.runs, compare)
     results["scans"] = scans.measure(peers, root, args.scan_rows, args.runs, compare)

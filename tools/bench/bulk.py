@@ -1,10 +1,14 @@
-"""Bulk operations: loading a table, building an index, and updating and deleting half the rows."""
+"""Bulk operations: loading a table, building an index, updating and deleting half the rows, and
+updating all rows beside another writer.
+"""
 
 import subprocess
 import sys
 import time
 
 from peers import progress
+
+WRITES_PER_SECOND = 200
 
 
 def write(root, rows):
@@ -48,6 +52,38 @@ def expect(peer, run, rows, after):
     found = peer.psql(f"SELECT count(*) FROM copied{run}").strip()
     if found != str(rows):
         sys.exit(f"{peer.name}: {found} rows after {after}, not {rows}")
+
+
+def update_beside_writer(peers, root, rows, runs, compare):
+    """Measures an UPDATE of all rows under READ COMMITTED while pgbench updates random ones.
+
+    The ratio to PostgreSQL must be at least 0.7, and the target is 2. On both, the writer waits for
+    the commit once it meets a row that the UPDATE has changed.
+    """
+    script = root / "writer.sql"
+    script.write_text(f"\\set id random(1, {rows})\nUPDATE contended SET w = w + 1 WHERE id = :id;\n")
+    times = {peer.name: [] for peer in peers}
+    for _ in range(runs):
+        for peer in peers:
+            peer.psql(
+                "CREATE TABLE contended (id int PRIMARY KEY, v int, w int)",
+                f"INSERT INTO contended SELECT g, 0, 0 FROM generate_series(1, {rows}) g",
+                "VACUUM ANALYZE contended",
+            )
+            writer = peer.start_pgbench("-f", str(script), "-R", str(WRITES_PER_SECOND), "-T", "3600")
+            try:
+                time.sleep(0.5)
+                times[peer.name].append(peer.timed("UPDATE contended SET v = v + 1"))
+                if writer.poll() is not None:
+                    sys.exit(f"{peer.name}: the writer has failed: {writer.stderr.read()}")
+            finally:
+                writer.terminate()
+                writer.communicate()
+            found = peer.psql("SELECT count(*), sum(w) > 0 FROM contended WHERE v = 1", "DROP TABLE contended").strip()
+            if found != f"{rows}|t":
+                sys.exit(f"{peer.name}: {found} after the UPDATE beside a writer, not {rows}|t")
+    name = f"UPDATE of {rows:,} rows beside {WRITES_PER_SECOND} writes per second, seconds"
+    return compare(name, times, less_is_better=True)
 
 
 def initialize(peers, scale, runs, compare):
