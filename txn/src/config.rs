@@ -194,6 +194,10 @@ pub struct TestingKnobs {
     pub forget_released: bool,
     /// Keeps the first snapshot of a READ COMMITTED transaction for all its statements.
     pub one_snapshot: bool,
+    /// Makes a READ COMMITTED statement use the old version of a row that has changed.
+    pub no_recheck: bool,
+    /// Writes no forwarding entry for a row whose key changes.
+    pub no_forwarding: bool,
     /// Makes reads ignore committed but unresolved intents.
     pub ignore_unresolved_intents: bool,
     /// Does not invalidate the tombstone span cache on writes.

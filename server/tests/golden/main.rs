@@ -69,12 +69,34 @@ fn run_script(script: &Script, address: SocketAddr, protocol: Protocol, is_cairn
         let session = sessions.entry(statement.session.clone());
         let database = statement.session.split_once('@').map_or("postgres", |(_, database)| database);
         let session = session.or_insert_with(|| Session::connect_to(address, "postgres", database));
-        session.run(statement, protocol)
+        match &statement.concurrent {
+            Some(sql) => run_beside(address, sql, || session.run(statement, protocol)),
+            None => session.run(statement, protocol),
+        }
     };
     let responses = script.statements.iter().map(response).collect();
     // End the sessions, or the next script might see their temporary tables and locks.
     sessions.into_values().for_each(Session::end);
     responses
+}
+
+/// Calls `run` while a transaction that has executed `sql` is open, and commits that as soon as a
+/// session waits for a lock. The response says so if none has waited.
+fn run_beside(address: SocketAddr, sql: &str, run: impl FnOnce() -> String + Send) -> String {
+    let mut other = Session::connect(address, "postgres");
+    let begun = other.query(&format!("BEGIN; {sql}"));
+    assert!(!begun.contains("ERROR"), "{sql}: {begun}");
+    std::thread::scope(|scope| {
+        let (running, mut has_waited) = (scope.spawn(run), false);
+        while !has_waited && !running.is_finished() {
+            std::thread::sleep(std::time::Duration::from_millis(5));
+            has_waited = other.query("SELECT 'blocked' FROM pg_locks WHERE NOT granted").contains("blocked");
+        }
+        let committed = other.query("COMMIT");
+        assert!(committed.contains("COMMIT"), "{sql}: {committed}");
+        other.end();
+        running.join().unwrap() + if has_waited { "" } else { "(did not wait)\n" }
+    })
 }
 
 /// Empties the database for the next script.

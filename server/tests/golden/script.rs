@@ -10,6 +10,8 @@
 //! - `--! bind NAME`: bind the statement to the portal NAME without executing it.
 //! - `--! fetch`: the text is `NAME ROWS` instead of SQL, and fetches ROWS rows from the portal
 //!   NAME.
+//! - `--! concurrent: SQL`: another transaction runs SQL first, and commits once the statement
+//!   waits for a lock or has finished.
 //! - `--! session NAME`: run this and the following statements in the session NAME. `NAME@DATABASE`
 //!   connects that session to DATABASE.
 //!
@@ -46,6 +48,8 @@ pub struct Statement {
     pub data: Option<String>,
     pub deviation: Option<Deviation>,
     pub unordered: bool,
+    /// The SQL of a concurrent transaction.
+    pub concurrent: Option<String>,
     pub send_mode: SendMode,
     pub session: String,
 }
@@ -66,6 +70,7 @@ impl Script {
             data: None,
             deviation: None,
             unordered: false,
+            concurrent: None,
             send_mode: SendMode::Either,
             session: session.to_owned(),
         };
@@ -82,6 +87,7 @@ impl Script {
                     match directive.split_once(' ').unwrap_or((directive, "")) {
                         ("differs:", reason) => next.deviation = Some(Deviation::Differs(reason.to_owned())),
                         ("cairn:", reason) => next.deviation = Some(Deviation::CairnOnly(reason.to_owned())),
+                        ("concurrent:", sql) => next.concurrent = Some(sql.to_owned()),
                         ("unordered", "") => next.unordered = true,
                         ("simple", "") => next.send_mode = SendMode::Simple,
                         ("bind", name) => next.send_mode = SendMode::Bind(name.to_owned()),

@@ -22,7 +22,7 @@ use crate::script::Script;
 use crate::session::{Protocol, Session};
 use crate::{compare, read_recorded, run_script};
 
-const DEFAULT_SCRIPTS: &str = "foreign_key,index,skip_locked";
+const DEFAULT_SCRIPTS: &str = "foreign_key,index,recheck,skip_locked";
 
 /// Scripts whose output depends on there being one node with one range.
 const SINGLE_NODE_SCRIPTS: [&str; 2] = ["inspection", "ranges"];

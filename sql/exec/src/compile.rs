@@ -25,9 +25,10 @@ use crate::aggregate::state::AggregateImpl;
 use crate::aggregate::{AggregatePlan, CompiledAggregate};
 use crate::dml::foreign_key::ForeignKeyChecks;
 use crate::dml::modify::{
-    self, Assignments, DeletePlan, InsertPlan, MergePlan, MergeWhenPlan, OnConflictPlan, UpdatePlan,
+    self, Assignments, ChangePlan, InsertPlan, MergePlan, MergeWhenPlan, OnConflictPlan,
 };
 use crate::dml::omitted_columns::OmittedOutputs;
+use crate::dml::recheck::RecheckPlan;
 use crate::dml::triggers::TriggerOp;
 use crate::dml::writer::{TableWriter, WriteOperation};
 use crate::join::hash::HashJoinPlan;
@@ -672,8 +673,9 @@ impl Compiler<'_> {
                     sequences,
                 }))
             }
-            Op::Update { table, input, assignments: a, returning, checks } => {
-                Arc::new(Arc::new(UpdatePlan {
+            Op::Update { table, input, assignments: a, returning, checks, recheck } => {
+                Arc::new(Arc::new(ChangePlan {
+                    recheck: RecheckPlan::new(recheck, input),
                     writer: self.compile_writer(node, table, WriteOperation::new(checks, a))?,
                     foreign_keys: self.foreign_keys.clone(),
                     may_repeat: contains_join(input),
@@ -683,12 +685,16 @@ impl Compiler<'_> {
                         Effects::of(a.iter().map(|a| &a.value)),
                         returning,
                     )?,
-                    assignments: compile_assignments(a)?,
+                    assignments: Some(compile_assignments(a)?),
                     returning: returning.as_ref().map(Program::compile_all).transpose()?,
                     sequences: sequences_used(a.iter().map(|a| &a.value).chain(returning.iter().flatten())),
                 }))
             }
-            Op::Delete { table, input, returning } => Arc::new(Arc::new(DeletePlan {
+            Op::Delete { table, input, returning, recheck } => Arc::new(Arc::new(ChangePlan {
+                recheck: RecheckPlan::new(recheck, input),
+                has_tableoid: false,
+                assignments: None,
+                sequences: Vec::new(),
                 writer: {
                     let writer = self.compile_writer(node, table, WriteOperation::default())?;
                     if returning.is_none() {
@@ -701,29 +707,35 @@ impl Compiler<'_> {
                 input: self.compile_write_input(input, Effects::default(), returning)?,
                 returning: returning.as_ref().map(Program::compile_all).transpose()?,
             })),
-            Op::Merge { table, input, clauses, returning, checks } => Arc::new(Arc::new(MergePlan {
-                writer: self.compile_writer(node, table, merge_operation(clauses, checks))?,
-                events: merge_events(clauses),
-                foreign_keys: self.foreign_keys.clone(),
-                input: self.compile_node(input)?,
-                returning: returning.as_ref().map(Program::compile_all).transpose()?,
-                kinds: node.schema.iter().map(|column| column.ty.kind).collect(),
-                clauses: clauses.iter().map(compile_merge_clause).collect::<Result<_>>()?,
-                sequences: sequences_used(clauses.iter().flat_map(|clause| clause.scalars())),
-            })),
-            Op::LockRows { input, table, key_column, strength, wait } => Arc::new(Arc::new(LockRowsPlan {
-                // FOR KEY SHARE allows concurrent updates of the row, so only the recorded read can
-                // tell which version was seen.
-                is_skip_locked_scan: *wait == LockWait::SkipLocked
-                    && *strength != RowLock::KeyShare
-                    && is_simple_scan(input),
-                input: self.compile_node(input)?,
-                table: table.name.clone(),
-                key_column: *key_column,
-                strength: *strength,
-                wait: *wait,
-                is_referenced: !table.referenced_by.is_empty(),
-            })),
+            Op::Merge { table, input, clauses, returning, checks, recheck } => {
+                Arc::new(Arc::new(MergePlan {
+                    recheck: RecheckPlan::new(recheck, input),
+                    writer: self.compile_writer(node, table, merge_operation(clauses, checks))?,
+                    events: merge_events(clauses),
+                    foreign_keys: self.foreign_keys.clone(),
+                    input: self.compile_node(input)?,
+                    returning: returning.as_ref().map(Program::compile_all).transpose()?,
+                    kinds: node.schema.iter().map(|column| column.ty.kind).collect(),
+                    clauses: clauses.iter().map(compile_merge_clause).collect::<Result<_>>()?,
+                    sequences: sequences_used(clauses.iter().flat_map(|clause| clause.scalars())),
+                }))
+            }
+            Op::LockRows { input, table, key_column, strength, wait, recheck } => {
+                Arc::new(Arc::new(LockRowsPlan {
+                    // FOR KEY SHARE allows concurrent updates of the row, so only the recorded read
+                    // can tell which version was seen.
+                    is_skip_locked_scan: *wait == LockWait::SkipLocked
+                        && *strength != RowLock::KeyShare
+                        && is_simple_scan(input),
+                    input: self.compile_node(input)?,
+                    recheck: recheck.as_ref().map(|recheck| RecheckPlan::new(recheck, input)),
+                    table: table.name.clone(),
+                    key_column: *key_column,
+                    strength: *strength,
+                    wait: *wait,
+                    is_referenced: !table.referenced_by.is_empty(),
+                }))
+            }
         })
     }
 }

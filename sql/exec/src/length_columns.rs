@@ -9,6 +9,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::large_value::is_eligible;
@@ -16,6 +17,7 @@ use cairn_sql_expr::Scalar;
 use cairn_sql_planner::plan::OutputColumn;
 use cairn_sql_planner::plan::aggregate::AggregateFunction;
 use cairn_sql_planner::plan::physical::{AccessPath, AggregateCall, ApplyKind, JoinKind, Node, Op, children};
+use cairn_sql_planner::plan::recheck::Recheck;
 use cairn_sql_types::{Repr, Type, TypeKind};
 
 /// Positions in a row.
@@ -76,7 +78,14 @@ fn convert(node: &mut Node, allowed: &Columns) -> Columns {
             convert_input(input, allowed, keys.iter_mut().map(|key| &mut key.expr).collect())
         }
         Op::Limit { input, ties, .. } => convert_input(input, allowed, ties.iter_mut().collect()),
-        Op::LockRows { input, .. } => convert(input, allowed),
+        Op::LockRows { input, recheck: None, .. } => convert(input, allowed),
+        Op::LockRows { input, recheck: Some(recheck), .. } => {
+            let recheck = Arc::make_mut(recheck);
+            let unread = allowed.iter().copied().filter(|at| !recheck.carried.contains(&recheck.row[*at]));
+            let converted = convert(input, &unread.collect());
+            recheck.lengths.extend(&converted);
+            converted
+        }
         Op::Apply { input, subplan, slots, kind, .. } => {
             convert(subplan, &none);
             let operand = if let ApplyKind::Quantified { left, .. } = kind { Some(left) } else { None };
@@ -132,12 +141,16 @@ fn convert(node: &mut Node, allowed: &Columns) -> Columns {
             // The keys of a merge are plain columns, so they keep their values.
             convert_alike(inputs, only_measured(allowed, order.iter().map(|key| &key.expr)))
         }
-        Op::Update { input, assignments, .. } => {
-            append_lengths(input, assignments.iter_mut().map(|assignment| &mut assignment.value).collect());
+        Op::Update { input, assignments, recheck, .. } => {
+            append_lengths(
+                input,
+                Arc::make_mut(recheck),
+                assignments.iter_mut().map(|assignment| &mut assignment.value).collect(),
+            );
             none
         }
-        Op::Delete { input, .. } => {
-            append_lengths(input, Vec::new());
+        Op::Delete { input, recheck, .. } => {
+            append_lengths(input, Arc::make_mut(recheck), Vec::new());
             none
         }
         Op::Distinct { input, .. }
@@ -238,7 +251,7 @@ fn convert_alike(inputs: &mut Vec<Node>, mut allowed: Columns) -> Columns {
 /// Converts the input of an UPDATE or DELETE, which must keep all columns of the table. If it is a
 /// scan, the lengths are added after its other columns, and the values can then be omitted
 /// ([`crate::dml::omitted_columns`]).
-fn append_lengths<'a>(input: &'a mut Node, mut scalars: Vec<&'a mut Scalar>) {
+fn append_lengths<'a>(input: &'a mut Node, recheck: &mut Recheck, mut scalars: Vec<&'a mut Scalar>) {
     if !matches!(input.op, Op::TableScan { .. }) {
         convert(input, &Columns::new());
         return;
@@ -248,6 +261,8 @@ fn append_lengths<'a>(input: &'a mut Node, mut scalars: Vec<&'a mut Scalar>) {
     for scalar in scalars {
         replace_measures(scalar, &mut |output| {
             let column = Some(columns[output]).filter(|column| has_length(table, access, *column))?;
+            recheck.lengths.push(columns.len());
+            recheck.row.extend(recheck.row.get(output).copied());
             columns.push(length_position(table, column));
             input.schema.push(OutputColumn { name: String::new(), ty: length_type(), source: (0, 0) });
             Some(columns.len() - 1)

@@ -291,7 +291,7 @@ impl PointPlan {
     }
 
     fn compile_update(root: &Node, rules: &Arc<WriteConstraints>) -> Result<Option<PointPlan>> {
-        let Op::Update { table, input, assignments, returning, checks } = &root.op else {
+        let Op::Update { table, input, assignments, returning, checks, .. } = &root.op else {
             return Ok(None);
         };
         let Some((access, filter)) = Self::compile_target(input)? else { return Ok(None) };
@@ -313,7 +313,7 @@ impl PointPlan {
     }
 
     fn compile_delete(root: &Node, rules: &Arc<WriteConstraints>) -> Result<Option<PointPlan>> {
-        let Op::Delete { table, input, returning } = &root.op else { return Ok(None) };
+        let Op::Delete { table, input, returning, .. } = &root.op else { return Ok(None) };
         let Some((access, filter)) = Self::compile_target(input)? else { return Ok(None) };
         let writer = TableWriter::new(table.clone(), rules)?;
         Ok(Some(PointPlan::Delete(PointDelete {
@@ -445,7 +445,7 @@ async fn lock_row(
     let value = cx.txn.get_locked(key, strength).await?;
     counter.add(cx.node, 1, value.is_some().into());
     let Some(value) = value else { return Ok(None) };
-    WriteTarget::table(writer).decode_old_row(cx.txn, (&key[..], &value[..]), row).await?;
+    WriteTarget::table(writer).decode_old_row(cx, (&key[..], &value[..]), row).await?;
     row.push(Datum::Bytea(key[..].into()));
     match filter {
         Some(filter) => Ok(filter.is_true(cx.eval, row)?.then_some(value)),

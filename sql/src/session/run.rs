@@ -365,7 +365,14 @@ impl Session {
             }
             tries += 1;
             self.undo_statement(&error, tries).await?;
-            let first = self.txn.as_ref().is_some_and(|t| t.is_untouched());
+            // Keeping the row locks once spares a statement on a few busy rows the table lock
+            // below.
+            let keeps_locks =
+                tries == 1 && error.fields().conflict.as_ref().is_some_and(|c| c.is_write_conflict);
+            let first = self
+                .txn
+                .as_ref()
+                .is_some_and(|t| t.is_untouched() && !(keeps_locks && t.txn.rechecks_rows()));
             if first {
                 self.restart_transaction().await;
             } else {
@@ -379,6 +386,7 @@ impl Session {
                     return Err(error);
                 }
             }
+            self.exclude_writers(&error, tries).await?;
             if tries > 1 {
                 Box::pin(self.backoff(tries)).await;
             }
@@ -397,6 +405,7 @@ impl Session {
     #[boxed]
     pub(super) async fn undo_statement(&mut self, error: &SqlError, tries: u32) -> Result<()> {
         self.node.metrics().statement_retries.inc();
+        self.journal.statement_conflicts += u64::from(error.fields().conflict.is_some());
         self.routines.notices.clear();
         self.undo_routines();
         if error.fields().stale {

@@ -39,6 +39,7 @@ mod privileges;
 mod progress;
 mod pushdown;
 mod ranges;
+mod rechecks;
 mod retries;
 mod runtime_filters;
 mod schema_changes;

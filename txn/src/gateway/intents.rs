@@ -15,6 +15,8 @@
 //! If a transaction holds too many row locks in memory, they are flushed too, as intents without a
 //! value. These block other writers and leave no version behind.
 
+mod changed_rows;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -291,6 +293,17 @@ impl Txn {
     }
 
     async fn write_bulk(&mut self, rows: &[Row], condition: Precondition) -> Result<(), TxnError> {
+        self.prepare_bulk_write(rows).await?;
+        let mut rest = rows;
+        while !rest.is_empty() {
+            self.follow_known_moves().await?;
+            rest = &rest[following_moves!(self, self.write_next_rows(rest, condition).await)?..];
+        }
+        Ok(())
+    }
+
+    /// Checks that `rows` may be written, and flushes the buffer.
+    async fn prepare_bulk_write(&mut self, rows: &[Row]) -> Result<(), TxnError> {
         self.check_writable()?;
         if rows.is_empty() {
             // Leave the buffer as it is.
@@ -309,11 +322,6 @@ impl Txn {
         self.commit_no_earlier_than(self.statement.started_at);
         self.flush_buffer(false).await?;
         self.update_read_points();
-        let mut rest = rows;
-        while !rest.is_empty() {
-            self.follow_known_moves().await?;
-            rest = &rest[following_moves!(self, self.write_next_rows(rest, condition).await)?..];
-        }
         Ok(())
     }
 

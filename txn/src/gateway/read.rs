@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::{Timestamp, boxed};
+use cairn_raft::injected;
 
 use super::participant::{ScanResult, TxnParts};
 use crate::error::{as_concurrent_update, concurrent_update_by};
@@ -30,6 +31,14 @@ const MAX_BATCH_KEYS: usize = 64;
 
 /// Batches are sized to read about this much at most.
 const MAX_BATCH_BYTES: usize = 128 << 10;
+
+/// The result of [`Txn::lock_latest`].
+pub struct LockedVersion {
+    pub value: Option<Value>,
+    /// Set if the key has changed since the snapshot: the commit timestamp of the last change, or a
+    /// later one if that is a deletion.
+    pub changed_at: Option<Timestamp>,
+}
 
 impl Txn {
     /// Reads a key, and records the read for refresh and validation.
@@ -143,21 +152,27 @@ impl Txn {
     /// stronger lock.
     #[boxed]
     pub async fn get_newest(&mut self, key: &[u8]) -> Result<Option<Value>, TxnError> {
-        self.get_newest_locked(key, LockStrength::NO_KEY_UPDATE).await
+        self.get_newest_locked(key, LockStrength::NO_KEY_UPDATE, false).await
+    }
+
+    /// Like [`Txn::get_newest`], but treats a newer version as [`Txn::lock_latest`] does.
+    pub async fn get_latest(&mut self, key: &[u8]) -> Result<Option<Value>, TxnError> {
+        self.get_newest_locked(key, LockStrength::NO_KEY_UPDATE, self.rechecks_rows()).await
     }
 
     async fn get_newest_locked(
         &mut self,
         key: &[u8],
         strength: LockStrength,
+        accepts_newer: bool,
     ) -> Result<Option<Value>, TxnError> {
         // Taking the lock may flush the buffer, which must keep the values that the statement
         // itself sees.
         self.update_read_points();
         let read_seq = std::mem::replace(&mut self.statement.read_seq, self.write_seq);
-        let outcome = self.get_locked(key, strength).await;
+        let outcome = self.lock_and_read(key, strength, accepts_newer).await;
         self.statement.read_seq = read_seq;
-        outcome
+        Ok(outcome?.value)
     }
 
     /// Locks a key that is about to be inserted, and returns whether it already exists.
@@ -168,24 +183,7 @@ impl Txn {
         }
         // As in PostgreSQL, a duplicate is reported regardless of the snapshot.
         let is_strict = std::mem::take(&mut self.options.is_strict);
-        let had_read = self.statement.has_read;
-        // Stable functions may have used the snapshot, and must find it again.
-        let keeps_snapshot = self.statement.is_unrestartable
-            && self.options.isolation == Isolation::ReadCommitted
-            && !self.snapshot.is_pending;
-        self.statement.has_read |= keeps_snapshot;
-        let mut found = self.get_newest(key).await;
-        if self.options.isolation == Isolation::ReadCommitted {
-            if keeps_snapshot && matches!(found, Err(TxnError::Retry { .. })) {
-                let outer = self.enter_statement(false);
-                self.begin_substatement();
-                found = self.get_newest(key).await;
-                self.leave_statement(outer);
-            }
-            // The lock keeps the result true at a later snapshot, so the next check may advance the
-            // snapshot instead of failing.
-            self.statement.has_read = had_read;
-        }
+        let found = self.get_latest(key).await;
         self.options.is_strict = is_strict;
         match found {
             // The key was absent when it was read earlier, so report a read/write dependency rather
@@ -212,7 +210,7 @@ impl Txn {
         Ok(self.check_references(&[Bytes::copy_from_slice(key)], Vec::new()).await? == [true])
     }
 
-    /// Like [`Txn::get_newest`], for a key that is written only if it is absent.
+    /// Like [`Txn::get_latest`], for a key that is written only if it is absent.
     ///
     /// An existing row does not stay locked. Others may change it, but under SERIALIZABLE it must
     /// still exist at commit. Does not wait for transactions that have locked the row without
@@ -222,18 +220,19 @@ impl Txn {
         let handle = self.route_to_key(key)?;
         let was_held = self.holds_used_lock(handle, key);
         let timeout = self.set_lock_timeout(Some(Duration::ZERO));
-        let found = self.get_newest(key).await;
+        let found = self.get_latest(key).await;
         self.set_lock_timeout(timeout);
         let is_shared = matches!(found, Err(TxnError::LockTimeout));
         let found = match found {
             Err(TxnError::LockTimeout) => {
-                let found = self.get_newest_locked(key, LockStrength::KEY_SHARE).await?;
+                let found =
+                    self.get_newest_locked(key, LockStrength::KEY_SHARE, self.rechecks_rows()).await?;
                 if found.is_none() {
                     // Another transaction is inserting the key, and may roll back.
                     if !was_held {
                         self.unlock(key, None).await?;
                     }
-                    self.get_newest(key).await?
+                    self.get_latest(key).await?
                 } else {
                     found
                 }
@@ -266,7 +265,7 @@ impl Txn {
         if self.intents.is_none() {
             return Ok(self.buffer.get(key, SeqNum::MAX) != self.buffer.get(key, self.statement.read_seq));
         }
-        Ok(self.get_newest(key).await?.as_ref() != seen)
+        Ok(self.get_latest(key).await?.as_ref() != seen)
     }
 
     /// Locks a key, waiting for its holders, and reads it.
@@ -274,20 +273,41 @@ impl Txn {
     /// If the key has a version newer than the snapshot, SERIALIZABLE and READ COMMITTED advance
     /// the snapshot past it, provided that earlier reads allow this. Otherwise, and always for
     /// REPEATABLE READ and strict SERIALIZABLE, fails with [`TxnError::Retry`].
-    #[boxed]
     pub async fn get_locked(
         &mut self,
         key: &[u8],
         strength: LockStrength,
     ) -> Result<Option<Value>, TxnError> {
-        following_moves!(self, self.get_locked_once(key, strength).await)
+        Ok(self.lock_and_read(key, strength, false).await?.value)
     }
 
-    async fn get_locked_once(
+    /// Like [`Txn::get_locked`], but READ COMMITTED keeps its snapshot and returns a newer version
+    /// all the same. The caller must then not write anything that it has derived from the old one
+    /// (invariant `recheck-changed-rows`).
+    pub async fn lock_latest(
         &mut self,
         key: &[u8],
         strength: LockStrength,
-    ) -> Result<Option<Value>, TxnError> {
+    ) -> Result<LockedVersion, TxnError> {
+        self.lock_and_read(key, strength, self.rechecks_rows()).await
+    }
+
+    #[boxed]
+    async fn lock_and_read(
+        &mut self,
+        key: &[u8],
+        strength: LockStrength,
+        accepts_newer: bool,
+    ) -> Result<LockedVersion, TxnError> {
+        following_moves!(self, self.lock_and_read_once(key, strength, accepts_newer).await)
+    }
+
+    async fn lock_and_read_once(
+        &mut self,
+        key: &[u8],
+        strength: LockStrength,
+        accepts_newer: bool,
+    ) -> Result<LockedVersion, TxnError> {
         self.check_writable()?;
         let hash = KeyHash::of(key);
         if strength > LockStrength::Share {
@@ -300,16 +320,29 @@ impl Txn {
         let handle = self.lock_hashed(key, hash, strength, self.write_seq, written.is_none()).await?;
         if let Some(value) = written {
             self.snapshot(handle).await?;
-            return Ok(value);
+            return Ok(LockedVersion { value, changed_at: None });
+        }
+        // A timestamp above the snapshot at which to read a newer version. Reusing that of an
+        // earlier read saves requests.
+        let mut later = Timestamp::ZERO;
+        if accepts_newer && !self.snapshot.is_pending && self.may_have_seen_newer() {
+            let lock = self.participants[handle].locks.find(key, hash);
+            later = lock.and_then(|lock| lock.observed.as_ref()).map_or(later, |seen| seen.upto);
         }
         let found = loop {
-            let at = self.next_read_ts(handle).await?;
+            let at = self.next_read_ts(handle).await?.max(later);
             let TxnParts { participant, ctx, locks, scratch, .. } = self.parts(handle);
             let found = participant.read_locked(&ctx, locks, (key, hash), at, scratch).await?;
             if at.is_zero() {
                 self.adopt_snapshot(handle, found.read_ts)?;
             }
-            if found.newer {
+            if found.newer && accepts_newer {
+                later = self.db.now().await?.max(found.ts);
+                self.snapshot.max_other_read_ts = self.snapshot.max_other_read_ts.max(later);
+                if strength == LockStrength::KEY_SHARE {
+                    break found;
+                }
+            } else if found.newer {
                 self.advance_snapshot_past(handle, key, found.ts, found.writer).await?;
                 assert!(found.ts <= self.snapshot.read_ts, "the snapshot advanced past the version");
             }
@@ -319,19 +352,25 @@ impl Txn {
         };
         let value = found.exists.then(|| Bytes::copy_from_slice(&self.scratch));
         if !found.is_own {
-            self.statement.has_read = true;
+            self.statement.has_read |= !accepts_newer;
             // A KEY SHARE lock lets others change the value, so there is no version to validate.
             if strength != LockStrength::KEY_SHARE {
                 let seen = ObservedVersion {
                     ts: found.ts,
-                    upto: self.snapshot.read_ts,
+                    upto: self.snapshot.read_ts.max(later),
                     slot_version: found.slot_version,
                     version: None,
                 };
                 self.participants[handle].locks.record_observed(key, hash, seen, value.as_ref());
             }
         }
-        Ok(value)
+        // A collected tombstone has no timestamp.
+        let ts = if found.ts.is_zero() { later } else { found.ts };
+        let is_changed = accepts_newer
+            && !found.is_own
+            && ts > self.snapshot.read_ts
+            && !injected!(self.db.faults(), no_recheck);
+        Ok(LockedVersion { value, changed_at: is_changed.then_some(ts) })
     }
 
     /// Handles a locked key that has a version at `ts`, above the snapshot. A zero `ts` stands for

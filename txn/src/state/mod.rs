@@ -3,6 +3,7 @@
 
 pub mod buffer;
 pub mod commit;
+pub(crate) mod forwarding;
 pub mod held_locks;
 pub mod key_hash;
 pub mod options;

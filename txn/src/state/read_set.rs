@@ -237,6 +237,11 @@ impl ReadSet {
         self.checked_spans.retain(|checked| checked.seq <= point);
     }
 
+    /// Removes the checked spans that were read at `ts` with a sequence number of at least `since`.
+    pub fn forget_checked_spans(&mut self, ts: Timestamp, since: SeqNum) {
+        self.checked_spans.retain(|checked| checked.at != ts || checked.seq < since);
+    }
+
     pub fn checked_spans(&self) -> &[CheckedSpan] {
         &self.checked_spans
     }

@@ -12,6 +12,7 @@
 //! - `locks`: object locks and row locks
 //! - `write`: buffered writes
 //! - `log`: the change log
+//! - `forwarding`: finding a row whose key has changed
 //! - `savepoint`: savepoints, and deferred work that rolls back with them
 //! - `commit`: commit, restart and rollback
 //!
@@ -19,6 +20,7 @@
 //! routing between shards in [`crate::gateway::multi_shard`].
 
 mod commit;
+mod forwarding;
 mod locks;
 mod log;
 mod participants;
@@ -55,6 +57,7 @@ use crate::state::buffer::{ReadPoints, WriteBuffer};
 use crate::{CancelToken, Db, Isolation, LockStrength, TxnError, TxnOptions};
 pub use commit::SerialPosition;
 pub(crate) use commit::new_txn_id;
+pub use forwarding::RowVersion;
 use log::ChangeLog;
 pub use log::{LogEntry, take_log_record};
 pub(crate) use participants::{ParticipantHandle, ParticipantState, Participants};
@@ -119,6 +122,8 @@ pub struct Txn {
     pub(crate) buffer: WriteBuffer,
     /// Set by the first [`Txn::append_log`].
     log: Option<Box<ChangeLog>>,
+    /// The number of the next entry of [`Txn::forward_row`].
+    forwarded_rows: u32,
     /// Keys referenced by foreign keys that are known to exist.
     pub(crate) verified_keys: VerifiedKeys,
     /// In the order of their sequence numbers.
@@ -174,6 +179,7 @@ impl Txn {
             read_points: ReadPoints::default(),
             buffer: WriteBuffer::default(),
             log: None,
+            forwarded_rows: 0,
             verified_keys: VerifiedKeys::default(),
             existence_requests: Vec::new(),
             write_candidates: WriteCandidates::default(),
@@ -318,6 +324,13 @@ impl Txn {
         if let Some(flag) = &self.strong_lock_activity {
             flag.store(is_active, Ordering::Relaxed);
         }
+    }
+
+    /// Returns whether statements go on with the newest version of a row that has changed since
+    /// their snapshot ([`Txn::lock_latest`]).
+    #[inline]
+    pub fn rechecks_rows(&self) -> bool {
+        self.options.isolation == Isolation::ReadCommitted
     }
 
     /// Returns whether reads are recorded, to be refreshed when the timestamp moves.

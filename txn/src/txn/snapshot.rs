@@ -24,8 +24,9 @@ pub(crate) struct Snapshot {
     pub(crate) read_ts: Timestamp,
     /// The first read timestamp; zero until there is one.
     pub(super) start_ts: Timestamp,
-    /// The highest snapshot that a nested statement used before `read_ts` was restored.
-    pub(super) max_nested_read_ts: Timestamp,
+    /// The highest snapshot that a nested statement used before `read_ts` was restored, or at which
+    /// [`Txn::lock_latest`] has read a newer version. Only grows.
+    pub(crate) max_other_read_ts: Timestamp,
     /// Whether the next read acquires a new snapshot.
     pub(crate) is_pending: bool,
     pub(crate) scope: SnapshotScope,
@@ -45,7 +46,7 @@ impl Snapshot {
         Snapshot {
             read_ts: Timestamp::ZERO,
             start_ts: Timestamp::ZERO,
-            max_nested_read_ts: Timestamp::ZERO,
+            max_other_read_ts: Timestamp::ZERO,
             is_pending: true,
             scope: SnapshotScope::default(),
             is_fixed: false,
@@ -74,7 +75,7 @@ impl Snapshot {
 
     /// Returns the highest timestamp that any read used. The locks must have been held up to it.
     pub(crate) fn highest_read_ts(&self) -> Timestamp {
-        self.read_ts.max(self.max_nested_read_ts)
+        self.read_ts.max(self.max_other_read_ts)
     }
 }
 

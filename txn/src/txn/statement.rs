@@ -78,8 +78,6 @@ pub(crate) struct StatementState {
     pub(crate) read_ahead: ReadAhead,
     /// See [`Txn::defer_unique_checks`].
     pub(crate) defers_unique_checks: bool,
-    /// See [`Txn::set_unrestartable`].
-    pub(crate) is_unrestartable: bool,
 }
 
 /// Whether statements currently run inside another statement, and what they see.
@@ -117,7 +115,6 @@ impl Txn {
         self.lock_prefetch = None;
         self.statement.read_ahead = ReadAhead::default();
         (self.statement.reads_speculatively, self.statement.defers_unique_checks) = (false, false);
-        self.statement.is_unrestartable = false;
         self.advance_command();
         self.statement.start_seq = self.statement.read_seq;
         self.read_points.0.clear();
@@ -129,12 +126,6 @@ impl Txn {
             self.renew_snapshot();
         }
         Ok(())
-    }
-
-    /// Declares that the running statement cannot be restarted after a conflict, like COPY, whose
-    /// input is gone. Under READ COMMITTED, a uniqueness check then uses a snapshot of its own.
-    pub fn set_unrestartable(&mut self) {
-        self.statement.is_unrestartable = true;
     }
 
     /// Begins a part of the running statement that behaves like a statement of its own: it sees the
@@ -181,7 +172,7 @@ impl Txn {
         self.read_points.0.clear();
         // Frozen statements share the outer statement's snapshot, even if one of them acquired it.
         if !was_frozen && self.options.isolation == Isolation::ReadCommitted && self.options.as_of.is_none() {
-            self.snapshot.max_nested_read_ts = self.snapshot.highest_read_ts();
+            self.snapshot.max_other_read_ts = self.snapshot.highest_read_ts();
             self.snapshot.read_ts = outer.read_state.read_ts;
             self.snapshot.scope = outer.read_state.scope;
             self.snapshot.is_pending = outer.read_state.is_snapshot_pending;
@@ -287,6 +278,41 @@ impl Txn {
         self.snapshot.is_pending = saved.is_snapshot_pending;
         self.statement.has_read = saved.statement_has_read;
         self.statement.validates_scans = false;
+    }
+
+    /// Returns false if [`Txn::lock_latest`] has returned no version above the snapshot.
+    #[inline]
+    pub fn may_have_seen_newer(&self) -> bool {
+        self.rechecks_rows() && self.snapshot.max_other_read_ts > self.snapshot.read_ts
+    }
+
+    /// Makes reads see the versions that [`Txn::lock_latest`] has returned, until
+    /// [`Txn::end_locked_read`]. Only for keys that those locks protect, such as a row's chunks.
+    pub fn begin_locked_read(&mut self) -> Option<SavedReadState> {
+        let ts = self.snapshot.highest_read_ts();
+        self.may_have_seen_newer().then(|| self.begin_latest_read(ts, false))
+    }
+
+    /// Takes the result of [`Txn::begin_locked_read`].
+    pub fn end_locked_read(&mut self, saved: Option<SavedReadState>) {
+        if let Some(saved) = saved {
+            self.end_latest_read(saved);
+        }
+    }
+
+    /// Returns the current position for [`Txn::forget_latest_reads`]. It changes with each
+    /// [`Txn::advance_command`].
+    pub fn command_seq(&self) -> SeqNum {
+        self.write_seq
+    }
+
+    /// Cancels the validation of the spans that were scanned at `ts` from the command `since` on.
+    /// The caller must scan them again.
+    pub fn forget_latest_reads(&mut self, ts: Timestamp, since: SeqNum) {
+        for state in self.participants.iter_mut() {
+            state.reads.forget_checked_spans(ts, since);
+            state.earlier_reads.forget_checked_spans(ts, since);
+        }
     }
 
     /// Prepares to run the statement again after [`TxnError::Retry`]: discards its reads and writes

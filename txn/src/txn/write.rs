@@ -43,7 +43,12 @@ impl Txn {
         self.write(key, BufferedValue::Deleted, false).await
     }
 
-    async fn write(&mut self, key: Bytes, value: BufferedValue, is_new: bool) -> Result<(), TxnError> {
+    pub(super) async fn write(
+        &mut self,
+        key: Bytes,
+        value: BufferedValue,
+        is_new: bool,
+    ) -> Result<(), TxnError> {
         self.check_writable()?;
         self.check_key_writable(&key)?;
         self.db.check_disk_space(Some(&key[..]))?;

@@ -4,18 +4,23 @@
 //! verifies, for the whole batch, that new keys do not exist ([`Txn::insert_new`]) and that changed
 //! rows are still as the statement read them ([`Txn::update_unchanged`]). A row therefore needs
 //! neither its own lock nor its own read.
+//!
+//! Under READ COMMITTED, a row that has changed is left out, with its index entries and its log
+//! record, and goes back to the operator for a [recheck](super::recheck).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
+use cairn_kv::mvcc::block::Row;
 use cairn_sql_catalog::activity::{RowChange, TableKey};
 use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch, SortedEntries};
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::large_value::{has_chunks, is_eligible};
 use cairn_sql_catalog::rowenc::layout::{EntryKind, IndexLayout};
 use cairn_sql_expr::EvalContext;
-use cairn_sql_types::batch::{Column, ColumnValues};
+use cairn_sql_types::batch::{Batch, ColumnValues};
 use cairn_sql_types::{Datum, Result, SqlError, TextContext};
 use cairn_txn::{LockStrength, Txn, TxnError};
 
@@ -30,6 +35,9 @@ use crate::partitions::WriteTarget;
 /// one log sync.
 const MAX_ENTRIES: usize = 32_768;
 const MAX_BYTES: usize = 2 << 20;
+
+/// Size of the input batches kept for rechecks at which all pending changes are written.
+const MAX_INPUT_BYTES: usize = 16 << 20;
 
 /// Batch size for a bulk load. It is slightly below `CHUNK_BYTES`, so that the row that crosses the
 /// limit still fits in the same command.
@@ -262,7 +270,7 @@ impl InsertBuffers {
 /// cannot make.
 #[derive(Default)]
 pub(crate) struct PendingChanges {
-    queued: Vec<QueuedChange>,
+    queued: VecDeque<(QueuedChange, InputRow)>,
     /// Size of the values in `queued`.
     bytes: usize,
     is_bulk: bool,
@@ -270,6 +278,21 @@ pub(crate) struct PendingChanges {
     /// stored row and so cannot keep or delete its chunks.
     has_chunks: bool,
     bulk: ChangeBuffer,
+    /// Whether a stale row has interrupted the writing of `queued`.
+    is_writing_queue: bool,
+    /// Rows that a bulk write has left out.
+    stale: VecDeque<InputRow>,
+    /// Size of the batches that the pending rows refer to, or more.
+    input_bytes: usize,
+    /// Number of rows written since [`PendingChanges::take_written`].
+    written: usize,
+}
+
+/// The input row from which a pending change was computed.
+pub(crate) struct InputRow {
+    /// Has no selection.
+    pub batch: Arc<Batch>,
+    pub index: usize,
 }
 
 /// The owned form of a [`RowModification`].
@@ -281,6 +304,11 @@ struct QueuedChange {
 }
 
 impl QueuedChange {
+    fn new(RowModification { old, key, new, retained }: RowModification<'_>) -> QueuedChange {
+        let (old, key, new) = (old.to_vec(), key.to_vec(), new.map(<[Datum]>::to_vec));
+        QueuedChange { old, key, new, retained: retained.to_vec() }
+    }
+
     fn as_change(&self) -> RowModification<'_> {
         RowModification { old: &self.old, key: &self.key, new: self.new.as_deref(), retained: &self.retained }
     }
@@ -291,21 +319,92 @@ pub(crate) const BULK_THRESHOLD_BYTES: usize = 1 << 20;
 
 impl PendingChanges {
     /// Accepts a change that nothing needs to observe before the statement ends.
-    pub(super) async fn push(
+    pub(super) fn push(
+        &mut self,
+        writer: &TableWriter,
+        change: RowModification<'_>,
+        input: InputRow,
+        eval: &EvalContext,
+    ) -> Result<()> {
+        let RowModification { old, key, new, .. } = change;
+        let is_added = self.is_bulk
+            && match new {
+                Some(new) => self.bulk.update(writer, (old, key), new, eval)?,
+                None => self.bulk.delete(writer, old, key, &eval.text)?,
+            };
+        if is_added {
+            self.bulk.end_row(input, writer.log_topic.map(|_| Box::new(QueuedChange::new(change))));
+        } else {
+            let values = old.iter().chain(new.into_iter().flatten());
+            self.bytes += values.map(|value| size_of::<Datum>() + value.heap_size()).sum::<usize>();
+            self.queued.push_back((QueuedChange::new(change), input));
+        }
+        Ok(())
+    }
+
+    /// Buffers the deletion of a batch of rows by key alone. Returns false if the statement has not
+    /// switched to bulk writes or the keys are not enough.
+    pub(super) fn delete_by_keys(&mut self, writer: &TableWriter, batch: &Arc<Batch>) -> bool {
+        self.is_bulk && self.bulk.delete_rows(writer, batch)
+    }
+
+    /// Counts a batch whose rows were pushed. Returns true if all changes must be written now, so
+    /// that the batches can be freed.
+    pub(super) fn end_batch(&mut self, batch: &Batch) -> bool {
+        self.input_bytes += batch.memory();
+        self.input_bytes >= MAX_INPUT_BYTES && std::mem::take(&mut self.input_bytes) > 0
+    }
+
+    /// Returns whether to call [`PendingChanges::write`].
+    pub(super) fn is_full(&self, txn: &Txn) -> bool {
+        self.bulk.is_full() || self.is_queue_full(txn)
+    }
+
+    pub(super) fn take_written(&mut self) -> usize {
+        std::mem::take(&mut self.written)
+    }
+
+    /// Writes the full buffers, or all changes if `is_final`. Stops at a row that has changed since
+    /// the snapshot, which it locks and returns. The caller must handle that row and call again.
+    #[boxed]
+    pub(super) async fn write(
         &mut self,
         cx: &mut Context<'_>,
         writer: &TableWriter,
         state: &mut WriteState,
-        change: RowModification<'_>,
-    ) -> Result<()> {
-        if self.is_bulk {
-            self.add_to_bulk(cx, writer, change).await?;
-        } else {
-            self.enqueue(change);
+        is_final: bool,
+    ) -> Result<Option<InputRow>> {
+        loop {
+            if let Some(input) = self.stale.pop_front() {
+                return Ok(Some(input));
+            }
+            while self.is_writing_queue
+                && let Some((queued, input)) = self.queued.pop_front()
+            {
+                if !lock_and_write(cx, state, writer, queued.as_change()).await? {
+                    return Ok(Some(input));
+                }
+                self.written += 1;
+            }
+            self.is_writing_queue = false;
+            if self.is_queue_full(cx.txn) {
+                self.try_switch_to_bulk(cx, writer).await?;
+                self.begin_writing_queue(cx, writer);
+            } else if is_final && !self.queued.is_empty() {
+                self.begin_writing_queue(cx, writer);
+            } else if self.bulk.is_full() || is_final && !self.bulk.rows.is_empty() {
+                self.written += std::mem::take(&mut self.bulk).write(cx.txn, writer, &mut self.stale).await?;
+            } else {
+                return Ok(None);
+            }
         }
-        if (self.queued.len() as u64) < cx.txn.bulk_threshold_rows() && self.bytes < BULK_THRESHOLD_BYTES {
-            return Ok(());
-        }
+    }
+
+    fn is_queue_full(&self, txn: &Txn) -> bool {
+        self.queued.len() as u64 >= txn.bulk_threshold_rows().max(1) || self.bytes >= BULK_THRESHOLD_BYTES
+    }
+
+    async fn try_switch_to_bulk(&mut self, cx: &mut Context<'_>, writer: &TableWriter) -> Result<()> {
         if !self.is_bulk && !self.has_chunks {
             let table = &writer.table;
             self.has_chunks = (!table.dropped.is_empty()
@@ -313,108 +412,51 @@ impl PendingChanges {
                 && has_chunks(cx.txn, writer.layout.primary().storage()).await?;
         }
         if !self.has_chunks && !std::mem::replace(&mut self.is_bulk, true) {
-            for queued in std::mem::take(&mut self.queued) {
-                self.add_to_bulk(cx, writer, queued.as_change()).await?;
+            for (queued, input) in std::mem::take(&mut self.queued) {
+                self.push(writer, queued.as_change(), input, cx.eval)?;
             }
         }
-        Box::pin(self.write_queued(cx, writer, state)).await
+        Ok(())
     }
 
-    fn enqueue(&mut self, RowModification { old, key, new, retained }: RowModification<'_>) {
-        let values = old.iter().chain(new.into_iter().flatten());
-        self.bytes += values.map(|value| size_of::<Datum>() + value.heap_size()).sum::<usize>();
-        let (old, key, new) = (old.to_vec(), key.to_vec(), new.map(<[Datum]>::to_vec));
-        self.queued.push(QueuedChange { old, key, new, retained: retained.to_vec() });
-    }
-
-    /// Buffers the deletion of a batch of rows by key alone, and returns their number. Returns
-    /// `None` if the statement has not switched to bulk writes or the keys are not enough.
-    pub(super) async fn delete_by_keys(
-        &mut self,
-        cx: &mut Context<'_>,
-        writer: &TableWriter,
-        row_keys: &Column,
-    ) -> Result<Option<usize>> {
-        if !self.is_bulk {
-            return Ok(None);
-        }
-        let Some(deleted) = self.bulk.delete_rows(writer, row_keys) else { return Ok(None) };
-        self.flush_if_full(cx).await?;
-        Ok(Some(deleted))
-    }
-
-    async fn add_to_bulk(
-        &mut self,
-        cx: &mut Context<'_>,
-        writer: &TableWriter,
-        change: RowModification<'_>,
-    ) -> Result<()> {
-        let RowModification { old, key, new, .. } = change;
-        let is_added = match new {
-            Some(new) => self.bulk.update(writer, (old, key), new, cx.eval)?,
-            None => self.bulk.delete(writer, old, key, &cx.eval.text)?,
-        };
-        if is_added {
-            writer.log_change(cx.txn, Some(old), new)?;
-        } else {
-            self.enqueue(change);
-        }
-        self.flush_if_full(cx).await
-    }
-
-    async fn flush_if_full(&mut self, cx: &mut Context<'_>) -> Result<()> {
-        // Box the future, so that it does not enlarge that of every row write.
-        if self.bulk.is_full() { Box::pin(self.bulk.flush(cx.txn)).await } else { Ok(()) }
-    }
-
-    /// Writes all queued and buffered changes.
-    pub(super) async fn finish(
-        &mut self,
-        cx: &mut Context<'_>,
-        writer: &TableWriter,
-        state: &mut WriteState,
-    ) -> Result<()> {
-        self.write_queued(cx, writer, state).await?;
-        self.bulk.flush(cx.txn).await
-    }
-
-    /// Locks and writes the queued rows one by one.
-    async fn write_queued(
-        &mut self,
-        cx: &mut Context<'_>,
-        writer: &TableWriter,
-        state: &mut WriteState,
-    ) -> Result<()> {
+    /// Prepares to lock and write the queued rows one by one.
+    fn begin_writing_queue(&mut self, cx: &mut Context<'_>, writer: &TableWriter) {
         if self.queued.len() > 1 && cx.txn.should_prefetch() {
             let mut locks = ExpectedLocks::default();
-            for queued in &self.queued {
+            for (queued, _) in &self.queued {
                 locks.add_change(writer, queued.as_change(), cx.eval);
             }
             locks.declare(cx.txn);
         }
-        self.bytes = 0;
-        for queued in std::mem::take(&mut self.queued) {
-            lock_and_write(cx, state, writer, queued.as_change()).await?;
-        }
-        Ok(())
+        (self.bytes, self.is_writing_queue) = (0, true);
     }
 }
 
-/// Buffered updates and deletions of existing rows.
+/// Buffered updates, or buffered deletions, of existing rows of one table.
 #[derive(Default)]
-pub struct ChangeBuffer {
-    /// Keys with their new values. `None` deletes the key.
-    writes: Vec<(Bytes, Option<Bytes>)>,
+struct ChangeBuffer {
+    /// The keys of the rows with their new values. `None` deletes the key.
+    rows: Vec<Row>,
+    /// One for each of `rows`.
+    details: Vec<RowDetails>,
+    /// The writes to secondary indexes, in the order of `rows`.
+    entries: Vec<Row>,
     bytes: usize,
-    /// Number of rows in `writes`, per table and kind of change.
-    rows: BTreeMap<(TableKey, RowChange), u64>,
+}
+
+struct RowDetails {
+    input: InputRow,
+    /// The position in [`ChangeBuffer::entries`] after the row's last entry.
+    entries_end: usize,
+    /// Set if the change must be logged once it is written.
+    logged: Option<Box<QueuedChange>>,
 }
 
 impl ChangeBuffer {
     /// Buffers an update of a row that the statement has read. Returns false and buffers nothing if
     /// the update adds or removes a unique key, because the statement's other changes must be able
     /// to see that, or if the new row is large.
-    pub fn update(
+    fn update(
         &mut self,
         writer: &TableWriter,
         (old, old_key): (&[Datum], &[u8]),
@@ -423,7 +465,7 @@ impl ChangeBuffer {
     ) -> Result<bool> {
         writer.check_row(new, eval)?;
 
-        let first_new = self.writes.len();
+        let first_new = self.entries.len();
         let mut key = Vec::with_capacity(old_key.len());
         writer.layout.row_key(new, &mut key)?;
         let mut keeps_keys = key == old_key;
@@ -435,8 +477,8 @@ impl ChangeBuffer {
             if let Some([removed_keys, added_keys]) =
                 index.inverted_change((old, primary_key), (new, primary_key), &eval.text)?
             {
-                self.writes.extend(removed_keys.into_iter().map(|key| (key, None)));
-                self.writes.extend(added_keys.into_iter().map(|key| (key, Some(Bytes::new()))));
+                self.entries.extend(removed_keys.into_iter().map(|key| (key, None)));
+                self.entries.extend(added_keys.into_iter().map(|key| (key, Some(Bytes::new()))));
                 continue;
             }
             let (mut before, mut after) = (Vec::new(), Vec::new());
@@ -445,29 +487,27 @@ impl ChangeBuffer {
             if before != after {
                 keeps_keys = old_kind != EntryKind::Unique && kind != EntryKind::Unique;
                 if old_kind != EntryKind::Absent {
-                    self.writes.push((before.into(), None));
+                    self.entries.push((before.into(), None));
                 }
                 if kind != EntryKind::Absent {
                     let value = IndexLayout::entry_value(kind, &old_key[PREFIX_LEN..]);
-                    self.writes.push((after.into(), Some(value)));
+                    self.entries.push((after.into(), Some(value)));
                 }
             }
         }
         let mut value = Vec::with_capacity(64);
         if !keeps_keys || !writer.layout.small_row_value(new, eval.xid(), &mut value)? {
-            self.writes.truncate(first_new);
+            self.entries.truncate(first_new);
             return Ok(false);
         }
-        self.writes.push((key.into(), Some(value.into())));
-        self.count_rows(writer, RowChange::Update, 1);
-        self.count_bytes_from(first_new);
+        self.rows.push((key.into(), Some(value.into())));
         Ok(true)
     }
 
     /// Buffers the deletion of a row that the statement has read. Returns false and buffers nothing
     /// if a unique index is still being backfilled, because the index key might then belong to
     /// another row.
-    pub fn delete(
+    fn delete(
         &mut self,
         writer: &TableWriter,
         old: &[Datum],
@@ -477,75 +517,102 @@ impl ChangeBuffer {
         if writer.table.indexes.iter().any(|index| index.unique && index.is_incomplete) {
             return Ok(false);
         }
-        let first_new = self.writes.len();
         for index in writer.layout.indexes.iter().skip(1) {
             if index.is_vector {
                 continue;
             }
             if let Some(keys) = index.inverted_keys(old, &old_key[PREFIX_LEN..], text)? {
-                self.writes.extend(keys.into_iter().map(|key| (key, None)));
+                self.entries.extend(keys.into_iter().map(|key| (key, None)));
                 continue;
             }
             let mut entry = Vec::with_capacity(old_key.len() + 16);
             if index.encode_entry(old, &old_key[PREFIX_LEN..], text, &mut entry)? != EntryKind::Absent {
-                self.writes.push((entry.into(), None));
+                self.entries.push((entry.into(), None));
             }
         }
-        self.writes.push((Bytes::copy_from_slice(old_key), None));
-        self.count_rows(writer, RowChange::Delete, 1);
-        self.count_bytes_from(first_new);
+        self.rows.push((Bytes::copy_from_slice(old_key), None));
         Ok(true)
     }
 
-    /// Buffers the deletion of the rows with the given keys and returns their number. Returns
-    /// `None` and buffers nothing if the keys are not enough, for example because the table has
-    /// secondary indexes.
-    pub fn delete_rows(&mut self, writer: &TableWriter, row_keys: &Column) -> Option<usize> {
+    /// Buffers the deletion of a batch of input rows. Returns false and buffers nothing if their
+    /// keys are not enough, for example because the table has secondary indexes.
+    fn delete_rows(&mut self, writer: &TableWriter, batch: &Arc<Batch>) -> bool {
+        let row_keys = &batch.columns[writer.table.columns.len()];
         let (ColumnValues::Bytea(row_keys), None) = (row_keys.values(), row_keys.nulls()) else {
-            return None;
+            return false;
         };
         if writer.layout.indexes.len() > 1 || writer.log_topic.is_some() {
-            return None;
+            return false;
         }
-        let rows = row_keys.len();
         // Store all keys in one allocation.
-        let (mut keys, mut ends) = (Vec::new(), Vec::with_capacity(rows));
-        for row in 0..rows {
+        let (mut keys, mut ends) = (Vec::new(), Vec::with_capacity(batch.rows));
+        for row in 0..batch.rows {
             keys.extend_from_slice(row_keys.get(row));
             ends.push(keys.len());
         }
         let (keys, mut start) = (Bytes::from(keys), 0);
-        self.bytes += keys.len();
-        for end in ends {
-            self.writes.push((keys.slice(start..end), None));
+        for (index, end) in ends.into_iter().enumerate() {
+            self.rows.push((keys.slice(start..end), None));
+            self.end_row(InputRow { batch: batch.clone(), index }, None);
             start = end;
         }
-        self.count_rows(writer, RowChange::Delete, rows as u64);
-        Some(rows)
+        true
     }
 
-    fn count_rows(&mut self, writer: &TableWriter, change: RowChange, rows: u64) {
-        *self.rows.entry((TableKey::of(&writer.table), change)).or_default() += rows;
+    /// Completes the last of `rows`.
+    fn end_row(&mut self, input: InputRow, logged: Option<Box<QueuedChange>>) {
+        let entries = &self.entries[self.details.last().map_or(0, |last| last.entries_end)..];
+        let bytes = |(key, value): &Row| key.len() + value.as_ref().map_or(0, Bytes::len);
+        self.bytes += entries.iter().chain(self.rows.last()).map(bytes).sum::<usize>();
+        self.details.push(RowDetails { input, entries_end: self.entries.len(), logged });
     }
 
-    fn count_bytes_from(&mut self, first_new: usize) {
-        let bytes = |(key, value): &(Bytes, Option<Bytes>)| key.len() + value.as_ref().map_or(0, Bytes::len);
-        self.bytes += self.writes[first_new..].iter().map(bytes).sum::<usize>();
+    fn is_full(&self) -> bool {
+        self.rows.len() + self.entries.len() >= MAX_ENTRIES || self.bytes >= MAX_BYTES
     }
 
-    /// Returns true if the buffer should be flushed.
-    pub fn is_full(&self) -> bool {
-        self.writes.len() >= MAX_ENTRIES || self.bytes >= MAX_BYTES
-    }
-
-    /// Writes the buffered changes.
-    pub async fn flush(&mut self, txn: &mut Txn) -> Result<()> {
-        let mut writes = std::mem::take(&mut self.writes);
-        self.bytes = 0;
-        for ((table, change), rows) in std::mem::take(&mut self.rows) {
-            change.count(txn, table, rows);
+    /// Writes the changes, of which there is at least one, except for the rows that it adds to
+    /// `stale`. Returns the number of written rows.
+    async fn write(
+        self,
+        txn: &mut Txn,
+        writer: &TableWriter,
+        stale: &mut VecDeque<InputRow>,
+    ) -> Result<usize> {
+        let ChangeBuffer { mut rows, details, mut entries, .. } = self;
+        let kind = if rows[0].1.is_some() { RowChange::Update } else { RowChange::Delete };
+        let changed = if !txn.rechecks_rows() {
+            rows.append(&mut entries);
+            txn.update_unchanged(sorted(rows)).await?;
+            Vec::new()
+        } else {
+            txn.update_except_changed(&sorted(rows)).await?
+        };
+        let (written, key_column) = (details.len() - changed.len(), writer.table.columns.len());
+        let (mut entries, mut start, mut kept) = (entries.into_iter(), 0, Vec::new());
+        for RowDetails { input, entries_end, logged } in details {
+            let own = entries.by_ref().take(entries_end - std::mem::replace(&mut start, entries_end));
+            let ColumnValues::Bytea(keys) = input.batch.columns[key_column].values() else {
+                unreachable!("encoded keys are bytea")
+            };
+            if changed.binary_search_by(|key| key[..].cmp(keys.get(input.index))).is_ok() {
+                own.for_each(drop);
+                stale.push_back(input);
+                continue;
+            }
+            kept.extend(own);
+            if let Some(change) = logged {
+                writer.log_change(txn, Some(&change.old), change.new.as_deref())?;
+            }
         }
-        writes.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        Ok(txn.update_unchanged(writes).await?)
+        txn.write_dependent_keys(&sorted(kept)).await?;
+        txn.flush_log().await?;
+        kind.count(txn, TableKey::of(&writer.table), written as u64);
+        Ok(written)
     }
+}
+
+fn sorted(mut writes: Vec<Row>) -> Vec<Row> {
+    writes.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+    writes
 }

@@ -18,7 +18,7 @@
 mod lookahead;
 mod prefetch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -337,7 +337,7 @@ fn positions(table: &TableDesc, columns: &[i16]) -> Vec<usize> {
 
 /// Tests whether two values are equal and also print alike. ON UPDATE actions run for changes
 /// between equal keys, such as from 1.0 to 1.00 or in the case of a `citext`.
-fn is_identical(a: &Datum, b: &Datum, kind: TypeKind) -> bool {
+pub(super) fn is_identical(a: &Datum, b: &Datum, kind: TypeKind) -> bool {
     let text = |value| text_of(value, kind.into(), &TextContext::default());
     // The text of a nested value can be exponentially larger than the value.
     is_equal(a, b, kind)
@@ -936,19 +936,14 @@ impl ForeignKeyChecks {
                 // The search must see any referencing rows that the triggers wrote.
                 cx.txn.advance_command();
             }
-            let mut rows = ChildRowScan::open(cx.eval, removed);
-            while let Some(batch) = rows.next(cx, now).await? {
-                if let Some(writer) = writer {
-                    removed.expect_locks(cx, writer, &batch);
-                }
-                for row in batch {
-                    let Some(writer) = writer else {
-                        return Err(self.still_referenced_error(removed, &cx.eval.text));
-                    };
-                    removed.check_rules()?;
-                    let mut state = WriteState::new(false);
-                    apply_action(cx, writer, removed, &row, &mut state).await?;
-                    events.append(&mut state.events, cx)?;
+            let command = cx.txn.command_seq();
+            let changed = self.act_on_children(cx, removed, now, None, events).await?;
+            if !changed.is_empty() {
+                // These rows are locked now, so a second search sees their final versions.
+                cx.txn.forget_latest_reads(now, command);
+                let later = cx.txn.latest_timestamp().await?;
+                if !self.act_on_children(cx, removed, later, Some(&changed), events).await?.is_empty() {
+                    return Err(concurrent_update_error());
                 }
             }
             if let Some(writer) = triggered {
@@ -961,6 +956,40 @@ impl ForeignKeyChecks {
             cx.txn.advance_command();
         }
         Ok(())
+    }
+
+    /// Applies the action to the rows that reference a key at `now`, or only to those with the keys
+    /// `only`. Under READ COMMITTED, rows that have changed since are just locked. Returns their
+    /// old and new keys.
+    #[boxed]
+    async fn act_on_children(
+        &self,
+        cx: &mut Context<'_>,
+        removed: &RemovedKey<'_>,
+        now: Timestamp,
+        only: Option<&BTreeSet<Bytes>>,
+        events: &mut StatementEvents,
+    ) -> Result<BTreeSet<Bytes>> {
+        let (writer, mut changed) = (self.action_writer(removed), BTreeSet::new());
+        let mut rows = ChildRowScan::open(cx.eval, removed);
+        while let Some(batch) = rows.next(cx, now).await? {
+            if let Some(writer) = writer {
+                removed.expect_locks(cx, writer, &batch);
+            }
+            for row in batch {
+                let Some(writer) = writer else {
+                    return Err(self.still_referenced_error(removed, &cx.eval.text));
+                };
+                if only.is_some_and(|keys| !keys.contains(split_child_row(writer, &row).0)) {
+                    continue;
+                }
+                removed.check_rules()?;
+                let mut state = WriteState::new(false);
+                apply_action(cx, writer, removed, (&row, now), &mut state, &mut changed).await?;
+                events.append(&mut state.events, cx)?;
+            }
+        }
+        Ok(changed)
     }
 
     /// Checks that no row references a removed key, unless the key exists again. Deferred
@@ -984,7 +1013,7 @@ impl ForeignKeyChecks {
                 let mut parent_change = removed.change.clone();
                 parent_change.parent.constraint = Some(key.id);
                 cx.txn.defer(Arc::new(DeferredEvent::ParentChange(parent_change)));
-            } else if cx.txn.get_for_update(&removed.key).await?.is_none() {
+            } else if cx.txn.lock_latest(&removed.key, LockStrength::Exclusive).await?.value.is_none() {
                 left.push(removed);
             }
         }
@@ -1225,13 +1254,15 @@ fn split_child_row<'r>(writer: &TableWriter, row: &'r [Datum]) -> (&'r [u8], &'r
     (key, row)
 }
 
-/// Applies the referential action to one child row.
+/// Applies the referential action to a child row that was read at `now`, or adds its keys to
+/// `changed`.
 async fn apply_action(
     cx: &mut Context<'_>,
     writer: &TableWriter,
     removed: &RemovedKey<'_>,
-    row: &[Datum],
+    (row, now): (&[Datum], Timestamp),
     state: &mut WriteState,
+    changed: &mut BTreeSet<Bytes>,
 ) -> Result<()> {
     let (key, row) = split_child_row(writer, row);
     let assignments = removed.assignments();
@@ -1239,8 +1270,14 @@ async fn apply_action(
         Some(assignments) => (writer.update_lock_strength(assigned_columns(assignments)), "updated"),
         None => (LockStrength::Exclusive, "deleted"),
     };
-    // If the row has a version newer than the snapshot, this fails and the statement is retried.
-    let Some(seen) = cx.txn.get_locked(key, strength).await? else { return Ok(()) };
+    let found = cx.txn.lock_latest(key, strength).await?;
+    if found.changed_at.is_some_and(|ts| ts > now) {
+        let key = Bytes::copy_from_slice(key);
+        changed.extend(cx.txn.follow_row(key.clone(), now, strength, &|_| true).await?.map(|row| row.key));
+        changed.insert(key);
+        return Ok(());
+    }
+    let Some(seen) = found.value else { return Ok(()) };
     let old = OldRow { key, values: row, lock: RowLock::Locked { seen: Some(&seen), verb } };
     let Some(assignments) = assignments else { return delete_row(cx, state, writer, old).await.map(|_| ()) };
     let mut new = apply_assignments(assignments, row, removed.new.as_deref().unwrap_or_default(), cx).await?;

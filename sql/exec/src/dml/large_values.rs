@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_sql_catalog::rowenc::large_value::{self, Reference, StoredRow, has_references};
+use cairn_sql_catalog::rowenc::row::RowLayout;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_types::{Datum, Result};
 use cairn_txn::{Txn, TxnError};
@@ -38,6 +39,20 @@ impl<'a> LockedRow<'a> {
         }
         Ok(())
     }
+}
+
+/// Like [`large_value::decode_columns`], for a locked row, which may be newer than the snapshot.
+pub(super) async fn decode_locked(
+    txn: &mut Txn,
+    layout: &RowLayout,
+    entry: (&[u8], &[u8]),
+    row: &mut Vec<Datum>,
+    is_needed: impl Fn(usize) -> bool,
+) -> Result<()> {
+    let saved = txn.begin_locked_read();
+    let decoded = large_value::decode_columns(txn, layout, entry, row, is_needed).await;
+    txn.end_locked_read(saved);
+    decoded
 }
 
 impl TableWriter {
@@ -87,8 +102,7 @@ impl TableWriter {
         }
         // The error shows the whole row.
         let (mut old, mut new) = (Vec::new(), new.to_vec());
-        large_value::decode_columns(txn, &self.layout.row, (locked.key, locked.stored), &mut old, is_kept)
-            .await?;
+        decode_locked(txn, &self.layout.row, (locked.key, locked.stored), &mut old, is_kept).await?;
         kept.iter().for_each(|(column, _)| new[*column] = old[*column].clone());
         self.check_row(&new, eval)
     }

@@ -12,5 +12,6 @@ pub(crate) mod modify;
 pub(crate) mod omitted_columns;
 pub(crate) mod pipeline;
 pub(crate) mod policies;
+pub(crate) mod recheck;
 pub mod triggers;
 pub mod writer;

@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::rowenc::row::xid_of;
 use cairn_sql_expr::{Program, SequenceRef};
@@ -14,10 +16,13 @@ use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
 use cairn_txn::LockStrength;
 
-use super::bulk::{InsertBuffers, PendingChanges};
+use super::bulk::{InputRow, InsertBuffers, PendingChanges};
 use super::expected_locks::{expect_changes, expect_inserts, expect_merges};
 use super::foreign_key::ForeignKeyChecks;
-use super::pipeline::{OldRow, RowLock, delete_row, finish_insert, insert_row, prepare_insert, update_row};
+use super::pipeline::{
+    OldRow, RowLock, delete_row, finish_insert, insert_row, prepare_insert, row_lock_strength, update_row,
+};
+use super::recheck::{RecheckPlan, Rechecker};
 use super::triggers::{TriggerOp, already_modified_error};
 use super::writer::{SharedWriteState, TableWriter, WriteState};
 use crate::context::Context;
@@ -77,32 +82,23 @@ impl OnConflictPlan {
     }
 }
 
-pub struct UpdatePlan {
+/// An UPDATE or DELETE.
+pub struct ChangePlan {
     pub writer: TableWriter,
     pub foreign_keys: Option<Arc<ForeignKeyChecks>>,
     /// Each input row has all table columns, then the encoded primary key, then any extra columns.
     pub input: PlanRef,
-    /// Whether a table row can occur more than once in the input. It is updated at most once.
+    /// Whether a table row can occur more than once in the input. It is changed at most once.
     pub may_repeat: bool,
     /// Whether the column after the encoded primary key is `tableoid`.
     pub has_tableoid: bool,
-    /// The SET list, evaluated on the input row.
-    pub assignments: Assignments,
-    /// Evaluated on the new row followed by the extra columns.
+    /// The SET list, evaluated on the input row. `None` for DELETE.
+    pub assignments: Option<Assignments>,
+    pub recheck: Arc<RecheckPlan>,
+    /// Evaluated on the new row, or the deleted one, followed by the extra columns.
     pub returning: Option<Vec<Program>>,
     /// The `nextval` calls made for each row.
     pub sequences: Vec<SequenceRef>,
-}
-
-pub struct DeletePlan {
-    pub writer: TableWriter,
-    pub foreign_keys: Option<Arc<ForeignKeyChecks>>,
-    /// Has the same layout as [`UpdatePlan::input`].
-    pub input: PlanRef,
-    /// See [`UpdatePlan::may_repeat`].
-    pub may_repeat: bool,
-    /// Evaluated on the old row followed by the extra columns.
-    pub returning: Option<Vec<Program>>,
 }
 
 pub struct MergePlan {
@@ -111,6 +107,7 @@ pub struct MergePlan {
     /// Each input row has all target columns, then the encoded primary key, then the source
     /// columns.
     pub input: PlanRef,
+    pub recheck: Arc<RecheckPlan>,
     /// The WHEN clauses, in order.
     pub clauses: Vec<MergeWhenPlan>,
     /// The input columns that follow the new row, its table's OID and the command in the output.
@@ -142,18 +139,16 @@ pub enum MergeActionPlan {
 
 enum ModifyKind {
     Insert(Arc<InsertPlan>, InsertState),
-    Update(Arc<UpdatePlan>, PendingChanges),
-    Delete(Arc<DeletePlan>, PendingChanges),
-    Merge(Arc<MergePlan>),
+    Change(Arc<ChangePlan>, Box<ChangeState>),
+    Merge(Arc<MergePlan>, Rechecker),
 }
 
 impl ModifyKind {
     fn writer(&self) -> &TableWriter {
         match self {
             ModifyKind::Insert(plan, _) => &plan.writer,
-            ModifyKind::Update(plan, _) => &plan.writer,
-            ModifyKind::Delete(plan, _) => &plan.writer,
-            ModifyKind::Merge(plan) => &plan.writer,
+            ModifyKind::Change(plan, _) => &plan.writer,
+            ModifyKind::Merge(plan, _) => &plan.writer,
         }
     }
 
@@ -166,18 +161,17 @@ impl ModifyKind {
                 &[TriggerOp::Insert, TriggerOp::Update]
             }
             ModifyKind::Insert(..) => &[TriggerOp::Insert],
-            ModifyKind::Update(..) => &[TriggerOp::Update],
-            ModifyKind::Delete(..) => &[TriggerOp::Delete],
-            ModifyKind::Merge(plan) => plan.events,
+            ModifyKind::Change(plan, _) if plan.assignments.is_some() => &[TriggerOp::Update],
+            ModifyKind::Change(..) => &[TriggerOp::Delete],
+            ModifyKind::Merge(plan, _) => plan.events,
         }
     }
 
     fn foreign_keys(&self) -> Option<&Arc<ForeignKeyChecks>> {
         match self {
             ModifyKind::Insert(plan, _) => plan.foreign_keys.as_ref(),
-            ModifyKind::Update(plan, _) => plan.foreign_keys.as_ref(),
-            ModifyKind::Delete(plan, _) => plan.foreign_keys.as_ref(),
-            ModifyKind::Merge(plan) => plan.foreign_keys.as_ref(),
+            ModifyKind::Change(plan, _) => plan.foreign_keys.as_ref(),
+            ModifyKind::Merge(plan, _) => plan.foreign_keys.as_ref(),
         }
     }
 }
@@ -196,6 +190,15 @@ struct InsertState {
     old_row: Option<Vec<Datum>>,
 }
 
+/// The state of an UPDATE or DELETE.
+struct ChangeState {
+    pending: PendingChanges,
+    rechecker: Rechecker,
+    /// Further input rows for targets whose change may still be pending. One of them applies if a
+    /// recheck rejects the first.
+    repeats: Vec<InputRow>,
+}
+
 struct ModifyTable {
     kind: ModifyKind,
     input: Box<dyn Operator>,
@@ -203,6 +206,7 @@ struct ModifyTable {
     /// Whether this is the statement's only data-modifying node, so that `writes` is not shared.
     is_sole_writer: bool,
     started: bool,
+    is_done: bool,
 }
 
 impl ModifyTable {
@@ -218,7 +222,7 @@ impl ModifyTable {
             Some(writes) => (writes.clone(), false),
             None => (SharedWriteState::new(WriteState::new(reads_own_table)), true),
         };
-        Box::new(ModifyTable { kind, input, writes, is_sole_writer, started: false })
+        Box::new(ModifyTable { kind, input, writes, is_sole_writer, started: false, is_done: false })
     }
 }
 
@@ -242,52 +246,44 @@ impl Plan for Arc<InsertPlan> {
     }
 }
 
-impl Plan for Arc<UpdatePlan> {
+impl Plan for Arc<ChangePlan> {
     fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
-        ModifyTable::open(
-            ModifyKind::Update(self.clone(), PendingChanges::default()),
-            &self.input,
-            true,
-            exec_state,
-        )
-    }
-}
-
-impl Plan for Arc<DeletePlan> {
-    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
-        ModifyTable::open(
-            ModifyKind::Delete(self.clone(), PendingChanges::default()),
-            &self.input,
-            true,
-            exec_state,
-        )
+        let (pending, rechecker) = (PendingChanges::default(), self.recheck.open(exec_state));
+        let changes = Box::new(ChangeState { pending, rechecker, repeats: Vec::new() });
+        ModifyTable::open(ModifyKind::Change(self.clone(), changes), &self.input, true, exec_state)
     }
 }
 
 impl Plan for Arc<MergePlan> {
     fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
-        ModifyTable::open(ModifyKind::Merge(self.clone()), &self.input, true, exec_state)
+        ModifyTable::open(
+            ModifyKind::Merge(self.clone(), self.recheck.open(exec_state)),
+            &self.input,
+            true,
+            exec_state,
+        )
     }
 }
 
 impl Operator for ModifyTable {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
+            if self.is_done {
+                return Ok(None);
+            }
             if !std::mem::replace(&mut self.started, true) && self.kind.writer().triggers.is_some() {
                 let mut state = self.writes.take();
                 self.kind.writer().before_statement(cx, &mut state.events, self.kind.events()).await?;
                 self.writes.put(state);
             }
             let Some(batch) = self.input.next(cx).await? else {
+                let (mut state, mut output) = (self.writes.take(), ReturningBuffer::new(None));
                 match &mut self.kind {
                     ModifyKind::Insert(plan, insert_state) => insert_state.flush(plan, cx).await?,
-                    ModifyKind::Update(..) | ModifyKind::Delete(..) | ModifyKind::Merge(_) => {}
-                }
-                let mut state = self.writes.take();
-                match &mut self.kind {
-                    ModifyKind::Update(plan, pending) => pending.finish(cx, &plan.writer, &mut state).await?,
-                    ModifyKind::Delete(plan, pending) => pending.finish(cx, &plan.writer, &mut state).await?,
-                    ModifyKind::Insert(..) | ModifyKind::Merge(_) => {}
+                    ModifyKind::Change(plan, changes) => {
+                        changes.write_pending(plan, &mut state, cx, true, &mut output).await?
+                    }
+                    ModifyKind::Merge(..) => {}
                 }
                 state.end_operation(self.kind.writer(), self.kind.events());
                 if self.is_sole_writer {
@@ -296,7 +292,9 @@ impl Operator for ModifyTable {
                     cx.txn.finish_expected_locks().await?;
                 }
                 self.writes.put(state);
-                return Ok(None);
+                self.is_done = true;
+                // Buffered rows count only once they are written.
+                return Ok((output.rows > 0).then(|| Batch::new(Vec::new(), output.rows)));
             };
             cx.check_cancel()?;
             let batch = batch.compact();
@@ -305,9 +303,10 @@ impl Operator for ModifyTable {
                 ModifyKind::Insert(plan, insert_state) => {
                     insert(plan, &mut state, insert_state, cx, &batch).await?
                 }
-                ModifyKind::Update(plan, pending) => update(plan, &mut state, pending, cx, &batch).await?,
-                ModifyKind::Delete(plan, pending) => delete(plan, &mut state, pending, cx, &batch).await?,
-                ModifyKind::Merge(plan) => merge(plan, &mut state, cx, &batch).await?,
+                ModifyKind::Change(plan, changes) => {
+                    changes.change_batch(plan, &mut state, cx, Arc::new(batch)).await?
+                }
+                ModifyKind::Merge(plan, rechecker) => merge(plan, &mut state, rechecker, cx, &batch).await?,
             };
             state.events.spill_if_full(cx)?;
             let memory = state.memory();
@@ -492,18 +491,18 @@ async fn insert_on_conflict(
     if conflict.lock_strength(target) == LockStrength::Exclusive {
         cx.txn.lock_row(&key, LockStrength::Exclusive).await?;
     }
-    let Some(value) = cx.txn.get_newest(&key).await? else {
+    let Some(value) = cx.txn.get_latest(&key).await? else {
         return Err(crate::scan::dangling_entry_error(&key));
     };
     // The statement sees another version if one of its functions, triggers or data-modifying CTEs
     // has written the row.
     if (cx.session.is_some() || state.is_shared)
-        && cx.txn.get_locked(&key, LockStrength::NO_KEY_UPDATE).await?.as_ref() != Some(&value)
+        && cx.txn.lock_latest(&key, LockStrength::NO_KEY_UPDATE).await?.value.as_ref() != Some(&value)
     {
         return Err(affected_twice_error());
     }
     let mut existing = Vec::new();
-    target.decode_old_row(cx.txn, (&key[..], &value[..]), &mut existing).await?;
+    target.decode_old_row(cx, (&key[..], &value[..]), &mut existing).await?;
     // A subquery may read a data-modifying CTE and so cause it to run. Hand the shared write state
     // back for that time.
     let writes = insert_state.exec_state.writes.clone().filter(|_| !conflict.subqueries.is_empty());
@@ -535,7 +534,7 @@ async fn insert_on_conflict(
         return Ok(None);
     }
     let may_have_changed = writes.is_some() || cx.session.is_some();
-    if may_have_changed && cx.txn.get_newest(&key).await?.as_ref() != Some(&value) {
+    if may_have_changed && cx.txn.get_latest(&key).await?.as_ref() != Some(&value) {
         return Err(already_modified_error("updated"));
     }
     let lock = RowLock::Newest { member: target.position, stored: &value };
@@ -617,105 +616,222 @@ fn returning_kinds(writer: &TableWriter, input: &PlanRef) -> Vec<TypeKind> {
     kinds
 }
 
-async fn update(
-    plan: &UpdatePlan,
-    state: &mut WriteState,
-    pending: &mut PendingChanges,
-    cx: &mut Context<'_>,
-    batch: &Batch,
-) -> Result<Batch> {
-    cx.eval.reserve_sequences(&plan.sequences, batch.rows as u64).await?;
-    let width = plan.writer.table.columns.len();
-    let mut output =
-        ReturningBuffer::new(plan.returning.as_ref().map(|_| returning_kinds(&plan.writer, &plan.input)));
-    let may_buffer =
-        plan.returning.is_none() && plan.foreign_keys.is_none() && !has_observers(&plan.writer, state, cx);
-    // `pending` locks the rows that it buffers.
-    if (!may_buffer || plan.writer.members.is_some()) && should_expect_locks(&plan.writer, batch.rows, cx) {
-        expect_changes(cx, &plan.writer, Some(&plan.assignments), batch);
-    }
-    let mut input = Vec::new();
-    for i in 0..batch.rows {
-        read_row(batch, i, &mut input);
-        if plan.writer.table.is_view() {
-            let mut new = apply_assignments(&plan.assignments, &input[..width], &input, cx).await?;
-            if plan
-                .writer
-                .fire_instead_of(cx, TriggerOp::Update, Some(&input[..width]), Some(&mut new))
-                .await?
-            {
-                output.push(new.iter().chain(&input[width + 1..]));
+impl ChangeState {
+    async fn change_batch(
+        &mut self,
+        plan: &ChangePlan,
+        state: &mut WriteState,
+        cx: &mut Context<'_>,
+        batch: Arc<Batch>,
+    ) -> Result<Batch> {
+        cx.eval.reserve_sequences(&plan.sequences, batch.rows as u64).await?;
+        let (writer, mut input) = (&plan.writer, Vec::new());
+        let mut output =
+            ReturningBuffer::new(plan.returning.as_ref().map(|_| returning_kinds(writer, &plan.input)));
+        let may_buffer = plan.returning.is_none()
+            && plan.foreign_keys.is_none()
+            && writer.members.is_none()
+            && !writer.table.is_view()
+            && !has_observers(writer, state, cx);
+        if may_buffer {
+            self.buffer_batch(plan, state, cx, &batch, &mut output).await?;
+        } else {
+            if should_expect_locks(writer, batch.rows, cx) {
+                expect_changes(cx, writer, plan.assignments.as_ref(), &batch);
             }
-            continue;
+            for i in 0..batch.rows {
+                read_row(&batch, i, &mut input);
+                self.change_row(plan, state, cx, &mut input, &mut output).await?;
+            }
         }
-        let Some(key) = row_key(&plan.writer, &input) else { continue };
-        if (plan.may_repeat || state.is_shared) && !state.mark_changed(&key) {
-            continue;
+        if plan.assignments.is_some() {
+            writer.check_references_early(cx.txn, state).await?;
         }
-        let mut new = apply_assignments(&plan.assignments, &input[..width], &input, cx).await?;
-        let lock = if may_buffer { RowLock::Buffered(pending) } else { RowLock::Unlocked };
-        let old = OldRow { key: &key, values: &input[..width], lock };
-        let retained = plan.writer.retained_columns(&input, cx.eval)?;
-        let Some(target) = update_row(cx, state, &plan.writer, old, &mut new, &retained).await? else {
-            continue;
-        };
-        if plan.has_tableoid && target.position.is_some() {
-            input[width + 1] = Datum::Oid(target.writer.table.id);
-        }
-        output.push(target.root_row(&new).iter().chain(&input[width + 1..]));
+        output.finish(plan.returning.as_deref(), cx).await
     }
-    plan.writer.check_references_early(cx.txn, state).await?;
-    output.finish(plan.returning.as_deref(), cx).await
+
+    /// Adds the changes for a batch to the pending ones, which take their own locks.
+    #[boxed]
+    async fn buffer_batch(
+        &mut self,
+        plan: &ChangePlan,
+        state: &mut WriteState,
+        cx: &mut Context<'_>,
+        batch: &Arc<Batch>,
+        output: &mut ReturningBuffer,
+    ) -> Result<()> {
+        if plan.assignments.is_some() || plan.may_repeat || !self.pending.delete_by_keys(&plan.writer, batch)
+        {
+            let mut input = Vec::new();
+            for index in 0..batch.rows {
+                read_row(batch, index, &mut input);
+                let Some(key) = row_key(&plan.writer, &input) else { continue };
+                let row = InputRow { batch: batch.clone(), index };
+                if plan.may_repeat && !state.mark_changed(&key) {
+                    self.repeats.push(row);
+                    continue;
+                }
+                let mut new = plan.new_row(cx, &input).await?;
+                plan.write_row(
+                    state,
+                    cx,
+                    (&key, &input),
+                    &mut new,
+                    RowLock::Buffered(&mut self.pending, row),
+                )
+                .await?;
+                if self.pending.is_full(cx.txn) {
+                    self.write_pending(plan, state, cx, false, output).await?;
+                }
+            }
+        }
+        let is_final = self.pending.end_batch(batch);
+        if is_final || self.pending.is_full(cx.txn) {
+            self.write_pending(plan, state, cx, is_final, output).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs [`PendingChanges::write`] with the rechecks that it needs, and counts the rows.
+    #[boxed]
+    async fn write_pending(
+        &mut self,
+        plan: &ChangePlan,
+        state: &mut WriteState,
+        cx: &mut Context<'_>,
+        is_final: bool,
+        output: &mut ReturningBuffer,
+    ) -> Result<()> {
+        while let Some(InputRow { batch, index }) =
+            self.pending.write(cx, &plan.writer, state, is_final).await?
+        {
+            self.recheck_row(plan, state, cx, &batch.row(index), output).await?;
+        }
+        output.rows += self.pending.take_written();
+        if is_final {
+            for InputRow { batch, index } in std::mem::take(&mut self.repeats) {
+                if cx.txn.may_have_seen_newer() {
+                    self.change_row(plan, state, cx, &mut batch.row(index), output).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Locks and changes the target of an input row.
+    async fn change_row(
+        &mut self,
+        plan: &ChangePlan,
+        state: &mut WriteState,
+        cx: &mut Context<'_>,
+        input: &mut [Datum],
+        output: &mut ReturningBuffer,
+    ) -> Result<()> {
+        let (writer, width) = (&plan.writer, plan.writer.table.columns.len());
+        if writer.table.is_view() {
+            let mut new = plan.new_row(cx, input).await?;
+            let event = if new.is_some() { TriggerOp::Update } else { TriggerOp::Delete };
+            if writer.fire_instead_of(cx, event, Some(&input[..width]), new.as_mut()).await? {
+                output.push(new.as_deref().unwrap_or(&input[..width]).iter().chain(&input[width + 1..]));
+            }
+            return Ok(());
+        }
+        let Some(key) = row_key(writer, input) else { return Ok(()) };
+        if (plan.may_repeat || state.is_shared) && !state.mark_changed(&key) {
+            return Ok(());
+        }
+        let new = plan.new_row(cx, input).await?;
+        let found = cx
+            .txn
+            .lock_latest(&key, row_lock_strength(writer, &key, &input[..width], new.as_deref())?)
+            .await?;
+        match found.changed_at {
+            Some(_) => self.recheck_row(plan, state, cx, input, output).await,
+            None => plan.write_locked_row(state, cx, (&key, input), new, found.value, output).await,
+        }
+    }
+
+    /// Changes the newest version of a target that has changed since the snapshot, if it qualifies.
+    #[boxed]
+    async fn recheck_row(
+        &mut self,
+        plan: &ChangePlan,
+        state: &mut WriteState,
+        cx: &mut Context<'_>,
+        stale: &[Datum],
+        output: &mut ReturningBuffer,
+    ) -> Result<()> {
+        let (writer, width) = (&plan.writer, plan.writer.table.columns.len());
+        let key = row_key(writer, stale).expect("a locked row has a key");
+        let Some(mut input) = self.rechecker.recheck_target(cx, state, &key, stale).await?.pop() else {
+            state.unmark_changed(&key);
+            return Ok(());
+        };
+        let key = row_key(writer, &input).expect("only MERGE has rows without a target");
+        let new = plan.new_row(cx, &input).await?;
+        let found = cx
+            .txn
+            .lock_latest(&key, row_lock_strength(writer, &key, &input[..width], new.as_deref())?)
+            .await?;
+        plan.write_locked_row(state, cx, (&key, &mut input), new, found.value, output).await
+    }
 }
 
-async fn delete(
-    plan: &DeletePlan,
-    state: &mut WriteState,
-    pending: &mut PendingChanges,
-    cx: &mut Context<'_>,
-    batch: &Batch,
-) -> Result<Batch> {
-    let width = plan.writer.table.columns.len();
-    let mut output =
-        ReturningBuffer::new(plan.returning.as_ref().map(|_| returning_kinds(&plan.writer, &plan.input)));
-    if !plan.may_repeat
-        && !plan.writer.table.is_view()
-        && let Some(deleted) = pending.delete_by_keys(cx, &plan.writer, &batch.columns[width]).await?
-    {
-        output.rows = deleted;
-        return output.finish(None, cx).await;
+impl ChangePlan {
+    /// Computes the new row for an input row. Returns `None` for DELETE.
+    async fn new_row(&self, cx: &mut Context<'_>, input: &[Datum]) -> Result<Option<Vec<Datum>>> {
+        let Some(assignments) = &self.assignments else { return Ok(None) };
+        apply_assignments(assignments, &input[..self.writer.table.columns.len()], input, cx).await.map(Some)
     }
-    let may_buffer =
-        plan.returning.is_none() && plan.foreign_keys.is_none() && !has_observers(&plan.writer, state, cx);
-    // `pending` locks the rows that it buffers.
-    if (!may_buffer || plan.writer.members.is_some()) && should_expect_locks(&plan.writer, batch.rows, cx) {
-        expect_changes(cx, &plan.writer, None, batch);
+
+    /// Writes a row whose stored value is `seen`, and adds it to `output` unless it is skipped.
+    async fn write_locked_row(
+        &self,
+        state: &mut WriteState,
+        cx: &mut Context<'_>,
+        (key, input): (&[u8], &mut [Datum]),
+        mut new: Option<Vec<Datum>>,
+        seen: Option<Bytes>,
+        output: &mut ReturningBuffer,
+    ) -> Result<()> {
+        let width = self.writer.table.columns.len();
+        let lock =
+            RowLock::Locked { seen: seen.as_ref(), verb: if new.is_some() { "updated" } else { "deleted" } };
+        let Some(target) = self.write_row(state, cx, (key, input), &mut new, lock).await? else {
+            return Ok(());
+        };
+        if self.has_tableoid && target.position.is_some() {
+            input[width + 1] = Datum::Oid(target.writer.table.id);
+        }
+        output.push(
+            target.root_row(new.as_deref().unwrap_or(&input[..width])).iter().chain(&input[width + 1..]),
+        );
+        Ok(())
     }
-    let mut input = Vec::new();
-    for i in 0..batch.rows {
-        read_row(batch, i, &mut input);
-        if plan.writer.table.is_view() {
-            if plan.writer.fire_instead_of(cx, TriggerOp::Delete, Some(&input[..width]), None).await? {
-                output.push(input[..width].iter().chain(&input[width + 1..]));
-            }
-            continue;
-        }
-        let Some(key) = row_key(&plan.writer, &input) else { continue };
-        if (plan.may_repeat || state.is_shared) && !state.mark_changed(&key) {
-            continue;
-        }
-        let lock = if may_buffer { RowLock::Buffered(pending) } else { RowLock::Unlocked };
-        let old = OldRow { key: &key, values: &input[..width], lock };
-        if delete_row(cx, state, &plan.writer, old).await? {
-            output.push(input[..width].iter().chain(&input[width + 1..]));
-        }
+
+    /// Runs [`update_row`], or [`delete_row`] if there is no `new` row.
+    async fn write_row(
+        &self,
+        state: &mut WriteState,
+        cx: &mut Context<'_>,
+        (key, input): (&[u8], &[Datum]),
+        new: &mut Option<Vec<Datum>>,
+        lock: RowLock<'_>,
+    ) -> Result<Option<WriteTarget<'_>>> {
+        let writer = &self.writer;
+        let old = OldRow { key, values: &input[..writer.table.columns.len()], lock };
+        let Some(new) = new else {
+            return Ok(delete_row(cx, state, writer, old).await?.then(|| WriteTarget::table(writer)));
+        };
+        let retained = writer.retained_columns(input, cx.eval)?;
+        update_row(cx, state, writer, old, new, &retained).await
     }
-    output.finish(plan.returning.as_deref(), cx).await
 }
 
 async fn merge(
     plan: &MergePlan,
     state: &mut WriteState,
+    rechecker: &mut Rechecker,
     cx: &mut Context<'_>,
     batch: &Batch,
 ) -> Result<Batch> {
@@ -730,9 +846,18 @@ async fn merge(
         expect_merges(cx, plan, batch);
     }
     let mut output = ReturningBuffer::new(Some(plan.kinds.clone()));
-    let mut input = Vec::new();
-    for i in 0..batch.rows {
-        read_row(batch, i, &mut input);
+    let (mut input, mut positions) = (Vec::new(), 0..batch.rows);
+    // The rows that replace the current one, each with the key that its target had in the snapshot.
+    let mut rechecked: Vec<(Vec<Datum>, Arc<[u8]>)> = Vec::new();
+    loop {
+        let scanned_key = if let Some((row, key)) = rechecked.pop() {
+            input = row;
+            Some(key)
+        } else {
+            let Some(i) = positions.next() else { break };
+            read_row(batch, i, &mut input);
+            None
+        };
         let key = row_key(writer, &input);
         let mut action = &MergeActionPlan::Nothing;
         for clause in plan.clauses.iter().filter(|clause| clause.has_target == key.is_some()) {
@@ -753,20 +878,25 @@ async fn merge(
         };
         let (values, mut seen) = (&input[..width], None);
         if let Some(key) = key.as_ref().filter(|_| !writer.table.is_view()) {
-            if !state.mark_changed(key) {
+            if !state.mark_changed(scanned_key.as_ref().unwrap_or(key)) {
                 let message = "MERGE command cannot affect row a second time";
                 return Err(SqlError::new(SqlState::CARDINALITY_VIOLATION, message)
                     .hint("Ensure that not more than one source row matches any one target row."));
             }
-            // If the row has a newer version than the one that was read, this fails and the
-            // statement is retried.
             let (strength, event) = match action {
                 MergeActionPlan::Update(assignments) => {
                     (writer.update_lock_strength(assigned_columns(assignments)), PolicyEvent::MergeUpdate)
                 }
                 _ => (LockStrength::Exclusive, PolicyEvent::MergeDelete),
             };
-            seen = cx.txn.get_locked(key, strength).await?;
+            let found = cx.txn.lock_latest(key, strength).await?;
+            if found.changed_at.is_some() && scanned_key.is_none() {
+                state.unmark_changed(key);
+                let rows = rechecker.recheck_target(cx, state, key, &input).await?;
+                rechecked.extend(rows.into_iter().rev().map(|row| (row, key.clone())));
+                continue;
+            }
+            seen = found.value;
             WriteTarget::table(writer).check_policies(cx, event, values).await?;
         }
         let mut new = Vec::new();

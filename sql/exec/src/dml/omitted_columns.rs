@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::inheritance_tree::{PartitionNode, Partitions};
-use cairn_sql_catalog::rowenc::large_value::{decode_columns, is_eligible};
+use cairn_sql_catalog::rowenc::large_value::is_eligible;
 use cairn_sql_expr::{Program, Scalar};
 use cairn_sql_parser::ast::TriggerTiming;
 use cairn_sql_planner::optimize::is_safe_to_speculate;
@@ -24,9 +24,11 @@ use cairn_sql_planner::plan::physical::{
 };
 use cairn_sql_planner::plpgsql::TriggerRowUse;
 use cairn_sql_types::{Datum, Result, Type, TypeKind};
-use cairn_txn::Txn;
 
+use super::large_values::decode_locked;
+use super::recheck::check_enum_labels;
 use super::writer::TableWriter;
+use crate::Context;
 use crate::partitions::WriteTarget;
 
 /// The omitted output columns of the table scans and lookup joins of a plan.
@@ -115,7 +117,7 @@ impl WriteTarget<'_> {
     /// Decodes a row that the statement is about to change, without its omitted values.
     pub(crate) async fn decode_old_row(
         self,
-        txn: &mut Txn,
+        cx: &mut Context<'_>,
         entry: (&[u8], &[u8]),
         row: &mut Vec<Datum>,
     ) -> Result<()> {
@@ -123,7 +125,8 @@ impl WriteTarget<'_> {
             let in_root = self.member().map_or(Some(column), |member| member.root_position(column));
             in_root.is_none_or(|column| !self.root.omitted.contains(&column))
         };
-        decode_columns(txn, &self.writer.layout.row, entry, row, is_needed).await
+        decode_locked(cx.txn, &self.writer.layout.row, entry, row, is_needed).await?;
+        check_enum_labels(cx, &self.writer.table, row)
     }
 }
 

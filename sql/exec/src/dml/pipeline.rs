@@ -4,15 +4,17 @@
 //! through this module. The order of the steps decides which error a row raises and which values
 //! triggers and policies see. It is modeled on PostgreSQL's `nodeModifyTable.c`.
 //!
+//! The caller locks an existing row first, and [rechecks](super::recheck) it if it has changed.
+//!
 //! 1. Find the table that stores the row ([`WriteTarget`]). A new row is routed to its partition.
-//!    An existing row of an inheritance tree is locked and read again in its own table's layout.
+//!    An existing row of an inheritance tree is decoded again in its own table's layout.
 //! 2. Fire the BEFORE ROW triggers. They may change the new row or skip the write.
 //! 3. Compute the generated columns.
 //! 4. If an updated row now belongs to another partition, delete it and insert it there instead.
 //!    The insertion starts again at step 2. An inserted row must stay in its partition.
 //! 5. Check the row security policies.
 //! 6. If a CHECK constraint calls a user-defined function, check NOT NULL and CHECK constraints.
-//! 7. Lock the old row, and fail if a routine of this statement has changed it ([`RowLock`]).
+//! 7. Fail if a routine of this statement has changed the old row ([`RowLock`]).
 //! 8. Write the row and its index entries ([`TableWriter`]). The writer checks the remaining
 //!    constraints, and queues the foreign key and deferrable key checks.
 //! 9. Check WITH CHECK OPTION, and queue the AFTER ROW triggers and the rows of transition tables.
@@ -27,7 +29,7 @@ use cairn_sql_planner::plan::PolicyEvent;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, is_equal};
 use cairn_txn::LockStrength;
 
-use super::bulk::PendingChanges;
+use super::bulk::{InputRow, PendingChanges};
 use super::large_values::LockedRow;
 use super::triggers::{TriggerOp, check_unmodified};
 use super::writer::{TableWriter, WriteState};
@@ -46,11 +48,9 @@ pub struct OldRow<'a> {
 
 /// How the caller has read and locked an [`OldRow`].
 pub enum RowLock<'a> {
-    /// The row comes from the statement's snapshot and is locked just before the write.
-    Unlocked,
-    /// Like `Unlocked`, but nothing can observe the change before the statement ends, so the write
-    /// may be buffered.
-    Buffered(&'a mut PendingChanges),
+    /// The row comes from the statement's snapshot and is not locked yet. Nothing can observe the
+    /// change before the statement ends, so the write is buffered. Not for inheritance trees.
+    Buffered(&'a mut PendingChanges, InputRow),
     /// The caller has locked the row and found the stored value `seen`. `verb` describes the change
     /// in the error for a row that a routine has modified since.
     Locked { seen: Option<&'a Bytes>, verb: &'static str },
@@ -125,7 +125,7 @@ pub async fn update_row<'w>(
     new: &mut Vec<Datum>,
     retained: &[usize],
 ) -> Result<Option<WriteTarget<'w>>> {
-    let mut member_row = None;
+    let mut member_row = Vec::new();
     let Some((target, old)) = locate(cx, root, old, Some(new), &mut member_row).await? else {
         return Ok(None);
     };
@@ -155,7 +155,7 @@ pub async fn delete_row(
     root: &TableWriter,
     old: OldRow<'_>,
 ) -> Result<bool> {
-    let mut member_row = None;
+    let mut member_row = Vec::new();
     let Some((target, old)) = locate(cx, root, old, None, &mut member_row).await? else {
         return Ok(false);
     };
@@ -168,51 +168,61 @@ pub async fn delete_row(
     Ok(true)
 }
 
-/// Runs steps 7 to 9 for a row of the table itself that is not locked yet.
+/// Returns the strength with which to lock the row at `key` to replace `old` with `new`, or to
+/// delete it. Both have the layout of `root`.
+pub(super) fn row_lock_strength(
+    root: &TableWriter,
+    key: &[u8],
+    old: &[Datum],
+    new: Option<&[Datum]>,
+) -> Result<LockStrength> {
+    let (Some(members), Some(new)) = (&root.members, new) else {
+        return Ok(root.change_lock_strength(old, new));
+    };
+    let position = members.member_for_key(key)?;
+    let (writer, member) = (members.writer(position)?, &members.tree.members[position]);
+    Ok(writer.update_lock_strength(|column| {
+        let is_changed = |at: usize| !is_equal(&old[at], &new[at], writer.column_kind(column));
+        member.root_position(column).is_some_and(is_changed)
+    }))
+}
+
+/// Locks a row whose change was buffered, and runs steps 8 and 9. Returns false and writes nothing
+/// if the row needs a recheck.
 pub(super) async fn lock_and_write(
     cx: &mut Context<'_>,
     state: &mut WriteState,
     writer: &TableWriter,
     change: RowModification<'_>,
-) -> Result<()> {
-    // If the row has a newer version than the one that was read, this fails and the statement is
-    // retried.
-    let seen = cx.txn.get_locked(change.key, writer.change_lock_strength(change.old, change.new)).await?;
-    check_unmodified(cx, change.key, seen.as_ref(), change_verb(change.new.is_some())).await?;
-    write_change(cx, state, WriteTarget::table(writer), change, seen.as_ref()).await
+) -> Result<bool> {
+    let found = cx.txn.lock_latest(change.key, writer.change_lock_strength(change.old, change.new)).await?;
+    if found.changed_at.is_none() {
+        write_change(cx, state, WriteTarget::table(writer), change, found.value.as_ref()).await?;
+    }
+    Ok(found.changed_at.is_none())
 }
 
 /// Runs step 1 for an existing row. Returns the table that stores it and the row in that table's
-/// layout, or `None` if the row is gone. Converts `new` to the same layout. `member_row` holds the
-/// values and the stored bytes if the row has to be read again.
+/// layout, or `None` if the row is gone. Converts `new` to the same layout. `values` holds the
+/// row if it has to be decoded again.
 async fn locate<'w, 'r>(
     cx: &mut Context<'_>,
     root: &'w TableWriter,
     old: OldRow<'r>,
     new: Option<&mut Vec<Datum>>,
-    member_row: &'r mut Option<(Vec<Datum>, Bytes)>,
+    values: &'r mut Vec<Datum>,
 ) -> Result<Option<(WriteTarget<'w>, OldRow<'r>)>> {
-    let (members, verb) = match (&root.members, &old.lock) {
+    let (members, seen, verb) = match (&root.members, &old.lock) {
         (_, RowLock::Newest { member, .. }) => return Ok(Some((WriteTarget::new(root, *member)?, old))),
         (None, _) => return Ok(Some((WriteTarget::table(root), old))),
-        (Some(members), RowLock::Locked { verb, .. }) => (members, *verb),
-        (Some(members), _) => (members, change_verb(new.is_some())),
+        (Some(members), RowLock::Locked { seen, verb }) => (members, *seen, *verb),
+        (Some(_), RowLock::Buffered(..)) => unreachable!("changes of an inheritance tree are not buffered"),
     };
+    let Some(stored) = seen else { return Ok(None) };
     let target = WriteTarget::new(root, Some(members.member_for_key(old.key)?))?;
-    let (writer, member) = (target.writer, target.member().expect("the row belongs to a member"));
-    let strength = match &new {
-        Some(new) => writer.update_lock_strength(|column| {
-            let is_changed = |at: usize| !is_equal(&old.values[at], &new[at], writer.column_kind(column));
-            member.root_position(column).is_some_and(is_changed)
-        }),
-        None => LockStrength::Exclusive,
-    };
-    // The member may have columns that the root lacks, so the caller's values are not enough. If
-    // the row has a newer version than the one that was read, this fails and the statement is
-    // retried.
-    let Some(stored) = cx.txn.get_locked(old.key, strength).await? else { return Ok(None) };
-    let (values, stored) = member_row.insert((Vec::new(), stored));
-    target.decode_old_row(cx.txn, (old.key, &stored[..]), values).await?;
+    let member = target.member().expect("the row belongs to a member");
+    // The member may have columns that the root lacks, so the caller's values are not enough.
+    target.decode_old_row(cx, (old.key, &stored[..]), values).await?;
     if let Some(new) = new {
         *new = member.merge_root_row(values, std::mem::take(new));
     }
@@ -262,7 +272,7 @@ async fn move_row<'w>(
     old: OldRow<'_>,
     new: &mut Vec<Datum>,
 ) -> Result<Option<WriteTarget<'w>>> {
-    // `locate` has locked the row of a partition, unless ON CONFLICT supplied it.
+    // Only ON CONFLICT supplies the row of a partition in another way.
     let RowLock::Locked { seen, verb } = old.lock else {
         return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, "invalid ON UPDATE specification")
             .detail("The result tuple would appear in a different partition than the original tuple."));
@@ -296,6 +306,9 @@ async fn move_row<'w>(
         return Ok(None);
     }
     target.writer.insert(cx.txn, state, new, cx.eval).await?;
+    let mut new_key = Vec::new();
+    target.writer.layout.row_key(new, &mut new_key)?;
+    cx.txn.forward_row(old.key, &new_key).await?;
     target.check_policies(cx, PolicyEvent::ViewCheck, new).await?;
     target.writer.queue_after_row(cx, &mut state.events, TriggerOp::Insert, (None, None), Some(new)).await?;
     Ok(Some(target))
@@ -310,8 +323,7 @@ async fn apply_change(
     lock: RowLock<'_>,
 ) -> Result<()> {
     let stored = match lock {
-        RowLock::Unlocked => return lock_and_write(cx, state, target.writer, change).await,
-        RowLock::Buffered(pending) => return pending.push(cx, target.writer, state, change).await,
+        RowLock::Buffered(pending, input) => return pending.push(target.writer, change, input, cx.eval),
         RowLock::Locked { seen, verb } => {
             check_unmodified(cx, change.key, seen, verb).await?;
             seen
@@ -355,8 +367,4 @@ async fn queue_after_events(
         target.root.queue_member_transition(&mut state.events, event, member, old, new);
     }
     Ok(())
-}
-
-fn change_verb(is_update: bool) -> &'static str {
-    if is_update { "updated" } else { "deleted" }
 }

@@ -492,7 +492,7 @@ impl TableWriter {
         }
         // Lock the row, so that no other transaction changes it while the triggers run.
         let strength = self.change_lock_strength(old, new.as_deref().map(|new| &new[..]));
-        let seen = cx.txn.get_locked(key, strength).await?;
+        let seen = cx.txn.lock_latest(key, strength).await?.value;
         // PostgreSQL says "updated" here even for a deletion.
         check_unmodified(cx, key, seen.as_ref(), "updated").await?;
         // The triggers see NULL in generated columns. The old values are then put back, because
@@ -508,7 +508,7 @@ impl TableWriter {
         if let Some(new) = new {
             generated().for_each(|at| new[at] = old[at].clone());
         }
-        if cx.txn.get_newest(key).await? != seen {
+        if cx.txn.get_latest(key).await? != seen {
             return Err(already_modified_error(verb));
         }
         Ok(true)

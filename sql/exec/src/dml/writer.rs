@@ -136,6 +136,8 @@ pub struct WriteState {
     /// Whether the statement has several data-modifying nodes. Rows are then written individually,
     /// so that each node sees which rows the others changed.
     pub is_shared: bool,
+    /// Whether a recheck has followed a row to a new key.
+    pub(super) has_followed_rows: bool,
     /// Bytes charged to the statement's memory account.
     pub reserved_bytes: usize,
     /// Events for the constraint checks and AFTER triggers at the end of the statement.
@@ -183,7 +185,8 @@ impl WriteState {
         self.changed.insert(Bytes::copy_from_slice(row_key))
     }
 
-    /// Reverts [`WriteState::mark_changed`] for a row whose change a BEFORE trigger has skipped.
+    /// Reverts [`WriteState::mark_changed`] for a row that a BEFORE trigger or a recheck has
+    /// skipped.
     pub(super) fn unmark_changed(&mut self, row_key: &[u8]) {
         self.changed.remove(row_key);
     }
@@ -767,7 +770,7 @@ impl TableWriter {
             if old_entry == entry {
                 if moved && kind == EntryKind::Unique {
                     let value = IndexLayout::entry_value(kind, &key[PREFIX_LEN..]);
-                    txn.get_for_update(&entry).await?;
+                    txn.lock_latest(&entry, LockStrength::Exclusive).await?;
                     if !self.owns_entry(txn, position, &entry, &old_key[PREFIX_LEN..]).await? {
                         return Err(self.unique_violation(position, new, &eval.text));
                     }
@@ -786,6 +789,7 @@ impl TableWriter {
             (state.old_entry, state.entry) = (old_entry, entry);
         }
         if moved {
+            txn.forward_row(old_key, &key).await?;
             txn.delete(Bytes::copy_from_slice(old_key)).await?;
         }
         let new_key = Bytes::copy_from_slice(&key);
@@ -916,7 +920,7 @@ impl TableWriter {
             // Lock the unique key like the row, because other transactions may be waiting to insert
             // the same value.
             EntryKind::Unique => {
-                txn.get_for_update(entry).await?;
+                txn.lock_latest(entry, LockStrength::Exclusive).await?;
                 if !self.owns_entry(txn, position, entry, primary_key).await? {
                     return Ok(());
                 }
@@ -939,7 +943,7 @@ impl TableWriter {
         if !self.table.indexes[position].is_incomplete {
             return Ok(true);
         }
-        Ok(txn.get_newest(entry).await?.is_none_or(|owner| owner[..] == *primary_key))
+        Ok(txn.get_latest(entry).await?.is_none_or(|owner| owner[..] == *primary_key))
     }
 
     /// Returns the error for a duplicate key in the index at `position`.
@@ -1046,7 +1050,7 @@ async fn delete_all(txn: &mut Txn, keys: impl IntoIterator<Item = Bytes>) -> Res
 /// Returns the latest value of a unique key, regardless of which transaction wrote it. Locks the
 /// key if it is absent, or if `will_update` says that the caller will update the row.
 async fn read_unique_key(txn: &mut Txn, key: &[u8], will_update: bool) -> Result<Option<Bytes>> {
-    let found = if will_update { txn.get_newest(key).await } else { txn.get_to_insert(key).await };
+    let found = if will_update { txn.get_latest(key).await } else { txn.get_to_insert(key).await };
     match found.map_err(SqlError::from) {
         Err(mut error) if error.fields().retryable && txn.has_strict_snapshot() => {
             // In PostgreSQL, a key that was deleted after the snapshot is free.

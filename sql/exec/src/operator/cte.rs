@@ -180,8 +180,13 @@ impl Operator for RuleSequence {
                 cx.check_cancel()?;
                 if self.current.is_none() {
                     let Some((plan, is_result)) = self.pending.pop_front() else { return Ok(None) };
-                    // Make the writes of the earlier plans visible.
-                    cx.txn.advance_command();
+                    // Make the writes of the earlier plans visible. If they have replaced versions
+                    // above the snapshot, it still has index entries that match no row.
+                    if cx.txn.may_have_seen_newer() {
+                        cx.txn.begin_substatement();
+                    } else {
+                        cx.txn.advance_command();
+                    }
                     self.current = Some((plan.open(&self.exec_state), is_result));
                 }
                 let Some((operator, is_result)) = &mut self.current else { continue };

@@ -9,6 +9,7 @@
 //! isolation levels below SERIALIZABLE, its scan also does not wait for commits in flight
 //! ([`cairn_txn::Txn::set_skip_locked_scan`]).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,11 +19,13 @@ use cairn_kv::env::BoxFuture;
 use cairn_sql_parser::ast::{LockWait, RowLock};
 use cairn_sql_types::batch::{Batch, ColumnValues};
 use cairn_sql_types::{Result, SqlError, SqlState};
+use cairn_txn::cluster_version::ROW_FORWARDING;
 use cairn_txn::{ExpectedLock, Isolation, LockKind, LockStrength, RetryReason, TxnError};
 
 use super::limit::slice;
 use crate::dml::expected_locks::ExpectedLocks;
 use crate::dml::foreign_key::existence_lock;
+use crate::dml::recheck::{RecheckPlan, Rechecker, current_key};
 use crate::{ALL_ROWS, Context, ExecState, Operator, Plan, PlanRef};
 
 /// The number of rows that SKIP LOCKED tries at once, unless more are demanded.
@@ -31,6 +34,8 @@ const SKIP_LOCKED_CANDIDATES: usize = 256;
 /// Locks each input row and returns it.
 pub struct LockRowsPlan {
     pub input: PlanRef,
+    /// `None` if the parent is another LockRows, which rechecks for both.
+    pub recheck: Option<Arc<RecheckPlan>>,
     /// The table name, for error messages.
     pub table: String,
     /// The input column that holds the encoded row key.
@@ -48,6 +53,7 @@ pub struct LockRowsPlan {
 struct LockRows {
     plan: Arc<LockRowsPlan>,
     input: Box<dyn Operator>,
+    rechecker: Option<Rechecker>,
     /// The current batch and the index of its first unprocessed row.
     pending: Option<(Batch, usize)>,
     /// The maximum number of rows to lock for one batch.
@@ -60,6 +66,7 @@ impl Plan for Arc<LockRowsPlan> {
     fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
         Box::new(LockRows {
             plan: self.clone(),
+            rechecker: self.recheck.as_ref().map(|recheck| recheck.open(exec_state)),
             input: self.input.open(exec_state),
             pending: None,
             demand: ALL_ROWS,
@@ -71,6 +78,20 @@ impl Plan for Arc<LockRowsPlan> {
 /// Returns the retry error for a row that changed after it was read.
 pub(crate) fn concurrent_update_error() -> SqlError {
     TxnError::Retry { reason: RetryReason::ConcurrentUpdate, key: None, other_session: None }.into()
+}
+
+pub(crate) fn lock_strength(mode: RowLock) -> LockStrength {
+    match mode {
+        RowLock::KeyShare => LockStrength::KEY_SHARE,
+        RowLock::Share => LockStrength::Share,
+        RowLock::NoKeyUpdate => LockStrength::NO_KEY_UPDATE,
+        RowLock::Update => LockStrength::Exclusive,
+    }
+}
+
+/// Returns whether FOR KEY SHARE follows a row to its new key.
+fn follows_keys(cx: &Context<'_>) -> bool {
+    cx.txn.rechecks_rows() && cx.node.db().cluster_version() >= ROW_FORWARDING
 }
 
 impl LockRowsPlan {
@@ -86,12 +107,7 @@ impl LockRowsPlan {
     }
 
     fn lock_strength(&self) -> LockStrength {
-        match self.strength {
-            RowLock::KeyShare => LockStrength::KEY_SHARE,
-            RowLock::Share => LockStrength::Share,
-            RowLock::NoKeyUpdate => LockStrength::NO_KEY_UPDATE,
-            RowLock::Update => LockStrength::Exclusive,
-        }
+        lock_strength(self.strength)
     }
 
     /// Returns the locks to take on the rows with these keys, in order.
@@ -114,33 +130,51 @@ impl LockRowsPlan {
     }
 
     /// Locks up to `max_rows` rows starting at `from`, and waits for conflicting locks. Returns the
-    /// index of the next row.
+    /// index of the next row, and adds the keys of the rows that need a recheck to `changed`.
     async fn lock_all(
         &self,
         cx: &mut Context<'_>,
         batch: &Batch,
         from: usize,
         max_rows: usize,
+        changed: &mut BTreeSet<Bytes>,
     ) -> Result<usize> {
         let to = batch.len().min(from.saturating_add(max_rows));
         let keys: Vec<Bytes> = (from..to).filter_map(|i| self.key(batch, i)).collect();
         let locks = self.locks(&keys, cx.isolation);
         if keys.len() > 1 && cx.txn.should_prefetch() {
-            cx.txn.expect_locks(locks.clone());
+            let mut expected = locks.clone();
+            if self.strength == RowLock::KeyShare && follows_keys(cx) {
+                // `current_key` reads them below.
+                expected.iter_mut().for_each(|lock| lock.kind = LockKind::RowWithValue);
+            }
+            cx.txn.expect_locks(expected);
         }
         for ExpectedLock { key, strength, kind } in locks {
             match kind {
                 LockKind::Object => cx.txn.lock(&key, strength).await?,
                 LockKind::Row => cx.txn.lock_row(&key, strength).await?,
-                LockKind::RowWithValue => drop(cx.txn.get_locked(&key, strength).await?),
+                LockKind::RowWithValue => {
+                    changed.extend(cx.txn.lock_latest(&key, strength).await?.changed_at.map(|_| key))
+                }
             }
         }
         cx.txn.finish_expected_locks().await?;
-        if self.strength == RowLock::KeyShare
-            && cx.txn.check_references(&keys, Vec::new()).await?.contains(&false)
-        {
-            // A row was deleted after it was read.
-            return Err(concurrent_update_error());
+        if self.strength == RowLock::KeyShare {
+            let exist = cx.txn.check_references(&keys, Vec::new()).await?;
+            if follows_keys(cx) {
+                // A key that exists may belong to another row by now. Other updates are ignored.
+                for key in keys {
+                    let current = current_key(cx, &key).await?;
+                    if current.as_ref() != Some(&key) {
+                        changed.extend(current.into_iter().chain([key]));
+                    }
+                }
+            } else if let Some(deleted) = exist.iter().position(|exists| !exists) {
+                let (reason, key) =
+                    (RetryReason::ConcurrentUpdate, cx.txn.rechecks_rows().then(|| keys[deleted].clone()));
+                return Err(TxnError::Retry { reason, key, other_session: None }.into());
+            }
         }
         Ok(to)
     }
@@ -152,9 +186,10 @@ impl LockRowsPlan {
         batch: &Batch,
         from: usize,
         max_rows: usize,
+        changed: &mut BTreeSet<Bytes>,
     ) -> Result<usize> {
         let timeout = cx.txn.set_lock_timeout(Some(Duration::ZERO));
-        let outcome = self.lock_all(cx, batch, from, max_rows).await;
+        let outcome = self.lock_all(cx, batch, from, max_rows, changed).await;
         cx.txn.set_lock_timeout(timeout);
         outcome.map_err(|error| match error.state() {
             SqlState::LOCK_NOT_AVAILABLE => {
@@ -201,6 +236,31 @@ impl LockRowsPlan {
 }
 
 impl LockRows {
+    /// Replaces or removes the rows that have changed since the snapshot. `changed` has such keys
+    /// of this operator's own table.
+    async fn recheck(
+        &mut self,
+        cx: &mut Context<'_>,
+        locked: Batch,
+        changed: &BTreeSet<Bytes>,
+    ) -> Result<Batch> {
+        let Some(rechecker) = &mut self.rechecker else { return Ok(locked) };
+        let checks_others = rechecker.is_shared() && cx.txn.may_have_seen_newer();
+        if changed.is_empty() && !checks_others {
+            return Ok(locked);
+        }
+        let mut rows = Vec::with_capacity(locked.len());
+        for i in 0..locked.len() {
+            let (row, key) = (locked.row(i), self.plan.key(&locked, i).unwrap_or_default());
+            if changed.contains(&key) || checks_others && rechecker.is_stale(cx, &row).await? {
+                rows.extend(rechecker.recheck_locked(cx, &key, &row).await?);
+            } else {
+                rows.push(row);
+            }
+        }
+        Ok(Batch::from_rows(self.plan.input.kinds(), rows.iter().map(Vec::as_slice)))
+    }
+
     async fn read(&mut self, cx: &mut Context<'_>) -> Result<Option<Batch>> {
         if !self.plan.is_skip_locked_scan || cx.txn.tracks_reads() {
             return self.input.next(cx).await;
@@ -230,7 +290,7 @@ impl Operator for LockRows {
                         None => return Ok(None),
                     },
                 };
-                let plan = self.plan.clone();
+                let (plan, mut changed) = (self.plan.clone(), BTreeSet::new());
                 let (locked, to) = match plan.wait {
                     LockWait::SkipLocked => {
                         let (acquired, to) = plan.lock_skip_locked(cx, &batch, from, max_rows).await?;
@@ -239,12 +299,15 @@ impl Operator for LockRows {
                     }
                     wait => {
                         let to = match wait {
-                            LockWait::NoWait => plan.lock_nowait(cx, &batch, from, max_rows).await?,
-                            _ => plan.lock_all(cx, &batch, from, max_rows).await?,
+                            LockWait::NoWait => {
+                                plan.lock_nowait(cx, &batch, from, max_rows, &mut changed).await?
+                            }
+                            _ => plan.lock_all(cx, &batch, from, max_rows, &mut changed).await?,
                         };
                         (slice(batch.clone(), from, to), to)
                     }
                 };
+                let locked = self.recheck(cx, locked, &changed).await?;
                 if to < batch.len() {
                     self.pending = Some((batch, to));
                 }

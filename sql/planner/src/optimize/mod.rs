@@ -52,6 +52,10 @@ pub fn slot_count(node: &Node) -> usize {
         Op::LateralJoin { slots, .. } | Op::Apply { slots, .. } => {
             slots.iter().map(|(slot, _)| slot + 1).max()
         }
+        Op::Update { recheck, .. }
+        | Op::Delete { recheck, .. }
+        | Op::Merge { recheck, .. }
+        | Op::LockRows { recheck: Some(recheck), .. } => Some(recheck.slot_count),
         _ => None,
     };
     crate::plan::physical::children(node).into_iter().map(slot_count).chain(own_slots).max().unwrap_or(0)

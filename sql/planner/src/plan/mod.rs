@@ -17,6 +17,7 @@ pub(crate) mod parameter_folding;
 pub mod physical;
 
 pub mod privileges;
+pub mod recheck;
 pub mod spans;
 mod stable_calls;
 pub mod stored_call;

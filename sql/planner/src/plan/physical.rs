@@ -19,6 +19,7 @@ use cairn_sql_types::Type;
 
 use super::OutputColumn;
 use super::aggregate::{AggregateFunction, UserAggregate};
+use super::recheck::Recheck;
 
 /// A plan operator with its estimates.
 #[derive(Clone, Debug)]
@@ -565,6 +566,7 @@ pub enum Op {
         returning: Option<Vec<Scalar>>,
         /// Its checks, as indexes into [`super::WriteConstraints::policies`].
         checks: Range<usize>,
+        recheck: Arc<Recheck>,
     },
     /// Deletes the input's rows; columns as for `Update`.
     Delete {
@@ -573,6 +575,7 @@ pub enum Op {
         input: Box<Node>,
         /// Over the old row ++ the input's further columns.
         returning: Option<Vec<Scalar>>,
+        recheck: Arc<Recheck>,
     },
     /// Applies the first matching WHEN clause to each input row. Input columns are as for `Update`.
     /// The table's columns are all NULL if no target row matched.
@@ -587,6 +590,7 @@ pub enum Op {
         returning: Option<Vec<Scalar>>,
         /// As for `Update`.
         checks: Range<usize>,
+        recheck: Arc<Recheck>,
     },
     /// SELECT ... FOR UPDATE/SHARE: locks the table row behind each input row and passes the input
     /// row on.
@@ -598,6 +602,8 @@ pub enum Op {
         strength: RowLock,
         /// What to do if another transaction has locked a row.
         wait: LockWait,
+        /// `None` if the parent is another `LockRows`, which rechecks for both.
+        recheck: Option<Arc<Recheck>>,
     },
 }
 

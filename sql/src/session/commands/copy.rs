@@ -100,7 +100,6 @@ async fn try_copy(
             copy.is_last_statement = last;
             let txn = session.txn.as_deref_mut().expect("just opened");
             txn.txn.begin_statement().await?;
-            txn.txn.set_unrestartable();
             // Bulk loading requires that no portal or cursor is open, because they must not see
             // the rows. Under REPEATABLE READ the transaction could not take the indexes off
             // the garbage list, which changes after its snapshot.

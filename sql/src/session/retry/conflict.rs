@@ -20,13 +20,13 @@ use cairn_sql_catalog::{Catalog, IndexColumn, TableDesc};
 use cairn_sql_parser::parse;
 use cairn_sql_types::error::Conflict;
 use cairn_sql_types::{Oid, TextContext, text_for_message};
-use cairn_txn::Isolation;
+use cairn_txn::{Isolation, LockStrength};
 use parking_lot::Mutex;
 
 use crate::session::advisory::format_advisory_key;
 use crate::session::prepared::plan_cache::Compiled;
 use crate::session::{Session, SqlNode};
-use crate::{SqlError, SqlState};
+use crate::{Result, SqlError, SqlState};
 
 /// Number of statements remembered per session.
 const MAX_RECENT_WRITES: usize = 8;
@@ -88,6 +88,24 @@ impl Session {
             && !error.fields().stale
             && self.effects.lock().missing_sequences.is_empty();
         is_lost && keeps_snapshot || error.state() == SqlState::DEADLOCK
+    }
+
+    /// Prepares retry number `tries` of a READ COMMITTED statement that could not recheck a changed
+    /// row. From the second on, it excludes the other writers of that table, so the third attempt
+    /// is the last.
+    #[boxed]
+    pub(crate) async fn exclude_writers(&mut self, error: &SqlError, tries: u32) -> Result<()> {
+        let conflict =
+            error.fields().conflict.as_ref().filter(|conflict| conflict.is_write_conflict && tries > 1);
+        let Some(index) = conflict.and_then(|conflict| index_of(&conflict.key)) else { return Ok(()) };
+        let catalog = self.derived().view.catalog.clone();
+        let txn = self.txn.as_deref_mut().filter(|txn| txn.txn.rechecks_rows());
+        let (Some(txn), Some((table, _))) = (txn, catalog.index_by_id(index)) else { return Ok(()) };
+        // A statement locks only the table that it names.
+        for relation in catalog.ancestors(table).into_iter().chain([table.id]) {
+            txn.lock_relation(relation, LockStrength::ShareRowExclusive).await?;
+        }
+        Ok(())
     }
 
     /// Fails the transaction and returns the error for the client. Adds a DETAIL to conflicts and

@@ -109,6 +109,8 @@ pub struct RetryJournal {
     in_block: bool,
     /// Prepared statement names that EXECUTE has looked up, and that a retry would look up again.
     executed: BTreeSet<String>,
+    /// The session's statement retries after a conflict on a key. Only grows.
+    pub(super) statement_conflicts: u64,
 }
 
 /// A completed statement.
@@ -561,8 +563,10 @@ impl Session {
                 live.bound.insert(portal.number);
             }
         }
+        // Each attempt may retry its statements, so the two limits would otherwise multiply.
+        let max_conflicts = self.journal.statement_conflicts + u64::from(MAX_RETRIES);
         for tries in 1..=MAX_RETRIES {
-            if self.cancel.is_canceled() {
+            if self.cancel.is_canceled() || self.journal.statement_conflicts >= max_conflicts {
                 break;
             }
             let keeps_locks = error.state() != SqlState::DEADLOCK;

@@ -499,6 +499,7 @@ impl Session {
             {
                 return Err(error);
             }
+            self.exclude_writers(&error, tries).await?;
             Box::pin(self.backoff(tries)).await;
         }
     }

@@ -113,6 +113,7 @@ impl Session {
             self.effects.lock().effect_log.rewind(&mark);
             // The locks prevent the same conflict in the next attempt.
             self.undo_to_position(savepoint, true).await?;
+            self.exclude_writers(&error, tries).await?;
             self.refresh_frame(frame);
         };
         self.release_savepoints_from(savepoint);

@@ -48,7 +48,7 @@ pub enum LockKind {
     Object,
     /// [`Txn::lock_row`].
     Row,
-    /// [`Txn::get_locked`] or a variant of it. The strength must prevent updates of the row.
+    /// [`Txn::get_locked`] or a variant of it.
     RowWithValue,
 }
 

@@ -614,6 +614,14 @@ impl RemoteParticipant {
         out: &mut Vec<u8>,
     ) -> Result<LockedReadResult, TxnError> {
         let mut read_ts = at;
+        if let Some((then, value)) = self.prefetched.key_shared.remove(key)
+            && then.read_ts == at
+            && !value.is_own
+            && then.flushes == self.visibility(ctx, at).flushes
+            && !locks.covers(key, hash, LockStrength::Share)
+        {
+            self.locked = Some((Bytes::copy_from_slice(key), self.visibility(ctx, at), value));
+        }
         if self.locked_value(ctx, key, at).is_none() {
             let held = locks.find(key, hash).and_then(|lock| lock.taken.last());
             let strength = held.map_or(LockStrength::Share, |(strength, _)| *strength);
@@ -815,6 +823,7 @@ impl RemoteParticipant {
     ) -> Result<(), TxnError> {
         for lock in released {
             self.prefetched.locked.remove(&lock.key);
+            self.prefetched.key_shared.remove(&lock.key);
         }
         let mut rest = released;
         while !rest.is_empty() {

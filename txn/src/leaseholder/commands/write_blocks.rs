@@ -9,14 +9,14 @@
 //! - No other transaction has locks or intents in the span, except committed transactions that the
 //!   snapshot includes. Their intents are resolved first
 //!   ([`crate::leaseholder::commit::with_intents`]).
-//! - Updated rows are unchanged since the snapshot, because nothing was committed to the table
-//!   after it ([`crate::leaseholder::concurrency::last_write`]). For inserted rows, one pass over
-//!   the span shows that they are absent.
+//! - Updated rows are unchanged since the snapshot, and inserted rows are absent. One pass over the
+//!   span shows that, or else the write fails. Updates skip the pass if nothing was committed to
+//!   the table after the snapshot ([`crate::leaseholder::concurrency::last_write`]).
 //! - The transaction itself has written nothing in the span.
 //!
-//! If a check fails, the rows get individual intents, which is only slower. That also happens to a
-//! resent request of which an earlier leaseholder has written some blocks. Those keys then have the
-//! same value twice, under one sequence number.
+//! If another check fails, the rows get individual intents, which is only slower. That also happens
+//! to a resent request of which an earlier leaseholder has written some blocks. Those keys then
+//! have the same value twice, under one sequence number.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ use cairn_raft::injected;
 use prost::Message;
 
 use super::lock::WaitPolicy;
-use crate::error::store_unavailable;
+use crate::error::{concurrent_update, store_unavailable};
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::concurrency::latch::LatchGuard;
@@ -85,11 +85,11 @@ impl Leaseholder {
         let is_unchanged = isolation != Isolation::RepeatableRead
             || injected!(self.faults, no_validation)
             || self.last_writes.is_unwritten(first, &end, read_ts);
-        if !has_no_conflicts
-            || !is_unchanged
-            || self.locks.is_any_held_by_other(holder.requester.owner, first, last)
-        {
+        if !has_no_conflicts || self.locks.is_any_held_by_other(holder.requester.owner, first, last) {
             return Ok(false);
+        }
+        if !is_unchanged && let Some(key) = find_changed(self.engine(), rows, read_ts)? {
+            return Err(self.with_other_session(concurrent_update(key)));
         }
         let mut fresh = false;
         if absent {
@@ -172,6 +172,23 @@ impl Leaseholder {
         holder.track_write(latch.set());
         self.propose(lease, effects, Some(latch), wait_policy.cancel).await
     }
+}
+
+/// Returns the first key that has a version above `read_ts`.
+fn find_changed<'r>(
+    engine: &dyn Engine,
+    rows: &'r [Row],
+    read_ts: Timestamp,
+) -> Result<Option<&'r Bytes>, TxnError> {
+    let (Some((first, _)), Some((last, _))) = (rows.first(), rows.last()) else { return Ok(None) };
+    let (mut data, mut value) = (AscendingReader::new(engine, Cf::Data, first, last), Vec::new());
+    for (key, _) in rows {
+        let newest = data.get(key, &mut value)?.then_some(&value[..]);
+        if mvcc::is_newer(engine, key, newest, read_ts)? {
+            return Ok(Some(key));
+        }
+    }
+    Ok(None)
 }
 
 /// The result of checking keys that must be absent.

@@ -342,6 +342,12 @@ impl Leaseholder {
         let (mut data, mut scratch) = (None, Vec::new());
         for write in writes {
             let seen = match &write.observed {
+                // A bulk update relies on the snapshot, even if a recheck has seen a later version.
+                Some(seen)
+                    if own.is_some() && isolation == Isolation::RepeatableRead && seen.ts > read_ts =>
+                {
+                    read_ts
+                }
                 Some(seen) if self.is_unwritten(&write.key, write.hash, seen.slot_version, own) => continue,
                 Some(seen) => seen.upto,
                 None if isolation == Isolation::RepeatableRead => read_ts,

@@ -93,7 +93,7 @@ impl ForeignKeyChecks {
         }
         locks.declare(cx.txn);
         for (key, value, row) in &descendants {
-            if cx.txn.get_locked(key, LockStrength::Exclusive).await?.as_ref() != Some(value) {
+            if cx.txn.lock_latest(key, LockStrength::Exclusive).await?.value.as_ref() != Some(value) {
                 break;
             }
             let mut state = WriteState::new(false);

@@ -62,7 +62,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns a number above all ids allocated so far.
-    fn column_count(&self) -> usize {
+    pub fn column_count(&self) -> usize {
         self.columns.borrow().len()
     }
 

@@ -10,6 +10,7 @@ mod limit;
 mod modify;
 mod path;
 mod project;
+mod recheck;
 mod scan;
 mod sets;
 mod sort;
@@ -25,10 +26,9 @@ use std::collections::BTreeMap;
 use cairn_sql_catalog::settings::OptimizerRule;
 
 use super::access::RequiredProperties;
-use super::columns::{Context, IdPlan, position_of};
-use super::cost::operators::CPU_TUPLE_COST;
+use super::columns::{Context, IdPlan};
 use crate::plan::logical::Op as Logical;
-use crate::plan::physical::{Node, Op};
+use crate::plan::physical::Node;
 
 /// Number of planned operators after which no input is planned a second time. Otherwise the
 /// alternatives for nested subqueries would take exponential time.
@@ -97,14 +97,7 @@ impl<'a> PhysicalPlanner<'a> {
             | Logical::Update { input, .. }
             | Logical::Delete { input, .. }
             | Logical::Merge { input, .. } => self.modify(plan, input),
-            Logical::LockRows { input, table, key_column, strength, wait } => {
-                let input = self.build(input, required);
-                let cost = input.node.rows * CPU_TUPLE_COST;
-                input.then(self.cx, &[], cost, |input, row| {
-                    let (table, key_column) = (table.clone(), position_of(*key_column, row));
-                    Op::LockRows { input, table, key_column, strength: *strength, wait: *wait }
-                })
-            }
+            Logical::LockRows { .. } => self.lock_rows(plan, required),
         }
     }
 

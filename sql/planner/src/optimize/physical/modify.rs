@@ -1,7 +1,10 @@
 //! Plans INSERT, UPDATE, DELETE and MERGE.
 
+use std::sync::Arc;
+
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_expr::Scalar;
+use cairn_sql_parser::ast::RowLock;
 
 use super::{Path, PhysicalPlanner};
 use crate::optimize::columns::{IdPlan, all_to_positions, to_positions};
@@ -10,6 +13,18 @@ use crate::plan::physical::{Assignment, Op};
 
 impl PhysicalPlanner<'_> {
     pub(super) fn modify(&self, plan: &IdPlan, source: &IdPlan) -> Path {
+        let widened;
+        let (source, recheck) = match &plan.op {
+            Logical::Update { table, .. } | Logical::Delete { table, .. } | Logical::Merge { table, .. }
+                if !table.is_view() =>
+            {
+                let recheck;
+                (widened, recheck) =
+                    self.plan_recheck(source, &[(source.schema[table.columns.len()], RowLock::NoKeyUpdate)]);
+                (&widened, Arc::new(recheck))
+            }
+            _ => (source, Arc::default()),
+        };
         let (input, row) = (Box::new(self.build_node(source)), &source.schema);
         let (rows, cost) = (input.rows, input.cost + input.rows);
         // RETURNING is evaluated on the changed row followed by the input's extra columns, without
@@ -40,16 +55,17 @@ impl PhysicalPlanner<'_> {
                     .map(|a| Assignment { column: a.column, value: to_positions(&a.value, row) })
                     .collect(),
                 returning: without_key(returning, table),
+                recheck,
                 checks: checks.clone(),
             },
             Logical::Delete { table, returning, .. } => {
-                Op::Delete { table: table.clone(), input, returning: without_key(returning, table) }
+                Op::Delete { table: table.clone(), input, returning: without_key(returning, table), recheck }
             }
             Logical::Merge { table, clauses, returning, checks, .. } => {
                 let mut clauses = clauses.clone();
                 clauses.iter_mut().flat_map(|c| c.scalars_mut()).for_each(|s| *s = to_positions(s, row));
                 let returning = returning.as_ref().map(|columns| all_to_positions(columns, row));
-                Op::Merge { table: table.clone(), input, clauses, returning, checks: checks.clone() }
+                Op::Merge { table: table.clone(), input, clauses, returning, checks: checks.clone(), recheck }
             }
             _ => unreachable!("the plan modifies rows"),
         };

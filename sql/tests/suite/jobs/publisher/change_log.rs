@@ -220,6 +220,25 @@ fn a_restore_keeps_the_log_level_of_its_target() {
 }
 
 #[test]
+fn a_bulk_update_logs_only_the_rechecked_version_of_a_row() {
+    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
+        admin.sql("CREATE TABLE u (id int PRIMARY KEY, n int)").await;
+        admin.sql("INSERT INTO u SELECT g, 0 FROM generate_series(1, 1100) g").await;
+        admin.sql("SELECT pg_create_logical_replication_slot('s', 'test_decoding')").await;
+        let mut holder = connect(&node, "postgres", "postgres");
+        holder.sql("BEGIN; UPDATE u SET id = 0, n = 7 WHERE id = 500; DELETE FROM u WHERE id = 900").await;
+        let commit = async {
+            sleep_ms(&node, 100).await;
+            holder.sql("COMMIT").await;
+        };
+        join(admin.sql("UPDATE u SET n = n + 1"), commit).await;
+        let counts = "SELECT right(data, 1), count(*) FROM pg_logical_slot_get_changes('s', NULL, NULL) \
+                      WHERE data ~ 'UPDATE' GROUP BY 1 ORDER BY 1";
+        assert_eq!(admin.sql(counts).await, ["1|1098", "7|1", "8|1"]);
+    });
+}
+
+#[test]
 fn a_retried_statement_repeats_no_effect_outside_its_transaction() {
     with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
         let create = |name: &str| format!("pg_create_logical_replication_slot('{name}', 'test_decoding')");
@@ -228,10 +247,13 @@ fn a_retried_statement_repeats_no_effect_outside_its_transaction() {
             .await;
         admin.sql(&format!("SELECT {}, {}, {}", create("s"), create("old"), create("moved"))).await;
         let mut holder = connect(&node, "postgres", "postgres");
+        // This kind of MERGE restarts instead of rechecking the row.
         let update = |calls: &str| {
             format!(
                 "WITH called AS MATERIALIZED (SELECT {calls}) \
-                 UPDATE u SET n = n + added FROM (SELECT least(count(*), 1) AS added FROM called) c"
+                 MERGE INTO u USING (SELECT least(count(*), 1) AS added FROM called) c \
+                 ON (SELECT id + added) > 0 WHEN MATCHED THEN UPDATE SET n = n + added \
+                 WHEN NOT MATCHED THEN INSERT VALUES (2) WHEN NOT MATCHED BY SOURCE THEN DELETE"
             )
         };
         let low = admin.sql("SELECT pg_current_wal_lsn()").await.remove(0);

@@ -31,6 +31,9 @@ pub(super) struct Prefetched {
     pub(super) scans: ReadCache<Scan, ScanResponse>,
     /// The values under the locks of the last batch, for as long as those are held.
     pub(super) locked: HashMap<Bytes, (Visibility, LockResponse)>,
+    /// Likewise for KEY SHARE locks. Others may change these values, so each serves one read, and
+    /// none under a stronger lock.
+    pub(super) key_shared: HashMap<Bytes, (Visibility, LockResponse)>,
     pub(super) indexes: IndexReads,
 }
 
@@ -180,7 +183,6 @@ impl RemoteParticipant {
         let mut request = LockBatchRequest { locks: Vec::with_capacity(locks.len()), read };
         for (_, ExpectedLock { key, strength, kind }) in locks {
             let reads = *kind == LockKind::RowWithValue;
-            assert!(!reads || *strength >= LockStrength::Share, "a cached value must not change");
             request.locks.push(BatchedLock { key: key.clone(), strength: strength.to_wire(), reads });
         }
         let response = self.send_sequenced(ctx, held, RequestBody::LockBatch(request)).await?;
@@ -191,10 +193,13 @@ impl RemoteParticipant {
         }
         let visibility = self.visibility(ctx, Timestamp(first.read_ts));
         let read = locks.iter().filter(|(_, lock)| lock.kind == LockKind::RowWithValue);
-        self.prefetched.locked = read
-            .zip(&found.values)
-            .map(|((_, lock), value)| (lock.key.clone(), (visibility, value.clone())))
-            .collect();
+        self.prefetched.locked.clear();
+        for ((_, lock), value) in read.zip(&found.values) {
+            let is_stable = lock.strength >= LockStrength::Share;
+            let values =
+                if is_stable { &mut self.prefetched.locked } else { &mut self.prefetched.key_shared };
+            values.insert(lock.key.clone(), (visibility, value.clone()));
+        }
         Ok((found.granted as usize, visibility.read_ts))
     }
 
