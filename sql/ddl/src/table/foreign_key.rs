@@ -64,7 +64,7 @@ impl Ddl<'_> {
         check_reference(table, &parent)?;
         let mut required = RequiredPrivileges::default();
         required.add(0, parent.schema, Privileges::USAGE);
-        required.add(0, parent.id, Privileges::REFERENCES);
+        required.add_any_column(0, parent.id, Privileges::REFERENCES);
         for column in parent.columns.iter().filter(|c| new.referenced.iter().any(|name| name.name == c.name))
         {
             required.add_column(0, (parent.id, column.attnum), Privileges::REFERENCES);

@@ -18,6 +18,8 @@ pub struct RequiredPrivileges(BTreeMap<(Oid, Oid), ObjectRequirement>);
 #[derive(Clone, Debug, Default)]
 struct ObjectRequirement {
     privileges: Privileges,
+    /// Those of `privileges` for which grants on columns do not suffice.
+    on_whole: Privileges,
     /// The required privileges per column.
     columns: BTreeMap<i16, Privileges>,
     /// For a schema: the text position of the name that uses it.
@@ -25,8 +27,15 @@ struct ObjectRequirement {
 }
 
 impl RequiredPrivileges {
-    /// Requires privileges on an object.
+    /// Requires privileges on an object as a whole. Grants on its columns do not count.
     pub fn add(&mut self, role_id: Oid, object: Oid, privileges: Privileges) {
+        let requirement = self.0.entry((role_id, object)).or_default();
+        requirement.privileges = requirement.privileges.union(privileges);
+        requirement.on_whole = requirement.on_whole.union(privileges);
+    }
+
+    /// Requires privileges on a relation or on at least one of its columns.
+    pub fn add_any_column(&mut self, role_id: Oid, object: Oid, privileges: Privileges) {
         let requirement = self.0.entry((role_id, object)).or_default();
         requirement.privileges = requirement.privileges.union(privileges);
     }
@@ -52,7 +61,7 @@ impl RequiredPrivileges {
     /// table column.
     pub fn add_column(&mut self, role_id: Oid, (table, attnum): (Oid, i16), privileges: Privileges) {
         if table != 0 {
-            self.add(role_id, table, privileges);
+            self.add_any_column(role_id, table, privileges);
             let columns = &mut self.0.entry((role_id, table)).or_default().columns;
             let needed = columns.entry(attnum).or_default();
             *needed = needed.union(privileges);
@@ -103,7 +112,7 @@ impl RequiredPrivileges {
                     }),
                     false => columns.into_iter().all(|attnum| has(attnum, privilege)),
                 };
-                if !is_granted {
+                if !is_granted || !requirement.on_whole.intersection(privilege).is_empty() {
                     let error = missing_privilege(object.kind_noun(), &object.name);
                     return Err(match requirement.position {
                         Some(position) => error.at(position),
@@ -197,7 +206,8 @@ impl RequiredPrivileges {
     /// Adds all requirements of `other`, without their text positions.
     pub fn extend(&mut self, other: RequiredPrivileges) {
         for ((role, object), requirement) in other.0 {
-            self.add(role, object, requirement.privileges);
+            self.add(role, object, requirement.on_whole);
+            self.add_any_column(role, object, requirement.privileges);
             requirement
                 .columns
                 .into_iter()

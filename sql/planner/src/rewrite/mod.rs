@@ -192,7 +192,7 @@ impl<'b, 'a> Rewriter<'b, 'a> {
         }
         self.children(NodeMut::Relation(relation))?;
         let Source::Table { oid, .. } = relation.source else { return self.inline_function(relation) };
-        self.binder.required_privileges.add(self.role, oid, Privileges::SELECT);
+        self.binder.required_privileges.add_any_column(self.role, oid, Privileges::SELECT);
         if let Some(view) = system::by_oid(oid) {
             // System tables are generated for each reader, so a row lock would not prevent changes
             // to the underlying state. The same is true of PostgreSQL's session and lock views.
@@ -205,7 +205,7 @@ impl<'b, 'a> Rewriter<'b, 'a> {
             return self.expand(relation, &[PolicyCommand::Select], &locks);
         }
         // Locking rows also requires them to pass the UPDATE policies.
-        self.binder.required_privileges.add(self.role, oid, Privileges::UPDATE);
+        self.binder.required_privileges.add_any_column(self.role, oid, Privileges::UPDATE);
         self.expand(relation, &[PolicyCommand::Select, PolicyCommand::Update], &locks)
     }
 

@@ -252,14 +252,14 @@ impl Rewriter<'_, '_> {
             _ => false,
         };
         if skips_rows(&modify.action) {
-            privileges.add(role, table.id, Privileges::SELECT);
+            privileges.add_any_column(role, table.id, Privileges::SELECT);
         }
         if deletes {
             privileges.add(role, table.id, Privileges::DELETE);
         }
         for list in assignment_lists(&mut modify.action) {
             let needed = if list.insert.is_some() { Privileges::INSERT } else { Privileges::UPDATE };
-            privileges.add(role, table.id, needed);
+            privileges.add_any_column(role, table.id, needed);
             list.assignments
                 .iter()
                 .for_each(|one| privileges.add_column(role, (table.id, one.attnum()), needed));

@@ -61,6 +61,8 @@ async fn try_copy(
             has_row_security,
         } => {
             let mut required = RequiredPrivileges::default();
+            // The table may have no columns.
+            required.add_any_column(0, table.id, Privileges::INSERT);
             columns.iter().for_each(|position| {
                 required.add_column(0, (table.id, table.columns[*position].attnum), Privileges::INSERT);
             });

@@ -273,7 +273,7 @@ fn check_show_ranges(cx: &mut CommandContext<'_>, table: &TableDesc, position: u
     let has_policies = catalog.rls_status(role, table) == RlsStatus::Enforced;
     let mut required = RequiredPrivileges::default();
     required.add_schema(0, table.schema, None);
-    required.add(0, table.id, Privileges::SELECT);
+    required.add_any_column(0, table.id, Privileges::SELECT);
     let access = required.check(&catalog, role);
     if (access.is_err() || has_policies) && catalog.has_privs_of_role(role, oids::MANAGE_RANGES) {
         return Ok(false);
