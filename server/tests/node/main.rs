@@ -759,6 +759,32 @@ async fn historical_reads_use_the_historical_catalog() {
     node.stop();
 }
 
+/// The line breaks in quoted fields count, whether the leader or a worker has read them.
+#[tokio::test]
+async fn copy_errors_name_the_line() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), &[]);
+    let client = connect(&node).await;
+    client.batch_execute("CREATE TABLE t (a int PRIMARY KEY, b text)").await.unwrap();
+    for (end, position) in [("\n", 3), ("\r\n", 3), ("\n", 6_000), ("\r\n", 4_097)] {
+        for (key, suffix) in [("1", ""), ("x", ", column a: \"x\"")] {
+            let mut data = format!("a,b{end}");
+            for i in 1..position + 10 {
+                let key = if i == position { key.to_owned() } else { i.to_string() };
+                data += &format!("{key},\"upper{end}lower\"{end}");
+            }
+            let sink = client.copy_in::<_, Bytes>("COPY t FROM STDIN (FORMAT csv, HEADER)").await.unwrap();
+            pin_mut!(sink);
+            sink.send(Bytes::from(data)).await.unwrap();
+            let error = sink.finish().await.unwrap_err();
+            let expected = format!("COPY t, line {}{suffix}", 1 + 2 * position);
+            assert_eq!(error.as_db_error().unwrap().where_(), Some(&*expected));
+        }
+    }
+    drop(client);
+    node.stop();
+}
+
 /// A large COPY takes a different code path from a small one. It must detect duplicates within a
 /// batch, across batches and against committed rows.
 #[tokio::test]

@@ -74,3 +74,21 @@ COPY m FROM STDIN;
 \.
 REFRESH MATERIALIZED VIEW m WITH NO DATA;
 COPY m TO STDOUT;
+-- Line numbers count the line breaks in quoted fields, except in the first record.
+CREATE TABLE verses (id int, body text);
+COPY verses FROM STDIN (FORMAT csv, ON_ERROR ignore, LOG_VERBOSITY verbose);
+1,"one
+two"
+second,plain
+3,"one
+
+three"
+fourth,"one
+two"
+\.
+--! differs: the context does not repeat the line
+COPY verses FROM STDIN (FORMAT csv);
+1,plain
+2,"never
+closed
+\.

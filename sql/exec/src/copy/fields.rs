@@ -178,8 +178,14 @@ pub struct LineReader {
     /// is inside CSV quotes.
     scanned: usize,
     quoted: bool,
-    /// The number of the current line, starting at 1.
+    /// The number of the current line, starting at 1. If quoted fields contain line breaks, it is
+    /// that of the record's last line.
     pub number: u64,
+    /// Whether the first record ended with `\n` alone. Until then and otherwise, PostgreSQL counts
+    /// `\r` as the line break in a quoted field.
+    pub counts_newlines: bool,
+    /// Whether the next line has a CSV quote before `scanned`.
+    has_quotes: bool,
     /// Whether the end-of-data marker `\.` has been read.
     pub ended: bool,
 }
@@ -214,6 +220,7 @@ impl LineReader {
                 // A doubled quote toggles the state twice, which leaves it unchanged.
                 if byte == options.quote {
                     self.quoted = !self.quoted;
+                    self.has_quotes = true;
                 } else if self.quoted && byte == options.escape && options.escape != options.quote {
                     if position + 1 == self.buffer.len() && !is_final {
                         break;
@@ -251,11 +258,11 @@ impl LineReader {
         }
         cairn_sql_types::memory::check_copy(self.scanned - self.start)?;
         if is_final && self.start < self.buffer.len() {
+            let line = self.take(self.buffer.len(), self.buffer.len());
             if self.quoted {
                 return Err(SqlError::new(SqlState::BAD_COPY_FORMAT, "unterminated CSV quoted field"));
             }
-            let end = self.buffer.len();
-            return Ok(self.take(end, end));
+            return Ok(line);
         }
         Ok(None)
     }
@@ -264,7 +271,12 @@ impl LineReader {
         let line = self.start..end;
         self.start = next;
         self.scanned = next;
+        let line_break = if self.counts_newlines { b'\n' } else { b'\r' };
+        self.counts_newlines |= self.number == 0 && next == end + 1;
         self.number += 1;
+        if std::mem::take(&mut self.has_quotes) {
+            self.number += memchr_iter(line_break, &self.buffer[line.clone()]).count() as u64;
+        }
         if &self.buffer[line.clone()] == b"\\." {
             self.ended = true;
             return None;

@@ -404,7 +404,8 @@ impl CopyIn {
                     }
                 }
                 Some((group, None)) => {
-                    let later = std::mem::replace(&mut self.lines, group.reader());
+                    let reader = group.reader(&self.lines);
+                    let later = std::mem::replace(&mut self.lines, reader);
                     self.row_ids = group.row_ids.clone();
                     self.insert_serially(node, txn, true).await?;
                     self.lines = later;
@@ -429,7 +430,7 @@ impl CopyIn {
             let (writer, options, columns) =
                 (self.writer.clone(), self.options.clone(), self.columns.clone());
             let encoder = LineEncoder { writer, options, columns, computed: computed.cloned().collect() };
-            self.parallel = Some(Box::new(ParallelLines::new(encoder, &self.eval)));
+            self.parallel = Some(Box::new(ParallelLines::new(encoder, self.lines.number, &self.eval)));
         }
         self.parallel.is_some()
     }

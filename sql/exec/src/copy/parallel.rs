@@ -58,21 +58,23 @@ pub(super) struct LineEncoder {
 pub(super) struct LineGroup {
     /// The lines with their terminators.
     bytes: Vec<u8>,
-    /// The position of each line in `bytes`, without its terminator.
-    lines: Vec<Range<usize>>,
-    first_number: u64,
+    /// The position of each line in `bytes`, without its terminator, and its number.
+    lines: Vec<(Range<usize>, u64)>,
+    /// The number of the line before the group.
+    previous_number: u64,
     has_failed: AtomicBool,
     /// One ID for each line. Empty if the table has no hidden row ID.
     pub row_ids: Range<u64>,
 }
 
 impl ParallelLines {
-    pub fn new(encoder: LineEncoder, eval: &EvalContext) -> ParallelLines {
+    /// Starts after the line `previous_number`.
+    pub fn new(encoder: LineEncoder, previous_number: u64, eval: &EvalContext) -> ParallelLines {
         ParallelLines {
             encoder: Arc::new(encoder),
             tasks: TaskQueue::new(eval),
             pending: VecDeque::new(),
-            next: LineGroup::default(),
+            next: LineGroup { previous_number, ..LineGroup::default() },
             max_lines: MAX_GROUP_LINES,
         }
     }
@@ -81,24 +83,22 @@ impl ParallelLines {
     pub fn add(&mut self, reader: &LineReader, line: Range<usize>) -> bool {
         let group = &mut self.next;
         if group.lines.is_empty() {
-            group.first_number = reader.number;
             group.bytes.reserve(GROUP_BYTES + line.len());
         }
-        group.lines.push(group.bytes.len()..group.bytes.len() + line.len());
+        group.lines.push((group.bytes.len()..group.bytes.len() + line.len(), reader.number));
         group.bytes.extend_from_slice(reader.with_terminator(line));
         group.bytes.len() >= GROUP_BYTES || group.lines.len() >= self.max_lines
     }
 
     /// Hands the added lines to the workers.
     pub async fn submit(&mut self, cx: &Context<'_>) -> Result<()> {
-        if self.next.lines.is_empty() {
-            return Ok(());
-        }
+        let Some(&(_, last_number)) = self.next.lines.last() else { return Ok(()) };
         if self.encoder.writer.needs_row_ids() {
             let first = cx.node.new_row_ids(self.next.rows()).await?;
             self.next.row_ids = first..first + self.next.rows();
         }
         let (encoder, group) = (self.encoder.clone(), Arc::new(std::mem::take(&mut self.next)));
+        self.next.previous_number = last_number;
         self.pending.push_back(group.clone());
         self.tasks.submit(cx.node, move |eval| {
             let entries = encoder.encode(&group, eval);
@@ -118,7 +118,7 @@ impl ParallelLines {
 
     /// Returns the number of the first line that has not been taken.
     pub fn first_pending_line(&self) -> u64 {
-        self.pending.front().map_or(self.next.first_number, |group| group.first_number)
+        self.pending.front().map_or(self.next.previous_number, |group| group.previous_number) + 1
     }
 
     /// Returns the oldest submitted group, with its entries unless it has failed.
@@ -142,7 +142,7 @@ impl LineEncoder {
         let table = &self.writer.table;
         let (mut fields, mut row) = (LineFields::default(), vec![Datum::Null; table.columns.len()]);
         let mut entries = EntryBatch::with_capacity(group.lines.len(), 2 * GROUP_BYTES);
-        for (offset, line) in (0..).zip(&group.lines) {
+        for (row_id, (line, number)) in (group.row_ids.start..).zip(&group.lines) {
             fields.split(&group.bytes[line.clone()], &self.options);
             if fields.len() != self.columns.len() || entries.bytes() > MAX_ENTRY_BYTES {
                 return Ok(None);
@@ -158,8 +158,7 @@ impl LineEncoder {
             for (column, value) in &self.computed {
                 row[*column] = value.eval_row(eval, &row)?;
             }
-            let (row_id, number) = (group.row_ids.start + offset, group.first_number + offset);
-            self.writer.encode_insert(&mut row, row_id, eval, number, &mut entries)?;
+            self.writer.encode_insert(&mut row, row_id, eval, *number, &mut entries)?;
         }
         Ok(Some(entries))
     }
@@ -170,11 +169,11 @@ impl LineGroup {
         self.lines.len() as u64
     }
 
-    /// Returns a reader that gives these lines again, with their original numbers.
-    pub fn reader(&self) -> LineReader {
+    /// Returns a reader that gives these lines again, with the numbers that `original` gave them.
+    pub fn reader(&self, original: &LineReader) -> LineReader {
         let mut reader = LineReader::default();
         reader.push(&self.bytes);
-        reader.number = self.first_number - 1;
+        (reader.number, reader.counts_newlines) = (self.previous_number, original.counts_newlines);
         reader
     }
 }
