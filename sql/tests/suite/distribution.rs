@@ -353,3 +353,37 @@ fn new_storage_follows_a_split_by_load() {
         assert_eq!(client.sql("SELECT t, id FROM account WHERE t = 12 AND name = 'n'").await, ["12|0"]);
     });
 }
+
+#[test]
+fn citus_settings_for_missing_features_are_refused() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql("CREATE FUNCTION f() RETURNS int RETURN 1; SET citus.shard_count = 4").await;
+        for (name, refused, default) in [
+            ("citus.enable_schema_based_sharding", "on", "off"),
+            ("Citus.Enable_Schema_Based_Sharding", "1", "false"),
+            ("citus.enable_ddl_propagation", "off", "on"),
+            ("citus.shard_replication_factor", "2", "1"),
+        ] {
+            for (value, expected) in [(refused, Some(SqlState::FEATURE_NOT_SUPPORTED)), (default, None)] {
+                let set = format!("SET \"{name}\" = {value}");
+                for sql in [
+                    format!("SELECT set_config('{name}', '{value}', true)"),
+                    format!("ALTER ROLE postgres {set}"),
+                    format!("ALTER ROLE postgres IN DATABASE postgres {set}"),
+                    format!("ALTER DATABASE postgres {set}"),
+                    format!("ALTER FUNCTION f {set}"),
+                    format!("CREATE OR REPLACE FUNCTION f() RETURNS int {set} RETURN 1"),
+                    set,
+                ] {
+                    assert_eq!(client.run(&sql).await.err().map(|error| error.state()), expected, "{sql}");
+                }
+                let settings = vec![(name.to_owned(), value.to_owned())];
+                let info = ClientInfo { user: "postgres".into(), settings, ..ClientInfo::default() };
+                assert_eq!(Session::new(&node, 2, info).err().map(|error| error.state()), expected, "{name}");
+            }
+            let error = client.run(&format!("ALTER SYSTEM SET {name} = {refused}")).await.unwrap_err();
+            assert_eq!(error.state(), SqlState::FEATURE_NOT_SUPPORTED);
+        }
+    });
+}

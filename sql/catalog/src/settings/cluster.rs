@@ -70,7 +70,7 @@ impl Settings {
     pub fn check_cluster_setting(name: &str, value: Option<&str>) -> Result<()> {
         if find(name).is_none()
             && !name.starts_with("cairn.")
-            && Settings::new("").assign(name, value, false).is_ok()
+            && Settings::new("").assign(name, None, false).is_ok()
         {
             let error = SqlError::unsupported("a custom parameter as a cluster setting");
             return value.map_or(Ok(()), |_| Err(error.hint("Use ALTER DATABASE or ALTER ROLE.")));

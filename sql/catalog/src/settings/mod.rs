@@ -290,7 +290,8 @@ impl Settings {
     /// print. The value may depend on objects that do not exist yet, so it is checked on use.
     pub fn check_for_routine(name: &str, value: &str) -> Result<()> {
         if find(name).is_none() {
-            return if name.contains('.') { check_custom_name(name) } else { Err(unknown_setting(name)) };
+            check_custom_name(name)?;
+            return check_custom_value(&name.to_ascii_lowercase(), value);
         }
         // pg_dump splits these values into names.
         let name = Settings::canonical_name(name);
@@ -342,12 +343,9 @@ impl Settings {
     }
 
     fn set_custom(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<()> {
-        if !name.contains('.') {
-            return Err(unknown_setting(name));
-        }
         check_custom_name(name)?;
         let name = name.to_ascii_lowercase();
-        value.map_or(Ok(()), |value| check_plpgsql_value(&name, value))?;
+        value.map_or(Ok(()), |value| check_custom_value(&name, value))?;
         let initial = self.initial.custom.get(&name).cloned();
         let value = value.or(initial.as_deref());
         self.generation += 1;
@@ -648,12 +646,25 @@ pub fn flatten(name: &str, values: &[String]) -> String {
 const PLPGSQL_SETTINGS: [&str; 5] =
     ["check_asserts", "extra_errors", "extra_warnings", "print_strict_params", "variable_conflict"];
 
-/// Fails with 0A000 if a PL/pgSQL parameter requests behaviour that is not implemented.
-fn check_plpgsql_value(name: &str, value: &str) -> Result<()> {
+/// Fails with 0A000 if a parameter of PL/pgSQL or Citus requests behaviour that is not implemented.
+/// Those that only tune Citus are accepted, so that migrations written for it run.
+fn check_custom_value(name: &str, value: &str) -> Result<()> {
     let is_supported = match name {
         "plpgsql.extra_errors" | "plpgsql.extra_warnings" => value.eq_ignore_ascii_case("none"),
         "plpgsql.print_strict_params" => parse_bool(value) == Some(false),
         "plpgsql.variable_conflict" => value.eq_ignore_ascii_case("error"),
+        "citus.enable_schema_based_sharding"
+        | "citus.use_citus_managed_tables"
+        | "citus.log_remote_commands"
+        | "citus.log_local_commands" => parse_bool(value) == Some(false),
+        "citus.enable_ddl_propagation"
+        | "citus.enable_create_role_propagation"
+        | "citus.enable_alter_role_propagation"
+        | "citus.enable_alter_role_set_propagation" => parse_bool(value) == Some(true),
+        "citus.stat_statements_track" | "citus.stat_tenants_track" => value.eq_ignore_ascii_case("none"),
+        "citus.multi_task_query_log_level" => value.eq_ignore_ascii_case("off"),
+        "citus.shard_replication_factor" => value.trim() == "1",
+        "citus.use_secondary_nodes" => value.eq_ignore_ascii_case("never"),
         _ => true,
     };
     if is_supported { Ok(()) } else { Err(SqlError::unsupported(format!("{name} = {value}"))) }
@@ -666,6 +677,7 @@ fn check_custom_name(name: &str) -> Result<()> {
         part.starts_with(is_letter) && part.chars().all(|c| is_letter(c) || c.is_ascii_digit() || c == '$')
     };
     let detail = match name.split_once('.') {
+        None => return Err(unknown_setting(name)),
         Some((prefix, rest)) if prefix.eq_ignore_ascii_case("plpgsql") => {
             let is_known = PLPGSQL_SETTINGS.iter().any(|builtin| rest.eq_ignore_ascii_case(builtin));
             (!is_known).then_some("\"plpgsql\" is a reserved prefix.")
