@@ -20,7 +20,7 @@ SELECT every(i > 5), bool_or(i > 30), bit_and(i), bit_or(i), bit_xor(i) FROM t;
 SELECT string_agg(s::bytea, '-'::bytea ORDER BY s DESC), sum(x ORDER BY x), count(i ORDER BY s) FROM t;
 SELECT sum(i) AS a, avg(i) AS b, max(s), min(d), sum(DISTINCT i) FROM t;
 SELECT a, array_agg(b ORDER BY b), rank(a) WITHIN GROUP (ORDER BY b), rank(a) WITHIN GROUP (ORDER BY b NULLS FIRST) FROM (VALUES (1, 1), (1, 4), (1, 5), (3, 1), (3, 2)) v (a, b) GROUP BY ROLLUP (a) ORDER BY a;
-SELECT sum(x::float8), avg(x::float8), var_pop(x::float8) FROM (VALUES ('infinity'), ('1')) v (x);
+SELECT var_pop(reading), avg(reading), sum(reading) FROM unnest('{Infinity,2.5,-4}'::float8[]) reading;
 -- Errors.
 SELECT percentile_cont(0.5) FROM t;
 SELECT percentile_cont(1.5) WITHIN GROUP (ORDER BY x) FROM t;

@@ -5,7 +5,7 @@ SELECT generate_series(1, 0);
 SELECT generate_series(1, 0), generate_series(1, 2);
 SELECT generate_series(1, 3) * 10 + 1 AS n;
 SELECT unnest(ARRAY['a', 'b', NULL]) AS x, generate_subscripts(ARRAY['a', 'b', NULL], 1) AS i;
-SELECT generate_series(1, generate_series(1, 3));
+SELECT generate_series(generate_series(4, 6), 5);
 SELECT generate_series(1, 2), generate_series(1, generate_series(2, 3));
 SELECT regexp_split_to_table('one two  three', '\s+');
 CREATE TABLE t (id int PRIMARY KEY, tags text[], v int);

@@ -5,7 +5,7 @@ CREATE INDEX ON amounts (m);
 SELECT * FROM amounts WHERE m < '$10' ORDER BY m;
 SELECT sum(m), max(m), m * 2.5 - '$0.01' FROM amounts WHERE id = 1 GROUP BY m;
 SELECT '$10'::money / 3, '$10'::money / '$4'::money, '12.345'::numeric::money, '$7.10'::money::numeric, cash_words('1234.56');
-SELECT '92233720368547758.07'::money + '0.01'::money;
+SELECT money '8.08' + money '92233720368547750';
 SELECT 'abc'::money;
 
 SELECT '16/B374D848'::pg_lsn - '16/B374D800', '0/FF'::pg_lsn + 16, '0/1'::pg_lsn < '1/0', '0x10'::xid8, '-1'::xid8, '010'::xid;
@@ -24,14 +24,14 @@ SELECT '(1,2'::point;
 SELECT '{0,0,1}'::line;
 
 -- Ranges of any type.
-CREATE TYPE textrange AS RANGE (subtype = text, collation = "C");
-SELECT '[a,c)'::textrange, textrange('a', 'c') @> 'b'::text, textrange('a', 'c', '[]') * '(b,)', textmultirange(textrange('a', 'b'), textrange('d', 'e')), lower('[x,]'::textrange);
-CREATE TABLE spans (id int PRIMARY KEY, t textrange);
+CREATE TYPE wordrange AS RANGE (collation = "C", subtype = text);
+SELECT '[a,c)'::wordrange, wordrange('a', 'c') @> 'b'::text, wordrange('a', 'c', '[]') * '(b,)', wordmultirange(wordrange('a', 'b'), wordrange('d', 'e')), lower('[x,]'::wordrange);
+CREATE TABLE spans (id int PRIMARY KEY, t wordrange);
 INSERT INTO spans VALUES (1, '[a,f)'), (2, '[c,z]'), (3, 'empty');
 SELECT * FROM spans WHERE t && '[b,c)' ORDER BY t;
 SELECT range_agg(t), range_intersect_agg(t) FROM spans WHERE id < 3;
-SELECT '[z,a]'::textrange;
-DROP TYPE textrange;
+SELECT '[z,a]'::wordrange;
+DROP TYPE wordrange;
 DROP TABLE spans;
-DROP TYPE textrange;
+DROP TYPE wordrange;
 SELECT '{[1,2),[5,7)}'::int4multirange - '[6,)'::int4range, unnest('{[1,2),[5,7)}'::int4multirange), int4range(1, 5) -|- '{[5,6)}'::int4multirange;

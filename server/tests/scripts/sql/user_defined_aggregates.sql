@@ -1,14 +1,15 @@
 CREATE TABLE t (id int PRIMARY KEY, g text, n int, f float8);
 INSERT INTO t VALUES (1, 'a', 5, 1.5), (2, 'a', NULL, 2), (3, 'b', 7, 2.5), (4, 'b', 7, NULL), (5, 'b', 1, 4), (6, 'c', NULL, NULL);
-CREATE AGGREGATE newavg (sfunc = int4_avg_accum, basetype = int4, stype = _int8, finalfunc = int8_avg, initcond1 = '{0,0}');
-CREATE AGGREGATE newsum (int4) (sfunc1 = int4pl, stype1 = int4, initcond1 = '0');
-CREATE AGGREGATE newcnt (*) (sfunc = int8inc, stype = int8, initcond = '0', parallel = safe);
-CREATE AGGREGATE oldcnt (sfunc = int8inc, basetype = 'ANY', stype = int8, initcond = '0');
-CREATE AGGREGATE newcnt ("any") (sfunc = int8inc_any, stype = int8, initcond = '0');
-SELECT newavg(n), newsum(n), newcnt(*), oldcnt(*), newcnt(g), newcnt(n) FROM t;
-SELECT g, newavg(n), newsum(n), newcnt(*) FROM t GROUP BY g ORDER BY g;
-SELECT newsum(DISTINCT n), newsum(n) FILTER (WHERE g = 'b'), newcnt(DISTINCT g) FROM t;
-SELECT newsum(n), newcnt(*) FROM t WHERE false;
+-- Built-in support functions, in both syntaxes. The initial states show in the results.
+CREATE AGGREGATE damped (basetype = integer, stype = bigint[], initcond1 = '{2,10}', sfunc = int4_avg_accum, finalfunc = int8_avg);
+CREATE AGGREGATE balance (integer) (stype1 = integer, initcond1 = '100', sfunc1 = int4mi);
+CREATE AGGREGATE ticket (*) (parallel = safe, stype = bigint, initcond = '500', sfunc = int8inc);
+CREATE AGGREGATE parity (basetype = 'Any', stype = integer, initcond = '-1', sfunc = int4um);
+CREATE AGGREGATE ticket (holder "any") (stype = bigint, initcond = '-20', sfunc = int8inc_any);
+SELECT damped(n), balance(n), ticket(*), parity(*), ticket(g), ticket(n) FROM t;
+SELECT g, damped(n), balance(n), ticket(*) FROM t GROUP BY g ORDER BY g;
+SELECT balance(DISTINCT n), balance(n) FILTER (WHERE g = 'b'), ticket(DISTINCT g) FROM t;
+SELECT balance(n), ticket(*) FROM t WHERE false;
 -- The first value becomes the initial state. A state that has become NULL stays NULL.
 CREATE AGGREGATE least_of (int4) (sfunc = int4smaller, stype = int4, sortop = <);
 SELECT least_of(n), least_of(n) FILTER (WHERE n > 5) FROM t;
@@ -26,10 +27,10 @@ SELECT g, grown(n, id ORDER BY id), count(*) FROM t GROUP BY g HAVING cardinalit
 CREATE FUNCTION first_of(anyelement, anyelement) RETURNS anyelement LANGUAGE sql IMMUTABLE STRICT AS 'SELECT $1';
 CREATE AGGREGATE first (anyelement) (sfunc = first_of, stype = anyelement);
 SELECT first(g ORDER BY id), first(n ORDER BY id DESC), pg_typeof(first(f)) FROM t;
-CREATE FUNCTION least_accum(anyelement, variadic anyarray) RETURNS anyelement LANGUAGE sql AS 'SELECT least($1, min($2[i])) FROM generate_subscripts($2, 1) g(i)';
-CREATE AGGREGATE least_agg (variadic items anyarray) (stype = anyelement, sfunc = least_accum);
-SELECT least_agg(id, n) FROM t;
-SELECT least_agg(variadic array[id, n]) FROM t;
+CREATE FUNCTION add_gaps(so_far int, VARIADIC cells anyarray) RETURNS int LANGUAGE sql AS 'SELECT so_far + count(*)::int FROM unnest(cells) cell WHERE cell IS NULL';
+CREATE AGGREGATE gaps (VARIADIC cells anyarray) (sfunc = add_gaps, stype = int, initcond = '0');
+SELECT gaps(id, n, n) FROM t;
+SELECT gaps(VARIADIC ARRAY[f, NULL]) FROM t;
 -- WITHIN GROUP.
 CREATE FUNCTION nth_of(int[], int) RETURNS int LANGUAGE sql AS 'SELECT $1[$2]';
 CREATE AGGREGATE nth (int ORDER BY int) (sfunc = array_append, stype = int[], finalfunc = nth_of);
@@ -37,9 +38,9 @@ CREATE FUNCTION push(int[], int) RETURNS int[] LANGUAGE sql AS 'SELECT $1 || $2'
 CREATE AGGREGATE nth (int ORDER BY int) (sfunc = push, stype = int[], finalfunc = nth_of);
 SELECT nth(1) WITHIN GROUP (ORDER BY n), nth(2) WITHIN GROUP (ORDER BY n) FROM t WHERE id = 3;
 SELECT nth(2) FROM t;
-SELECT newsum(n) WITHIN GROUP (ORDER BY n) FROM t;
+SELECT balance(n) WITHIN GROUP (ORDER BY n) FROM t;
 -- As window functions.
-SELECT id, newsum(n) OVER (ORDER BY id), newcnt(*) OVER (PARTITION BY g), joined(g) OVER (ORDER BY id ROWS 1 PRECEDING) FROM t ORDER BY id;
+SELECT id, balance(n) OVER (ORDER BY id), ticket(*) OVER (PARTITION BY g), joined(g) OVER (ORDER BY id ROWS 1 PRECEDING) FROM t ORDER BY id;
 SELECT id, grown(n, 1) OVER (ORDER BY id ROWS BETWEEN 1 PRECEDING AND 1 FOLLOWING EXCLUDE CURRENT ROW) FROM t ORDER BY id;
 CREATE FUNCTION log_in(text, anyelement) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT coalesce($1, '''') || ''+'' || coalesce($2::text, ''-'')';
 CREATE FUNCTION log_out(text, anyelement) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT $1 || ''_'' || coalesce($2::text, ''-'')';
@@ -74,27 +75,27 @@ CREATE AGGREGATE bad (int) (sfunc = int4_avg_accum, stype = int8[]);
 CREATE AGGREGATE bad (int, int) (sfunc = grow, stype = int[], sortop = <);
 CREATE AGGREGATE bad (int) (sfunc = int4pl, stype = int4, parallel = perhaps);
 CREATE AGGREGATE odd (int) ("Sfunc1" = int4pl, sfunc = int4pl, stype = int4, what = 'is this');
-CREATE AGGREGATE newsum (int4) (sfunc = int4larger, stype = int4);
-CREATE OR REPLACE AGGREGATE newsum (int4) (sfunc = int4larger, stype = int4);
-SELECT newsum(n) FROM t;
-CREATE OR REPLACE AGGREGATE newsum (int4) (sfunc = int4_sum, stype = int8);
-CREATE OR REPLACE FUNCTION newsum (int4) RETURNS int4 LANGUAGE sql AS 'SELECT 1';
+CREATE AGGREGATE balance (int4) (sfunc = int4larger, stype = int4);
+CREATE OR REPLACE AGGREGATE balance (int4) (sfunc = int4larger, stype = int4);
+SELECT balance(n) FROM t;
+CREATE OR REPLACE AGGREGATE balance (int4) (sfunc = int4_sum, stype = int8);
+CREATE OR REPLACE FUNCTION balance (int4) RETURNS int4 LANGUAGE sql AS 'SELECT 1';
 -- The catalog.
 SELECT p.proname, p.prokind, a.aggkind, a.aggnumdirectargs, a.aggtransfn, a.aggfinalfn, a.aggtranstype::regtype, a.agginitval, a.aggmtransfn, a.aggminvtransfn, a.aggfinalmodify, a.aggsortop::regoperator, p.prosrc, p.provolatile, p.proparallel, pg_get_function_arguments(p.oid)
   FROM pg_aggregate a JOIN pg_proc p ON a.aggfnoid = p.oid WHERE p.pronamespace = 'public'::regnamespace ORDER BY p.proname, pg_get_function_arguments(p.oid);
-SELECT pg_get_functiondef('newavg'::regproc);
-COMMENT ON AGGREGATE newavg (int4) IS 'a mean';
-COMMENT ON AGGREGATE newcnt (*) IS 'a number';
+SELECT pg_get_functiondef('damped'::regproc);
+COMMENT ON AGGREGATE damped (int4) IS 'a mean';
+COMMENT ON AGGREGATE ticket (*) IS 'a number';
 COMMENT ON AGGREGATE nosuch (*) IS 'nothing';
-SELECT obj_description('newavg'::regproc, 'pg_proc'), obj_description('newcnt()'::regprocedure, 'pg_proc');
+SELECT obj_description('damped'::regproc, 'pg_proc'), obj_description('ticket()'::regprocedure, 'pg_proc');
 -- ALTER and DROP.
 CREATE SCHEMA s;
-ALTER AGGREGATE newavg (int4) RENAME TO mean;
+ALTER AGGREGATE damped (int4) RENAME TO mean;
 ALTER AGGREGATE mean (int4) SET SCHEMA s;
 SELECT mean(n) FROM t;
 SELECT s.mean(n) FROM t;
-ALTER FUNCTION newsum (int4) STRICT;
-DROP FUNCTION newsum (int4);
+ALTER FUNCTION balance (int4) STRICT;
+DROP FUNCTION balance (int4);
 DROP AGGREGATE nosuch (int4);
 DROP AGGREGATE nosuch (*);
 DROP AGGREGATE join_up (text, text);
@@ -104,5 +105,5 @@ SELECT pg_get_viewdef('v', true);
 SELECT * FROM v ORDER BY g;
 DROP AGGREGATE joined (text);
 DROP FUNCTION join_up (text, text) CASCADE;
-DROP AGGREGATE s.mean (int4), newcnt (*);
+DROP AGGREGATE s.mean (int4), ticket (*);
 DROP SCHEMA s CASCADE;
