@@ -24,6 +24,7 @@ mod postgresql;
 mod process;
 mod random;
 mod row_counts;
+mod row_values;
 mod script;
 mod session;
 mod shards;

@@ -255,7 +255,7 @@ impl Datum {
         Datum::Array(Arc::new(Array { element, items, shape: None }))
     }
 
-    /// Creates a composite value.
+    /// Creates a composite value without field names. Compare [`Datum::row`].
     pub fn record(fields: Vec<(TypeKind, Datum)>) -> Datum {
         Datum::Record(Arc::new(Record::new(fields, None))).within_budget()
     }

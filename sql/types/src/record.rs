@@ -1,5 +1,10 @@
 //! Composite values, their text form (`(1,"a b",)`), and anonymous record types.
+//!
+//! A named type supplies the field names of its values, so that renaming a field changes no stored
+//! value. The type `record` cannot: one expression may yield rows with different fields. Such a
+//! value carries its own [`FieldNames`], which [`Datum::row`] attaches.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -18,11 +23,39 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct Record {
     pub fields: Vec<(TypeKind, Datum)>,
-    /// The field names as a text array, if the value is a query row whose type does not provide
-    /// them.
-    pub names: Option<Arc<Array>>,
+    /// Ignored if the value has a named type. `None` stands for `f1`, `f2` and so on.
+    pub names: Option<FieldNames>,
     /// Levels of records in this value, itself included.
     nesting: usize,
+}
+
+/// The field names of an anonymous record. The rows of one source share them.
+#[derive(Clone, Debug)]
+pub enum FieldNames {
+    /// A text array, as plans and temporary files hold it.
+    Array(Arc<Array>),
+    /// Also has the declared types, with their modifiers and domains.
+    Fields(Arc<[Field]>),
+}
+
+impl FieldNames {
+    /// Returns the names as a text array.
+    pub fn to_array(&self) -> Arc<Array> {
+        match self {
+            FieldNames::Array(names) => names.clone(),
+            FieldNames::Fields(fields) => {
+                let items = fields.iter().map(|field| Datum::text(field.name.as_str())).collect();
+                Arc::new(Array { element: TypeKind::Text, items, shape: None })
+            }
+        }
+    }
+
+    fn get(&self, index: usize) -> Option<&str> {
+        match self {
+            FieldNames::Array(names) => names.items.get(index)?.as_str(),
+            FieldNames::Fields(fields) => Some(&fields.get(index)?.name),
+        }
+    }
 }
 
 /// Deepest nesting of records. Comparing, encoding and dropping a value all recurse.
@@ -30,9 +63,35 @@ const MAX_NESTING: usize = 256;
 
 impl Record {
     /// Creates a record. If it has no declared type, follow with [`Datum::checked_nesting`].
-    pub fn new(fields: Vec<(TypeKind, Datum)>, names: Option<Arc<Array>>) -> Record {
+    pub fn new(fields: Vec<(TypeKind, Datum)>, names: Option<FieldNames>) -> Record {
         let nesting = 1 + fields.iter().map(|(_, value)| value.nesting()).max().unwrap_or(0);
         Record { fields, names, nesting }
+    }
+
+    /// Returns the name of each field of this value, which has the type `kind`.
+    pub fn field_names<'a>(
+        &'a self,
+        kind: TypeKind,
+        context: &'a TextContext,
+    ) -> impl Iterator<Item = Cow<'a, str>> {
+        let declared = context.fields(kind).unwrap_or_default();
+        (0..self.fields.len()).map(move |index| {
+            let name = declared.get(index).map(|field| field.name.as_str());
+            name.or_else(|| self.names.as_ref()?.get(index))
+                .map_or_else(|| format!("f{}", index + 1).into(), Cow::Borrowed)
+        })
+    }
+
+    /// Returns the names and types of the fields of this value, which has the type `kind`.
+    pub fn describe(&self, kind: TypeKind, context: &TextContext) -> Arc<[Field]> {
+        match (context.fields(kind), &self.names) {
+            (Some(declared), _) => declared.into(),
+            (None, Some(FieldNames::Fields(fields))) => fields.clone(),
+            (None, _) => {
+                let named = self.field_names(kind, context).zip(&self.fields);
+                named.map(|(name, (kind, _))| Field::new(name, Type::new(*kind))).collect()
+            }
+        }
     }
 
     /// Implements [`crate::compare`]. Like PostgreSQL's `record_cmp`, it checks the field types
@@ -70,6 +129,19 @@ pub fn different_field_counts() -> SqlError {
 }
 
 impl Datum {
+    /// Creates a row of the type `kind` from `values`, which must have the types of `fields`.
+    /// Missing values are NULL. Fails like [`Datum::checked_nesting`].
+    pub fn row(
+        kind: TypeKind,
+        fields: &Arc<[Field]>,
+        values: impl IntoIterator<Item = Datum>,
+    ) -> Result<Datum> {
+        let mut values = values.into_iter();
+        let values = fields.iter().map(|field| (field.ty.kind, values.next().unwrap_or(Datum::Null)));
+        let names = (kind == TypeKind::Record).then(|| FieldNames::Fields(fields.clone()));
+        Datum::Record(Arc::new(Record::new(values.collect(), names))).within_budget().checked_nesting()
+    }
+
     /// Fails with 54001 if records are nested too deeply. The catalog bounds declared types, but a
     /// loop can wrap an anonymous record in another any number of times.
     pub fn checked_nesting(self) -> Result<Datum> {

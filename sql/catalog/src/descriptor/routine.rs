@@ -126,6 +126,12 @@ impl RoutineDefinition {
         self.args.iter().filter(|arg| arg.mode.is_output())
     }
 
+    /// Returns true for a function with one OUT parameter. That is its result, whereas other
+    /// routines return a row of their OUT parameters.
+    pub fn has_single_output(&self) -> bool {
+        !self.is_procedure && self.outputs().count() == 1
+    }
+
     /// Returns the input argument types, which distinguish overloads.
     pub fn signature(&self) -> Vec<Type> {
         self.inputs().map(|arg| arg.ty.unmodified()).collect()

@@ -13,6 +13,7 @@ use cairn_sql_types::bits::Bits;
 use cairn_sql_types::jsonb::Jsonb;
 use cairn_sql_types::network::Inet;
 use cairn_sql_types::numeric::Numeric;
+use cairn_sql_types::record::FieldNames;
 use cairn_sql_types::tsvector::BinaryTsVector;
 use cairn_sql_types::{
     Array, Datum, Interval, Record, Repr, Result, SqlError, SqlState, TypeKind, range, text_repr,
@@ -169,7 +170,7 @@ fn put_record(record: &Record, out: &mut Vec<u8>) -> Result<()> {
             out[at - 4..at].copy_from_slice(&length.to_le_bytes());
         }
     }
-    record.names.as_ref().map_or(Ok(()), |names| put_array(names, out))
+    record.names.as_ref().map_or(Ok(()), |names| put_array(&names.to_array(), out))
 }
 
 /// Decodes the stored bytes of a value of type `kind`.
@@ -361,7 +362,7 @@ fn decode_record(mut bytes: &[u8]) -> Result<Record> {
         fields.push((kind, take_item(&mut bytes, kind)?));
     }
     let names = if count & HAS_FIELD_NAMES != 0 {
-        Some(Arc::new(decode_array(bytes, TypeKind::TextArray)?))
+        Some(FieldNames::Array(Arc::new(decode_array(bytes, TypeKind::TextArray)?)))
     } else {
         None
     };

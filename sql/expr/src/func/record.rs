@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use cairn_sql_types::builtin::{Any, AnyElement, Bool, Int4, Record, Text, TextArray};
+use cairn_sql_types::record::FieldNames;
 use cairn_sql_types::{Datum, is_equal};
 
 use super::args::{array, int4};
@@ -31,7 +32,7 @@ pub static NAMED_ROW: Builtin = Builtin::new(
     Record,
     Body::Typed(|_, types, a| {
         let fields = types.iter().zip(a).skip(1).map(|(ty, value)| (ty.kind, value.clone())).collect();
-        let record = cairn_sql_types::Record::new(fields, Some(array(&a[0]).clone()));
+        let record = cairn_sql_types::Record::new(fields, Some(FieldNames::Array(array(&a[0]).clone())));
         Datum::Record(Arc::new(record)).within_budget().checked_nesting()
     }),
 )

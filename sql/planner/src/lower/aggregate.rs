@@ -179,7 +179,11 @@ impl Planner<'_> {
                 let Some(BuiltinRoutine::Aggregate(function)) = routine_by_oid(oid) else {
                     return Err(unknown_function(oid));
                 };
-                let args = if within_group {
+                let args = if let (TypeKind::Record, [row]) = (function.result, written) {
+                    // The result of `min` and `max` does not have the argument's named type.
+                    let row = self.scalar(row)?;
+                    vec![self.attach_field_names(row)?]
+                } else if within_group {
                     self.arguments(keys.iter().copied())?
                 } else {
                     self.arguments(written)?

@@ -11,7 +11,6 @@ use std::borrow::Cow;
 
 use cairn_sql_catalog::tree::{Body, Cte, Expr, Form, Id, NO_POSITION, Query, Source, Statement, relations};
 use cairn_sql_expr::Scalar;
-use cairn_sql_expr::func::ROW as ROW_FUNCTION;
 use cairn_sql_types::error::SqlError;
 use cairn_sql_types::{Datum, Result, Type, TypeKind};
 
@@ -106,13 +105,16 @@ impl Planner<'_> {
         let (link, added) = (&links[0], added_columns(cte));
         let mut first = self.query(first)?;
         let (width, mut next) = (first.schema.len(), Cow::Borrowed(&link.query));
+        let names = first.schema.iter().map(|column| &column.name).skip(cte.column_aliases.len());
+        let names: Vec<_> =
+            cte.column_aliases.iter().chain(names).map(|name| Datum::text(name.as_str())).collect();
         if !link.all && first.schema.iter().any(|column| self.is_nondeterministic(column.ty)) {
             return Err(SqlError::unsupported("a recursive UNION with a nondeterministic collation"));
         }
         if !added.is_empty()
             && let Query { body: Body::Select(select), columns, .. } = next.to_mut()
         {
-            first = self.add_search_cycle_columns(first, cte, width)?;
+            first = self.add_search_cycle_columns(first, cte, &names)?;
             first.schema[width..]
                 .iter_mut()
                 .zip(&added)
@@ -135,7 +137,7 @@ impl Planner<'_> {
         let mut next = self.query(&next).and_then(|next| self.cast_columns(next, &schema))?;
         self.ctes.pop();
         if !added.is_empty() {
-            next = self.add_search_cycle_columns(next, cte, width)?;
+            next = self.add_search_cycle_columns(next, cte, &names)?;
         }
         self.binder.count_operator(NO_POSITION)?;
         Ok(Plan {
@@ -144,13 +146,15 @@ impl Planner<'_> {
         })
     }
 
-    /// Appends the SEARCH and CYCLE columns to a term with `width` columns of its own. The
+    /// Appends the SEARCH and CYCLE columns to a term whose own columns have `names`. The
     /// recursive term also has those of the previous row, which they replace.
-    fn add_search_cycle_columns(&mut self, plan: Plan, cte: &Cte, width: usize) -> Result<Plan> {
+    fn add_search_cycle_columns(&mut self, plan: Plan, cte: &Cte, names: &[Datum]) -> Result<Plan> {
         let mut exprs = columns_of(&plan.schema, 0);
-        let (mut previous, mut predicates) = (exprs.split_off(width).into_iter(), Vec::new());
+        let (mut previous, mut predicates) = (exprs.split_off(names.len()).into_iter(), Vec::new());
         let (own, record) = (exprs.clone(), Type::new(TypeKind::Record));
-        let values = |columns: &[usize]| columns.iter().map(|index| own[*index].clone()).collect::<Vec<_>>();
+        let values = |columns: &[usize]| -> (Vec<_>, Vec<_>) {
+            columns.iter().map(|index| (names[*index].clone(), own[*index].clone())).unzip()
+        };
         if let Some(search) = &cte.search {
             exprs.push(match (search.breadth_first, previous.next()) {
                 (false, path) => self.extend_path(path, values(&search.columns))?.0,
@@ -162,12 +166,10 @@ impl Planner<'_> {
                             .field_at(row, 0, "depth", TypeKind::Int8.into())
                             .and_then(|depth| self.operator(depth, "+", int8(1)))?,
                     };
-                    self.build_call(
-                        &ROW_FUNCTION,
-                        [vec![depth], values(&search.columns)].concat(),
-                        record,
-                        NO_POSITION,
-                    )?
+                    let (mut names, mut values) = values(&search.columns);
+                    names.insert(0, Datum::text("*DEPTH*"));
+                    values.insert(0, depth);
+                    self.row_with_names(names, values, record)?
                 }
             });
         }
@@ -201,8 +203,12 @@ impl Planner<'_> {
     }
 
     /// Appends the current row to the path `previous`. Returns the new path and the row.
-    fn extend_path(&mut self, previous: Option<Scalar>, columns: Vec<Scalar>) -> Result<(Scalar, Scalar)> {
-        let row = self.build_call(&ROW_FUNCTION, columns, TypeKind::Record.into(), NO_POSITION)?;
+    fn extend_path(
+        &mut self,
+        previous: Option<Scalar>,
+        (names, values): (Vec<Datum>, Vec<Scalar>),
+    ) -> Result<(Scalar, Scalar)> {
+        let row = self.row_with_names(names, values, TypeKind::Record.into())?;
         let last = Scalar::Array { items: vec![row.clone()], ty: TypeKind::RecordArray.into() };
         Ok((if let Some(previous) = previous { self.operator(previous, "||", last)? } else { last }, row))
     }

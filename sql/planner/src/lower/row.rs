@@ -13,7 +13,7 @@ use cairn_sql_expr::func::NAMED_ROW;
 use cairn_sql_types::error::SqlError;
 use cairn_sql_types::{Datum, Result, Type, TypeKind};
 
-use super::scalar::{flag, is_not_null, only_if};
+use super::scalar::{LetBuilder, flag, is_not_null, only_if};
 use super::{Planner, output_column};
 use crate::bind::expr::system_column::system_column;
 use crate::plan::OutputColumn;
@@ -193,6 +193,20 @@ impl Planner<'_> {
         })
     }
 
+    /// Makes a value of a named row type carry its field names, as one of the type `record` does.
+    pub(super) fn attach_field_names(&mut self, row: Scalar) -> Result<Scalar> {
+        let (ty, mut shared) = (row.ty(), LetBuilder::default());
+        let Some(fields) = self.binder.fields_of_type(ty) else { return Ok(row) };
+        let row = shared.share(row);
+        let values = fields
+            .iter()
+            .enumerate()
+            .map(|(index, field)| self.field_at(row.clone(), index, &field.name, field.ty));
+        let values = values.collect::<Result<_>>()?;
+        let named = self.named_row(values, ty)?;
+        Ok(shared.finish(only_if(is_not_null(row), named)))
+    }
+
     /// Builds a row that carries the names of its type's fields.
     pub(super) fn named_row(&mut self, mut values: Vec<Scalar>, ty: Type) -> Result<Scalar> {
         let anonymous = self.settings.record_types.fields(ty);
@@ -200,6 +214,16 @@ impl Planner<'_> {
         // A table may have gained columns since its anonymous row type was stored.
         values.truncate(fields.len());
         let names = fields.iter().take(values.len()).map(|field| Datum::text(field.name.as_str())).collect();
+        self.row_with_names(names, values, ty)
+    }
+
+    /// Builds a row that carries `names`, one string for each value.
+    pub(super) fn row_with_names(
+        &mut self,
+        names: Vec<Datum>,
+        mut values: Vec<Scalar>,
+        ty: Type,
+    ) -> Result<Scalar> {
         values.insert(0, Scalar::constant(Datum::array(TypeKind::Text, names), TypeKind::TextArray));
         self.build_call(&NAMED_ROW, values, ty, NO_POSITION)
     }

@@ -120,6 +120,10 @@ impl Planner<'_> {
                 self.scalars(args).and_then(|args| self.build_min_max(*greatest, args, ty))?
             }
             Form::Subquery(subquery) => self.subquery(subquery, expr)?,
+            Form::Array if ty.kind == TypeKind::RecordArray => {
+                let items = self.scalars(args)?.into_iter().map(|item| self.attach_field_names(item));
+                Scalar::Array { items: items.collect::<Result<_>>()?, ty }
+            }
             Form::Array => Scalar::Array { items: self.scalars(args)?, ty },
             Form::Row(numbers) => self.row(numbers, expr)?,
             Form::Field(..) => self.scalar(&args[0]).and_then(|row| self.field(row, expr))?,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::tree::{Expr, Form, Function, Id, NO_POSITION, TableCall};
 use cairn_sql_expr::Scalar;
-use cairn_sql_expr::func::{BuiltinRoutine, JSON_FIELD, JSON_FIELD_OR, ROW as ROW_FUNCTION, routine_by_oid};
+use cairn_sql_expr::func::{BuiltinRoutine, JSON_FIELD, JSON_FIELD_OR, routine_by_oid};
 use cairn_sql_types::{Datum, Field, Result, TypeKind};
 
 use super::hoist::{append_value, check_height, evaluate_once};
@@ -65,9 +65,7 @@ impl Planner<'_> {
                         })?
                     }
                     // In an expression, a function's several columns form one record value.
-                    _ if columns.len() > 1 => {
-                        self.build_call(&ROW_FUNCTION, columns, call.ty, NO_POSITION)?
-                    }
+                    _ if columns.len() > 1 => self.named_row(columns, call.ty)?,
                     _ => columns.remove(0),
                 };
                 self.level().set_computed(call, true, value);

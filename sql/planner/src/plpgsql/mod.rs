@@ -559,16 +559,17 @@ pub fn call_targets(text: &str, routine: &RoutineDefinition) -> Result<Vec<(usiz
 fn arguments(binder: &Binder<'_>, called: &ResolvedRoutine) -> Vec<Slot> {
     // The call has resolved the polymorphic types.
     let (mut inputs, mut outputs) = (called.args.iter(), called.columns.iter());
+    let result = called.routine().has_single_output().then_some(called.result);
     let slot = |arg: &ArgDesc| {
         let input = arg.mode.is_input().then(|| inputs.next().copied()).flatten();
-        let output = arg.mode.is_output().then(|| outputs.next().map(|column| column.ty)).flatten();
+        let output = arg.mode.is_output().then(|| result.or_else(|| Some(outputs.next()?.ty))).flatten();
         let ty = input.or(output.filter(|_| arg.ty.kind.is_polymorphic())).unwrap_or(arg.ty);
-        match called.record_types.as_ref().and_then(|types| types.fields(ty)) {
-            Some(fields) if called.routine().language != Language::Sql => {
-                Slot { fields: Some(fields), is_record: true, ..Slot::new(&arg.name, ty) }
-            }
-            _ => Slot { fields: binder.fields_of_type(ty), ..Slot::new(&arg.name, ty) },
-        }
+        let is_record = ty.kind == TypeKind::Record && called.routine().language != Language::Sql;
+        let fields = match is_record {
+            true => called.record_types.as_ref().and_then(|types| types.fields(ty)),
+            false => binder.fields_of_type(ty),
+        };
+        Slot { fields, is_record, ..Slot::new(&arg.name, ty) }
     };
     // A SQL body cannot refer to OUT arguments, and `$n` does not count them.
     let is_variable = |arg: &&ArgDesc| arg.mode.is_input() || called.routine().language != Language::Sql;
@@ -712,8 +713,8 @@ impl Fragment {
 
 impl Slot {
     /// Returns the fields, unless an assignment can change them.
-    pub fn fixed_fields(&self) -> Option<&[Field]> {
-        self.fields.as_deref().filter(|_| !self.is_record)
+    pub fn fixed_fields(&self) -> Option<&Arc<[Field]>> {
+        self.fields.as_ref().filter(|_| !self.is_record)
     }
 
     /// Returns whether the variable has a row type or is a `record`.

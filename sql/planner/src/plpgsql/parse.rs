@@ -509,7 +509,7 @@ impl<'c> Compiler<'c, '_, '_> {
                 let message = format!("\"{}\" is not a known variable", parts.join("."));
                 return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(start_pos.start));
             }
-            let fields = variable.fixed_fields().unwrap_or_default();
+            let fields = variable.fixed_fields().map_or(&[][..], |fields| fields);
             let ty = fields.iter().find(|other| other.name == *field).map(|field| field.ty);
             let target = AssignTarget::Field(slot, field.as_str().into());
             if !has_subscripts && parts.len() == used + 1 {

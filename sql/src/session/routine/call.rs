@@ -161,7 +161,14 @@ impl Session {
         let eval = self.eval_context(slots.into(), 0);
         let derived = self.derived();
         let environment = (derived.environment.clone(), derived.generation);
-        Frame::new(routine, eval, is_atomic, environment)
+        let mut frame = Frame::new(routine, eval, is_atomic, environment);
+        // If the call does not determine the fields of a `record` argument, its value does.
+        for (runtime_type, value) in frame.runtime_types.iter_mut().zip(frame.eval.params.iter()) {
+            if runtime_type.is_none() && !value.is_null() {
+                *runtime_type = Some(self.runtime_type_of(TypeKind::Record.into(), value));
+            }
+        }
+        frame
     }
 
     /// Runs a frame nested in the current statement, with the routine's own role and settings.
@@ -259,7 +266,10 @@ impl Session {
                     let message = "returned record type does not match expected record type";
                     self.check_structure(&called.columns, &actual, message).map_err(in_cast)?;
                     let row = record.fields.iter().map(|(_, value)| value.clone()).collect();
-                    self.cast_row(&called.columns, &actual, row).await?
+                    self.cast_row(result.kind, &called.columns, &actual, row).await?
+                }
+                (returned @ Datum::Record(_), Some(actual)) if result.kind == TypeKind::Record => {
+                    self.cast_value(actual.ty, result, returned).await?
                 }
                 (returned, _) => {
                     check_row(&called, &returned)?;
@@ -307,11 +317,11 @@ impl Session {
                 buffer.push_in_memory(one_row(&kinds, row));
                 return Ok(buffer);
             }
-            if called.columns.is_empty() {
+            let routine = self.compiled_routine(&called)?;
+            if called.columns.is_empty() && (expands || !routine.code.is_sql) {
                 let message = "function returning record called in context that cannot accept type record";
                 return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
             }
-            let routine = self.compiled_routine(&called)?;
             let mut frame = self.new_frame(routine, args, true);
             self.run_nested(&mut frame).await?;
             let buffer = match frame.output.take() {
@@ -319,17 +329,15 @@ impl Session {
                 None => RowBuffer::new(kinds),
             };
             let has_domain = is_row && called.result.domain().is_some();
-            if !is_row || expands && !has_domain {
+            if !is_row || called.columns.is_empty() || expands && !has_domain {
                 return Ok(buffer);
             }
             // Pack each row into one record value, which is also what a domain constrains.
             let mut records = RowBuffer::new([TypeKind::Record].into());
             for n in 0..buffer.batches() {
                 let Some(batch) = buffer.read(n)? else { break };
-                let kinds: Vec<TypeKind> = called.columns.iter().map(|field| field.ty.kind).collect();
-                let record = |i| Datum::record(kinds.iter().copied().zip(batch.row(i)).collect());
-                let rows =
-                    (0..batch.len()).map(|i| record(i).checked_nesting()).collect::<Result<Vec<_>>>()?;
+                let record = |i| Datum::row(called.result.kind, &called.columns, batch.row(i));
+                let rows = (0..batch.len()).map(record).collect::<Result<Vec<_>>>()?;
                 for row in rows.iter().filter(|_| has_domain) {
                     self.cast_value(called.result.base(), called.result, row.clone()).await?;
                 }
@@ -395,7 +403,7 @@ impl Session {
             done?;
             match (frame.returned, frame.returned_as) {
                 (Datum::Record(record), Some(RuntimeType { fields: Some(actual), .. })) => {
-                    let expected = table.row_fields();
+                    let expected = &routine.columns;
                     let mismatch = |detail: String| {
                         let message =
                             "returned row structure does not match the structure of the triggering table";
@@ -408,7 +416,7 @@ impl Session {
                         ));
                     }
                     let row = record.fields.iter().map(|(_, value)| value.clone()).collect();
-                    self.cast_row(expected, &actual, row).await
+                    self.cast_row(routine.result.kind, expected, &actual, row).await
                 }
                 (returned, _) => Ok(returned),
             }
@@ -636,8 +644,9 @@ impl Session {
 /// Fails if a function that is declared to return a row returned something else.
 fn check_row(called: &ResolvedRoutine, returned: &Datum) -> Result<()> {
     match returned {
-        _ if !called.returns_row() || called.columns.is_empty() => Ok(()),
+        _ if !called.returns_row() => Ok(()),
         Datum::Null => Ok(()),
+        Datum::Record(_) if called.columns.is_empty() => Ok(()),
         Datum::Record(record) => check_fields(&called.columns, record),
         _ => {
             let message = "cannot return non-composite value from function returning composite type";

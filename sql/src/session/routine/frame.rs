@@ -14,6 +14,7 @@ use cairn_sql_types::{Datum, Field, Type, TypeKind};
 use super::CompiledRoutine;
 use super::prepare::PreparedFragment;
 use super::rows::{NestedRows, ResultBuffer};
+use super::value::field_values;
 use crate::{Result, SqlError};
 
 /// Number of backward jumps before the interpreter yields to other tasks.
@@ -139,6 +140,20 @@ impl Frame {
             // Cached subscript expressions may reference its fields.
             self.part_assignments.clear();
         }
+    }
+
+    /// Returns the values of the output arguments, with their declared types.
+    pub fn output_values(&self) -> Result<Vec<Datum>> {
+        let output = |slot: &usize| match (self.get(*slot), &self.runtime_types[*slot]) {
+            // The variable may hold a row of a named type, which the caller does not know.
+            (Datum::Record(record), Some(RuntimeType { fields: Some(fields), .. }))
+                if self.routine.code.slots[*slot].is_record =>
+            {
+                Datum::row(TypeKind::Record, fields, field_values(record))
+            }
+            (value, _) => Ok(value.clone()),
+        };
+        self.routine.outputs.iter().map(output).collect()
     }
 
     pub fn set_found(&mut self, found: bool) {
@@ -276,6 +291,11 @@ fn unless_blocked<T>(outcome: Result<T>) -> Result<Option<T>> {
 }
 
 impl CompiledRoutine {
+    /// Returns whether the only output argument is itself the result.
+    pub fn has_single_output(&self) -> bool {
+        self.desc.as_ref().is_some_and(|desc| desc.definition.has_single_output())
+    }
+
     /// Returns whether the result is a row type.
     pub fn returns_row(&self) -> bool {
         self.result.kind.repr() == cairn_sql_types::Repr::Record

@@ -79,7 +79,7 @@ impl Session {
         if is_open {
             types.extend(called.args.iter().map(|ty| ty.unmodified()));
         }
-        if described.result.ty.kind == TypeKind::Record && described.outputs().next().is_none() {
+        if called.result.kind == TypeKind::Record && described.outputs().count() <= 1 {
             // The result columns come from the statement's column definition list.
             types.extend(called.columns.iter().map(|column| column.ty.unmodified()));
         }

@@ -239,7 +239,12 @@ impl Session {
             }
             Step::ReturnNext(value) => {
                 let row = match value {
-                    None => routine.outputs.iter().map(|slot| frame.get(*slot).clone()).collect(),
+                    None if routine.returns_row() && routine.has_single_output() => {
+                        let value = frame.output_values()?.remove(0);
+                        let runtime_type = self.runtime_type_of(routine.result, &value);
+                        self.returned_row(frame, TypedValue { value, runtime_type }).await?
+                    }
+                    None => frame.output_values()?,
                     Some(value) => {
                         let typed = self.eval_fragment(frame, *value).await?;
                         self.returned_row(frame, typed).await?
@@ -525,11 +530,12 @@ impl Session {
         frame.returned = match routine.outputs.as_slice() {
             [] if routine.result.kind == TypeKind::Void && !routine.code.is_sql => Datum::text(""),
             [] => Datum::Null,
-            [one] if !routine.returns_row() => frame.get(*one).clone(),
-            outputs => {
-                let field = |slot: &usize| (routine.code.slots[*slot].ty.kind, frame.get(*slot).clone());
-                Datum::record(outputs.iter().map(field).collect()).checked_nesting()?
+            _ if routine.is_set => Datum::Null,
+            [one] if routine.has_single_output() => {
+                frame.returned_as = frame.runtime_types[*one].clone().filter(|_| routine.returns_row());
+                frame.get(*one).clone()
             }
+            _ => Datum::row(routine.result.kind, &routine.columns, frame.output_values()?)?,
         };
         Ok(())
     }
@@ -614,8 +620,11 @@ impl Session {
             self.run_fragment(frame, statement, if routine.is_set { ALL_ROWS } else { 1 }).await?;
         let (actual, expected) = (rows.columns.clone(), routine.columns.clone());
         // A row returned as a single record value is used as it is.
-        let is_record_value =
-            routine.returns_row() && actual.len() == 1 && actual[0].ty.kind.repr() == Repr::Record;
+        let is_record_value = match (&*actual, &*expected) {
+            ([column], [field]) if column.ty.kind == field.ty.kind => false,
+            ([column], _) => routine.returns_row() && column.ty.kind.repr() == Repr::Record,
+            _ => false,
+        };
         if !is_record_value && !expected.is_empty() && actual.len() != expected.len() {
             // The columns of a table that it reads have changed since the function was created.
             let result = self.derived().text.type_name(routine.result);
@@ -629,30 +638,30 @@ impl Session {
         while let Some(row) = self.next_row(&mut rows).await? {
             let whole = if is_record_value { row[0].clone() } else { Datum::Null };
             let is_missing = is_record_value && whole.is_null();
+            let mut fields = if expected.is_empty() { actual.clone() } else { expected.clone() };
             let row = match (is_record_value, &whole) {
                 (true, Datum::Record(record)) => {
-                    if !expected.is_empty() {
-                        check_fields(&expected, record)?;
-                    }
                     let actual = self.fields_of_record(actual[0].ty, record);
+                    match expected.is_empty() {
+                        true => fields = actual.clone(),
+                        false => check_fields(&expected, record)?,
+                    }
                     self.convert_row(&expected, &actual, field_values(record)).await?
                 }
                 (true, _) => vec![Datum::Null; expected.len()],
                 _ => self.convert_row(&expected, &actual, row).await?,
             };
+            let pack = |row: Vec<Datum>| match is_missing {
+                true => Ok(Datum::Null),
+                false => Datum::row(routine.result.kind, &fields, row),
+            };
             if routine.is_set {
+                let row = if expected.is_empty() { vec![pack(row)?] } else { row };
                 self.add_row(frame, &row)?;
                 continue;
             }
             frame.returned = match routine.returns_row() {
-                true if is_missing => Datum::Null,
-                // Only the value itself describes its fields.
-                true if is_record_value && expected.is_empty() => whole,
-                true => {
-                    let kinds = if expected.is_empty() { &actual } else { &expected };
-                    Datum::record(kinds.iter().map(|field| field.ty.kind).zip(row).collect())
-                        .checked_nesting()?
-                }
+                true => pack(row)?,
                 false => row.into_iter().next().unwrap_or(Datum::Null),
             };
             if !routine.uses_caller_snapshot {
@@ -700,8 +709,11 @@ impl Session {
         value: Datum,
         ty: Type,
     ) -> Result<()> {
-        let fields: Option<Arc<[Field]>> = self.derived().text.fields(ty.kind).map(Arc::from);
-        match (into, fields, value) {
+        match (into, self.runtime_type_of(ty, &value).fields, value) {
+            (RowTarget::Row(slot), fields, value) if ty.kind.repr() == Repr::Record => {
+                let typed = TypedValue { value, runtime_type: RuntimeType { ty, fields } };
+                self.assign(frame, &AssignTarget::Slot(*slot), typed).await
+            }
             (RowTarget::List(targets), _, value) if targets.len() == 1 => {
                 self.assign(
                     frame,

@@ -12,7 +12,6 @@ use cairn_sql_types::{Datum, Field, Record, Repr, Type, TypeKind};
 
 use super::CompiledRoutine;
 use super::frame::{Frame, RuntimeType};
-use super::prepare::PreparedFragment;
 use crate::session::Session;
 use crate::{Result, SqlError, SqlState};
 
@@ -31,7 +30,7 @@ impl Session {
         let prepared = self.prepare_fragment(frame, fragment).await?;
         if let Some(program) = &prepared.program {
             let value = self.run_program(&mut frame.eval, program, &[]).await?;
-            let runtime_type = self.runtime_type_of(frame, &prepared, program.ty(), &value);
+            let runtime_type = self.runtime_type_of(program.ty(), &value);
             return Ok(TypedValue { value, runtime_type });
         }
         let scope = frame.routine.code.fragments[fragment].scope;
@@ -56,7 +55,7 @@ impl Session {
                 Ok(TypedValue { value, runtime_type: RuntimeType { ty: to, fields: None } })
             }
             None => {
-                let runtime_type = self.runtime_type_of(frame, &prepared, column.ty, &value);
+                let runtime_type = self.runtime_type_of(column.ty, &value);
                 Ok(TypedValue { value, runtime_type })
             }
         }
@@ -123,52 +122,30 @@ impl Session {
     }
 
     /// Returns the run-time type of a value, including its fields if it is a row.
-    fn runtime_type_of(
-        &mut self,
-        frame: &Frame,
-        prepared: &PreparedFragment,
-        ty: Type,
-        value: &Datum,
-    ) -> RuntimeType {
-        if ty.kind.repr() != Repr::Record {
-            return RuntimeType { ty, fields: None };
-        }
-        let named = self.derived().text.fields(ty.kind).map(Arc::from);
-        let of_variable = || match (prepared.records.as_slice(), value) {
-            ([(slot, Some(runtime_type))], Datum::Record(record)) if runtime_type.ty == ty => {
-                let (Datum::Record(stored), Some(fields)) = (frame.get(*slot), &runtime_type.fields) else {
-                    return None;
-                };
-                if Arc::ptr_eq(record, stored) {
-                    return Some(fields.clone());
-                }
-                // A value that was computed from the variable need not satisfy its domains.
-                let base = |field: &Field| Field::new(field.name.clone(), field.ty.base());
-                (record.fields.len() == stored.fields.len()).then(|| fields.iter().map(base).collect())
-            }
-            _ => None,
+    pub(super) fn runtime_type_of(&mut self, ty: Type, value: &Datum) -> RuntimeType {
+        let fields = match value {
+            _ if ty.kind.repr() != Repr::Record => None,
+            Datum::Record(record) => Some(self.fields_of_record(ty, record)),
+            _ => self.derived().text.fields(ty.kind).map(Arc::from),
         };
-        let by_number = || match value {
-            Datum::Record(record) => Some(numbered_fields(record)),
-            _ => None,
-        };
-        RuntimeType { ty, fields: named.or_else(of_variable).or_else(by_number) }
+        RuntimeType { ty, fields }
     }
 
     /// Returns the fields of `record`, which has the type `ty`.
     pub(super) fn fields_of_record(&mut self, ty: Type, record: &Record) -> Arc<[Field]> {
-        self.derived().text.fields(ty.kind).map_or_else(|| numbered_fields(record), Arc::from)
+        record.describe(ty.kind, &self.derived().text)
     }
 
     /// Casts a value as an assignment does.
     pub(super) async fn cast_value(&mut self, mut from: Type, to: Type, mut value: Datum) -> Result<Datum> {
         let is_row = to.kind.repr() == Repr::Record && from.kind.repr() == Repr::Record;
         if is_row && from.kind != to.kind {
-            if let Datum::Record(record) = &value
-                && let Some(fields) = self.derived().text.fields(to.kind).map(<[_]>::to_vec)
-            {
-                let actual = self.fields_of_record(from, record);
-                value = Box::pin(self.cast_row(&fields, &actual, field_values(record))).await?;
+            if let Datum::Record(record) = &value {
+                let (actual, row) = (self.fields_of_record(from, record), field_values(record));
+                value = match self.derived().text.fields(to.kind).map(Arc::from) {
+                    Some(fields) => Box::pin(self.cast_row(to.kind, &fields, &actual, row)).await?,
+                    None => Datum::row(to.kind, &actual, row)?,
+                };
             }
             from = to.base();
         }
@@ -191,7 +168,11 @@ impl Session {
             AssignTarget::Slot(slot) => {
                 let variable = frame.routine.code.slots[*slot].clone();
                 if variable.is_record {
-                    frame.set_runtime_type(*slot, typed.runtime_type);
+                    let runtime_type = match typed.runtime_type.fields {
+                        Some(_) => typed.runtime_type,
+                        None => self.runtime_type_of(typed.runtime_type.ty, &typed.value),
+                    };
+                    frame.set_runtime_type(*slot, runtime_type);
                     return frame.assign(*slot, typed.value);
                 }
                 let (mut from, mut value) = (typed.runtime_type.ty, typed.value);
@@ -202,7 +183,7 @@ impl Session {
                                 .runtime_type
                                 .fields
                                 .unwrap_or_else(|| self.fields_of_record(from, record));
-                            self.cast_row(fields, &actual, field_values(record)).await?
+                            self.cast_row(variable.ty.kind, fields, &actual, field_values(record)).await?
                         }
                         Datum::Null => Datum::Null,
                         _ => {
@@ -217,8 +198,8 @@ impl Session {
             }
             AssignTarget::Field(slot, name) => {
                 let variable = &frame.routine.code.slots[*slot].name.clone();
-                let Some(fields) =
-                    frame.runtime_types[*slot].as_ref().and_then(|runtime_type| runtime_type.fields.clone())
+                let Some(RuntimeType { ty: actual, fields: Some(fields) }) =
+                    frame.runtime_types[*slot].clone()
                 else {
                     return Err(not_assigned(variable));
                 };
@@ -227,15 +208,14 @@ impl Session {
                     return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message));
                 };
                 let value = self.cast_value(typed.runtime_type.ty, fields[index].ty, typed.value).await?;
-                let mut row: Vec<(TypeKind, Datum)> = match frame.get(*slot) {
-                    Datum::Record(record) => record.fields.clone(),
+                let mut row = match frame.get(*slot) {
+                    Datum::Record(record) => field_values(record),
                     _ => Vec::new(),
                 };
                 // The row type may have gained fields since this value was built.
-                let known = row.len();
-                row.extend(fields.iter().skip(known).map(|field| (field.ty.kind, Datum::Null)));
-                row[index].1 = value;
-                let (ty, row) = (frame.routine.code.slots[*slot].ty, Datum::record(row).checked_nesting()?);
+                row.resize(fields.len(), Datum::Null);
+                row[index] = value;
+                let (ty, row) = (frame.routine.code.slots[*slot].ty, Datum::row(actual.kind, &fields, row)?);
                 let row = self.cast_value(ty.base(), ty, row).await?;
                 frame.assign(*slot, row)
             }
@@ -307,23 +287,22 @@ impl Session {
         self.cast_value(ty.base(), ty, Datum::Null).await
     }
 
-    /// Converts a row to a record with the fields `to`. Missing columns become NULL.
+    /// Converts a row to the type `kind`, which has the fields `to`. Missing columns become NULL.
     pub(super) async fn cast_row(
         &mut self,
-        to: &[Field],
+        kind: TypeKind,
+        to: &Arc<[Field]>,
         actual: &[Field],
-        row: Vec<Datum>,
+        mut row: Vec<Datum>,
     ) -> Result<Datum> {
-        let mut fields = Vec::with_capacity(to.len());
-        let mut values = row.into_iter().zip(actual);
-        for field in to {
-            let value = match values.next() {
-                Some((value, from)) => self.cast_value(from.ty, field.ty, value).await?,
-                None => self.null_of(field.ty).await?,
-            };
-            fields.push((field.ty.kind, value));
+        row.truncate(actual.len());
+        for ((value, from), field) in row.iter_mut().zip(actual).zip(to.iter()) {
+            *value = self.cast_value(from.ty, field.ty, std::mem::replace(value, Datum::Null)).await?;
         }
-        Datum::record(fields).checked_nesting()
+        for field in to.iter().skip(row.len()) {
+            row.push(self.null_of(field.ty).await?);
+        }
+        Datum::row(kind, to, row)
     }
 
     /// Assigns a row to the targets of INTO or a loop. `None` assigns NULLs.
@@ -340,14 +319,12 @@ impl Session {
                 let Some(fields) = variable.fixed_fields() else {
                     let ty = Type::new(TypeKind::Record);
                     frame.set_runtime_type(*slot, RuntimeType { ty, fields: Some(columns.clone()) });
-                    let row = row.unwrap_or_else(|| vec![Datum::Null; columns.len()]);
-                    let values = columns.iter().map(|field| field.ty.kind).zip(row).collect();
-                    frame.put(*slot, Datum::record(values).checked_nesting()?);
+                    frame.put(*slot, Datum::row(ty.kind, columns, row.unwrap_or_default())?);
                     return Ok(());
                 };
                 let value = match row {
-                    Some(row) => self.cast_row(fields, columns, row).await?,
-                    None => Datum::Null,
+                    Some(row) => self.cast_row(variable.ty.kind, fields, columns, row).await?,
+                    None => Datum::row(variable.ty.kind, fields, [])?,
                 };
                 let value = self.cast_value(variable.ty.base(), variable.ty, value).await?;
                 frame.assign(*slot, value)
@@ -381,18 +358,16 @@ pub fn not_assigned(name: &str) -> SqlError {
         .detail(detail)
 }
 
-/// Returns the fields of an anonymous record, named `f1`, `f2` and so on.
-fn numbered_fields(record: &Record) -> Arc<[Field]> {
-    (1..).zip(&record.fields).map(|(n, (kind, _))| Field::new(format!("f{n}"), Type::new(*kind))).collect()
-}
-
 pub(super) fn field_values(record: &Record) -> Vec<Datum> {
     record.fields.iter().map(|(_, value)| value.clone()).collect()
 }
 
 impl CompiledRoutine {
-    /// Returns the types of the result columns.
+    /// Returns the types of the result columns. If they are unknown, each row is one `record`.
     pub fn kinds(&self) -> Arc<[TypeKind]> {
+        if self.columns.is_empty() {
+            return [TypeKind::Record].into();
+        }
         self.columns.iter().map(|field| field.ty.kind).collect()
     }
 }

@@ -17,7 +17,6 @@ use cairn_sql_types::{
 
 use crate::EvalContext;
 use crate::func::args::*;
-use crate::func::json::field_names;
 use crate::func::table::{Rows, TableFunction};
 use crate::func::{Body, Builtin};
 
@@ -171,9 +170,9 @@ fn from_record(context: &EvalContext, types: &[Type], a: &[Datum]) -> Result<Dat
         return hstore_datum(fields.iter().map(|field| (field.name.clone(), None)).collect());
     };
     let texts = record.fields.iter().map(|(kind, value)| text_of(value, Type::new(*kind), &context.text));
-    let names = field_names(record, types[0], context);
+    let names = record.field_names(types[0].kind, &context.text);
     hstore_datum(
-        names.iter().zip(texts).map(|(name, text)| (name.to_string(), text.map(|t| t.to_string()))).collect(),
+        names.zip(texts).map(|(name, text)| (name.into_owned(), text.map(|t| t.to_string()))).collect(),
     )
 }
 
@@ -192,12 +191,8 @@ fn populate_record(context: &EvalContext, types: &[Type], a: &[Datum]) -> Result
         _ => None,
     };
     let fields = match (settings.fields(kind), base) {
-        (Some(fields), _) => fields.to_vec(),
-        (None, Some(base)) => {
-            let names = field_names(base, types[0], context);
-            let kinds = base.fields.iter().map(|(kind, _)| Type::new(*kind));
-            names.iter().zip(kinds).map(|(name, ty)| Field::new(&**name, ty)).collect()
-        }
+        (_, Some(base)) => base.describe(kind, settings),
+        (Some(fields), None) => fields.into(),
         (None, None) => return Err(SqlError::unsupported("populating a record of unknown type from hstore")),
     };
     let hstore = parse_hstore(&a[1])?;
@@ -208,9 +203,9 @@ fn populate_record(context: &EvalContext, types: &[Type], a: &[Datum]) -> Result
             Some((_, None)) => Datum::Null,
             None => base.map_or(Datum::Null, |base| base.fields[i].1.clone()),
         };
-        values.push((ty.kind, settings.check_domain(value, *ty)?));
+        values.push(settings.check_domain(value, *ty)?);
     }
-    settings.check_domain(Datum::record(values), types[0])
+    settings.check_domain(Datum::row(kind, &fields, values)?, types[0])
 }
 
 fn all_keys(a: &[Datum]) -> Result<Vec<Datum>> {

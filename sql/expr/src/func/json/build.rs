@@ -82,23 +82,6 @@ fn format_iso_datetime(value: &Datum, ty: Type, context: &EvalContext) -> Option
     Some(text + era)
 }
 
-/// Returns the field names of a record: its own, those of its composite type, or else `f1`, `f2`
-/// and so on.
-pub(in crate::func) fn record_field_names(
-    record: &cairn_sql_types::Record,
-    ty: Type,
-    context: &EvalContext,
-) -> Vec<Arc<str>> {
-    let type_fields = context.text.fields(ty.kind).unwrap_or_default();
-    let record_names = record.names.as_ref().map_or(&[][..], |names| names.items.as_slice());
-    let name = |i: usize| match (record_names.get(i), type_fields.get(i)) {
-        (Some(Datum::Text(name)), _) => name.clone(),
-        (_, Some(field)) => field.name.as_str().into(),
-        _ => format!("f{}", i + 1).into(),
-    };
-    (0..record.fields.len()).map(name).collect()
-}
-
 /// Appends a value as `json` text. With `pretty`, the items of the outermost container are
 /// separated by line breaks.
 pub(super) fn write_json(value: &Datum, ty: Type, pretty: bool, context: &EvalContext, out: &mut Vec<u8>) {
@@ -122,10 +105,10 @@ pub(super) fn write_json(value: &Datum, ty: Type, pretty: bool, context: &EvalCo
         JsonCategory::Record(record) => {
             out.push(b'{');
             for (i, (name, (kind, field))) in
-                record_field_names(record, ty, context).iter().zip(&record.fields).enumerate()
+                record.field_names(ty.kind, &context.text).zip(&record.fields).enumerate()
             {
                 out.extend_from_slice(if i > 0 { comma } else { b"" });
-                write_string(name, out);
+                write_string(&name, out);
                 out.push(b':');
                 write_json(field, Type::new(*kind), false, context, out);
             }
@@ -160,8 +143,8 @@ pub(super) fn append_jsonb(
         }
         JsonCategory::Record(record) => {
             builder.begin_object();
-            for (name, (kind, field)) in record_field_names(record, ty, context).iter().zip(&record.fields) {
-                builder.put_key(name);
+            for (name, (kind, field)) in record.field_names(ty.kind, &context.text).zip(&record.fields) {
+                builder.put_key(&name);
                 append_jsonb(field, Type::new(*kind), context, builder)?;
             }
             builder.close()?;

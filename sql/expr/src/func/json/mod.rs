@@ -21,7 +21,6 @@ use super::{Body, Builtin};
 
 pub use access::JSONB_SUBSCRIPT;
 pub use aggregate::JsonAgg;
-pub(super) use build::record_field_names as field_names;
 pub(super) use casts::CASTS;
 pub(super) use document::JsonView;
 pub use modify::ASSIGN_JSONB_PATH;

@@ -109,11 +109,8 @@ fn populate_composite(
 ) -> Result<Datum> {
     check_object(document)?;
     let fields = match (context.fields(kind), base) {
-        (Some(fields), _) => fields.to_vec(),
-        (None, Some(base)) => {
-            let kinds = base.fields.iter().enumerate();
-            kinds.map(|(i, (kind, _))| Field::new(format!("f{}", i + 1), Type::new(*kind))).collect()
-        }
+        (_, Some(base)) => base.describe(kind, context),
+        (Some(fields), None) => fields.into(),
         (None, None) => return Err(SqlError::unsupported("populating a record of unknown type from JSON")),
     };
     let mut values = Vec::with_capacity(fields.len());
@@ -128,9 +125,9 @@ fn populate_composite(
             (Some(member), _) => convert(member, *ty, name, context)?,
             (None, base) => base.cloned().unwrap_or(Datum::Null),
         };
-        values.push((ty.kind, context.check_domain(value, *ty)?));
+        values.push(context.check_domain(value, *ty)?);
     }
-    Ok(Datum::record(values))
+    Datum::row(kind, &fields, values)
 }
 
 /// `json_populate_record`

@@ -291,7 +291,7 @@ impl Binder<'_> {
             [] => actual(routine.result.ty)?,
             _ => Type::new(TypeKind::Record),
         };
-        if fields.is_empty() {
+        if fields.is_empty() || routine.has_single_output() && result.kind.repr() == Repr::Record {
             fields = match self.settings.text.fields(result.kind) {
                 Some(fields) => fields.to_vec(),
                 None if result.kind == TypeKind::Record => Vec::new(),

@@ -222,6 +222,11 @@ impl Binder<'_> {
         position: usize,
     ) -> Result<()> {
         let syntax = |message: &'static str| SqlError::new(SqlState::SYNTAX_ERROR, message);
+        let is_unexpanded =
+            |call: &TableCall| call.value.ty.kind == TypeKind::Record && call.columns.len() == 1;
+        if !types.is_empty() && calls.iter().all(is_unexpanded) {
+            return Err(SqlError::unsupported("a column definition list for this function").at(position));
+        }
         let call =
             calls.iter_mut().find(|call| call.columns.is_empty() && call.value.ty.kind == TypeKind::Record);
         let (call, alias) = match (call, alias.filter(|_| !types.is_empty())) {
