@@ -227,6 +227,8 @@ pub struct TestingKnobs {
     pub unchecked_retry: bool,
     /// Serves remote requests for any key, including keys that have moved to another shard.
     pub serve_unowned_keys: bool,
+    /// Keeps running a fragment for which its gateway no longer waits.
+    pub keep_abandoned_fragments: bool,
     /// Trusts slot versions taken under a different lease.
     pub stale_slot_versions: bool,
     /// Never cleans up the transactions of unresponsive gateways.

@@ -47,6 +47,7 @@ pub use compile::compile;
 pub use context::{Context, MemoryAccount, RoutineInvoker};
 pub use node::ExecEnv;
 pub use operator::sort::{SortColumn, sort_operator};
+pub use pushdown::running::{MAX_FRAGMENTS, RunningFragment, RunningFragments};
 
 /// The execution state of a plan node.
 pub trait Operator: Send {

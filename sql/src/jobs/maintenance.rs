@@ -21,6 +21,9 @@ use crate::session::{SessionEntry, SqlNode};
 const ID_RANGES: u64 = 512;
 const IDS_PER_NODE: u32 = 4096;
 
+/// The tasks use this many ids of a range. The others are for fragments.
+const TASK_IDS: u32 = IDS_PER_NODE - cairn_sql_exec::MAX_FRAGMENTS;
+
 /// The interval at which a running task is checked against the catalog.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -28,16 +31,24 @@ pub(super) fn supervisor(node: &Arc<SqlNode>) -> Supervisor {
     let (node, count) = (Arc::downgrade(node), AtomicU32::new(0));
     Box::new(move |task| {
         let Some(node) = node.upgrade() else { return Box::pin(async { Err(TxnError::Canceled.into()) }) };
-        let id = unused_id(&node, count.fetch_add(1, Ordering::Relaxed) % IDS_PER_NODE);
+        let id = unused_id(&node, count.fetch_add(1, Ordering::Relaxed) % TASK_IDS);
         Box::pin(async move { run(&node, id, task).await })
     })
 }
 
 /// Returns a process id for a task, searching this node's range from the offset `from`.
 fn unused_id(node: &SqlNode, from: u32) -> u32 {
-    let first_id = FIRST_MAINTENANCE_ID + (node.db().node() % ID_RANGES) as u32 * IDS_PER_NODE;
-    let mut ids = (from..from + IDS_PER_NODE).map(|offset| first_id + offset % IDS_PER_NODE);
+    let mut ids = (from..from + TASK_IDS).map(|offset| first_id(node) + offset % TASK_IDS);
     ids.find(|id| node.session(*id).is_none()).expect("only a few tasks run at once")
+}
+
+/// Returns the process id of this node's fragment with the given number.
+pub(crate) fn fragment_id(node: &SqlNode, number: u32) -> u32 {
+    first_id(node) + TASK_IDS + number
+}
+
+fn first_id(node: &SqlNode) -> u32 {
+    FIRST_MAINTENANCE_ID + (node.db().node() % ID_RANGES) as u32 * IDS_PER_NODE
 }
 
 #[boxed]

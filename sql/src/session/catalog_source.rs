@@ -360,25 +360,27 @@ impl CatalogSource for SessionCatalogSource {
         let sees_all = current.is_superuser || roles.inherits(current.id, oids::READ_ALL_STATS);
         let is_own = |user: &str| roles.find(user).is_some_and(|role| roles.inherits(current.id, role.id));
         let time = |micros: u64| (micros > 0).then(|| micros as i64 - EPOCH_UNIX_MICROS);
-        let remote = self.0.node.cached_remote_sessions();
-        let remote = remote.iter().map(|(pid, session)| (*pid, session.clone()));
-        let sessions = self.0.node.sessions().into_iter().chain(remote);
+        let (local, remote) = (self.0.node.backends(), self.0.node.cached_remote_sessions());
+        let find = |pid: u32| local.get(&pid).or_else(|| remote.get(&pid));
+        let sessions = local.iter().chain(remote.iter());
         sessions
-            .map(|(pid, s)| SessionEntry {
-                pid: pid as i32,
-                is_hidden: !sees_all && !is_own(&s.user),
-                query: s.visible_query(),
-                user: s.user,
-                database: s.database,
-                application: s.application,
+            .map(|(pid, s)| (pid, s, s.leader.and_then(find).unwrap_or(s)))
+            .map(|(pid, s, leader)| SessionEntry {
+                pid: *pid as i32,
+                leader: s.leader,
+                is_hidden: !sees_all && !is_own(&leader.user),
+                query: leader.visible_query(),
+                user: leader.user.clone(),
+                database: leader.database.clone(),
+                application: leader.application.clone(),
                 is_replication: s.is_replication,
-                connection: s.connection,
+                connection: s.connection.clone(),
                 state: s.state,
                 backend_start: s.started as i64 - EPOCH_UNIX_MICROS,
                 xact_start: time(s.xact_start),
                 query_start: time(s.query_start),
                 state_change: time(s.state_change),
-                wait_event: s.waits_for.map(|awaited| awaited.wait_event()),
+                wait_event: s.waits_for.as_ref().map(|awaited| awaited.wait_event()),
             })
             .collect()
     }

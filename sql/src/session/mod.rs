@@ -385,6 +385,7 @@ impl Session {
                 state_change: now,
                 writes_since: None,
                 waits_for: None,
+                leader: None,
             },
         );
         let mut session = Session::assemble(node, id, login, database, settings, cancel, recent_writes);

@@ -40,6 +40,7 @@ mod progress;
 mod pushdown;
 mod ranges;
 mod rechecks;
+mod remote_work;
 mod retries;
 mod runtime_filters;
 mod schema_changes;

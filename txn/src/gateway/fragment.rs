@@ -28,7 +28,7 @@ use crate::{Db, Isolation, Txn, TxnError};
 /// How long [`Txn::share_snapshot`] waits for the first shard.
 const FIRST_SHARD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A request from [`Txn::send_fragment`]. Dropping it discards the response.
+/// A request from [`Txn::send_fragment`]. Dropping it ends the work at the leaseholder.
 pub struct FragmentCall {
     spans: Vec<(Bytes, Bytes)>,
     read_ts: Timestamp,
@@ -165,6 +165,7 @@ impl Txn {
             read_ts: read_ts.0,
             fragment: fragment.clone(),
             is_shared,
+            session: self.options.session,
         });
         if read_ts.is_zero() {
             let TxnParts { participant, ctx, .. } = self.parts(handle);

@@ -98,7 +98,7 @@ struct SequencedContext<'a> {
 impl Leaseholder {
     /// Executes a request and returns the encoded response. `None` stands for a request that failed
     /// to decode. The caller must poll the future to completion even if the sender has stopped
-    /// waiting.
+    /// waiting, unless the request is a fragment.
     pub async fn serve(self: &Arc<Leaseholder>, request: Option<Request>) -> Bytes {
         let mut is_registered = false;
         // A load's keys are in use after the response, so no later leaseholder may be executing a

@@ -18,7 +18,8 @@ use crate::rpc::{NodeId, Request, RequestBody, Response, ResponseBody, TxnKeys, 
 
 impl Db {
     /// Executes an encoded request from another node and returns the encoded response. The caller
-    /// must poll the future to completion even if the sender has stopped waiting.
+    /// must poll the future to completion even if the sender has stopped waiting, unless the
+    /// request is a [fragment](crate::fragment).
     #[boxed]
     pub async fn serve(&self, request: Bytes) -> Bytes {
         self.serve_decoded(Request::decode(request).ok()).await
@@ -104,5 +105,9 @@ impl RpcServer for Db {
 
     fn round_trip(&self, node: NodeId) -> Duration {
         self.store().round_trip(node)
+    }
+
+    fn keeps_abandoned_calls(&self) -> bool {
+        injected!(self.config.faults, keep_abandoned_fragments)
     }
 }

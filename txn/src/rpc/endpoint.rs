@@ -9,6 +9,11 @@
 //! One frame probes all calls to a node, without waking their callers. Many calls are waiting
 //! precisely when no CPU is to spare.
 //!
+//! A request normally runs to completion. An *abandonable* one ([`is_abandonable`]) only reads, but
+//! can be expensive, so the peer drops it when the caller stops waiting. The caller reports that in
+//! a frame. If the frame is lost or the caller has died, the peer notices that the probes have
+//! stopped. Should the caller still be waiting, its next probe makes it send the request again.
+//!
 //! A response that no task waits for is *piggybacked* on the next frame to that node, at the latest
 //! on the reply to a probe.
 //!
@@ -39,7 +44,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::inline_tasks::{InlineSpawner, InlineTaskQueue};
 use super::{CallError, NodeId, Reads, Request, RequestBody, RpcClient};
-use crate::proto::{Frame, FrameKind};
+use crate::proto::{AbandonableRequest, Frame, FrameKind};
 
 /// Minimum interval between probes for a call, in addition to the round-trip time.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
@@ -54,6 +59,9 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(400);
 /// A call fails only after this many probes without a reply. If this node was too busy to send
 /// them, the peer had no reason to send anything.
 const MIN_UNANSWERED_PROBES: u32 = 3;
+
+/// An abandonable call ends if it is not probed for this long, plus 3 round trips.
+const CALLER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of calls executing at once. Further requests are dropped, and accepted when they
 /// are resent. A gateway has at most one call per transaction, plus some idempotent requests, so
@@ -87,6 +95,8 @@ impl Frame {
 enum ExecutionMode {
     /// On a runtime worker.
     Worker,
+    /// On a runtime worker, for as long as the caller waits.
+    Abandonable,
     /// On the receive thread.
     Inline,
     /// On the receive thread, with a piggybacked response.
@@ -111,6 +121,8 @@ pub struct RpcEndpoint {
     next_call: AtomicU64,
     /// Outgoing calls that await their response.
     waiting: Mutex<BTreeMap<u64, PendingCall>>,
+    /// Abandoned outgoing calls that have not been reported yet, by destination.
+    abandoned: Mutex<BTreeMap<NodeId, Vec<u64>>>,
     /// Notified when `waiting` becomes non-empty.
     first_call: Arc<Notify>,
     served: Mutex<ServedCalls>,
@@ -130,6 +142,9 @@ pub(crate) trait RpcServer: Send + Sync {
 
     /// Returns the estimated round-trip time to `node`.
     fn round_trip(&self, node: NodeId) -> Duration;
+
+    /// Returns whether an injected bug makes abandonable calls run to completion.
+    fn keeps_abandoned_calls(&self) -> bool;
 }
 
 /// An outgoing call that awaits its response.
@@ -149,6 +164,8 @@ struct PendingCall {
 struct ServedCalls {
     calls: BTreeMap<(NodeId, u64, u64), usize>,
     bytes: usize,
+    /// Passes the probes of each abandonable call to its task, which ends if the sender is dropped.
+    probes: BTreeMap<(NodeId, u64, u64), mpsc::Sender<()>>,
 }
 
 impl RpcEndpoint {
@@ -160,6 +177,7 @@ impl RpcEndpoint {
             inline_tasks,
             next_call: AtomicU64::new(1),
             waiting: Mutex::default(),
+            abandoned: Mutex::default(),
             first_call: Arc::default(),
             served: Mutex::default(),
             piggybacked: Mutex::default(),
@@ -187,8 +205,8 @@ impl RpcEndpoint {
         self.env.runtime.spawn("RPC probes", Box::pin(task));
     }
 
-    /// Probes the calls that are due, and fails those that have timed out. Returns whether any call
-    /// is waiting.
+    /// Probes the calls that are due, fails those that have timed out, and reports the abandoned
+    /// ones. Returns whether any call is waiting.
     fn send_probes(&self) -> bool {
         let now = self.env.clock.monotonic_nanos();
         let mut due: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
@@ -214,6 +232,10 @@ impl RpcEndpoint {
         drop(all);
         for (node, calls) in due {
             self.send(node, Frame::of_probe(FrameKind::Probe, self.incarnation, calls));
+        }
+        let abandoned = std::mem::take(&mut *self.abandoned.lock());
+        for (node, calls) in abandoned {
+            self.send(node, Frame::of_probe(FrameKind::Abandon, self.incarnation, calls));
         }
         is_waiting
     }
@@ -243,6 +265,11 @@ impl RpcEndpoint {
         // Sending fails if the caller is gone, which is harmless.
         match frame.kind() {
             FrameKind::Probe => self.handle_probe(from, frame.incarnation, frame.probed),
+            FrameKind::Abandon => {
+                for call in frame.probed {
+                    self.served.lock().probes.remove(&(from, frame.incarnation, call));
+                }
+            }
             FrameKind::Response if frame.incarnation == self.incarnation => {
                 if let Some(waiting) = self.waiting.lock().get(&frame.call) {
                     let _ = waiting.sender.send(CallEvent::Response(frame.body));
@@ -267,6 +294,10 @@ impl RpcEndpoint {
             server.record_gateway_activity(from);
         }
         let served = self.served.lock();
+        for sender in probed.iter().filter_map(|call| served.probes.get(&(from, incarnation, *call))) {
+            // The task may not have seen the previous probe yet.
+            let _ = sender.try_send(());
+        }
         let (in_progress, unknown): (Vec<u64>, Vec<u64>) =
             probed.into_iter().partition(|call| served.calls.contains_key(&(from, incarnation, *call)));
         drop(served);
@@ -315,19 +346,54 @@ impl RpcEndpoint {
                 calls.send(from, response);
             }
         };
-        Some((Box::pin(task), mode != ExecutionMode::Worker))
+        Some(match mode {
+            ExecutionMode::Abandonable => (self.until_abandoned(call, Box::pin(task)), false),
+            _ => (Box::pin(task), mode != ExecutionMode::Worker),
+        })
+    }
+
+    /// Returns a task that runs `task` for as long as the caller waits for the incoming `call`.
+    fn until_abandoned(
+        &self,
+        call: (NodeId, u64, u64),
+        task: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, ()> {
+        let ((sender, mut probes), runtime) = (mpsc::channel(1), Arc::clone(&self.env.runtime));
+        self.served.lock().probes.insert(call, sender);
+        let round_trip = self.server().map_or(Duration::ZERO, |server| server.round_trip(call.0));
+        let abandoned = async move {
+            loop {
+                tokio::select! {
+                    biased;
+                    probe = probes.recv() => if probe.is_none() { return },
+                    () = runtime.sleep(CALLER_TIMEOUT + 3 * round_trip) => return,
+                }
+            }
+        };
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = abandoned => {}
+                () = task => {}
+            }
+        })
     }
 
     /// Calls this node itself. The gateway expected the leaseholder to be remote, but it is here.
     #[boxed]
     async fn call_local(&self, request: Bytes) -> Result<Bytes, CallError> {
         let server = self.server().ok_or_else(|| CallError::NotSent("the node is stopping".into()))?;
-        let ((sender, response), (served, mode)) = (oneshot::channel(), prepare_request(server, request));
+        let ((mut sender, response), (served, mode)) = (oneshot::channel(), prepare_request(server, request));
         let task = trace::inherit(Box::pin(async move {
+            let response = tokio::select! {
+                biased;
+                () = sender.closed(), if mode == ExecutionMode::Abandonable => return,
+                response = served => response,
+            };
             // The caller may be gone.
-            let _ = sender.send(served.await);
+            let _ = sender.send(response);
         }));
-        if mode == ExecutionMode::Worker {
+        if matches!(mode, ExecutionMode::Worker | ExecutionMode::Abandonable) {
             self.env.runtime.spawn("request", task);
         } else {
             self.inline_tasks.spawn("request", task);
@@ -350,7 +416,7 @@ impl RpcEndpoint {
                 self.first_call.notify_one();
             }
         }
-        let _guard = PendingCallGuard { calls: self, call: call_id.1 };
+        let mut guard = PendingCallGuard { calls: self, node, call: call_id.1, unanswered: Some(&request) };
         loop {
             let traceparent = trace::current_traceparent();
             self.send(
@@ -358,7 +424,10 @@ impl RpcEndpoint {
                 Frame { traceparent, ..Frame::of_call(FrameKind::Request, call_id, request.clone()) },
             );
             match events.recv().await.expect("the sender stays registered during the call") {
-                CallEvent::Response(response) => return Ok(response),
+                CallEvent::Response(response) => {
+                    guard.unanswered.take();
+                    return Ok(response);
+                }
                 CallEvent::Unknown => {}
                 CallEvent::TimedOut => {
                     return Err(CallError::Unknown(format!("node {node} is not responding")));
@@ -411,9 +480,15 @@ fn prepare_request(server: Arc<dyn RpcServer>, request: Bytes) -> (BoxFuture<'st
             ExecutionMode::InlinePiggybacked
         }
         Some(request) if is_cheap(request) => ExecutionMode::Inline,
+        _ if is_abandonable(&request) && !server.keeps_abandoned_calls() => ExecutionMode::Abandonable,
         _ => ExecutionMode::Worker,
     };
     (server.execute(request, small), mode)
+}
+
+/// Returns whether an encoded request should end when its caller stops waiting.
+fn is_abandonable(request: &[u8]) -> bool {
+    AbandonableRequest::decode(request).is_ok_and(|request| request.fragment.is_some())
 }
 
 /// Returns whether a small request needs CPU time for only a few keys, however long it waits. A
@@ -458,11 +533,18 @@ impl RpcClient for RpcEndpoint {
 /// Unregisters an outgoing call when dropped.
 struct PendingCallGuard<'a> {
     calls: &'a RpcEndpoint,
+    node: NodeId,
     call: u64,
+    /// The request, until its response arrives.
+    unanswered: Option<&'a Bytes>,
 }
 
 impl Drop for PendingCallGuard<'_> {
     fn drop(&mut self) {
+        // This comes first, because the task that sends the report pauses once no call is waiting.
+        if self.unanswered.is_some_and(|request| is_abandonable(request)) {
+            self.calls.abandoned.lock().entry(self.node).or_default().push(self.call);
+        }
         self.calls.waiting.lock().remove(&self.call);
     }
 }
@@ -478,6 +560,7 @@ impl Drop for ServedCallGuard {
         let mut served = self.calls.served.lock();
         let bytes = served.calls.remove(&self.call).unwrap_or(0);
         served.bytes -= bytes;
+        served.probes.remove(&self.call);
     }
 }
 

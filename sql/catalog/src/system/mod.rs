@@ -206,6 +206,8 @@ impl SystemView {
 pub struct SessionEntry {
     /// Backend process id.
     pub pid: i32,
+    /// For a fragment, the process id of its statement's session, or 0 if that is unknown.
+    pub leader: Option<u32>,
     /// True if the querying role may not see this session's activity.
     pub is_hidden: bool,
     pub user: String,

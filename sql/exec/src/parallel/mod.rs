@@ -20,7 +20,7 @@ use cairn_sql_types::{Result, SqlState, interrupt};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use crate::{Context, ExecEnv};
+use crate::{Context, ExecEnv, RunningFragments};
 
 /// Target number of rows per task.
 pub(crate) const TASK_ROWS: usize = 16_384;
@@ -38,9 +38,11 @@ pub fn set_cpus(cpus: usize) {
 
 /// A node's limit on concurrent workers.
 pub struct WorkerPool {
-    pub(crate) permits: Arc<Semaphore>,
+    /// One per CPU. A worker or a fragment holds one while it runs.
+    pub permits: Arc<Semaphore>,
     /// Scans have their own permits, so that they leave workers for the operators above them.
     pub(crate) scan_permits: Arc<Semaphore>,
+    pub fragments: Arc<RunningFragments>,
     submitted: AtomicU64,
     completed: AtomicU64,
 }
@@ -77,6 +79,7 @@ impl Default for WorkerPool {
         WorkerPool {
             permits: Arc::new(Semaphore::new(CPUS.load(Relaxed))),
             scan_permits: Arc::new(Semaphore::new(CPUS.load(Relaxed))),
+            fragments: Arc::default(),
             submitted: AtomicU64::new(0),
             completed: AtomicU64::new(0),
         }

@@ -12,6 +12,7 @@
 //! - [`rows`]: the filter and the columns of a table scan
 //! - [`aggregate`]: the two stages of an aggregation
 //! - [`client`], [`server`]: the requests of one execution, and the work of one request
+//! - [`running`]: the requests that a node is working on
 //! - [`wire`], [`wire_plan`]: which expressions and operators can be sent, and their encoding
 
 mod aggregate;
@@ -20,6 +21,7 @@ mod colocation;
 pub(crate) mod fragment;
 pub(crate) mod gather;
 pub(crate) mod rows;
+pub(crate) mod running;
 pub(crate) mod server;
 mod wire;
 mod wire_plan;

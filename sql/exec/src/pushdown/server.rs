@@ -5,17 +5,18 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 
 use bytes::Bytes;
+use cairn_kv::env::BoxFuture;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::access::Span;
 use cairn_sql_planner::plan::physical::Op;
-use cairn_sql_types::{Result, SqlError, SqlState, TypeKind};
+use cairn_sql_types::{Result, SqlError, SqlState, TypeKind, memory};
 use cairn_txn::fragment::{FragmentResponse, FragmentRunner, FragmentWork, MAX_RESULT_BYTES};
 use cairn_txn::{CancelToken, Isolation, TxnOptions};
 
 use super::fragment::{CompiledFragment, Fragment};
 use super::wire::{encode_batch, encode_node_rows};
 use crate::parallel::run_with_time_limit;
-use crate::{Context, ExecEnv, MemoryAccount};
+use crate::{Context, ExecEnv, MemoryAccount, RunningFragment};
 
 /// A request starts no further work after 100 ms, or once it has this many bytes of results.
 const TARGET_NANOS: u64 = 100_000_000;
@@ -26,8 +27,18 @@ const WORK_MEM_BYTES: usize = 64 << 20;
 
 /// Returns the runner through which the node's leaseholders run fragments.
 pub(crate) fn runner(node: &Arc<ExecEnv>) -> FragmentRunner {
-    let (permits, node) = (node.workers.permits.clone(), Arc::downgrade(node));
-    FragmentRunner { run: Arc::new(move |work| Box::pin(run_on_shared_thread(node.clone(), work))), permits }
+    let (permits, fragments) = (node.workers.permits.clone(), node.workers.fragments.clone());
+    let (clock, node) = (node.db().store().env().clock.clone(), Arc::downgrade(node));
+    let run = move |work: FragmentWork| -> BoxFuture<'static, _> {
+        // The future is first polled when it has a permit, but is listed while it waits for one.
+        let entry = RunningFragment { leader: work.session as u32, started: clock.wall_micros() };
+        let (registration, node) = (fragments.register(entry), node.clone());
+        Box::pin(async move {
+            let _registration = registration?;
+            run_on_shared_thread(node, work).await
+        })
+    };
+    FragmentRunner { run: Arc::new(run), permits }
 }
 
 /// Each poll has a time limit, enforces the node's SQL memory budget, and contains panics.
@@ -35,6 +46,11 @@ async fn run_on_shared_thread(node: Weak<ExecEnv>, work: FragmentWork) -> Option
     let node = node.upgrade()?;
     let mut running = pin!(run(&node, work));
     std::future::poll_fn(|cx| {
+        // A fragment gets no allowance above the budget. That is counted per thread, so what other
+        // tasks free there would hide the fragment's growth.
+        if memory::used() > memory::budget() {
+            return Poll::Ready(None);
+        }
         run_with_time_limit(|| Ok(running.as_mut().poll(cx))).unwrap_or(Poll::Ready(None))
     })
     .await

@@ -81,6 +81,7 @@ impl SessionProto {
         let encryption = connection.and_then(|connection| connection.encryption.as_ref());
         SessionProto {
             id,
+            leader: session.leader,
             user: session.user.clone(),
             database: session.database.clone(),
             application: session.application.clone(),
@@ -118,6 +119,7 @@ impl SessionProto {
             })
         });
         SessionEntry {
+            leader: self.leader,
             user: self.user,
             database: self.database,
             application: self.application,
@@ -140,8 +142,8 @@ impl SessionProto {
 }
 
 impl SqlNode {
-    /// Returns the sessions of all other nodes by process id. Each node applies `signal` before it
-    /// responds.
+    /// Returns the sessions and fragments of all other nodes by process id. Each node applies
+    /// `signal` before it responds.
     pub async fn fetch_remote_sessions(&self, signal: Option<SessionSignal>) -> BTreeMap<u32, SessionEntry> {
         let request = SessionsRequest { signal, ..Default::default() }.encode_to_vec();
         let responses = self.db().broadcast(request.into()).await.into_iter();
@@ -187,7 +189,7 @@ impl SqlNode {
                 .into();
         }
         signal.iter().for_each(|signal| self.apply_signal(signal));
-        let sessions = self.sessions();
+        let sessions = self.backends();
         let sessions = sessions.iter().map(|(id, session)| SessionProto::new(*id, session)).collect();
         SessionsResponse { sessions, last_write: None }.encode_to_vec().into()
     }
@@ -269,30 +271,34 @@ impl SessionRegistry for SqlNode {
 
 impl SessionContext {
     /// Implements `pg_cancel_backend` and `pg_terminate_backend`. If `timeout_ms` is positive,
-    /// waits up to that long for the session to exit.
+    /// waits up to that long for the session to exit. As for a parallel worker in PostgreSQL,
+    /// either signal to a fragment fails its statement.
     pub(crate) async fn signal_backend(&self, pid: i32, terminates: bool, timeout_ms: i64) -> Result<bool> {
         let Ok(timeout_ms) = u64::try_from(timeout_ms) else {
             let message = "\"timeout\" must not be negative";
             return Err(SqlError::new(SqlState::NUMERIC_OUT_OF_RANGE, message));
         };
         let session = pid.max(0).cast_unsigned();
-        let (local, mut remote) = (self.node.sessions(), BTreeMap::new());
-        if !local.contains_key(&session) {
+        let (local, mut remote) = (self.node.backends(), BTreeMap::new());
+        if local.get(&session).is_none_or(|found| found.leader.is_some()) {
             remote = self.node.fetch_remote_sessions(None).await;
         }
-        let Some(found) = local.get(&session).or_else(|| remote.get(&session)) else {
+        let find = |id: u32| local.get(&id).or_else(|| remote.get(&id));
+        let target = find(session).and_then(|found| found.leader).unwrap_or(session);
+        let Some(found) = find(target) else {
             self.warn(format!("PID {pid} is not a PostgreSQL backend process"));
             return Ok(false);
         };
         let roles = &catalog_for_privileges(&self.node, &self.catalog).roles;
         let current = self.acting.as_of(roles).current.clone();
         check_signal(roles, &current, &found.user, terminates)?;
+        let terminates = terminates && target == session;
         // Every role may end its own sessions, and so could displace all other events of the node.
         if terminates && (current.is_superuser || roles.inherits(current.id, oids::SIGNAL_BACKEND)) {
             tracing::info!(pid, user = ?found.user, by = ?current.name, "terminated a session");
         }
-        let signal = SessionSignal { session, terminates, ..SessionSignal::default() };
-        if local.contains_key(&session) {
+        let signal = SessionSignal { session: target, terminates, ..SessionSignal::default() };
+        if local.contains_key(&target) {
             self.node.apply_signal(&signal);
         } else {
             self.node.fetch_remote_sessions(Some(signal)).await;
@@ -307,7 +313,7 @@ impl SessionContext {
             }
             remaining -= pause;
             let exists = match local.contains_key(&session) {
-                true => self.node.sessions().contains_key(&session),
+                true => self.node.backends().contains_key(&session),
                 false => self.node.fetch_remote_sessions(None).await.contains_key(&session),
             };
             if !exists {

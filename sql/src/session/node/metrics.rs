@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use cairn_sql_catalog::replication_slot::{ReplicationSlot, SlotLag};
+use cairn_sql_exec::RunningFragments;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -23,6 +24,7 @@ pub struct SqlMetrics {
     /// The basis of [`crate::backup::archive_lag`] in microseconds since the Unix epoch, or 0.
     pub(crate) archived_time: Arc<AtomicU64>,
     pub(crate) slots: SlotMetrics,
+    pub(crate) fragments: Arc<RunningFragments>,
     pub(crate) commits: Counter,
     pub(crate) rollbacks: Counter,
     pub(crate) deadlocks: Counter,
@@ -88,6 +90,7 @@ impl Default for SqlMetrics {
             last_backup: Gauge::default(),
             archived_time: Arc::default(),
             slots: SlotMetrics::default(),
+            fragments: Arc::default(),
             commits: Counter::default(),
             rollbacks: Counter::default(),
             deadlocks: Counter::default(),
@@ -111,6 +114,10 @@ impl SqlMetrics {
             self.last_backup.clone(),
         );
         self.slots.register(registry);
+        let fragments: Gauge = Gauge::default();
+        fragments.set(self.fragments.list().len() as i64);
+        let help = "Pushed-down parts of queries that this node runs or has queued";
+        registry.register("sql_fragments", help, fragments);
         registry.register("sql_commits", "SQL transactions committed", self.commits.clone());
         registry.register("sql_rollbacks", "SQL transactions rolled back", self.rollbacks.clone());
         registry.register("sql_deadlocks", "Deadlocks reported to clients", self.deadlocks.clone());

@@ -35,6 +35,7 @@ use statement_stats::StatementStats;
 use super::prepared::plan_cache::PlanCache;
 use super::retry::conflict::RecentWrites;
 use super::wait_for_lockers::AwaitedTxns;
+use crate::jobs::maintenance::fragment_id;
 use crate::{Result, SqlError};
 
 /// A node's SQL state, shared by its sessions: catalog cache, plan cache, registry of sessions.
@@ -77,6 +78,9 @@ impl Deref for SqlNode {
 /// A session in the registry.
 #[derive(Clone, Default)]
 pub struct SessionEntry {
+    /// For a fragment, the process id of its statement's session, or 0 if that is unknown. The
+    /// user, database, application and query are then empty.
+    pub leader: Option<u32>,
     /// Empty for a maintenance task.
     pub user: String,
     pub database: String,
@@ -146,13 +150,14 @@ impl SqlNode {
         cairn_sql_system::install();
         let env = ExecEnv::open(db, inspected).await?;
         env.db().set_lock_resolver(lock_resolver(&env));
+        let metrics = SqlMetrics { fragments: env.workers.fragments.clone(), ..SqlMetrics::default() };
         let node = Arc::new(SqlNode {
             env,
             plans: PlanCache::default(),
             sessions: Mutex::default(),
             listeners: Listeners::default(),
             cluster_sessions: ClusterSessions::default(),
-            metrics: SqlMetrics::default(),
+            metrics,
             statement_stats: StatementStats::default(),
             offline_notice,
             sql_address: OnceLock::new(),
@@ -294,6 +299,16 @@ impl SqlNode {
     /// Returns all local sessions by process id.
     pub fn sessions(&self) -> BTreeMap<u32, SessionEntry> {
         self.sessions.lock().clone()
+    }
+
+    /// Returns all local sessions, and the fragments that this node runs, by process id.
+    pub(crate) fn backends(&self) -> BTreeMap<u32, SessionEntry> {
+        let mut all = self.sessions();
+        for (number, fragment) in self.workers.fragments.list() {
+            let task = SessionEntry::maintenance("", "", CancelToken::default(), fragment.started);
+            all.insert(fragment_id(self, number), SessionEntry { leader: Some(fragment.leader), ..task });
+        }
+        all
     }
 
     /// Closes a session's connection.

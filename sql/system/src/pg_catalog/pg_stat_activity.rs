@@ -31,13 +31,17 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             });
             let backend_type = match s.is_replication {
                 true => "walsender",
+                false if s.leader.is_some() => "parallel worker",
                 false if s.user.is_empty() => "autovacuum worker",
                 false => "client backend",
             };
+            let if_connected = |value: Datum| if s.database.is_empty() { Datum::Null } else { value };
+            let leader = s.leader.filter(|pid| *pid != 0).map_or(Datum::Null, |pid| int4(pid as i32));
             VIEW.row(&[
-                ("datid", oid(crate::database_oid(source, &s.database))),
-                ("datname", name(&s.database)),
+                ("datid", if_connected(oid(crate::database_oid(source, &s.database)))),
+                ("datname", if_connected(name(&s.database))),
                 ("pid", int4(s.pid)),
+                ("leader_pid", if_visible(leader)),
                 ("usesysid", role.map_or(Datum::Null, |r| oid(r.id))),
                 ("usename", if s.user.is_empty() { Datum::Null } else { name(&s.user) }),
                 ("application_name", text(&s.application)),

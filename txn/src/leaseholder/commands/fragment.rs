@@ -5,9 +5,9 @@
 //! gateway's snapshot. Its reads are thus admitted and confirmed like any others. The gateway
 //! records them as its own ([`crate::gateway::fragment`]).
 //!
-//! A request does a bounded amount of work and leaves no state, so it can be resent and needs no
-//! cancellation. If the fragment fails for any reason, the leaseholder *declines* the remaining
-//! rows and the gateway reads them itself.
+//! A request leaves no state, so it can be resent, and the RPC endpoint drops it as soon as its
+//! gateway stops waiting. If the fragment fails for any reason, the leaseholder *declines* the
+//! remaining rows and the gateway reads them itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +31,7 @@ pub const MAX_RESULT_BYTES: usize = 3 << 20;
 /// A request is declined if it takes longer, including the wait for a worker permit.
 const MAX_REQUEST_TIME: Duration = Duration::from_secs(10);
 
-/// A request queues again for its permit after this long, so that it cannot hold up short ones. Its
-/// statement may have been canceled long ago.
+/// A request queues again for its permit after this long, so that it cannot hold up short ones.
 const TIME_SLICE: Duration = Duration::from_millis(120);
 
 /// A fragment to run.
@@ -41,10 +40,12 @@ pub struct FragmentWork {
     /// Ascending, disjoint and not empty.
     pub spans: Vec<(Bytes, Bytes)>,
     pub read_ts: Timestamp,
+    /// The session of the statement, or 0 if it is unknown.
+    pub session: u64,
 }
 
 /// Runs a fragment over a prefix of its spans. `None` declines all of them. It is polled on a
-/// shared thread, so it must yield often and limit its own memory.
+/// shared thread, so it must yield often and limit its own memory. It can be dropped at any time.
 pub type RunFragment = dyn Fn(FragmentWork) -> BoxFuture<'static, Option<FragmentResponse>> + Send + Sync;
 
 /// What the layer above provides to run fragments.
@@ -59,7 +60,7 @@ impl Leaseholder {
     #[boxed]
     pub(crate) async fn handle_fragment(
         self: &Arc<Leaseholder>,
-        FragmentRequest { spans, read_ts, fragment, .. }: FragmentRequest,
+        FragmentRequest { spans, read_ts, fragment, session, .. }: FragmentRequest,
     ) -> Result<FragmentResponse, TxnError> {
         let first = spans.first().ok_or_else(malformed)?.start.clone();
         let (is_new, read_ts) = (read_ts == 0, self.read_ts_or_now(read_ts).await?);
@@ -67,7 +68,7 @@ impl Leaseholder {
         let spans = spans.into_iter().map(|span| (span.start, span.end)).collect();
         let run = async {
             let runner = self.node.fragment_runner.get()?;
-            let mut running = (runner.run)(FragmentWork { fragment, spans, read_ts });
+            let mut running = (runner.run)(FragmentWork { fragment, spans, read_ts, session });
             loop {
                 let _permit = runner.permits.acquire().await.ok()?;
                 tokio::select! {
