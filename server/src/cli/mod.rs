@@ -34,7 +34,7 @@ use crate::error::{Error, Result, describe_io_error};
 use crate::monitoring::audit_file::AuditFile;
 use crate::monitoring::log::{self, LogFormat, print_stdout};
 use crate::monitoring::trace::TraceExporter;
-use crate::node::memory::{MIN_BUDGET, default_budget, default_cache_size};
+use crate::node::memory::{MIN_BUDGET, default_budget, default_cache_size, hard_limit};
 use crate::node::{Node, NodeConfig, TestHooks};
 use crate::tls::{Keyring, create, revoke};
 use crate::transport::{NodeConnector, NodeIdentity};
@@ -545,6 +545,7 @@ fn start(args: StartArgs, supported_versions: VersionRange) -> Result<()> {
         return Err(Error::new(format!("--max-sql-memory must be at least {}MiB", MIN_BUDGET >> 20)));
     }
     cairn_sql_types::memory::set_budget(budget);
+    cairn_sql_types::memory::set_hard_limit(hard_limit(config.cache_bytes));
     let log_level = args.log_level.or(file.log_level).unwrap_or(LogLevel::Info);
     let log_format = args.log_format.or(file.log_format).unwrap_or_default();
     let otlp_endpoint = args.otlp_endpoint.or(file.otlp_endpoint);

@@ -30,10 +30,12 @@ where
     /// Streams changes until the consumer sends CopyDone, or the stream or the connection fails.
     pub(super) async fn copy_both(&mut self) -> Result<(), StatementFailure> {
         self.output.put_message(&CopyBothResponse::new(0, 0, Vec::new()));
+        let mut is_done = false;
         loop {
             let sent = timeout(WRITE_SLICE, self.send()).await.unwrap_or(Ok(()));
             // The last confirmation counts even if the consumer has disconnected since.
-            if self.read_replies().await? {
+            is_done = is_done || self.read_replies().await?;
+            if is_done && !self.output.is_within_message {
                 return self
                     .session
                     .copy_done(&mut self.output)

@@ -59,6 +59,8 @@ pub struct Output<W> {
     pub(super) awaits_reset: bool,
     /// See [`ResultSink::set_repeating`].
     is_repeating: bool,
+    /// Set while the output ends in an incomplete CopyData message.
+    pub(super) is_within_message: bool,
     /// The error that broke the stream. Once set, all output is discarded.
     io_error: Option<io::Error>,
     handle: Arc<ConnectionHandle>,
@@ -82,6 +84,7 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
             is_held: false,
             awaits_reset: false,
             is_repeating: false,
+            is_within_message: false,
             io_error: None,
             handle,
             context: Arc::default(),
@@ -163,6 +166,11 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
 
     /// Appends an ErrorResponse. `statement` is the text that the error's position refers to.
     pub fn error(&mut self, severity: &str, error: &SqlError, statement: &str) {
+        if self.is_within_message {
+            // The client would take the error for data, so the connection must close instead.
+            tracing::info!(%error, "ended a replication stream within a message");
+            self.io_error = Some(io::ErrorKind::ConnectionAborted.into());
+        }
         let message = ErrorResponse::new(report_fields(severity, error, statement));
         encode_text_message(&mut self.buffer, &message, 0, self.encoding);
     }
@@ -474,6 +482,17 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
         let start = self.begin_message(b'd');
         self.buffer.put_slice(data);
         self.end_message(start);
+    }
+
+    fn copy_data_part(&mut self, data: &[u8], remaining: usize) {
+        self.relay.result_buffered();
+        if !std::mem::replace(&mut self.is_within_message, remaining > 0) {
+            let length = 4 + data.len() + remaining;
+            assert!(length <= MAX_MESSAGE, "the caller has checked the length");
+            self.buffer.put_u8(b'd');
+            self.buffer.put_u32(length as u32);
+        }
+        self.buffer.put_slice(data);
     }
 
     fn copy_done(&mut self) {

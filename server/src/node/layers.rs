@@ -64,6 +64,10 @@ pub fn db_config() -> DbConfig {
         // The large objects of the built-in databases precede all tables.
         user_data_start: Some(key::index_prefix(large_object::storage_index_id(0)).to_vec().into()),
         contention_wait_micros: 500_000,
+        // The buffer counts against the budget, and must leave room for statements.
+        change_buffer_bytes: DbConfig::default()
+            .change_buffer_bytes
+            .min(cairn_sql_types::memory::budget() / 8),
         ..DbConfig::default()
     }
 }

@@ -83,6 +83,12 @@ pub fn default_budget(cache_bytes: usize) -> usize {
     (available_memory().saturating_sub(cache_bytes) / 4).max(MIN_BUDGET)
 }
 
+/// Returns the size in bytes that logical replication may let the heap reach, whatever the budget:
+/// three quarters of the memory available to the process, after the block cache.
+pub fn hard_limit(cache_bytes: usize) -> usize {
+    3 * default_budget(cache_bytes)
+}
+
 /// Returns the lowest limit on the process's memory, in bytes.
 fn available_memory() -> usize {
     // These count reserved address space, of which stacks and allocator arenas leave much unused.

@@ -7,6 +7,7 @@ mod dml_conditions;
 mod extensions;
 mod function_sweep;
 mod fuzz_targets;
+mod large_changes;
 mod limits;
 mod other_roles;
 mod process;

@@ -5,7 +5,11 @@
 //! replaces is never stored. Only tables that some replication slot can decode are logged
 //! ([`LogLevel`]). See `docs/design/publisher.md`.
 
-use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState};
+use bytes::Bytes;
+use cairn_sql_types::jsonb::{JsonbRef, JsonbValue};
+use cairn_sql_types::range::Range;
+use cairn_sql_types::text::MAX_TEXT_BYTES;
+use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, interrupt, write_text};
 use cairn_txn::Txn;
 use prost::Message;
 
@@ -26,6 +30,14 @@ const DEFAULT_ANCHOR: [u8; 5] = {
 
 /// The length that stands for NULL in a [`LoggedRow`].
 const NULL_LEN: u32 = u32::MAX;
+
+/// Up to this many decimal places and levels of nesting, the text of a value is at most a small
+/// multiple of its stored size. Leading zeros are not stored, and each level doubles the quotes.
+const MAX_PLAIN_SCALE: i64 = 100;
+const MAX_PLAIN_DEPTH: usize = 4;
+
+/// The `jsonb` values within this many leading bytes of a row have at most about 11 MB of text.
+const UNCHECKED_JSONB_BYTES: usize = 4 << 10;
 
 /// The tables of a database whose changes are logged. It follows from the database's slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,6 +101,9 @@ impl LogTopic {
 
     /// Logs the change of a row from `old` to `new`. The caller must anchor the log at the row's
     /// key if it [needs that](Txn::needs_log_anchor).
+    ///
+    /// Fails with 53200 or 54000 for a small value whose text is too long to be printed. No
+    /// consumer could get past it.
     pub fn append_row(
         self,
         txn: &mut Txn,
@@ -120,7 +135,7 @@ impl LogTopic {
 
 impl LogRecordKind {
     /// Decodes a result of [`cairn_txn::txn::take_log_record`]. Fails with XX001.
-    pub fn from_record(record: &[u8]) -> Result<LogRecordKind> {
+    pub fn from_record(record: Bytes) -> Result<LogRecordKind> {
         LogRecord::decode(record).ok().and_then(|record| record.kind).ok_or_else(malformed)
     }
 }
@@ -139,7 +154,7 @@ pub fn decode_row(table: &TableDesc, mut bytes: &[u8]) -> Result<Vec<Datum>> {
 }
 
 fn encode_row(table: &TableDesc, row: &[Datum], is_wanted: impl Fn(usize) -> bool) -> Result<Vec<u8>> {
-    let mut out = Vec::with_capacity(16 * table.columns.len());
+    let (mut out, mut text) = (Vec::with_capacity(16 * table.columns.len()), Vec::new());
     for (position, (column, value)) in table.columns.iter().zip(row).enumerate() {
         out.extend_from_slice(&NULL_LEN.to_le_bytes());
         if !value.is_null() && !column.hidden && is_wanted(position) {
@@ -147,9 +162,50 @@ fn encode_row(table: &TableDesc, row: &[Datum], is_wanted: impl Fn(usize) -> boo
             put_datum(value, column.ty.kind, &mut out)?;
             let len = (out.len() - start) as u32;
             out[start - 4..start].copy_from_slice(&len.to_le_bytes());
+            let is_small = matches!(value, Datum::Jsonb(_)) && out.len() <= UNCHECKED_JSONB_BYTES;
+            if !is_small && may_expand(value, 0) {
+                interrupt::catch(|| {
+                    write_text(value, column.ty, &TextContext::default(), &mut text);
+                    Ok(())
+                })?;
+            }
         }
     }
+    // An update can have two rows, and a plugin may escape each character. A row that is large in
+    // itself is not held to that margin, because most consumers can read it.
+    let limit = MAX_TEXT_BYTES.min((MAX_TEXT_BYTES / 4).max(4 * out.len()));
+    if text.len() > limit {
+        let message = format!("a row of table \"{}\" is too large for logical replication", table.name);
+        return Err(SqlError::new(SqlState::PROGRAM_LIMIT, message)
+            .detail(format!("Its text has {} bytes, and the limit is {limit}.", text.len())));
+    }
     Ok(out)
+}
+
+/// Returns whether the text of a value within `depth` others can far exceed its stored size.
+fn may_expand(value: &Datum, depth: usize) -> bool {
+    let inner = |value: &Datum| depth == MAX_PLAIN_DEPTH || may_expand(value, depth + 1);
+    let in_range = |range: &Range| {
+        range.bounds.iter().flat_map(|(lower, upper)| [&lower.value, &upper.value]).flatten().any(inner)
+    };
+    match value {
+        Datum::Numeric(number) => number.scale() > Some(MAX_PLAIN_SCALE),
+        Datum::Jsonb(json) => has_long_fraction(json.root()),
+        Datum::Array(array) => array.items.iter().any(inner),
+        Datum::Record(record) => record.fields.iter().any(|(_, field)| inner(field)),
+        Datum::Range(range) => in_range(range),
+        Datum::Multirange(multirange) => multirange.ranges.iter().any(in_range),
+        _ => false,
+    }
+}
+
+fn has_long_fraction(json: JsonbRef<'_>) -> bool {
+    match json.value() {
+        JsonbValue::Number(number) => number.scale() > MAX_PLAIN_SCALE,
+        JsonbValue::Array(array) => array.iter().any(has_long_fraction),
+        JsonbValue::Object(object) => object.iter().any(|(_, value)| has_long_fraction(value)),
+        _ => false,
+    }
 }
 
 fn malformed() -> SqlError {

@@ -7,18 +7,20 @@ use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::replication_slot::{SlotOwner, check_no_writes, timestamp_before};
 use cairn_sql_catalog::role::{Role, permission_denied};
+use cairn_sql_exec::MemoryAccount;
 use cairn_sql_exec::snapshot::{format_snapshot_name, snapshot_lock};
 use cairn_sql_expr::func::table::RowSink;
 use cairn_sql_expr::func::{AsyncOp, ReplicationOp};
 use cairn_sql_planner::plan::OutputColumn;
 use cairn_sql_types::packed64::{from_unsigned, to_unsigned};
-use cairn_sql_types::{Datum, TextContext, TypeKind};
+use cairn_sql_types::{Datum, TextContext, TypeKind, memory};
 use cairn_txn::{CancelToken, Isolation, LockStrength, Txn, TxnError, TxnOptions, unless_canceled};
 use ring::hmac;
 
 use super::context::SessionContext;
 use super::run::memory_account;
 use super::{Outcome, ResultSink, Session, Severity, SqlNode};
+use crate::replication::memory_for_changes;
 use crate::replication::pgoutput::Lsn;
 use crate::replication::publisher::changes::{self, ChangeRequest};
 use crate::replication::publisher::command::{self, Command, SnapshotAction};
@@ -165,7 +167,11 @@ impl Session {
         let ts = timestamp_before(lsn);
         match action {
             SnapshotAction::Nothing => Ok(Datum::Null),
-            SnapshotAction::Use => self.begin_historical_read(ts).await.map(|()| Datum::Null),
+            SnapshotAction::Use => {
+                // The subscriber will copy tables, whose rows can be almost as large as the budget.
+                memory::raise_allowance(memory::budget().saturating_mul(8));
+                self.begin_historical_read(ts).await.map(|()| Datum::Null)
+            }
             SnapshotAction::Export => {
                 let options =
                     TxnOptions { session: self.id.into(), is_resumable: true, ..TxnOptions::default() };
@@ -251,18 +257,24 @@ impl SessionContext {
         if consumes {
             self.effects.lock().volatile_log.mark_unrepeatable();
         }
+        let work_mem = self.settings.number("work_mem") as usize * 1024;
         let mut add_output = |lsn: u64, xid: u32, output: Output| -> Result<()> {
             let data = match output {
                 Output::Data(data) | Output::Description(data) if is_binary => Datum::Bytea(data.into()),
                 // A logical message can have any bytes.
-                Output::Data(data) | Output::Description(data) => {
-                    Datum::text(String::from_utf8_lossy(&data).replace('\0', "\u{FFFD}"))
-                }
+                Output::Data(data) | Output::Description(data) => match String::from_utf8_lossy(&data) {
+                    text if text.contains('\0') => Datum::text(text.replace('\0', "\u{FFFD}")),
+                    text => Datum::text(&*text),
+                },
+                Output::Partial(_) => unreachable!("the parts have been joined"),
                 Output::Warning(warning) => {
                     self.effects.lock().notices.push((Severity::Warning, warning));
                     return Ok(());
                 }
             };
+            // The session must be able to return the row, perhaps in a later FETCH. The buffer of
+            // the rows may have twice the capacity that it uses.
+            memory::raise_allowance(2 * work_mem + memory_for_changes(data.heap_size()));
             sink(vec![Datum::Int8(from_unsigned(lsn)), Datum::Oid(xid), data])
         };
         let mut moves = self.effects.lock().effect_log.slot_moves.clone();
@@ -282,7 +294,13 @@ impl SessionContext {
             user,
             encoding: self.settings.encoding(),
             text_context: Arc::new(text_context),
-            memory: Box::new(move || memory_account(&settings, "logical_decoding_work_mem", &temp_space)),
+            memory: Box::new(move || {
+                // A sort holds up to 3 times its limit, and the budget does not stop a decoder.
+                let wanted = memory_account(&settings, "logical_decoding_work_mem", &temp_space);
+                let (space, file_limit) = wanted.temp_space();
+                MemoryAccount::new(wanted.limit().min(memory::budget() / 16))
+                    .with_temp_files(space, file_limit)
+            }),
             stop,
         }
     }

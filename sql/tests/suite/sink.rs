@@ -22,6 +22,8 @@ pub struct TestSink<R> {
     pub notices: Vec<String>,
     /// Bodies of CopyData messages.
     pub copy_data: Vec<Vec<u8>>,
+    /// The start of the next one.
+    pub partial_copy_data: Vec<u8>,
     /// Whether each row counts as sent to the client immediately, after which it cannot be
     /// discarded for a retry.
     streams: bool,
@@ -89,6 +91,10 @@ impl<R: FromRow> ResultSink for TestSink<R> {
     fn copy_out(&mut self, _: usize, _: Format) {}
     fn copy_data(&mut self, data: &[u8]) {
         self.copy_data.push(data.to_vec());
+    }
+    fn copy_data_part(&mut self, data: &[u8], remaining: usize) {
+        self.partial_copy_data.extend(data);
+        self.copy_data.extend((remaining == 0).then(|| std::mem::take(&mut self.partial_copy_data)));
     }
     fn copy_done(&mut self) {}
     fn copy_in(&mut self, _: usize, _: Format) {}

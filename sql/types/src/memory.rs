@@ -9,6 +9,10 @@
 //! allocating. They count only while the heap exceeds the budget: threads free each other's
 //! memory, so a total over a session's lifetime would drift.
 //!
+//! Logical replication cannot skip a committed change, so it must not fail because of the budget.
+//! Its threads get a larger allowance ([`raise_allowance`], [`exempt`]), up to the *hard limit*
+//! that protects the process.
+//!
 //! A process that sets no budget, such as the simulator, never fails a check.
 
 use std::cell::Cell;
@@ -29,9 +33,13 @@ pub(crate) const ALLOWANCE: usize = 1 << 20;
 const GROSS_ALLOWANCE: usize = 32 << 20;
 
 static BUDGET: AtomicUsize = AtomicUsize::new(usize::MAX);
+static HARD_LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 /// Signed, because one thread may report a free before another reports the allocation.
 static USED: AtomicIsize = AtomicIsize::new(0);
+
+/// The result of [`exempt`]. It must be dropped on the same thread.
+pub struct Exemption(());
 
 /// One thread's counters, in bytes.
 struct Counters {
@@ -63,12 +71,34 @@ thread_local! {
             gross_excess: Cell::new(0),
         }
     };
+    static RAISED_ALLOWANCE: Cell<usize> = const { Cell::new(0) };
+    static IS_EXEMPT: Cell<bool> = const { Cell::new(false) };
     static FLUSH_ON_EXIT: FlushOnExit = const { FlushOnExit };
 }
 
 /// Sets the budget of this process, in bytes.
 pub fn set_budget(bytes: usize) {
     BUDGET.store(bytes, Relaxed);
+}
+
+/// Sets the size of the heap, in bytes, up to which threads with a raised allowance may exceed the
+/// budget.
+pub fn set_hard_limit(bytes: usize) {
+    HARD_LIMIT.store(bytes, Relaxed);
+}
+
+/// Lets the session on this thread grow by at least `bytes` while the heap is between the budget
+/// and the hard limit. This lasts until the session ends.
+pub fn raise_allowance(bytes: usize) {
+    RAISED_ALLOWANCE.set(RAISED_ALLOWANCE.get().max(bytes));
+}
+
+/// Subjects this thread only to the hard limit, until the result is dropped. The caller must bound
+/// its own memory, and run no code that users have defined. Calls do not nest.
+#[must_use]
+pub fn exempt() -> Exemption {
+    IS_EXEMPT.set(true);
+    Exemption(())
 }
 
 /// Returns the budget in bytes, or `usize::MAX` if there is none.
@@ -110,8 +140,9 @@ pub fn thread_balance() -> isize {
 pub fn check(additional: usize) -> Result<()> {
     let (needed, budget) = (used().saturating_add(additional), budget());
     let is_allowed = |counters: &Counters| {
-        counters.excess.get().saturating_add(additional) <= ALLOWANCE
-            && counters.gross_excess.get() <= GROSS_ALLOWANCE
+        let excess = counters.excess.get().saturating_add(additional);
+        excess <= ALLOWANCE && counters.gross_excess.get() <= GROSS_ALLOWANCE
+            || (IS_EXEMPT.get() || excess < RAISED_ALLOWANCE.get()) && needed <= HARD_LIMIT.load(Relaxed)
     };
     if needed <= budget || COUNTERS.with(is_allowed) {
         return Ok(());
@@ -162,6 +193,12 @@ impl Counters {
         if FLUSH_ON_EXIT.try_with(|_| ()).is_err() {
             self.flush_at.set(0);
         }
+    }
+}
+
+impl Drop for Exemption {
+    fn drop(&mut self) {
+        IS_EXEMPT.set(false);
     }
 }
 

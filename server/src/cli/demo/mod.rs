@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::{LogLevel, ShutdownSignals, build_runtime, log_to_stderr, print_stdout, psql_command};
 use crate::env::create_temp_dir;
 use crate::error::Result;
-use crate::node::memory::default_budget;
+use crate::node::memory::{default_budget, hard_limit};
 use crate::node::{Node, NodeConfig, TestHooks};
 
 #[derive(Args, Debug)]
@@ -95,9 +95,9 @@ pub(super) fn run(args: &DemoArgs) -> Result<()> {
 async fn serve(args: &DemoArgs) -> Result<()> {
     let count = usize::from(args.nodes);
     // The nodes share this process, and therefore one memory budget.
-    cairn_sql_types::memory::set_budget(default_budget(
-        count.saturating_mul(NodeConfig::default().cache_bytes),
-    ));
+    let cache_bytes = count.saturating_mul(NodeConfig::default().cache_bytes);
+    cairn_sql_types::memory::set_budget(default_budget(cache_bytes));
+    cairn_sql_types::memory::set_hard_limit(hard_limit(cache_bytes));
     let mut signals = ShutdownSignals::new()?;
     let demo = tokio::select! {
         biased;

@@ -5,10 +5,11 @@
 
 use cairn_kv::Timestamp;
 use cairn_sql_catalog::replication_slot::{ReplicationSlot, end_lsn, is_change_lsn, timestamp_before};
+use cairn_sql_types::{interrupt, memory};
 
 use super::decoder::{Decoder, TableSelection};
 use super::event::EventKind;
-use super::plugin::Output;
+use super::plugin::{Output, check_length};
 use super::poll::MAX_INTERVAL_MICROS;
 use super::slot::{self, SlotMoves};
 use super::stream::DecodingContext;
@@ -35,7 +36,7 @@ pub struct ChangeRequest<'a> {
 }
 
 /// Takes an output of the plugin, after its position and its transaction id, which is 0 if it has
-/// none.
+/// none. The output is never [`Output::Partial`].
 pub type OutputSink<'a> = dyn FnMut(u64, u32, Output) -> Result<()> + Send + 'a;
 
 /// Passes the requested changes to `sink`. Without limits, they include every commit that was
@@ -46,6 +47,7 @@ pub async fn read(
     moves: &mut SlotMoves,
     sink: &mut OutputSink<'_>,
 ) -> Result<()> {
+    let _exemption = memory::exempt();
     let seen = slot::find_usable(&cx.node, cx.user, request.slot).await?;
     let outcome = read_from(cx, &seen, request, moves, sink).await;
     // The history is gone if another session has moved or dropped the slot during the call.
@@ -85,6 +87,7 @@ async fn read_from(
         Decoder::open(cx.decoder_options(plugin.tables(), plugin.wants_messages()), after).await?;
     let mut interval = if request.upto_rows.is_some() { FIRST_INTERVAL_MICROS } else { MAX_INTERVAL_MICROS };
     let (mut rows, mut xid, mut outputs, mut reached) = (0, 0, Vec::new(), end_lsn(last));
+    let mut joined = Vec::new();
     'intervals: while after < last {
         after = last.min(after.add_micros(interval));
         interval = MAX_INTERVAL_MICROS.min(interval * 8);
@@ -94,13 +97,16 @@ async fn read_from(
                 xid = txn.xid;
             }
             let is_alone = matches!(event.kind, EventKind::Message { is_transactional: false, .. });
-            plugin.format(&event, &mut outputs)?;
+            let lsn = event.lsn;
+            interrupt::catch(|| plugin.format(&event, &mut outputs))?;
+            drop(event);
             for output in outputs.drain(..) {
+                let Some(output) = join_parts(&mut joined, output)? else { continue };
                 rows += u64::from(!matches!(output, Output::Warning(_)));
-                sink(event.lsn, if is_alone { 0 } else { xid }, output)?;
+                sink(lsn, if is_alone { 0 } else { xid }, output)?;
             }
-            if !is_change_lsn(event.lsn) && request.upto_rows.is_some_and(|limit| rows >= limit) {
-                reached = event.lsn;
+            if !is_change_lsn(lsn) && request.upto_rows.is_some_and(|limit| rows >= limit) {
+                reached = lsn;
                 break 'intervals;
             }
         }
@@ -115,6 +121,21 @@ async fn read_from(
         tracing::debug!(slot = slot.name, %error, "could not release the history of an idle slot");
     }
     Ok(())
+}
+
+/// Collects partial data in `joined`, and returns the output once it is complete.
+fn join_parts(joined: &mut Vec<u8>, output: Output) -> Result<Option<Output>> {
+    let is_complete = matches!(output, Output::Data(_));
+    let (Output::Data(data) | Output::Partial(data)) = output else { return Ok(Some(output)) };
+    check_length(joined.len() + data.len())?;
+    // The statement will copy the row. If there is no room for that, fail before the slot moves.
+    memory::check_copy(4 * (joined.len() + data.len()))?;
+    if joined.is_empty() {
+        *joined = data;
+    } else {
+        joined.extend(data);
+    }
+    Ok(is_complete.then(|| Output::Data(std::mem::take(joined))))
 }
 
 /// Moves the slot's pin to `last` if no options could make a reader see a change up to there.

@@ -15,6 +15,7 @@ mod event;
 mod log_level;
 pub(crate) mod plugin;
 mod poll;
+mod queue;
 pub(crate) mod slot;
 mod sorter;
 pub(crate) mod stream;

@@ -12,15 +12,16 @@ use cairn_sql_catalog::replication_slot::{
     ReplicationSlot, SenderProgress, end_lsn, is_change_lsn, timestamp_before,
 };
 use cairn_sql_exec::MemoryAccount;
-use cairn_sql_types::TextContext;
 use cairn_sql_types::datetime::{EPOCH_UNIX_MICROS, check_timestamp};
 use cairn_sql_types::encoding::Encoding;
-use cairn_txn::{CancelToken, TxnError};
+use cairn_sql_types::{TextContext, interrupt, memory};
+use cairn_txn::CancelToken;
 use tokio::sync::mpsc;
 
 use super::decoder::{Decoder, DecoderOptions, TableSelection};
-use super::plugin::{self, Output, OutputPlugin, PluginOptions};
+use super::plugin::{self, OutputPlugin, PluginOptions};
 use super::poll::PollSchedule;
+use super::queue::{Batch, BatchItem, BatchWriter};
 use super::slot::{self, SlotUser};
 use crate::jobs::{env, job_env};
 use crate::replication::pgoutput::{Frame, Lsn};
@@ -44,9 +45,6 @@ const MAX_UNCONFIRMED: usize = 1 << 16;
 
 /// How far a start position may be ahead, because it can come from another node's clock.
 const MAX_AHEAD_MICROS: u64 = 10_000_000;
-
-/// Size at which the decoding thread passes output to the stream.
-const BATCH_BYTES: usize = 64 << 10;
 
 /// What a reader of a slot takes from its session.
 pub struct DecodingContext {
@@ -87,22 +85,14 @@ impl DecodingContext {
     }
 }
 
-/// Output of the decoding thread.
-#[derive(Default)]
-struct Batch {
-    /// Each with the position of its event.
-    outputs: Vec<(u64, Output)>,
-    bytes: usize,
-    /// All transactions below this position are in this batch or an earlier one. It may be 0.
-    resolved_lsn: u64,
-}
-
 pub struct Stream {
     cx: Arc<DecodingContext>,
     /// `wal_sender_timeout`.
     timeout: Option<Duration>,
     slot: ReplicationSlot,
     batches: mpsc::Receiver<Result<Batch>>,
+    /// Whether a message has been sent only in part.
+    is_within_message: bool,
     progress: SenderProgress,
     confirmed_lsn: u64,
     /// The end positions of the transactions that were sent after `confirmed_lsn`.
@@ -149,6 +139,7 @@ impl Stream {
             slot,
             timeout,
             batches,
+            is_within_message: false,
             progress: SenderProgress { sent_lsn, ..SenderProgress::default() },
             unconfirmed: VecDeque::new(),
             last_reply: now,
@@ -184,38 +175,49 @@ impl Stream {
             () = env(&node).runtime.sleep(STEP_TIMEOUT) => Batch::default(),
         };
         let (time, mut buffer) = (env(&node).clock.wall_micros() as i64 - EPOCH_UNIX_MICROS, Vec::new());
-        let mut send = |sink: &mut dyn ResultSink, frame: Frame| {
+        let mut send = |sink: &mut dyn ResultSink, frame: Frame, remaining: usize| {
             buffer.clear();
             frame.encode(&mut buffer);
-            sink.copy_data(&buffer);
-            sink.check_rows()
+            sink.copy_data_part(&buffer, remaining);
         };
-        if !batch.outputs.is_empty() {
+        if !batch.items.is_empty() {
             self.last_output = now;
             self.next_keepalive = self.next_keepalive.min(now + KEEPALIVE_INTERVAL);
         }
-        for (lsn, output) in batch.outputs {
-            let (lsn, data) = match output {
-                Output::Data(data) => (lsn, data),
-                Output::Description(data) => (0, data),
-                Output::Warning(warning) => {
+        for item in batch.items {
+            let (lsn, data, remaining) = match item {
+                BatchItem::Data { lsn, data, remaining } => (lsn, data, remaining),
+                BatchItem::Warning(warning) => {
                     sink.notice(Severity::Warning, &warning);
                     continue;
                 }
             };
-            send(sink, Frame::XLogData { start: Lsn(lsn), end: Lsn(lsn), time, data: data.into() })?;
-            if !is_change_lsn(lsn) && self.unconfirmed.len() < MAX_UNCONFIRMED {
-                self.unconfirmed.push_back(lsn);
+            let is_continued = std::mem::replace(&mut self.is_within_message, remaining > 0);
+            if is_continued {
+                sink.copy_data_part(&data, remaining);
+            } else {
+                send(
+                    sink,
+                    Frame::XLogData { start: Lsn(lsn), end: Lsn(lsn), time, data: data.into() },
+                    remaining,
+                );
+            }
+            if remaining == 0 && !is_change_lsn(lsn) {
+                // The consumer can confirm this transaction before the next batch arrives.
+                self.progress.sent_lsn = self.progress.sent_lsn.max(lsn);
+                if self.unconfirmed.len() < MAX_UNCONFIRMED {
+                    self.unconfirmed.push_back(lsn);
+                }
             }
         }
         self.progress.sent_lsn = self.progress.sent_lsn.max(batch.resolved_lsn);
-        if now >= self.next_keepalive {
+        if now >= self.next_keepalive && !self.is_within_message {
             let is_quiet = now - self.last_output > QUIET_KEEPALIVE_INTERVAL / 2
                 && timeout > QUIET_KEEPALIVE_INTERVAL * 4
                 && self.slot.plugin_name() != "pgoutput";
             self.next_keepalive = now + if is_quiet { QUIET_KEEPALIVE_INTERVAL } else { KEEPALIVE_INTERVAL };
             let (end, reply_requested) = (Lsn(self.progress.sent_lsn), silence > timeout / 2);
-            send(sink, Frame::Keepalive { end, time, reply_requested })?;
+            send(sink, Frame::Keepalive { end, time, reply_requested }, 0);
         }
         Ok(())
     }
@@ -278,32 +280,25 @@ async fn decode(
     after: Timestamp,
     sender: &mpsc::Sender<Result<Batch>>,
 ) -> Result<()> {
+    let (_exemption, mut writer) = (memory::exempt(), BatchWriter::new(cx, sender));
     let (mut schedule, mut outputs) = (PollSchedule::default(), Vec::new());
     // The start can be ahead of this node's clock until the first interval is due.
     let mut upto = schedule.next(&cx.node, after, &cx.stop).await?;
     let mut decoder =
         Decoder::open(cx.decoder_options(plugin.tables(), plugin.wants_messages()), after).await?;
     loop {
-        let mut batch = Batch::default();
         decoder.read_until(upto).await?;
         while let Some(event) = decoder.next().await? {
             schedule.note_output(upto);
-            plugin.format(&event, &mut outputs)?;
+            let lsn = event.lsn;
+            interrupt::catch(|| plugin.format(&event, &mut outputs))?;
+            drop(event);
             for output in outputs.drain(..) {
-                if let Output::Data(data) = &output {
-                    batch.bytes += data.len();
-                }
-                batch.outputs.push((event.lsn, output));
+                writer.push(lsn, output).await?;
             }
-            if !is_change_lsn(event.lsn) {
-                batch.resolved_lsn = event.lsn;
-            }
-            if batch.bytes >= BATCH_BYTES {
-                sender.send(Ok(std::mem::take(&mut batch))).await.map_err(|_| TxnError::Canceled)?;
-            }
+            writer.end_event(lsn).await?;
         }
-        batch.resolved_lsn = end_lsn(upto);
-        sender.send(Ok(batch)).await.map_err(|_| TxnError::Canceled)?;
+        writer.end_interval(end_lsn(upto)).await?;
         upto = schedule.next(&cx.node, upto, &cx.stop).await?;
     }
 }

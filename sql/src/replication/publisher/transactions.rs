@@ -12,12 +12,15 @@ use cairn_kv::changes::{Change, ChangeQuery};
 use cairn_sql_catalog::change_log::{LogRecordKind, LogTopic};
 use cairn_sql_catalog::rowenc::DATA;
 use cairn_sql_catalog::rowenc::bucket::BUCKET_BYTES;
+use cairn_sql_types::memory;
 use cairn_txn::TxnError;
 use cairn_txn::txn::{LogEntry, take_log_record};
 
 use super::decoder::DecoderOptions;
 use super::sorter::{SortedRecords, Sorter};
 use crate::{Result, SqlError, SqlState};
+
+const LARGE_RECORD_BYTES: usize = 1 << 20;
 
 /// The kinds of sort records, in their order within one microsecond. A sort key is the microsecond
 /// and the kind. For an entry, the timestamp and its [`LogEntry::position`] follow.
@@ -98,13 +101,18 @@ impl CommittedRecords {
     pub async fn next(&mut self) -> Result<Option<CommittedRecord>> {
         loop {
             if let Some(record) = take_log_record(&mut self.stream) {
+                if record.len() > LARGE_RECORD_BYTES {
+                    memory::check(record.len())?;
+                    // The rest would keep the record's allocation alive.
+                    self.stream = BytesMut::from(&self.stream[..]);
+                }
                 self.remaining = self.remaining.checked_sub(1).ok_or_else(|| incomplete(self.ts))?;
                 return Ok(Some(CommittedRecord {
                     ts: self.ts,
                     starts_log: !std::mem::replace(&mut self.has_begun, true),
                     is_transactional: self.is_transactional,
                     following: self.remaining,
-                    kind: LogRecordKind::from_record(&record)?,
+                    kind: LogRecordKind::from_record(record)?,
                 }));
             }
             let Some([key, value]) = self.entries.next().await? else {

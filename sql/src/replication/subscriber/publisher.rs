@@ -216,9 +216,12 @@ impl Publisher {
         self.execute(&sql).await
     }
 
-    /// See [`PublisherConnection::receive`].
+    /// See [`PublisherConnection::receive`]. Lets this thread use the memory to apply the result.
     pub(super) async fn receive(&mut self) -> Result<Vec<Bytes>> {
-        unless_canceled(&self.cancel, self.connection.receive()).await?
+        let messages = unless_canceled(&self.cancel, self.connection.receive()).await??;
+        let bytes = messages.iter().map(Bytes::len).sum();
+        cairn_sql_types::memory::raise_allowance(crate::replication::memory_for_changes(bytes));
+        Ok(messages)
     }
 
     /// Lets the publisher discard the transactions below `lsn`.

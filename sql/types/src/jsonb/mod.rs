@@ -328,9 +328,13 @@ fn utf8(bytes: &[u8]) -> &str {
 }
 
 impl JsonbNumber<'_> {
+    /// Returns the number of decimal places.
+    pub fn scale(self) -> i64 {
+        u16::from_le_bytes([self.0[0], self.0[1]]).into()
+    }
+
     pub fn to_numeric(self) -> Numeric {
-        let scale = i64::from(u16::from_le_bytes([self.0[0], self.0[1]]));
-        Numeric::Finite(BigDecimal::new(BigInt::from_signed_bytes_le(&self.0[2..]), scale))
+        Numeric::Finite(BigDecimal::new(BigInt::from_signed_bytes_le(&self.0[2..]), self.scale()))
     }
 
     fn write(self, out: &mut Vec<u8>) {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use cairn_sql_catalog::ReplicaIdentity;
 use cairn_sql_types::encoding::Encoding;
-use cairn_sql_types::text::{parse_bool, text_of};
+use cairn_sql_types::text::{MAX_TEXT_BYTES, parse_bool, text_of};
 use cairn_sql_types::{Datum, Oid, TextContext, TypeKind};
 
 use super::decoder::TableSelection;
@@ -48,9 +48,20 @@ pub trait OutputPlugin: Send {
 pub enum Output {
     /// Data at the position of the event.
     Data(Vec<u8>),
+    /// A leading part of the next `Data`, which is too long for the plugin to keep.
+    Partial(Vec<u8>),
     /// Data that describes a table or a type. A stream sends it without a position.
     Description(Vec<u8>),
     Warning(SqlError),
+}
+
+/// Fails with 54000 unless data of this length fits in a protocol message, with its headers.
+pub fn check_length(bytes: usize) -> Result<()> {
+    if bytes <= MAX_TEXT_BYTES - 64 {
+        return Ok(());
+    }
+    Err(SqlError::new(SqlState::PROGRAM_LIMIT, "a message of the output plugin exceeds the limit of 1 GiB")
+        .hint("Set the option write-in-chunks of wal2json, or the option binary of pgoutput."))
 }
 
 /// Fails with 0A000 unless `name` is a plugin.

@@ -5,7 +5,7 @@
 //! for byte, because some consumers search it as text.
 
 use cairn_sql_types::json::write_string;
-use cairn_sql_types::{Datum, TextContext, Type, TypeKind, memory, write_text};
+use cairn_sql_types::{Datum, TextContext, Type, TypeKind, write_text};
 
 use super::{
     Output, OutputPlugin, PluginOptions, TableCache, boolean, format_time, invalid_value, is_identity,
@@ -17,6 +17,9 @@ use crate::replication::publisher::table::PublishedTable;
 use crate::{Result, SqlError, SqlState};
 
 const ACTIONS: [&str; 4] = ["insert", "update", "delete", "truncate"];
+
+/// Size at which a part of a transaction's object is passed on.
+const MAX_PENDING_BYTES: usize = 1 << 20;
 
 pub struct Wal2Json {
     options: Options,
@@ -136,27 +139,29 @@ impl Wal2Json {
     }
 
     /// Outputs the object for a change within a transaction.
-    fn add(&mut self, object: Json, out: &mut Vec<Output>) -> Result<()> {
+    fn add(&mut self, object: Json, out: &mut Vec<Output>) {
+        let mut line = object.finish();
         if self.options.is_version_2 {
-            out.push(Output::Data(object.finish()));
-            return Ok(());
+            return out.push(Output::Data(line));
         }
         let separator: &[u8] = if std::mem::replace(&mut self.has_changes, true) { b"," } else { b"" };
-        self.add_line(&[self.options.space(b"\t\t"), separator, &object.finish()[..]].concat(), out)
+        line.splice(..0, self.options.space(b"\t\t").iter().chain(separator).copied());
+        self.add_line(line, out);
     }
 
     /// Appends to the transaction's object in version 1. A line is a chunk if chunks are wanted.
-    fn add_line(&mut self, line: &[u8], out: &mut Vec<Output>) -> Result<()> {
+    fn add_line(&mut self, line: Vec<u8>, out: &mut Vec<Output>) {
         if self.options.writes_chunks {
-            out.push(Output::Data(line.to_vec()));
-            return Ok(());
+            return out.push(Output::Data(line));
         }
-        memory::check_copy(self.pending.len())?;
         if !self.pending.is_empty() {
             self.pending.extend(self.options.space(b"\n"));
         }
-        self.pending.extend(line);
-        Ok(())
+        if self.pending.len() + line.len() > MAX_PENDING_BYTES {
+            out.push(Output::Partial(std::mem::replace(&mut self.pending, line)));
+        } else {
+            self.pending.extend(line);
+        }
     }
 }
 
@@ -172,18 +177,18 @@ impl OutputPlugin for Wal2Json {
             EventKind::Begin(txn) => {
                 let start = options.start_v1(Some(*txn));
                 self.has_changes = false;
-                self.add_line(&start, out)?;
+                self.add_line(start, out);
             }
             EventKind::Commit(_) => {
                 let end = options.end_v1();
-                self.add_line(&end, out)?;
+                self.add_line(end, out);
                 if !self.pending.is_empty() {
                     out.push(Output::Data(std::mem::take(&mut self.pending)));
                 }
             }
             EventKind::Row { table, text, change } => {
                 if let Some(object) = self.row(event.lsn, (table, text, change), out) {
-                    self.add(object, out)?;
+                    self.add(object, out);
                 }
             }
             // Version 1 has no form for a truncation.
@@ -210,7 +215,8 @@ impl OutputPlugin for Wal2Json {
                 let before_nul = content.split(|byte| *byte == 0).next().unwrap_or_default();
                 object.key("content").string(&String::from_utf8_lossy(before_nul));
                 if *is_transactional || options.is_version_2 {
-                    return self.add(object, out);
+                    self.add(object, out);
+                    return Ok(());
                 }
                 let change = [options.space(b"\t\t"), &object.finish()[..]].concat();
                 let lines = [options.start_v1(None), change, options.end_v1()];

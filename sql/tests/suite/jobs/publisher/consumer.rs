@@ -47,6 +47,9 @@ impl Consumer {
     pub async fn poll(&mut self) -> Result<Vec<Vec<String>>> {
         let (mut sink, mut transactions) = (TextSink::default(), Vec::new());
         self.client.0.stream_changes(&mut sink).await?;
+        while !sink.partial_copy_data.is_empty() {
+            self.client.0.stream_changes(&mut sink).await?;
+        }
         for data in sink.copy_data {
             match Frame::decode(data.into())? {
                 Frame::XLogData { start, data, .. } => {
