@@ -107,8 +107,8 @@ struct Connection<B, R, W> {
     cancel: CancelToken,
     pace: Arc<StatementTimer>,
     idle_detector: IdleDetector,
-    /// When a drain closes the connection. Later requests do not move it, so that a busy client
-    /// cannot hold up the drain.
+    /// When a drain closes the connection. Later transactions move it only if the client is known
+    /// to reset its session. Other busy clients would hold up the drain for nothing.
     drain_deadline: Option<Instant>,
     /// Set after an error in the extended protocol: messages are ignored until Sync.
     skip_until_sync: bool,
@@ -577,6 +577,9 @@ where
         let reports_idle = wait_state == WaitState::Ready && in_transaction && session.needs_idle_callback();
         let awaits_reset_since =
             (wait_state == WaitState::Ready && !in_transaction && output.awaits_reset).then(Instant::now);
+        if output.was_reset {
+            *drain_deadline = None;
+        }
         let mut drain_timer = None;
         // No timer fires during a blocking read.
         let may_block = wait_state == WaitState::Ready

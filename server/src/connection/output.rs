@@ -57,6 +57,8 @@ pub struct Output<W> {
     is_held: bool,
     /// True if a command has completed, and the latest one was not a reset of the session.
     pub(super) awaits_reset: bool,
+    /// True if the session has ever been reset, as by a pool.
+    pub(super) was_reset: bool,
     /// See [`ResultSink::set_repeating`].
     is_repeating: bool,
     /// Set while the output ends in an incomplete CopyData message.
@@ -83,6 +85,7 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
             encode_error: None,
             is_held: false,
             awaits_reset: false,
+            was_reset: false,
             is_repeating: false,
             is_within_message: false,
             io_error: None,
@@ -438,6 +441,7 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
 
     fn complete(&mut self, tag: &str) {
         self.awaits_reset = !matches!(tag, "RESET" | "DISCARD ALL");
+        self.was_reset |= !self.awaits_reset;
         if !self.is_repeating {
             self.statement_timer.complete();
         }

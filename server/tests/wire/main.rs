@@ -330,20 +330,24 @@ fn draining_ends_idle_sessions_at_once_and_lets_transactions_finish() {
 fn draining_lets_a_pool_reset_its_connection_but_ends_a_busy_one() {
     let mut server = Server::start(100);
     let [mut idle, mut pooled, mut busy] = [(); 3].map(|()| Client::connect(server.address));
+    pooled.query("reset");
     pooled.query("begin");
     busy.query("begin");
     server.stop(Duration::from_secs(3600));
     assert!(idle.read_until_ready().contains("C=\"57P01\""));
 
+    // The second transaction outlasts the wait that began after the first.
     pooled.query("commit");
-    pooled.send(&[message('Q', b"reset\0"), message('Q', b"rows 1\0")].concat());
-    assert!(pooled.read_until_ready().ends_with("ReadyForQuery I\n"));
-    assert!(pooled.read_until_ready().contains("C=\"57P01\""));
-
+    pooled.query("begin");
     let start = Instant::now();
     while !busy.query("commit").contains("C=\"57P01\"") {
         assert!(start.elapsed() < Duration::from_secs(30), "the client holds up the drain");
     }
+
+    pooled.query("commit");
+    pooled.send(&[message('Q', b"reset\0"), message('Q', b"rows 1\0")].concat());
+    assert!(pooled.read_until_ready().ends_with("ReadyForQuery I\n"));
+    assert!(pooled.read_until_ready().contains("C=\"57P01\""));
     server.wait_for_exit();
 }
 
