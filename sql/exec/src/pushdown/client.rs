@@ -136,8 +136,13 @@ impl FragmentClient {
             let Some((start, _)) = spans.first_mut() else { continue };
             *start = resume.max(start.clone());
             let rest = Task { spans, state: TaskState::Unsent };
-            // Taking turns keeps all shards busy.
-            if self.mode.is_ordered { self.tasks.push_front(rest) } else { self.tasks.push_back(rest) }
+            // Taking turns keeps all shards busy. Declined rows go first, because they may hold an
+            // error that ends the other requests.
+            if self.mode.is_ordered || response.is_declined {
+                self.tasks.push_front(rest)
+            } else {
+                self.tasks.push_back(rest)
+            }
         }
     }
 
