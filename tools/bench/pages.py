@@ -71,9 +71,9 @@ STEPS = {
     "failover": Step(15, "failover.py --jepsen {jepsen} --out {out}/nodes", "", "--smoke"),
     "failover-loaded": Step(20, "failover.py --jepsen {jepsen} --out {out}/nodes --loaded", "", "--smoke"),
     "scaling": Step(
-        30,
+        90,
         "scaling.py {cairn} --load 0.3 --json {out}/results.json",
-        "--clusters 3 1 3:declared 9:declared --runs 3 --seconds 9",
+        "--clusters 3 1 3:declared 9:declared --runs 3 --seconds 60",
         "--clusters 3 --cases update --seconds 1",
         scaling_chart.report,
     ),
