@@ -51,3 +51,10 @@ SET ROLE pg_maintain;
 REFRESH MATERIALIZED VIEW CONCURRENTLY large;
 RESET ROLE;
 SELECT count(*), sum(v) FROM large;
+-- A duplicate with a null violates the index, also if the view already has that row.
+CREATE TABLE sparse AS SELECT 1 k, NULL::int v;
+CREATE MATERIALIZED VIEW with_null AS TABLE sparse;
+CREATE UNIQUE INDEX ON with_null (k);
+INSERT INTO sparse TABLE sparse;
+--! differs: PostgreSQL matches both new rows with the old one, and so loses one
+DO $$ BEGIN REFRESH MATERIALIZED VIEW CONCURRENTLY with_null; EXCEPTION WHEN unique_violation THEN RAISE NOTICE '%', sqlerrm; END $$;

@@ -40,7 +40,7 @@ const SETTINGS: [(&str, &str); 5] = [
 /// Makes the rows of `view` equal to the result of `query`, and returns their number. The caller
 /// must have locked the view and the query's tables, and must restore the settings.
 ///
-/// Fails with 21000 if a row with a key occurs twice, and with 23505 if different rows share one.
+/// Fails with 21000 if a row without nulls occurs twice, and with 23505 if other rows share a key.
 #[boxed]
 pub(super) async fn refresh_concurrently(
     session: &mut Session,
@@ -92,10 +92,13 @@ fn steps(view: &TableDesc, columns: &[&ColumnDesc]) -> [String; 3] {
     let [old, new] = ["o", "n"].map(|alias| format!("ROW({})::text COLLATE \"C\"", list(alias, columns)));
     let has_key = format!("ROW({}) IS NOT NULL", list("n", &key));
     let view = format!("{RELATIONS_BY_OID}.\"{}\"", view.id);
+    let has_no_nulls = format!("ROW({}) IS NOT NULL", list("n", columns));
+    // Other duplicates match no row either, so that inserting them violates the unique index.
+    let unique_rows = format!("SELECT {new} FROM new_rows n WHERE {has_key} GROUP BY 1 HAVING count(*) = 1");
     [
-        format!("SELECT {new} FROM new_rows n WHERE {has_key} GROUP BY 1 HAVING count(*) > 1 LIMIT 1"),
+        format!("SELECT {new} FROM new_rows n WHERE {has_no_nulls} GROUP BY 1 HAVING count(*) > 1 LIMIT 1"),
         format!(
-            "DELETE FROM {view} o WHERE NOT EXISTS (SELECT FROM new_rows n WHERE {new} = {old} AND {has_key})"
+            "DELETE FROM {view} o WHERE NOT EXISTS (SELECT FROM ({unique_rows}) u (t) WHERE u.t = {old})"
         ),
         format!(
             "INSERT INTO {view} SELECT * FROM new_rows n WHERE NOT EXISTS (SELECT FROM {view} o WHERE {new} = {old})"
