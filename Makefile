@@ -81,12 +81,12 @@ manual: ## build the manual as a searchable site in target/manual, and fail on b
 	@.ci/setup manual
 	PATH="$$PATH:$${CARGO_HOME:-$$HOME/.cargo}/bin" python3 docs/build.py
 
-test: tools ## run the tests that need no outside programs; `make check` adds the others
+test: tools ## run the short tests that need no outside programs; `make suite` adds the others
 	@.ci/setup test
 	.ci/cargo nextest run --workspace --no-fail-fast
 	.ci/cargo test --doc --workspace
 
-suite: setup postgresql test ## also run the tests that need PostgreSQL, drivers or tools
+suite: setup postgresql test ## also run the long tests, and those that need PostgreSQL, drivers or tools
 	.ci/cargo nextest run --workspace --no-fail-fast --run-ignored only -E 'not test(store_latency::)'
 
 # Uses the test suite's binaries, because a release build takes longer than it would save.
@@ -145,7 +145,7 @@ check: override export CAIRN_ROCKSDB = bundled
 check: postgresql fmt deny clippy doc suite simulation bench-smoke jepsen-smoke drill-smoke ## everything that CI runs
 
 crash: setup ## run the process crash tests for 1,000 rounds
-	CAIRN_CRASH_ROUNDS=1000 .ci/cargo nextest run --workspace -E 'binary(crash)'
+	CAIRN_CRASH_ROUNDS=1000 .ci/cargo nextest run --workspace --run-ignored all --test crash
 
 .PHONY: soak asan
 soak: setup postgresql $(if $(CAIRN),,release) ## run five nodes under load and faults for MINUTES (60); writes target/soak; CAIRN is a binary to use; for SOAK options see tools/bench/soak.py --help

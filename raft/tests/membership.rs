@@ -362,6 +362,7 @@ fn grow_under_faults(seed: u64, faults: StoreTestingKnobs) {
 }
 
 #[test]
+#[ignore = "long"]
 fn snapshot_arrives_despite_crashes_and_message_loss() {
     for seed in 0..150 {
         grow_under_faults(seed, StoreTestingKnobs::default());
@@ -466,6 +467,7 @@ fn detects_injected_snapshot_bugs() {
 }
 
 #[test]
+#[ignore = "long"]
 fn replica_changes_lose_no_write_and_keep_leases_exclusive() {
     let mut all = RunStats::default();
     for seed in 0..200 {
@@ -483,6 +485,7 @@ fn replica_changes_lose_no_write_and_keep_leases_exclusive() {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_injected_replica_change_bug() {
     let faults = StoreTestingKnobs { forget_commits: true, ..StoreTestingKnobs::default() };
     let found = (0..600).any(|seed| {

@@ -593,6 +593,7 @@ fn snapshot_of_a_shard_with_no_applied_entries() {
 /// A store has applied a split but not flushed it. It then receives a snapshot of one half and
 /// crashes. Recovery must not replay the split on top of the snapshot.
 #[test]
+#[ignore = "long"]
 fn a_split_is_flushed_before_a_snapshot_of_its_parts() {
     for seed in 0..120 {
         let mut world = World::new(seed, StoreTestingKnobs::default());
@@ -731,6 +732,7 @@ fn split_right_after_a_snapshot_survives_a_crash() {
 }
 
 #[test]
+#[ignore = "long"]
 fn splits_under_faults_lose_no_write_and_keep_leases_exclusive() {
     let (mut commits, mut splits) = (0, 0);
     for seed in seeds(60) {
@@ -925,6 +927,7 @@ fn range_ids_are_not_reused_after_a_restart() {
 }
 
 #[test]
+#[ignore = "long"]
 fn shard_splits_under_faults_lose_no_write_and_keep_leases_exclusive() {
     let (mut commits, mut splits) = (0, 0);
     for seed in seeds(40) {
@@ -940,6 +943,7 @@ fn shard_splits_under_faults_lose_no_write_and_keep_leases_exclusive() {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_injected_lease_surviving_a_shard_split() {
     let faults = StoreTestingKnobs { keep_lease_at_shard_split: true, ..StoreTestingKnobs::default() };
     let found = (0..100).any(|seed| {
@@ -1029,6 +1033,7 @@ fn run_shard_merges(seed: u64) -> Result<u32, String> {
 
 /// Set `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` to search more seeds.
 #[test]
+#[ignore = "long"]
 fn shard_merges_under_faults_lose_no_write_and_keep_leases_exclusive() {
     let (mut merges, mut failures) = (0, Vec::new());
     for seed in seeds(40) {
@@ -1269,6 +1274,7 @@ fn merged_replica_is_kept_while_the_target_lags() {
 
 /// Set `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` to search more seeds.
 #[test]
+#[ignore = "long"]
 fn merges_under_faults_lose_no_write_and_keep_leases_exclusive() {
     let (mut merges, mut failures) = (0, Vec::new());
     for seed in seeds(40) {

@@ -61,6 +61,7 @@ fn a_crash_at_any_operation_loses_nothing_acknowledged() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_crash_at_any_await_loses_nothing_acknowledged() {
     let lost = |faults: StoreTestingKnobs| {
         let mut lost = (0..250).map(|n| find_lost_write(n, 5, CrashPoint::Poll(7 + n * 3), faults));

@@ -468,6 +468,7 @@ fn run_seeds(default_seeds: u64, multi_shard: bool) -> (u64, u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn transactions_are_strictly_serializable_under_faults() {
     let (committed, resumed) = run_seeds(30, false);
     assert!(
@@ -477,6 +478,7 @@ fn transactions_are_strictly_serializable_under_faults() {
 }
 
 #[test]
+#[ignore = "long"]
 fn multi_shard_transactions_are_serializable_under_faults() {
     let (committed, _) = run_seeds(30, true);
     assert!(committed >= 30, "only {committed} commits per seed");
@@ -494,6 +496,7 @@ fn is_detected(faults: TestingKnobs, multi_shard: bool) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_injected_bugs() {
     for faults in [
         TestingKnobs { serve_after_lease_loss: true, ..TestingKnobs::default() },

@@ -504,6 +504,7 @@ proptest! {
     /// After every step, the table and the model have the same holders and queues, have granted the
     /// same requests, and report a deadlock exactly if there is one.
     #[test]
+    #[ignore = "long"]
     fn agrees_with_a_model(steps in steps()) {
         run_steps(steps)?;
     }

@@ -142,11 +142,13 @@ fn random_transactions_are_strictly_serializable() {
 }
 
 #[test]
+#[ignore = "long"]
 fn remote_transactions_are_strictly_serializable() {
     run_seeds(Placement::Remote, 300);
 }
 
 #[test]
+#[ignore = "long"]
 fn mixed_local_and_remote_transactions_are_strictly_serializable() {
     run_seeds(Placement::Mixed, 300);
 }
@@ -259,6 +261,7 @@ fn detects_reads_forgotten_at_a_split() {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_reads_forgotten_at_lock_release() {
     assert_detected(
         ALL_PLACEMENTS,

@@ -12,6 +12,7 @@ async fn wait_until(cluster: &ScaleCluster, seconds: u64, what: &str, condition:
 }
 
 #[test]
+#[ignore = "long"]
 fn leaseholder_with_an_unhealthy_disk_is_replaced() {
     for is_full in [true, false] {
         let topology = Topology { rebalances_leases: false, ..Topology::local(4) };

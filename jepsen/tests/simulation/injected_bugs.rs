@@ -29,6 +29,7 @@ fn detects_unsynced_log() {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_clock_regression_after_restart() {
     let words = ["a lease begins above every commit", "now is above every commit", "snapshot too old"];
     assert_detected_within(InjectedBug::HlcBack, 20, &words);
@@ -44,11 +45,13 @@ fn detects_compaction_filter_ahead_of_its_threshold() {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_log_truncation_before_flush() {
     assert_detected_within(InjectedBug::TruncateEarly, 20, &["the engine has applied entry", "is lost"]);
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_accepted_torn_record() {
     assert_detected_within(InjectedBug::TornTail, 30, &["the store does not open: storage corruption"]);
 }
@@ -73,6 +76,7 @@ fn detects_read_committed_reusing_one_snapshot() {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_bulk_load_overwriting_rows() {
     // Detected by the load that overwrote a row, or by a check of the batch that lost it.
     assert_detected_within(InjectedBug::NoBulkUniqueCheck, 10, &["caused no unique violation", "Batch"]);
@@ -88,6 +92,7 @@ fn detects_reads_skipping_unresolved_intents() {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_partially_visible_multi_range_commit() {
     assert_detected_within(
         InjectedBug::HalfCommit,

@@ -67,17 +67,20 @@ fn assert_atomic_under_all_faults(propose_commit_ts: bool) {
 }
 
 #[test]
+#[ignore = "long"]
 fn commit_at_a_negotiated_timestamp_is_atomic() {
     assert_atomic_under_all_faults(false);
 }
 
 #[test]
+#[ignore = "long"]
 fn commit_at_a_proposed_timestamp_is_atomic() {
     assert_atomic_under_all_faults(true);
 }
 
 /// With `by_index`, the second split point is in the index.
 #[test]
+#[ignore = "long"]
 fn index_in_its_own_shard_stays_consistent() {
     for (seed, workload) in (1..).zip([Workload::Queue, Workload::Bank, Workload::Committed]) {
         let report = run(&ClusterConfig {
@@ -185,6 +188,7 @@ fn assert_bug_causes_failure(injected_bug: ClusterInjectedBug, config: impl Fn(u
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_read_forgotten_on_savepoint_rollback() {
     let catches = |seed| ClusterConfig {
         by_index: true,
@@ -207,6 +211,7 @@ fn statements_config(seed: u64) -> ClusterConfig {
 }
 
 #[test]
+#[ignore = "long"]
 fn statement_sees_one_current_snapshot_at_all_shards() {
     for seed in 1..=2 {
         assert_eq!(run(&statements_config(seed)).failure, None, "seed {seed}");
@@ -235,6 +240,7 @@ fn detects_statement_snapshot_that_is_not_atomic() {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_slot_version_from_an_earlier_lease() {
     assert_bug_causes_failure(ClusterInjectedBug::StaleSlotVersions, |seed| {
         let mut config =

@@ -5,6 +5,7 @@
 use cairn_jepsen::sim::cluster::{ClusterConfig, run};
 
 #[test]
+#[ignore = "long"]
 fn departed_nodes_are_replaced() {
     for seed in 1..=3 {
         let report = run(&ClusterConfig { spares: 2, fault_ms: 4_000, ..ClusterConfig::new(seed, 3) });

@@ -3,6 +3,7 @@
 use cairn_jepsen::sim::cluster::{ClusterConfig, ClusterInjectedBug, run};
 
 #[test]
+#[ignore = "long"]
 fn random_sql_matches_its_serial_replay() {
     const SEEDS: u64 = 20;
     let mut replayed = 0;
@@ -15,6 +16,7 @@ fn random_sql_matches_its_serial_replay() {
 }
 
 #[test]
+#[ignore = "long"]
 fn replay_detects_injected_bugs() {
     for bug in [ClusterInjectedBug::NoRefresh, ClusterInjectedBug::UncheckedRetry] {
         let fails = |seed| {

@@ -40,6 +40,7 @@ fn replica_counts(cluster: &ScaleCluster) -> Vec<(usize, usize)> {
 }
 
 #[test]
+#[ignore = "long"]
 fn shards_spread_evenly_and_messages_do_not_grow_with_them() {
     let (few, many) = (scale::balance(1, 6, 12), scale::balance(1, 6, 70));
     let [replicas, leases] = many.imbalance[many.converged_secs];
@@ -112,6 +113,7 @@ async fn balance_buckets(cluster: &ScaleCluster, node: usize, nodes: usize) -> u
 }
 
 #[test]
+#[ignore = "long"]
 fn buckets_spread_quickly_and_stay_under_a_light_load() {
     ScaleCluster::run(1, Topology::local(9), async |cluster| {
         cluster.start_spare_nodes().await;
@@ -169,6 +171,7 @@ fn shards_follow_the_replication_factor() {
 }
 
 #[test]
+#[ignore = "long"]
 fn reads_split_tables_with_a_common_leading_key_at_the_same_value() {
     ScaleCluster::run(3, eager(4, 1_000), async |cluster| {
         let tables = "CREATE TABLE tenants (id int PRIMARY KEY);
@@ -203,6 +206,7 @@ fn reads_split_tables_with_a_common_leading_key_at_the_same_value() {
 }
 
 #[test]
+#[ignore = "long"]
 fn tenants_spread_over_all_nodes_and_their_lookup_table_stays_whole() {
     const SCHEMA: &str = "CREATE TABLE products (id int PRIMARY KEY, price int);
         CREATE TABLE customers (tenant int, id int, spent int, PRIMARY KEY (tenant, id));

@@ -4,6 +4,7 @@
 use cairn_jepsen::sim::cluster::{ClusterConfig, run};
 
 #[test]
+#[ignore = "long"]
 fn splits_and_merges_are_invisible_to_clients() {
     for seed in 1..=2 {
         let report = run(&ClusterConfig { resizes: true, fault_ms: 4_000, ..ClusterConfig::new(seed, 3) });

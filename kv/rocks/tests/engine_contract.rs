@@ -315,6 +315,7 @@ fn snapshot_is_consistent_across_column_families() {
 type IteratorPair<'a> = [Box<dyn EngineIter + Send + 'a>; 2];
 
 #[test]
+#[ignore = "long"]
 fn rocksdb_iterators_match_memory_iterator() {
     IteratorKind::AVAILABLE.iter().copied().for_each(compare_with_memory_iterator);
 }

@@ -126,6 +126,7 @@ fn read_only_open_changes_no_files() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_flipped_bit_of_a_table_is_found_and_named() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();

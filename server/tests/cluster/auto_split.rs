@@ -23,6 +23,7 @@ async fn wait_for_split_reasons(client: &Client, condition: impl Fn(&[String]) -
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn table_splits_and_merges_by_size_under_concurrent_writes() {
     let root = tempfile::tempdir().unwrap();
     let ports = [(); 3].map(|()| (free_port(), free_port()));
@@ -83,6 +84,7 @@ async fn table_splits_and_merges_by_size_under_concurrent_writes() {
 /// With real threads, unlike in the simulator, the proposer runs concurrently with the Raft loop.
 /// The new range bounds must be visible by the time it resumes.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn ranges_move_to_the_new_shard_when_a_large_shard_splits() {
     let root = tempfile::tempdir().unwrap();
     let ports = [(); 4].map(|()| (free_port(), free_port()));

@@ -276,6 +276,7 @@ async fn idle_local_transaction_survives_lease_transfers() {
 /// resumable, so a lease transfer would abort it. A transaction on another node survives the
 /// transfer, and the rebalancer does not wait for it.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn lease_rebalancing_waits_for_busy_local_transaction() {
     let root = tempfile::tempdir().unwrap();
     let mut cluster = Cluster { nodes: Vec::new() };
@@ -437,6 +438,7 @@ async fn distributed_deadlock_is_broken_within_200_ms() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn voters_move_in_all_shards_as_nodes_join_die_and_leave() {
     let root = tempfile::tempdir().unwrap();
     let mut cluster = start_cluster(root.path(), &["z=a", "z=b", "z=b"]);

@@ -7,7 +7,7 @@
 //! or without a torn tail, and RocksDB reverts to its last flush. One test runs a store that never
 //! syncs, to show that such a loss would be detected.
 //!
-//! Run `CAIRN_CRASH_ROUNDS=1000 cargo nextest run --workspace --test crash` for more rounds.
+//! `CAIRN_CRASH_ROUNDS` sets the number of rounds. `make crash` runs 1,000.
 
 mod lossy;
 #[path = "../node/process.rs"]
@@ -35,6 +35,7 @@ fn rounds(default: u32) -> u32 {
 }
 
 #[test]
+#[ignore = "long"]
 fn acknowledged_transactions_survive_kill_9() {
     let root = tempfile::tempdir().unwrap();
     let mut load = Workload::new(1);

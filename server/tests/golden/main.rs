@@ -213,6 +213,7 @@ fn node_matches_recording_in_simple_protocol() {
 }
 
 #[test]
+#[ignore = "long"]
 fn node_matches_recording_in_extended_protocol() {
     if env::var_os("CAIRN_RECORD").is_none() {
         check_node(Protocol::Extended, "Cairn, extended protocol");

@@ -31,6 +31,7 @@ const SINGLE_NODE_SCRIPTS: [&str; 2] = ["inspection", "ranges"];
 const SHARD_START_OFFSETS: [u32; 10] = [0, 1, 4, 8, 13, 20, 30, 45, 70, 110];
 
 #[test]
+#[ignore = "long"]
 fn sharded_cluster_matches_recording() {
     if env::var_os("CAIRN_RECORD").is_some() {
         return;

@@ -134,6 +134,7 @@ async fn row_ttl_cannot_change_roles_or_privileges() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_vector_merge_is_visible_and_stops_on_a_signal_or_a_drop() {
     let (_node, admin, dev) = start().await;
     execute(&admin, "CREATE EXTENSION vector").await;

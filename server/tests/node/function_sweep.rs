@@ -22,6 +22,7 @@ const HANG: Duration = Duration::from_secs(20);
 const STRIDE: u64 = 1_000_000_007;
 
 #[tokio::test]
+#[ignore = "long"]
 async fn no_builtin_function_panics_aborts_or_hangs() {
     let calls = std::env::var("CAIRN_SWEEP_CALLS").map_or(DEFAULT_CALLS, |calls| calls.parse().unwrap());
     let root = tempfile::tempdir().unwrap();

@@ -21,6 +21,7 @@ fn receive(node: &Node, slot: &str, end: &str, options: &[(&str, &str)]) -> Vec<
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn every_plugin_decodes_a_transaction_that_exceeds_the_budget() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &BUDGET);

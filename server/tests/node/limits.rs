@@ -74,6 +74,7 @@ async fn sessions_share_the_memory_budget() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn statement_timeout_counts_across_transaction_retries() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
@@ -97,6 +98,7 @@ async fn statement_timeout_counts_across_transaction_retries() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn transaction_timeout_ends_the_session() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);

@@ -38,6 +38,7 @@ fn error_state(state: &str) -> Result<String, String> {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn huge_inputs_succeed_or_fail_in_bounded_memory() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);

@@ -415,6 +415,7 @@ fn bulk_update_does_not_lose_concurrent_update() {
 }
 
 #[test]
+#[ignore = "long"]
 fn bulk_load_into_table_created_or_truncated_in_same_transaction() {
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);

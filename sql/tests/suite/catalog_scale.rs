@@ -56,6 +56,7 @@ fn evict_views(node: &SqlNode) {
 /// Compares the rows of each key in a scan of the whole view with those of a lookup, both in
 /// the cached view and with an empty cache.
 #[test]
+#[ignore = "long"]
 fn lookups_find_the_rows_of_a_full_scan() {
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);

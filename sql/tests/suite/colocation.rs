@@ -101,6 +101,7 @@ async fn compare([plain, distributed]: &mut [Client; 2], sql: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn colocated_work_runs_at_the_data_and_has_the_same_results() {
     with_tables(async |_, _, mut clients| {
         let mut misplaced = Vec::new();

@@ -123,6 +123,7 @@ fn each_snapshot_sees_its_own_rows() {
 }
 
 #[test]
+#[ignore = "long"]
 fn scans_are_consistent_during_writes_moves_and_crashes() {
     let cluster = Cluster::new(1, config());
     cluster.run(async {

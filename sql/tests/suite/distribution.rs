@@ -110,6 +110,7 @@ pub async fn outcome(client: &mut Client, statement: &str) -> Result<Vec<String>
 }
 
 #[test]
+#[ignore = "long"]
 fn distributed_tables_behave_like_others() {
     let seeds = std::env::var("CAIRN_SEEDS").map_or(2, |seeds| seeds.parse().expect("a number"));
     for seed in 0..seeds {

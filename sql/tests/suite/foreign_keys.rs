@@ -188,6 +188,7 @@ fn run(seed: u64, faults: TestingKnobs) -> (u64, u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn concurrent_transactions_leave_no_orphans() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
     let first: u64 = number("CAIRN_FIRST_SEED").unwrap_or(0);
@@ -206,6 +207,7 @@ fn concurrent_transactions_leave_no_orphans() {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_unlocked_foreign_key_checks() {
     let faults = TestingKnobs { unlocked_references: true, ..TestingKnobs::default() };
     let found = (0..60).filter(|seed| run(*seed, faults).1 > 0).count();

@@ -438,6 +438,7 @@ fn random_condition(rng: &SeededRng, depth: u64) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn index_scans_match_sequential_scans_for_random_conditions() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
     let first: u64 = number("CAIRN_FIRST_SEED").unwrap_or(0);

@@ -128,6 +128,7 @@ fn moderate_nesting_succeeds() {
 }
 
 #[test]
+#[ignore = "long"]
 fn long_chains_succeed_or_fail_with_54001() {
     cairn_sql_system::install();
     let n = 100_000;

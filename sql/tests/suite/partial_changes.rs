@@ -240,6 +240,7 @@ fn builds_complete_indexes(seed: u64, faults: TestingKnobs) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn writers_with_locks_from_a_skipped_shard_miss_no_index() {
     let seeds = std::env::var("CAIRN_SEEDS").map_or(4, |seeds| seeds.parse().expect("a number"));
     for seed in 0..seeds {
@@ -248,6 +249,7 @@ fn writers_with_locks_from_a_skipped_shard_miss_no_index() {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_writers_that_ignore_a_partial_change() {
     let faults = TestingKnobs { ignore_partial_changes: true, ..TestingKnobs::default() };
     assert!((0..4).any(|seed| !builds_complete_indexes(seed, faults)));

@@ -89,16 +89,19 @@ fn queries_and_dumps() {
 }
 
 #[test]
+#[ignore = "long"]
 fn bulk_writes_beside_writers() {
     check(&bulk_writes(), WRITERS);
 }
 
 #[test]
+#[ignore = "long"]
 fn bulk_writes_beside_others() {
     check(&bulk_writes(), OTHERS);
 }
 
 #[test]
+#[ignore = "long"]
 fn index_builds() {
     let build = |script, excludes| Work { prepare: "DROP INDEX IF EXISTS i", excludes, ..work(script) };
     check(
@@ -117,6 +120,7 @@ fn rewrites() {
 }
 
 #[test]
+#[ignore = "long"]
 fn refreshes() {
     let blocking = Work { excludes: &[LongReader, ShortReaders], ..work("REFRESH MATERIALIZED VIEW m") };
     let prepare = "UPDATE t SET v = v + 1 WHERE id % 4 = 0";

@@ -465,6 +465,7 @@ fn shrink(grammar: &Arc<Grammar>, mut script: Script, mut failure: String) -> (S
 }
 
 #[test]
+#[ignore = "long"]
 fn retried_scripts_match_uncontended_runs() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let first = number("CAIRN_FIRST_SEED").unwrap_or(0);

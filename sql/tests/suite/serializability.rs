@@ -381,6 +381,7 @@ fn run(seed: u64, faults: TestingKnobs) -> std::result::Result<(u64, u64), Viola
 }
 
 #[test]
+#[ignore = "long"]
 fn random_sql_transactions_are_strictly_serializable() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
     let first: u64 = number("CAIRN_FIRST_SEED").unwrap_or(0);
@@ -419,12 +420,14 @@ fn count_violations(faults: TestingKnobs, seeds: u64) -> (usize, usize) {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_missing_read_refresh() {
     let (cycles, _) = count_violations(TestingKnobs { no_refresh: true, ..TestingKnobs::default() }, 60);
     assert!(cycles >= 10, "cycles in {cycles} seeds");
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_missing_timestamp_cache() {
     let (cycles, _) =
         count_violations(TestingKnobs { no_timestamp_cache: true, ..TestingKnobs::default() }, 100);
@@ -432,6 +435,7 @@ fn detects_missing_timestamp_cache() {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_missing_validation_of_locked_reads() {
     let (cycles, reads) =
         count_violations(TestingKnobs { no_validation: true, ..TestingKnobs::default() }, 600);
@@ -439,6 +443,7 @@ fn detects_missing_validation_of_locked_reads() {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_retry_without_result_comparison() {
     let (cycles, reads) =
         count_violations(TestingKnobs { unchecked_retry: true, ..TestingKnobs::default() }, 60);

@@ -839,6 +839,7 @@ fn run_with_faults(seed: u64, faults: TestingKnobs) -> RunStats {
 }
 
 #[test]
+#[ignore = "long"]
 fn schema_changes_stay_serializable_under_faults() {
     let seeds = std::env::var("CAIRN_SEEDS").map_or(4, |seeds| seeds.parse().expect("a number"));
     let (mut statements, mut changes) = (0, 0);

@@ -101,6 +101,7 @@ async fn fill(client: &mut Client, table: &str, rng: &SeededRng) {
 }
 
 #[test]
+#[ignore = "long"]
 fn spilled_results_match_in_memory_results() {
     let seeds = std::env::var("CAIRN_SEEDS").map_or(4, |n| n.parse().expect("a number"));
     let first: u64 = std::env::var("CAIRN_FIRST_SEED").map_or(0, |n| n.parse().expect("a number"));

@@ -218,6 +218,7 @@ proptest! {
     /// For every aggregate signature, merging partial states gives the same result as aggregating
     /// all rows at once.
     #[test]
+    #[ignore = "long"]
     fn aggregates_merge(rows in proptest::collection::vec(-20..20i64, 0..20), cut in 0..20usize, null in 0..5i64) {
         cairn_sql_system::install();
         let context = EvalContext::constant();

@@ -907,6 +907,7 @@ fn run_producer_consumer(seed: u64, faults: TestingKnobs) -> (u32, u32) {
 
 /// A commit that is in flight during a lease change takes effect exactly once.
 #[test]
+#[ignore = "long"]
 fn resumed_transaction_commits_exactly_once() {
     for seed in 0..60 {
         assert_eq!(run_counter(seed), (Some(bytes("200")), 0), "seed {seed}");

@@ -533,6 +533,7 @@ enum LoadPattern {
 }
 
 #[test]
+#[ignore = "long"]
 fn busy_shard_splits_only_if_that_helps_and_does_no_harm() {
     for load in [
         LoadPattern::SingleRow,
@@ -620,6 +621,7 @@ fn large_shard_splits_if_there_are_more_than_three_nodes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn transactions_are_serializable_during_shard_changes() {
     let (mut committed, changes, seeds) = (0, Arc::new(AtomicU64::new(0)), seeds(20));
     for seed in seeds.clone() {

@@ -135,6 +135,7 @@ fn run_with_crash(seed: u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn multi_shard_commit_is_atomic_whichever_node_crashes() {
     for seed in 0..90 {
         run_with_crash(seed);

@@ -45,6 +45,7 @@ fn request(port: u16, path: &str, options: &[&str]) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn history_needs_no_quorum_and_survives_a_crash() {
     let root = tempfile::tempdir().unwrap();
     let (first, http) = start(&root.path().join("n1"), &[], &[]);

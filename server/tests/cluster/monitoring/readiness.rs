@@ -11,6 +11,7 @@ fn status(node: &Node) -> (bool, Value) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn node_without_a_quorum_is_live_but_not_ready() {
     let root = tempfile::tempdir().unwrap();
     let (first, http) = start(&root.path().join("n1"), &[], &[]);

@@ -116,6 +116,7 @@ async fn node_with_a_damaged_log_is_replaced_at_startup() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn damaged_store_keeps_voting_until_the_others_have_a_majority() {
     let root = tempfile::tempdir().unwrap();
     let (mut cluster, http, digest) =
@@ -142,6 +143,7 @@ async fn damaged_store_keeps_voting_until_the_others_have_a_majority() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn single_node_serves_its_intact_data_after_a_failed_compaction() {
     let root = tempfile::tempdir().unwrap();
     let (mut node, http) = start(&root.path().join("n1"), &[], &[]);

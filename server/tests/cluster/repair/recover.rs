@@ -15,6 +15,7 @@ fn apply(survivors: &[&Node], into: &Path, options: &[&str]) -> (bool, String) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn shards_go_back_to_one_time_in_a_cluster_that_excludes_the_old_one() {
     let root = tempfile::tempdir().unwrap();
     let (mut cluster, _) = start_three(root.path(), &[]);

@@ -231,6 +231,7 @@ pub fn seeds(default_count: u64) -> impl Iterator<Item = u64> {
 }
 
 #[test]
+#[ignore = "long"]
 fn backups_under_load_are_consistent_despite_crashes() {
     for seed in seeds(3) {
         println!("seed {seed}");
