@@ -1,8 +1,8 @@
 //! The batched iterator over a RocksDB column family. It is compiled only if the build script finds
 //! the private headers of the expected RocksDB version.
 //!
-//! The C++ side (`batched_iter.cc`) returns entries in pages, so advancing usually just increments a
-//! pointer.
+//! The C++ side (`batched_iter.cc`) returns entries in pages, so advancing usually just increments
+//! a pointer.
 
 use std::ffi::{CStr, c_char};
 use std::marker::PhantomData;

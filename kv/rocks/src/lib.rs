@@ -535,7 +535,7 @@ impl RocksEngine {
         Ok(())
     }
 
-    /// Returns the SST files that overlap `[start, end]`, by first key. An empty `end` is unbounded.
+    /// Returns the SSTs that overlap `[start, end]`, by first key. An empty `end` is unbounded.
     fn files_in(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<Vec<FileOverlap>> {
         let files = self.db.live_files().map_err(|error| read_error(cf, None, error.as_ref()))?;
         let mut overlaps = Vec::new();
