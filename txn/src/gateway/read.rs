@@ -293,7 +293,7 @@ impl Txn {
     }
 
     #[boxed]
-    async fn lock_and_read(
+    pub(crate) async fn lock_and_read(
         &mut self,
         key: &[u8],
         strength: LockStrength,

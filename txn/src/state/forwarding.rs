@@ -1,14 +1,61 @@
-//! The keys of the entries that [`crate::Txn::forward_row`] writes.
+//! The keys of the entries that [`crate::Txn::forward_row`] writes, and the deleted keys that need
+//! such an entry if they are used again.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_kv::encoding::prefix_end;
 use cairn_kv::mvcc::TxnId;
 use cairn_kv::version::LOG_KEY_MARKER;
+use smallvec::SmallVec;
+
+use super::key_hash::KeyHash;
 
 const LOG_ID: TxnId = [0; 16];
 
-/// Returns whether `[start, end)` holds just the forwarding entries of one key.
-pub(crate) fn is_forwarding_span(start: &[u8], end: &[u8]) -> bool {
-    start.ends_with(&entry_prefix(&[])) && end == &prefix_end(start)[..]
+/// The number of deleted keys that a transaction remembers individually.
+const MAX_DELETED_HASHES: usize = 1 << 16;
+
+/// A superset of the keys of the rows that a transaction has deleted.
+#[derive(Default)]
+pub(crate) struct DeletedKeys {
+    /// Hashes added since the last lookup. Most transactions never make one.
+    recent: SmallVec<[u64; 4]>,
+    hashes: BTreeSet<u64>,
+    /// The lowest and highest of the remaining keys, by table.
+    bounds: BTreeMap<u32, (Vec<u8>, Vec<u8>)>,
+}
+
+impl DeletedKeys {
+    pub(crate) fn add(&mut self, table: u32, key: &[u8]) {
+        if self.recent.len() + self.hashes.len() < MAX_DELETED_HASHES {
+            return self.recent.push(KeyHash::of(key).0);
+        }
+        let (lowest, highest) = self.bounds.entry(table).or_insert_with(|| (key.to_vec(), key.to_vec()));
+        if key > &highest[..] {
+            key.clone_into(highest);
+        } else if key < &lowest[..] {
+            key.clone_into(lowest);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.recent.is_empty() && self.hashes.is_empty()
+    }
+
+    pub(crate) fn may_contain(&mut self, table: u32, key: &[u8]) -> bool {
+        self.hashes.extend(self.recent.drain(..));
+        self.hashes.contains(&KeyHash::of(key).0)
+            || self
+                .bounds
+                .get(&table)
+                .is_some_and(|(lowest, highest)| &lowest[..] <= key && key <= &highest[..])
+    }
+}
+
+/// Returns the key whose forwarding entries are all that `[start, end)` holds, if there is one.
+pub(crate) fn forwarded_key<'k>(start: &'k [u8], end: &[u8]) -> Option<&'k [u8]> {
+    start.strip_suffix(&entry_prefix(&[])[..]).filter(|_| end == &prefix_end(start)[..])
 }
 
 /// Returns the common prefix of the forwarding entries of `key`.

@@ -5,6 +5,13 @@
 //! key beside the old one, in the format of a [change log](super::log) entry. No read sees such an
 //! entry, and it is collected together with the last version under the old key. Its topic and log
 //! ID are zero, which no log uses. Its number orders the key changes of one transaction.
+//!
+//! Conversely, a deletion and an insertion of one key by one transaction look like an update. The
+//! insertion then writes an entry with an empty new key, which ends the old row. Other deletions
+//! need no entry, because the leaseholder finds them among the key's versions.
+//!
+//! An entry whose new key equals the old one marks a change of another unique key of the row, which
+//! matters only to FOR KEY SHARE.
 
 use bytes::Bytes;
 use cairn_kv::changes::{Change, ChangeQuery};
@@ -17,12 +24,13 @@ use crate::cluster_version::ROW_FORWARDING;
 use crate::error::concurrent_update;
 use crate::state::buffer::BufferedValue;
 use crate::state::forwarding::entry_prefix;
+use crate::state::key_hash::KeyHash;
 use crate::{LockStrength, LockedVersion, TxnError};
 
 /// The topic and the record count.
 const HEADER: [u8; 12] = [0; 12];
 
-/// The commit timestamp and the number of an entry.
+/// The commit timestamp and the number of an entry. A deletion follows its commit's entries.
 type Position = (Timestamp, u32);
 
 /// The newest version of a locked row.
@@ -32,6 +40,27 @@ pub struct RowVersion {
 }
 
 impl Txn {
+    /// Returns whether every gateway of the cluster writes forwarding entries.
+    pub fn can_follow_rows(&self) -> bool {
+        self.db.cluster_version() >= ROW_FORWARDING
+    }
+
+    /// Records the deletion of a row for [`Txn::may_have_deleted_row`]. `table` identifies its table.
+    pub fn note_deleted_row(&mut self, table: u32, key: &[u8]) {
+        self.deleted_keys.add(table, key);
+    }
+
+    /// Returns whether a row that takes the vacant `key` must be preceded by [`Txn::end_row`].
+    #[inline]
+    pub fn may_have_deleted_row(&mut self, table: u32, key: &[u8]) -> bool {
+        !self.deleted_keys.is_empty() && self.deleted_keys.may_contain(table, key)
+    }
+
+    /// Records that the row that last had `key`, if any, was deleted.
+    pub async fn end_row(&mut self, key: &[u8]) -> Result<(), TxnError> {
+        self.forward_row(key, &[]).await
+    }
+
     /// Records that the row at `old_key`, which the transaction has locked, moves to `new_key`.
     #[boxed]
     pub async fn forward_row(&mut self, old_key: &[u8], new_key: &[u8]) -> Result<(), TxnError> {
@@ -56,7 +85,7 @@ impl Txn {
         strength: LockStrength,
         is_in_table: &(dyn Fn(&[u8]) -> bool + Sync),
     ) -> Result<Option<RowVersion>, TxnError> {
-        if self.db.cluster_version() < ROW_FORWARDING {
+        if !self.can_follow_rows() {
             return Err(concurrent_update(&key));
         }
         let mut position = (read_ts, u32::MAX);
@@ -65,7 +94,9 @@ impl Txn {
             let LockedVersion { value, changed_at } = self.lock_latest(&key, strength).await?;
             // A tombstone may have been collected.
             let upto = if value.is_some() { changed_at.unwrap_or_default() } else { self.db.now().await? };
-            match self.next_forwarding(&key, (read_ts, upto), position).await? {
+            let entries = self.read_forwardings(&key, read_ts.max(position.0.prev()), upto).await?;
+            match entries.into_iter().filter(|(at, new_key)| *at > position && *new_key != key).min() {
+                Some((_, new_key)) if new_key.is_empty() => break,
                 Some(next) => (position, key) = next,
                 None => return Ok(value.map(|value| RowVersion { key, value })),
             }
@@ -73,29 +104,59 @@ impl Txn {
         Ok(None)
     }
 
-    /// Returns the first entry of `key` in `(after, upto]` that follows `previous`, with the new
-    /// key.
-    async fn next_forwarding(
+    /// Returns whether the snapshot's row at `key`, which is locked with `strength`, has since had a
+    /// change that conflicts with that lock. Not for SERIALIZABLE.
+    ///
+    /// For KEY SHARE, it can fail like [`Txn::follow_row`].
+    #[boxed]
+    pub async fn has_row_changed(&mut self, key: &[u8], strength: LockStrength) -> Result<bool, TxnError> {
+        if self.is_observed_at_snapshot(key) {
+            return Ok(false);
+        }
+        match self.lock_and_read(key, strength, true).await? {
+            LockedVersion { value: Some(_), changed_at: Some(upto) }
+                if strength == LockStrength::KEY_SHARE =>
+            {
+                if !self.can_follow_rows() {
+                    return Err(concurrent_update(key));
+                }
+                Ok(!self.read_forwardings(key, self.snapshot.read_ts, upto).await?.is_empty())
+            }
+            found => Ok(found.changed_at.is_some()),
+        }
+    }
+
+    /// Returns whether `key` is locked, and its newest version is known to be in the snapshot.
+    pub(super) fn is_observed_at_snapshot(&self, key: &[u8]) -> bool {
+        let hash = KeyHash::of(key);
+        let seen = self.participants.iter().find_map(|state| state.locks.find(key, hash)?.observed.as_ref());
+        // A collected tombstone has no timestamp.
+        seen.is_some_and(|seen| !seen.ts.is_zero() && seen.ts <= self.snapshot.read_ts)
+    }
+
+    /// Returns the entries and the first deletion of `key` in `(after, upto]`, with the new keys.
+    async fn read_forwardings(
         &mut self,
         key: &[u8],
-        (after, upto): (Timestamp, Timestamp),
-        previous: Position,
-    ) -> Result<Option<(Position, Bytes)>, TxnError> {
+        after: Timestamp,
+        upto: Timestamp,
+    ) -> Result<Vec<(Position, Bytes)>, TxnError> {
         let start = entry_prefix(key);
         let (end, start) = (prefix_end(&start).into(), start.into());
         let query = ChangeQuery { start, end, after, upto, selects_logs: true, ..ChangeQuery::default() };
-        let (mut reader, mut first) = (self.db.read_changes(query), None);
+        let (mut reader, mut entries) = (self.db.read_changes(query), Vec::new());
         while let Some(page) = reader.next_page(&self.options.cancel).await? {
             let mut rest = &page[..];
             while let Some(change) = Change::take(&mut rest)? {
+                if change.value.is_none() {
+                    entries.push(((change.ts, u32::MAX), Bytes::new()));
+                    continue;
+                }
                 let entry = LogEntry::decode(change)?;
                 let number = entry.position.last_chunk().expect("a position ends with the number");
-                let position = (change.ts, u32::from_be_bytes(*number));
-                if position > previous && first.as_ref().is_none_or(|(known, _)| position < *known) {
-                    first = Some((position, Bytes::copy_from_slice(entry.bytes)));
-                }
+                entries.push(((change.ts, u32::from_be_bytes(*number)), Bytes::copy_from_slice(entry.bytes)));
             }
         }
-        Ok(first)
+        Ok(entries)
     }
 }

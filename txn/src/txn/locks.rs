@@ -87,7 +87,21 @@ impl Txn {
         strength: LockStrength,
         limit: usize,
     ) -> Result<Vec<usize>, TxnError> {
-        following_moves!(self, self.lock_skip_locked_once(keys, strength, limit).await)
+        self.lock_skip_locked_since(keys, strength, limit, None).await
+    }
+
+    /// Like [`Txn::lock_skip_locked`], but also selects rows that have changed up to `since`, if
+    /// given. That requires [`Txn::rechecks_rows`], and the caller must find those rows with
+    /// [`Txn::has_row_changed`] (invariant `recheck-changed-rows`).
+    pub async fn lock_skip_locked_since(
+        &mut self,
+        keys: &[Bytes],
+        strength: LockStrength,
+        limit: usize,
+        since: Option<Timestamp>,
+    ) -> Result<Vec<usize>, TxnError> {
+        assert!(since.is_none() || self.rechecks_rows(), "the other levels cannot use a changed row");
+        following_moves!(self, self.lock_skip_locked_once(keys, strength, limit, since).await)
     }
 
     async fn lock_skip_locked_once(
@@ -95,6 +109,7 @@ impl Txn {
         keys: &[Bytes],
         strength: LockStrength,
         limit: usize,
+        since: Option<Timestamp>,
     ) -> Result<Vec<usize>, TxnError> {
         /// Keys per request.
         const BATCH_SIZE: usize = 256;
@@ -106,7 +121,7 @@ impl Txn {
         while at < keys.len() && limit > 0 {
             self.check_running()?;
             let handle = self.route_to_key(&keys[at])?;
-            let read_ts = self.snapshot(handle).await?;
+            let read_ts = self.snapshot(handle).await?.max(since.unwrap_or_default());
             self.statement.has_read = true;
             let handle = self.make_room_for_locks(handle).await?;
             let keys = self.prefix_in_shard(&keys[at..keys.len().min(at + BATCH_SIZE)], handle.shard_id());
@@ -117,7 +132,13 @@ impl Txn {
             if strength == LockStrength::KEY_SHARE {
                 let chosen: Vec<Bytes> = some.iter().map(|at| keys[*at as usize].clone()).collect();
                 let exist = self.check_references(&chosen, Vec::new()).await?;
-                some = some.into_iter().zip(exist).filter_map(|(at, exists)| exists.then_some(at)).collect();
+                if since.is_none() {
+                    some =
+                        some.into_iter().zip(exist).filter_map(|(at, exists)| exists.then_some(at)).collect();
+                }
+            }
+            if since.is_some() && !some.iter().all(|at| self.is_observed_at_snapshot(&keys[*at as usize])) {
+                self.snapshot.max_other_read_ts = self.snapshot.max_other_read_ts.max(read_ts);
             }
             found.extend(some.into_iter().map(|position| at + position as usize));
             if found.len() >= limit {

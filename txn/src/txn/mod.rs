@@ -54,6 +54,7 @@ use crate::gateway::read_leases::LeasedReads;
 use crate::gateway::references::{ExistenceRequest, VerifiedKeys};
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::state::buffer::{ReadPoints, WriteBuffer};
+use crate::state::forwarding::DeletedKeys;
 use crate::{CancelToken, Db, Isolation, LockStrength, TxnError, TxnOptions};
 pub use commit::SerialPosition;
 pub(crate) use commit::new_txn_id;
@@ -124,6 +125,7 @@ pub struct Txn {
     log: Option<Box<ChangeLog>>,
     /// The number of the next entry of [`Txn::forward_row`].
     forwarded_rows: u32,
+    deleted_keys: DeletedKeys,
     /// Keys referenced by foreign keys that are known to exist.
     pub(crate) verified_keys: VerifiedKeys,
     /// In the order of their sequence numbers.
@@ -180,6 +182,7 @@ impl Txn {
             buffer: WriteBuffer::default(),
             log: None,
             forwarded_rows: 0,
+            deleted_keys: DeletedKeys::default(),
             verified_keys: VerifiedKeys::default(),
             existence_requests: Vec::new(),
             write_candidates: WriteCandidates::default(),

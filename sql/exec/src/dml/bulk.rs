@@ -146,13 +146,30 @@ impl InsertBuffer {
             None => txn.insert_new(sorted.writes()).await,
         };
         match written {
-            Ok(()) => Ok(()),
+            // No other transaction has seen the rows of a private table.
+            Ok(()) if self.loader.is_some() => Ok(()),
+            Ok(()) => end_replaced_rows(txn, writer, &sorted).await.map_err(|error| (None, error.into())),
             Err(TxnError::Exists { key }) => {
                 Err(violation(sorted.find(&key).expect("the conflicting key is in the batch")))
             }
             Err(error) => Err((None, error.into())),
         }
     }
+}
+
+/// Calls [`Txn::end_row`] for the new rows that may have taken the key of a deleted one.
+#[boxed]
+async fn end_replaced_rows(
+    txn: &mut Txn,
+    writer: &TableWriter,
+    sorted: &SortedEntries,
+) -> std::result::Result<(), TxnError> {
+    for entry in sorted.entries() {
+        if entry.index() == 0 && txn.may_have_deleted_row(writer.table.id, sorted.key(entry)) {
+            txn.end_row(sorted.key(entry)).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Like [`Txn::insert_new`], but locks the unique keys and leaves the entries in the transaction's
@@ -581,6 +598,9 @@ impl ChangeBuffer {
     ) -> Result<usize> {
         let ChangeBuffer { mut rows, details, mut entries, .. } = self;
         let kind = if rows[0].1.is_some() { RowChange::Update } else { RowChange::Delete };
+        if rows[0].1.is_none() {
+            rows.iter().for_each(|(key, _)| txn.note_deleted_row(writer.table.id, key));
+        }
         let changed = if !txn.rechecks_rows() {
             rows.append(&mut entries);
             txn.update_unchanged(sorted(rows)).await?;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
@@ -14,19 +15,20 @@ use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::row::xid_of;
 use cairn_sql_expr::func::commit_timestamp_key;
 use cairn_sql_expr::{Program, Scalar};
+use cairn_sql_parser::ast::{LockWait, RowLock};
 use cairn_sql_planner::plan::physical::Node;
 use cairn_sql_planner::plan::recheck::{JoinSide, Recheck, RecheckExpr, RecheckStep, RecheckTable};
 use cairn_sql_types::range::Range;
 use cairn_sql_types::{Datum, Oid, Result, TextContext, TypeKind};
-use cairn_txn::{LockStrength, RetryReason, RowVersion, TxnError};
+use cairn_txn::{RetryReason, RowVersion, TxnError};
 
-use super::foreign_key::is_identical;
+use super::foreign_key::{existence_lock, is_identical};
 use super::large_values::decode_locked;
 use super::writer::WriteState;
 use crate::compile::compile_subquery;
 use crate::operator::apply::{CachedSubqueryResult, Subquery};
 use crate::operator::conditional::evaluate;
-use crate::operator::lock_rows::lock_strength;
+use crate::operator::lock_rows::{lock_strength, row_locked_error};
 use crate::{Context, ExecState};
 
 /// A recheck whose expressions are compiled on first use, because most plans never need them.
@@ -44,8 +46,6 @@ pub(crate) struct Rechecker {
     /// By the index of the expression.
     cached_results: BTreeMap<usize, Vec<CachedSubqueryResult>>,
     layouts: BTreeMap<Oid, TableLayout>,
-    /// The snapshot's key of each version that LockRows has returned, by table and newest key.
-    origins: BTreeMap<(usize, Bytes), Bytes>,
 }
 
 /// One run of the steps.
@@ -73,7 +73,6 @@ impl RecheckPlan {
             exec_state,
             cached_results: BTreeMap::new(),
             layouts: BTreeMap::new(),
-            origins: BTreeMap::new(),
         }
     }
 
@@ -118,7 +117,7 @@ impl Rechecker {
         let mut versions = self.lock_versions(cx, key, input).await?;
         if let Some(RowVersion { key: new_key, value }) = &versions[0] {
             state.has_followed_rows |= new_key != key;
-            // A row that has taken the key of a deleted one is reached from both.
+            // An upsert of the same statement may have changed the row under its new key.
             if state.has_followed_rows && cx.txn.has_hidden_write(new_key, Some(value)).await? {
                 versions[0] = None;
             }
@@ -149,16 +148,7 @@ impl Rechecker {
     ) -> Result<Option<Vec<Datum>>> {
         let (versions, mut rows) = (self.lock_versions(cx, key, input).await?, Vec::new());
         self.run(cx, input, &versions, &mut rows).await?;
-        let Some(row) = rows.pop() else { return Ok(None) };
-        // A row that has taken the key of a deleted one is reached from both.
-        for (table, version) in versions.into_iter().enumerate() {
-            let Some(version) = version else { continue };
-            let origin = self.plan.key_in(input, &self.plan.recheck.tables[table]);
-            if *self.origins.entry((table, version.key)).or_insert_with(|| origin.clone()) != origin {
-                return Ok(None);
-            }
-        }
-        Ok(Some(row))
+        Ok(rows.pop())
     }
 
     /// Returns whether the recheck also serves the LockRows operators below.
@@ -169,21 +159,15 @@ impl Rechecker {
     /// Returns whether any locked row behind an input row of LockRows has changed.
     pub async fn is_stale(&mut self, cx: &mut Context<'_>, input: &[Datum]) -> Result<bool> {
         for table in &self.plan.recheck.tables {
-            let strength = lock_strength(table.strength);
-            let key = self.plan.key_in(input, table);
-            let is_stale = if strength == LockStrength::KEY_SHARE {
-                current_key(cx, &key).await? != Some(key)
-            } else {
-                cx.txn.lock_latest(&key, strength).await?.changed_at.is_some()
-            };
-            if is_stale {
+            if cx.txn.has_row_changed(&self.plan.key_in(input, table), lock_strength(table.strength)).await? {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    /// Locks the newest version of the row of each table.
+    /// Locks the newest version of the row of each table. One that SKIP LOCKED skips counts as
+    /// deleted.
     async fn lock_versions(
         &mut self,
         cx: &mut Context<'_>,
@@ -194,13 +178,21 @@ impl Rechecker {
             let (reason, key) = (RetryReason::ConcurrentUpdate, Some(Bytes::copy_from_slice(key)));
             return Err(TxnError::Retry { reason, key, other_session: None }.into());
         }
-        let (read_ts, mut versions) = (cx.txn.read_ts().await?, Vec::new());
+        let mut versions = Vec::new();
         for table in &self.plan.recheck.tables {
-            let is_in_table = |key: &[u8]| {
-                member_of(table, key).is_some() || index_of(key) == Some(table.table.indexes[0].id)
-            };
-            let (key, strength) = (self.plan.key_in(input, table), lock_strength(table.strength));
-            versions.push(cx.txn.follow_row(key, read_ts, strength, &is_in_table).await?);
+            let timeout =
+                (table.wait != LockWait::Block).then(|| cx.txn.set_lock_timeout(Some(Duration::ZERO)));
+            let version = lock_version(cx, table, self.plan.key_in(input, table)).await;
+            if let Some(timeout) = timeout {
+                cx.txn.set_lock_timeout(timeout);
+            }
+            versions.push(match (version, table.wait) {
+                (Err(TxnError::LockTimeout), LockWait::SkipLocked) => None,
+                (Err(TxnError::LockTimeout), LockWait::NoWait) => {
+                    return Err(row_locked_error(&table.table.name));
+                }
+                (version, _) => version?,
+            });
         }
         Ok(versions)
     }
@@ -360,15 +352,25 @@ impl Evaluation<'_> {
     }
 }
 
-/// Returns the key that other transactions have given to the snapshot's row at `key`, or `None` if
-/// they have deleted it. Locks it FOR KEY SHARE.
-#[boxed]
-pub(crate) async fn current_key(cx: &mut Context<'_>, key: &Bytes) -> Result<Option<Bytes>> {
-    if cx.txn.lock_latest(key, LockStrength::KEY_SHARE).await?.changed_at.is_none() {
-        return Ok(Some(key.clone()));
+/// Follows the snapshot's row at `key` to its newest version, and locks that as LockRows would.
+async fn lock_version(
+    cx: &mut Context<'_>,
+    table: &RecheckTable,
+    key: Bytes,
+) -> std::result::Result<Option<RowVersion>, TxnError> {
+    let is_in_table =
+        |key: &[u8]| member_of(table, key).is_some() || index_of(key) == Some(table.table.indexes[0].id);
+    let (read_ts, strength) = (cx.txn.read_ts().await?, lock_strength(table.strength));
+    let version = cx.txn.follow_row(key.clone(), read_ts, strength, &is_in_table).await?;
+    if let Some(moved) = version.as_ref().filter(|version| version.key != key) {
+        if table.strength == RowLock::Update && !table.table.referenced_by.is_empty() {
+            cx.txn.lock(&existence_lock(&moved.key), strength).await?;
+        } else if table.strength == RowLock::KeyShare {
+            // This lock has no observed version for the commit to validate.
+            cx.txn.exists_now(&moved.key).await?;
+        }
     }
-    let read_ts = cx.txn.read_ts().await?;
-    Ok(cx.txn.follow_row(key.clone(), read_ts, LockStrength::KEY_SHARE, &|_| true).await?.map(|row| row.key))
+    Ok(version)
 }
 
 /// Fails with a stale-plan error if a locked row has an enum label that is newer than the

@@ -658,6 +658,9 @@ impl TableWriter {
                 &eval.text,
             )?;
         }
+        if txn.may_have_deleted_row(self.table.id, &key) {
+            txn.end_row(&key).await?;
+        }
         self.log_change(txn, None, Some(row))?;
         txn.put(key, value.into()).await?;
         RowChange::Insert.count(txn, TableKey::of(&self.table), 1);
@@ -736,7 +739,8 @@ impl TableWriter {
         } else {
             self.check_partial_row(txn, locked, (new, &kept), eval).await?;
         }
-        if self.change_lock_strength(old, Some(new)) == LockStrength::Exclusive {
+        let changes_key = self.change_lock_strength(old, Some(new)) == LockStrength::Exclusive;
+        if changes_key {
             txn.lock_row(old_key, LockStrength::Exclusive).await?;
         }
         let mut key = std::mem::take(&mut state.key);
@@ -788,8 +792,13 @@ impl TableWriter {
             }
             (state.old_entry, state.entry) = (old_entry, entry);
         }
-        if moved {
+        if moved && txn.may_have_deleted_row(self.table.id, &key) {
+            txn.end_row(&key).await?;
+        }
+        if moved || changes_key {
             txn.forward_row(old_key, &key).await?;
+        }
+        if moved {
             txn.delete(Bytes::copy_from_slice(old_key)).await?;
         }
         let new_key = Bytes::copy_from_slice(&key);
@@ -853,6 +862,7 @@ impl TableWriter {
             key_constraints.queue_parent_change(&self.table, &mut state.events, old, new);
         }
         self.log_change(txn, Some(old), None)?;
+        txn.note_deleted_row(self.table.id, old_key);
         txn.delete(Bytes::copy_from_slice(old_key)).await?;
         RowChange::Delete.count(txn, TableKey::of(&self.table), 1);
         Ok(())

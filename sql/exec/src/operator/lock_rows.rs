@@ -19,13 +19,12 @@ use cairn_kv::env::BoxFuture;
 use cairn_sql_parser::ast::{LockWait, RowLock};
 use cairn_sql_types::batch::{Batch, ColumnValues};
 use cairn_sql_types::{Result, SqlError, SqlState};
-use cairn_txn::cluster_version::ROW_FORWARDING;
 use cairn_txn::{ExpectedLock, Isolation, LockKind, LockStrength, RetryReason, TxnError};
 
 use super::limit::slice;
 use crate::dml::expected_locks::ExpectedLocks;
 use crate::dml::foreign_key::existence_lock;
-use crate::dml::recheck::{RecheckPlan, Rechecker, current_key};
+use crate::dml::recheck::{RecheckPlan, Rechecker};
 use crate::{ALL_ROWS, Context, ExecState, Operator, Plan, PlanRef};
 
 /// The number of rows that SKIP LOCKED tries at once, unless more are demanded.
@@ -60,6 +59,10 @@ struct LockRows {
     demand: usize,
     /// The timestamp at which the SKIP LOCKED scan read.
     read_ts: Option<Timestamp>,
+    /// SKIP LOCKED skips rows that have changed after this, because they were locked during its
+    /// search, and rechecks those that changed earlier. It stays fixed from a failed recheck until
+    /// the demand is met. Otherwise a queue worker could recheck each job that faster ones finish.
+    search_start: Option<Timestamp>,
 }
 
 impl Plan for Arc<LockRowsPlan> {
@@ -71,6 +74,7 @@ impl Plan for Arc<LockRowsPlan> {
             pending: None,
             demand: ALL_ROWS,
             read_ts: None,
+            search_start: None,
         })
     }
 }
@@ -78,6 +82,14 @@ impl Plan for Arc<LockRowsPlan> {
 /// Returns the retry error for a row that changed after it was read.
 pub(crate) fn concurrent_update_error() -> SqlError {
     TxnError::Retry { reason: RetryReason::ConcurrentUpdate, key: None, other_session: None }.into()
+}
+
+/// Returns the error of NOWAIT.
+pub(crate) fn row_locked_error(table: &str) -> SqlError {
+    SqlError::new(
+        SqlState::LOCK_NOT_AVAILABLE,
+        format!("could not obtain lock on row in relation \"{table}\""),
+    )
 }
 
 pub(crate) fn lock_strength(mode: RowLock) -> LockStrength {
@@ -89,9 +101,9 @@ pub(crate) fn lock_strength(mode: RowLock) -> LockStrength {
     }
 }
 
-/// Returns whether FOR KEY SHARE follows a row to its new key.
+/// Returns whether FOR KEY SHARE looks up key changes. SERIALIZABLE validates its reads instead.
 fn follows_keys(cx: &Context<'_>) -> bool {
-    cx.txn.rechecks_rows() && cx.node.db().cluster_version() >= ROW_FORWARDING
+    cx.isolation != Isolation::Serializable && cx.txn.can_follow_rows()
 }
 
 impl LockRowsPlan {
@@ -145,7 +157,7 @@ impl LockRowsPlan {
         if keys.len() > 1 && cx.txn.should_prefetch() {
             let mut expected = locks.clone();
             if self.strength == RowLock::KeyShare && follows_keys(cx) {
-                // `current_key` reads them below.
+                // `has_row_changed` reads them below.
                 expected.iter_mut().for_each(|lock| lock.kind = LockKind::RowWithValue);
             }
             cx.txn.expect_locks(expected);
@@ -164,12 +176,7 @@ impl LockRowsPlan {
             let exist = cx.txn.check_references(&keys, Vec::new()).await?;
             if follows_keys(cx) {
                 // A key that exists may belong to another row by now. Other updates are ignored.
-                for key in keys {
-                    let current = current_key(cx, &key).await?;
-                    if current.as_ref() != Some(&key) {
-                        changed.extend(current.into_iter().chain([key]));
-                    }
-                }
+                *changed = self.changed_rows(cx, keys).await?;
             } else if let Some(deleted) = exist.iter().position(|exists| !exists) {
                 let (reason, key) =
                     (RetryReason::ConcurrentUpdate, cx.txn.rechecks_rows().then(|| keys[deleted].clone()));
@@ -177,6 +184,17 @@ impl LockRowsPlan {
             }
         }
         Ok(to)
+    }
+
+    /// Returns those of the locked `keys` whose rows need a recheck.
+    async fn changed_rows(&self, cx: &mut Context<'_>, keys: Vec<Bytes>) -> Result<BTreeSet<Bytes>> {
+        let mut changed = BTreeSet::new();
+        for key in keys {
+            if cx.txn.has_row_changed(&key, self.lock_strength()).await? {
+                changed.insert(key);
+            }
+        }
+        Ok(changed)
     }
 
     /// Like [`LockRowsPlan::lock_all`], but fails instead of waiting (NOWAIT).
@@ -192,10 +210,7 @@ impl LockRowsPlan {
         let outcome = self.lock_all(cx, batch, from, max_rows, changed).await;
         cx.txn.set_lock_timeout(timeout);
         outcome.map_err(|error| match error.state() {
-            SqlState::LOCK_NOT_AVAILABLE => {
-                let message = format!("could not obtain lock on row in relation \"{}\"", self.table);
-                SqlError::new(SqlState::LOCK_NOT_AVAILABLE, message)
-            }
+            SqlState::LOCK_NOT_AVAILABLE => row_locked_error(&self.table),
             _ => error,
         })
     }
@@ -208,11 +223,12 @@ impl LockRowsPlan {
         batch: &Batch,
         from: usize,
         max_rows: usize,
+        since: Option<Timestamp>,
     ) -> Result<(Vec<usize>, usize)> {
         let end = batch.len().min(from.saturating_add(max_rows.max(SKIP_LOCKED_CANDIDATES)));
         let rows = (from..end).filter_map(|i| Some((i, self.key(batch, i)?)));
         let (rows, keys): (Vec<usize>, Vec<Bytes>) = rows.unzip();
-        let acquired = cx.txn.lock_skip_locked(&keys, self.lock_strength(), max_rows).await?;
+        let acquired = cx.txn.lock_skip_locked_since(&keys, self.lock_strength(), max_rows, since).await?;
         let to = acquired.get(max_rows - 1).map_or(end, |last| rows[*last] + 1);
         let mut locked = Vec::with_capacity(acquired.len());
         if self.strength == RowLock::Update && self.is_referenced && acquired.len() > 1 {
@@ -244,6 +260,9 @@ impl LockRows {
         locked: Batch,
         changed: &BTreeSet<Bytes>,
     ) -> Result<Batch> {
+        if !changed.is_empty() && !cx.txn.rechecks_rows() {
+            return Err(concurrent_update_error());
+        }
         let Some(rechecker) = &mut self.rechecker else { return Ok(locked) };
         let checks_others = rechecker.is_shared() && cx.txn.may_have_seen_newer();
         if changed.is_empty() && !checks_others {
@@ -291,9 +310,19 @@ impl Operator for LockRows {
                     },
                 };
                 let (plan, mut changed) = (self.plan.clone(), BTreeSet::new());
+                let mut since = self.search_start;
                 let (locked, to) = match plan.wait {
                     LockWait::SkipLocked => {
-                        let (acquired, to) = plan.lock_skip_locked(cx, &batch, from, max_rows).await?;
+                        if since.is_none() && cx.txn.rechecks_rows() && cx.txn.can_follow_rows() {
+                            since = Some(cx.node.db().now().await?);
+                        }
+                        let (acquired, to) = plan.lock_skip_locked(cx, &batch, from, max_rows, since).await?;
+                        if cx.txn.may_have_seen_newer() && since.is_some()
+                            || plan.strength == RowLock::KeyShare && follows_keys(cx)
+                        {
+                            let keys = acquired.iter().filter_map(|i| plan.key(&batch, *i)).collect();
+                            changed = plan.changed_rows(cx, keys).await?;
+                        }
                         let selection = acquired.iter().map(|i| batch.physical(*i) as u32).collect();
                         (Batch { selection: Some(selection), ..batch.clone() }, to)
                     }
@@ -307,7 +336,13 @@ impl Operator for LockRows {
                         (slice(batch.clone(), from, to), to)
                     }
                 };
+                let candidates = locked.len();
                 let locked = self.recheck(cx, locked, &changed).await?;
+                if locked.len() == max_rows {
+                    self.search_start = None;
+                } else if locked.len() < candidates && max_rows != ALL_ROWS {
+                    self.search_start = since;
+                }
                 if to < batch.len() {
                     self.pending = Some((batch, to));
                 }

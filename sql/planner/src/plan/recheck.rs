@@ -10,7 +10,7 @@ use std::sync::Arc;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::inheritance_tree::InheritanceTree;
 use cairn_sql_expr::Scalar;
-use cairn_sql_parser::ast::RowLock;
+use cairn_sql_parser::ast::{LockWait, RowLock};
 
 use super::physical::{LazySubquery, Node};
 
@@ -47,6 +47,7 @@ pub struct RecheckTable {
     pub key: usize,
     /// The lock that the row has at least.
     pub strength: RowLock,
+    pub wait: LockWait,
 }
 
 /// A step, which passes or rejects the row. `expr` is an index into [`Recheck::exprs`].

@@ -11,8 +11,8 @@
 //! A selected row is treated like any locked row: it is the newest version, it is recorded as
 //! observed under the lock, and the commit validates it (invariant `validate-locks`). If two
 //! workers get the same job because an in-memory lock was lost with its leaseholder, only one
-//! commits. A row that has changed since the scan is skipped too, since it was locked at that time
-//! or shortly after.
+//! commits. A row that has changed after the request's timestamp is skipped too, since it was
+//! locked at that time or shortly after.
 //!
 //! # Waiting despite NOWAIT
 //!
@@ -57,7 +57,7 @@ impl WaitPolicy<'_> {
 #[derive(Clone, Copy)]
 pub struct SkipLockedParams {
     pub strength: LockStrength,
-    /// The snapshot at which the keys were read.
+    /// Keys that have changed after this are skipped. It is at or above the snapshot.
     pub read_ts: Timestamp,
     /// Maximum number of keys to lock.
     pub limit: u32,
@@ -276,7 +276,7 @@ impl Leaseholder {
     }
 
     /// Locks keys in order, up to the limit, skipping those that another transaction has locked or
-    /// has changed since they were read. Returns their positions and the timestamps of the observed
+    /// has changed since `read_ts`. Returns their positions and the timestamps of the observed
     /// versions.
     ///
     /// Never waits for a lock, only for commits that may have been acknowledged before the

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_expr::Scalar;
-use cairn_sql_parser::ast::RowLock;
+use cairn_sql_parser::ast::{LockWait, RowLock};
 
 use super::{Path, PhysicalPlanner};
 use crate::optimize::columns::{IdPlan, all_to_positions, to_positions};
@@ -19,8 +19,10 @@ impl PhysicalPlanner<'_> {
                 if !table.is_view() =>
             {
                 let recheck;
-                (widened, recheck) =
-                    self.plan_recheck(source, &[(source.schema[table.columns.len()], RowLock::NoKeyUpdate)]);
+                (widened, recheck) = self.plan_recheck(
+                    source,
+                    &[(source.schema[table.columns.len()], RowLock::NoKeyUpdate, LockWait::Block)],
+                );
                 (&widened, Arc::new(recheck))
             }
             _ => (source, Arc::default()),

@@ -26,7 +26,7 @@ use crate::plan::recheck::{JoinSide, Recheck, RecheckExpr, RecheckStep, RecheckT
 struct RecheckBuilder<'a> {
     planner: &'a PhysicalPlanner<'a>,
     /// The key columns of the locked tables.
-    keys: &'a [(ColumnId, RowLock)],
+    keys: &'a [(ColumnId, RowLock, LockWait)],
     recheck: Recheck,
     /// The columns whose values may differ from those of the input row.
     changed: ColumnSet,
@@ -41,15 +41,14 @@ impl PhysicalPlanner<'_> {
     pub(super) fn lock_rows(&self, mut plan: &IdPlan, required: &RequiredProperties) -> Path {
         let (mut keys, mut tables) = (Vec::new(), Vec::new());
         while let Logical::LockRows { input, table, key_column, strength, wait } = &plan.op {
-            keys.push((*key_column, *strength));
-            tables.push((table.clone(), *wait));
+            keys.push((*key_column, *strength, *wait));
+            tables.push(table.clone());
             plan = input;
         }
-        let skips_changed_rows = tables.iter().all(|(_, wait)| *wait == LockWait::SkipLocked);
         let (input, recheck) = self.plan_recheck(plan, &keys);
         let mut path = self.build(&input, required);
         let recheck = Arc::new(Recheck { row: path.columns.clone(), is_shared: keys.len() > 1, ..recheck });
-        for (depth, ((key, strength), (table, wait))) in keys.into_iter().zip(tables).enumerate().rev() {
+        for (depth, ((key, strength, wait), table)) in keys.into_iter().zip(tables).enumerate().rev() {
             let (cost, recheck) = (path.node.rows * CPU_TUPLE_COST, (depth == 0).then(|| recheck.clone()));
             path = path.then(self.cx, &[], cost, |input, row| Op::LockRows {
                 input,
@@ -62,7 +61,7 @@ impl PhysicalPlanner<'_> {
         }
         // New versions may be out of order. Below a limit that is accepted, as it is for the ORDER
         // BY of the locking query itself, because a sort would lock all rows.
-        if required.limit.is_none() && !skips_changed_rows {
+        if required.limit.is_none() {
             path.order.clear();
         }
         path
@@ -70,7 +69,11 @@ impl PhysicalPlanner<'_> {
 
     /// Returns `input` with the carried columns added, and its recheck. `keys` has the key column
     /// of each locked table.
-    pub(super) fn plan_recheck(&self, input: &IdPlan, keys: &[(ColumnId, RowLock)]) -> (IdPlan, Recheck) {
+    pub(super) fn plan_recheck(
+        &self,
+        input: &IdPlan,
+        keys: &[(ColumnId, RowLock, LockWait)],
+    ) -> (IdPlan, Recheck) {
         let mut builder = RecheckBuilder {
             planner: self,
             keys,
@@ -82,7 +85,7 @@ impl PhysicalPlanner<'_> {
         let mut widened = input.clone();
         let steps = builder.visit(&mut widened);
         let recheck = builder.recheck;
-        if !keys.iter().all(|(key, _)| recheck.tables.iter().any(|table| table.key == *key)) {
+        if !keys.iter().all(|(key, ..)| recheck.tables.iter().any(|table| table.key == *key)) {
             return (input.clone(), Recheck::default());
         }
         let mut row = input.schema.clone();
@@ -166,16 +169,16 @@ impl RecheckBuilder<'_> {
         steps
     }
 
-    fn key_in(&self, plan: &IdPlan) -> Option<(ColumnId, RowLock)> {
+    fn key_in(&self, plan: &IdPlan) -> Option<(ColumnId, RowLock, LockWait)> {
         self.keys
             .iter()
             .copied()
-            .filter(|(key, _)| plan.schema.contains(key))
-            .max_by_key(|(_, strength)| *strength as u8)
+            .filter(|(key, ..)| plan.schema.contains(key))
+            .max_by_key(|(_, strength, _)| *strength as u8)
     }
 
     fn fetch(&mut self, scan: &IdPlan) -> Option<RecheckStep> {
-        let (key, strength) = self.key_in(scan)?;
+        let (key, strength, wait) = self.key_in(scan)?;
         let (table, tree, columns) = match &scan.op {
             Logical::Scan { table, columns } => (table.clone(), None, columns),
             Logical::TreeScan { tree, columns } => (tree.table.clone(), Some(tree.clone()), columns),
@@ -184,7 +187,7 @@ impl RecheckBuilder<'_> {
         let columns = columns.iter().copied().zip(scan.schema.iter().copied()).collect();
         self.changed.extend(&scan.schema);
         self.assigned.extend(&scan.schema);
-        self.recheck.tables.push(RecheckTable { table, tree, columns, key, strength });
+        self.recheck.tables.push(RecheckTable { table, tree, columns, key, strength, wait });
         Some(RecheckStep::Fetch { table: self.recheck.tables.len() - 1 })
     }
 
