@@ -13,16 +13,16 @@ use cairn_sql_catalog::tree::{Expr, FromItem};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::lookup_window_function;
 use cairn_sql_parser::ast::JoinType;
-use cairn_sql_types::{Result, TypeKind};
+use cairn_sql_types::{Datum, Result, TypeKind};
 
 use super::hoist::{append_value, certain_operands, suspends};
 use super::row::RowBinding;
-use super::scalar::flag;
+use super::scalar::{flag, is_not_null, only_if};
 use super::window::default_frame;
 use super::{Level, Planner, columns_of, keep_columns, output_column, project};
 use crate::optimize::walk;
 use crate::plan::logical::{Op, Plan, ROW_MARKER};
-use crate::plan::physical::{JoinKind, WindowCall, WindowCallee};
+use crate::plan::physical::{JoinKind, SortKey, WindowCall, WindowCallee};
 
 /// A plan with the FROM items in its row.
 type Input = (Plan, Vec<RowBinding>);
@@ -128,7 +128,7 @@ impl Planner<'_> {
                         .collect();
                     project(plan, columns)
                 }
-                _ => planner.full_join_of_pairs(left, right, on)?,
+                _ => planner.full_join_by_numbers(left, right, on)?,
             };
             Ok(keep_columns(plan, total))
         })?;
@@ -260,27 +260,41 @@ impl Planner<'_> {
         Ok(join_plans(JoinKind::Left, left, right, slots, Vec::new()))
     }
 
-    /// Builds a full join from the pairs of row numbers that an inner join matches. Both inputs are
-    /// computed once.
-    fn full_join_of_pairs(&mut self, left: Plan, right: Plan, mut on: Vec<Scalar>) -> Result<Plan> {
+    /// Builds a full join in two steps. The first gives each right row the numbers of the left rows
+    /// that it matches, or one NULL. The second is a full join on that number.
+    ///
+    /// Both inputs are computed once. The right one is not materialized, so that MERGE can recheck
+    /// its target.
+    fn full_join_by_numbers(&mut self, left: Plan, right: Plan, mut on: Vec<Scalar>) -> Result<Plan> {
         let (width, right_width) = (left.schema.len(), right.schema.len());
-        let (tables, scans): (Vec<_>, Vec<_>) =
-            [left, right].into_iter().map(|input| self.materialize(with_row_numbers(input))).unzip();
+        let right_columns = columns_of(&right.schema, width + 1);
+        let [left, right] = [left, right].map(|input| with_row_numbers(input, Vec::new(), Vec::new()));
+        let (table, scan) = self.materialize(left);
         let number = |index| Scalar::Column { index, ty: TypeKind::Int8.into() };
+        // After the right row comes its own number in the first step, and the match in the second.
+        let (left_number, last) = (number(width), number(width + 1 + right_width));
         self.map_input(&mut on, &mut |part| {
             part.map_columns(&mut |index| index + usize::from(index >= width))
         });
-        let all = join_plans(JoinKind::Inner, scans[0].clone(), scans[1].clone(), Vec::new(), Vec::new());
-        let pairs = project(self.filter_by(all, on)?, vec![number(width), number(width + 1 + right_width)]);
-        let on_left = vec![self.operator(number(width), "=", number(width + 1))?];
-        let on_right = vec![self.operator(number(width + 2), "=", number(width + 3 + right_width))?];
-        let plan = join_plans(JoinKind::Left, scans[0].clone(), pairs, Vec::new(), on_left);
-        let plan = join_plans(JoinKind::Full, plan, scans[1].clone(), Vec::new(), on_right);
-        let columns = [
-            columns_of(&scans[0].schema[..width], 0),
-            columns_of(&scans[1].schema[..right_width], width + 3),
-        ]
-        .concat();
+        let (on, mut tests): (Vec<_>, Vec<_>) =
+            on.into_iter().partition(|test| self.can_split(test, width + 1));
+        let mut pairs = self.join_with_moved_values(JoinKind::Right, scan.clone(), right, Vec::new(), on)?;
+        tests.insert(0, is_not_null(left_number.clone()));
+        let mut matched = only_if(Scalar::And(tests), left_number.clone());
+        self.hoist(&mut pairs, [&mut matched])?;
+        let pairs = project(pairs, [&right_columns[..], &[matched, last.clone()]].concat());
+
+        let [matched, right_number, rank] = [0, 1, 2].map(|offset| number(right_width + offset));
+        let ascending = |expr: &Scalar| SortKey { expr: expr.clone(), descending: false, nulls_first: false };
+        let keys = vec![ascending(&right_number), ascending(&matched)];
+        let sorted = Plan { schema: pairs.schema.clone(), op: Op::Sort { input: Box::new(pairs), keys } };
+        let is_first = self.operator(rank, "=", Scalar::constant(Datum::Int8(1), TypeKind::Int8))?;
+        let matches = with_row_numbers(sorted, vec![right_number], vec![ascending(&matched)])
+            .filter(vec![Scalar::Or(vec![is_not_null(matched), is_first])]);
+
+        let (tables, on) = (vec![table], vec![self.operator(left_number, "=", last)?]);
+        let columns = [columns_of(&scan.schema[..width], 0), right_columns].concat();
+        let plan = join_plans(JoinKind::Full, scan, matches, Vec::new(), on);
         let plan = project(plan, columns);
         Ok(Plan { schema: plan.schema.clone(), op: Op::With { tables, input: Box::new(plan) } })
     }
@@ -297,16 +311,13 @@ fn subquery_indexes(value: &Scalar) -> BTreeSet<usize> {
     indexes
 }
 
-/// Appends a column that numbers the rows.
-fn with_row_numbers(input: Plan) -> Plan {
+/// Appends a column that numbers the rows of each partition. The input must be sorted.
+fn with_row_numbers(input: Plan, partition: Vec<Scalar>, order: Vec<SortKey>) -> Plan {
     let (function, ty) =
         (WindowCallee::Function(lookup_window_function("row_number")[0]), TypeKind::Int8.into());
     let calls = vec![WindowCall { function, args: Vec::new(), filter: None, frame: default_frame(), ty }];
     let schema = input.schema.iter().cloned().chain([output_column("row_number", ty)]).collect();
-    Plan {
-        op: Op::Window { input: Box::new(input), partition: Vec::new(), order: Vec::new(), calls },
-        schema,
-    }
+    Plan { op: Op::Window { input: Box::new(input), partition, order, calls }, schema }
 }
 
 /// Prepares the nullable side of an outer join. A relation without a column that is never NULL gets

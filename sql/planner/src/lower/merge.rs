@@ -51,6 +51,11 @@ impl Planner<'_> {
         let start = source.0.schema.len() + usize::from(matches!(kind, JoinKind::Right | JoinKind::Full));
         let (joined, mut rows) =
             self.join(kind, source, |planner| planner.target_rows(modify, target), modify.filter.as_ref())?;
+        // A recheck cannot look into a `With`, so that of a full join goes above the operator.
+        let (tables, joined) = match joined.op {
+            Op::With { tables, input } => (tables, *input),
+            op => (Vec::new(), Plan { op, schema: joined.schema }),
+        };
         // The operator expects the target's columns first, and in RETURNING the target is the first
         // row.
         rows.rotate_right(1);
@@ -80,7 +85,7 @@ impl Planner<'_> {
         }
         let width = input.schema.len();
         let (rows, versions) = returned_rows(&table, rows, width);
-        self.returning(modify, rows, versions, |returning| {
+        let plan = self.returning(modify, rows, versions, |returning| {
             let input = Box::new(input);
             let Some(mut exprs) = returning else {
                 return Op::Merge { table, input, clauses, returning: None, checks };
@@ -105,7 +110,11 @@ impl Planner<'_> {
             let returning = Some(used.iter().map(read).collect());
             let op = Op::Merge { table, input, clauses, returning, checks };
             Op::Project { input: Box::new(Plan { op, schema }), exprs }
-        })
+        })?;
+        if tables.is_empty() {
+            return Ok(plan);
+        }
+        Ok(Plan { schema: plan.schema.clone(), op: Op::With { tables, input: Box::new(plan) } })
     }
 
     /// Lowers a WHEN clause. `source_marker` is NULL in the rows that have no source row.

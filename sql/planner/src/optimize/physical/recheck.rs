@@ -110,6 +110,8 @@ impl RecheckBuilder<'_> {
         match &mut plan.op {
             Logical::Scan { .. } | Logical::TreeScan { .. } => return self.fetch(plan).into_iter().collect(),
             Logical::Barrier { input } | Logical::Sort { input, .. } => steps = self.visit(input),
+            // Only a full join numbers rows that will be locked. They keep their numbers.
+            Logical::Window { input, .. } if key.is_some() => steps = self.visit(input),
             Logical::Filter { input, predicates } => {
                 steps = self.visit(input);
                 steps.extend(self.tests(predicates));
