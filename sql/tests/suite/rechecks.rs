@@ -260,21 +260,82 @@ fn row_with_a_new_enum_label_restarts_the_statement() {
 }
 
 #[test]
-fn statement_without_a_recheck_needs_three_attempts() {
-    let cluster = Cluster::new(5, config());
-    cluster.run(async {
-        let mut sessions = Sessions::start(&cluster, Layout::Local).await;
-        for (begin, end) in [("", ""), ("BEGIN; SELECT 1;", "; END"), ("DO $$ BEGIN", "; END $$")] {
-            sessions.refill().await;
-            let sql = format!(
-                "{begin} MERGE INTO t USING (SELECT id FROM t WHERE {PAUSE}) u \
+fn merge_with_a_full_join_restarts_only_before_the_upgrade() {
+    for (cluster_version, expected) in [(ROW_FORWARDING - 1, 3), (ROW_FORWARDING, 1)] {
+        let cluster = Cluster::new(5, DbConfig { cluster_version, ..config() });
+        cluster.run(async {
+            let mut sessions = Sessions::start(&cluster, Layout::Local).await;
+            for (begin, end) in [("", ""), ("BEGIN; SELECT 1;", "; END"), ("DO $$ BEGIN", "; END $$")] {
+                sessions.refill().await;
+                let sql = format!(
+                    "{begin} MERGE INTO t USING (SELECT id FROM t WHERE {PAUSE}) u \
                  ON u.id = t.id AND (SELECT u.id + t.id) > 0 WHEN MATCHED THEN UPDATE SET own = 1 \
                  WHEN NOT MATCHED THEN INSERT VALUES (u.id) WHEN NOT MATCHED BY SOURCE THEN DELETE {end}"
-            );
-            let (result, attempts, _) = sessions.run_beside(&cluster, &sql, appends).await;
-            assert!(result.is_ok() && attempts == 3, "{begin}: {result:?} after {attempts} attempts");
-        }
+                );
+                let (result, attempts, _) = sessions.run_beside(&cluster, &sql, appends).await;
+                assert!(
+                    result.is_ok() && attempts == expected,
+                    "{begin}: {result:?} after {attempts} attempts"
+                );
+            }
+        });
+    }
+}
+
+#[test]
+fn restart_does_not_deadlock_with_a_writer_that_waits_for_the_transaction() {
+    let cluster = Cluster::new(9, DbConfig { cluster_version: ROW_FORWARDING - 1, ..config() });
+    cluster.run(async {
+        let mut sessions = Sessions::start(&cluster, Layout::Local).await;
+        sessions.refill().await;
+        sessions
+            .client
+            .sql("SET cairn.retry_conflicts = off; BEGIN; UPDATE t SET own = 1 WHERE id = 1")
+            .await;
+        let sql = "UPDATE t SET own = 1 WHERE id IN (2, 3) AND (SELECT pg_sleep(1)::text) = ''; COMMIT";
+        // The first two updates each fail an attempt, and the third waits for the commit.
+        let step = |number: u64| match number {
+            0 => "SELECT pg_sleep(0.2); UPDATE t SET other = 1 WHERE id = 2".to_owned(),
+            1 => "SELECT pg_sleep(1); UPDATE t SET other = 1 WHERE id = 3".to_owned(),
+            _ => "UPDATE t SET other = 1 WHERE id = 1".to_owned(),
+        };
+        let (result, attempts, _) = sessions.run_beside(&cluster, sql, step).await;
+        assert!(result.is_ok() && attempts == 3, "{result:?} after {attempts} attempts");
+        assert_eq!(sessions.client.sql("SELECT sum(own), sum(other) FROM t").await, ["3|3"]);
     });
+}
+
+#[test]
+fn locking_clauses_tell_changed_rows_from_replaced_ones() {
+    for layout in [Layout::Remote, Layout::TwoShards] {
+        let cluster = Cluster::new(10, config());
+        cluster.run(async {
+            let mut sessions = Sessions::start(&cluster, layout).await;
+            let steps = [
+                "SELECT pg_sleep(0.2)",
+                "DELETE FROM t WHERE id IN (1, 2); INSERT INTO t VALUES (1, 9, 9)",
+                "INSERT INTO t VALUES (2, 9, 9)",
+                "UPDATE t SET id = 400 WHERE id = 3; INSERT INTO t VALUES (3, 9, 9)",
+                "UPDATE t SET other = 1 WHERE id = 4",
+                "SELECT pg_sleep(1)",
+            ];
+            for (clause, updated) in
+                [("UPDATE", "4|1"), ("UPDATE SKIP LOCKED", "4|1"), ("KEY SHARE SKIP LOCKED", "4|0")]
+            {
+                sessions
+                    .client
+                    .sql("DELETE FROM t; INSERT INTO t SELECT g, 0, 0 FROM generate_series(1, 4) g")
+                    .await;
+                let sql = format!(
+                    "SELECT id, other FROM t WHERE (SELECT pg_sleep(1)::text) = '' ORDER BY id FOR {clause}"
+                );
+                let step = |number: u64| steps[number.min(5) as usize].to_owned();
+                let (result, attempts, _) = sessions.run_beside(&cluster, &sql, step).await;
+                assert_eq!(result.expect("succeeds"), ["400|0", updated], "{layout:?}: {clause}");
+                assert_eq!(attempts, 1);
+            }
+        });
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //! roles that may see them.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::Part;
@@ -15,7 +16,9 @@ use cairn_sql_catalog::role::Role;
 use cairn_sql_catalog::rowenc::bucket::index_of;
 use cairn_sql_catalog::rowenc::key::{PREFIX_LEN, take_datum};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
-use cairn_sql_catalog::rowenc::{ADVISORY_LOCK, EXISTENCE_LOCK, NAME_LOCK, NOTIFY_LOCK, OBJECT_LOCK, ids};
+use cairn_sql_catalog::rowenc::{
+    ADVISORY_LOCK, EXISTENCE_LOCK, NAME_LOCK, NOTIFY_LOCK, OBJECT_LOCK, ids, object_lock,
+};
 use cairn_sql_catalog::{Catalog, IndexColumn, TableDesc};
 use cairn_sql_parser::parse;
 use cairn_sql_types::error::Conflict;
@@ -33,6 +36,10 @@ const MAX_RECENT_WRITES: usize = 8;
 
 /// Maximum number of characters shown of a statement.
 const MAX_STATEMENT_CHARS: usize = 1_000;
+
+/// How often, and at which interval, [`Session::exclude_writers`] tries to lock a busy table.
+const MAX_TABLE_LOCK_ATTEMPTS: usize = 50;
+const TABLE_LOCK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A session's most recent data-modifying statements, oldest first.
 #[derive(Default)]
@@ -93,6 +100,9 @@ impl Session {
     /// Prepares retry number `tries` of a READ COMMITTED statement that could not recheck a changed
     /// row. From the second on, it excludes the other writers of that table, so the third attempt
     /// is the last.
+    ///
+    /// Those writers may be waiting for this transaction. Unless it has just been restarted, it
+    /// therefore does not queue for the lock, and goes on without it if the table stays busy.
     #[boxed]
     pub(crate) async fn exclude_writers(&mut self, error: &SqlError, tries: u32) -> Result<()> {
         let conflict =
@@ -101,9 +111,19 @@ impl Session {
         let catalog = self.derived().view.catalog.clone();
         let txn = self.txn.as_deref_mut().filter(|txn| txn.txn.rechecks_rows());
         let (Some(txn), Some((table, _))) = (txn, catalog.index_by_id(index)) else { return Ok(()) };
+        let may_wait = txn.is_untouched() && txn.locked.is_empty();
+        let runtime = self.node.db().store().env().runtime.clone();
         // A statement locks only the table that it names.
         for relation in catalog.ancestors(table).into_iter().chain([table.id]) {
-            txn.lock_relation(relation, LockStrength::ShareRowExclusive).await?;
+            for _ in 0..MAX_TABLE_LOCK_ATTEMPTS {
+                if may_wait
+                    || txn.txn.try_lock(&object_lock(relation), LockStrength::ShareRowExclusive).await?
+                {
+                    txn.lock_relation(relation, LockStrength::ShareRowExclusive).await?;
+                    break;
+                }
+                runtime.sleep(TABLE_LOCK_INTERVAL).await;
+            }
         }
         Ok(())
     }
