@@ -73,6 +73,35 @@ fn copy_has_the_same_outcome_with_and_without_workers() {
 }
 
 #[test]
+fn copy_ends_csv_at_a_backslash_and_dot_only_in_the_last_line() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql("CREATE TABLE t (s varchar(2)); SET max_parallel_workers = 2").await;
+        // The long value makes the leader read a group of lines again.
+        let long = "\\.\n".repeat(6000) + "long\n\\.\n\\.\n";
+        for (format, input, rows) in [
+            ("csv", "a\n\\.\nb\n", "3"),
+            ("csv", "a\n\\.\n", "1"),
+            ("csv", "\\.\r\n\\.\r\n", "1"),
+            ("csv", "a\n\"\\.\"\n", "2"),
+            ("csv", "a\n\\.", "2"),
+            ("csv, ON_ERROR ignore", long.as_str(), "6001"),
+            ("text", "a\n\\.\nb\n", "1"),
+        ] {
+            for chunk_bytes in [1, 1000] {
+                client.sql("TRUNCATE t").await;
+                client.sql(&format!("COPY t FROM STDIN (FORMAT {format})")).await;
+                for chunk in input.as_bytes().chunks(chunk_bytes) {
+                    client.0.copy_data(chunk).await.expect("valid data");
+                }
+                client.0.copy_done(&mut TextSink::default()).await.expect("copied");
+                assert_eq!(client.sql("SELECT count(*) FROM t").await, [rows], "{input:.20}");
+            }
+        }
+    });
+}
+
+#[test]
 fn copy_keeps_an_escaped_carriage_return_at_the_end_of_a_line() {
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);

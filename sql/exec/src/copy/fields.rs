@@ -187,11 +187,15 @@ pub struct LineReader {
     /// Whether the next line has a CSV quote before `scanned`.
     has_quotes: bool,
     /// Whether the end-of-data marker `\.` has been read.
-    pub ended: bool,
+    ended: bool,
+    /// Whether another reader has returned all these lines, so that none is the marker.
+    pub is_replay: bool,
 }
 
 /// Maximum length of a line or binary row.
 pub(super) const MAX_LINE_BYTES: usize = 1 << 30;
+
+const END_MARKER: &[u8] = b"\\.";
 
 impl LineReader {
     /// Appends a chunk.
@@ -206,6 +210,9 @@ impl LineReader {
 
     /// Returns the next complete line. If `is_final` is true, a final line without a terminator is
     /// returned too. Lines end with `\n` or `\r\n`.
+    ///
+    /// A line `\.` ends the data in the text format. In CSV it does so only as the last line, which
+    /// is where psql before version 18 sends it.
     pub fn next(&mut self, options: &ResolvedCopyOptions, is_final: bool) -> Result<Option<Range<usize>>> {
         if self.ended {
             return Ok(None);
@@ -245,7 +252,16 @@ impl LineReader {
                 {
                     end -= 1;
                 }
-                return Ok(self.take(end, position + 1));
+                if options.csv
+                    && position + 1 == self.buffer.len()
+                    && !self.is_replay
+                    && &self.buffer[self.start..end] == END_MARKER
+                {
+                    // Unless this is the end, the line is read again when more data has arrived.
+                    (self.scanned, self.ended) = (position, is_final);
+                    return Ok(None);
+                }
+                return Ok(self.take(end, position + 1, options));
             }
             position += 1;
         }
@@ -258,7 +274,7 @@ impl LineReader {
         }
         cairn_sql_types::memory::check_copy(self.scanned - self.start)?;
         if is_final && self.start < self.buffer.len() {
-            let line = self.take(self.buffer.len(), self.buffer.len());
+            let line = self.take(self.buffer.len(), self.buffer.len(), options);
             if self.quoted {
                 return Err(SqlError::new(SqlState::BAD_COPY_FORMAT, "unterminated CSV quoted field"));
             }
@@ -267,7 +283,7 @@ impl LineReader {
         Ok(None)
     }
 
-    fn take(&mut self, end: usize, next: usize) -> Option<Range<usize>> {
+    fn take(&mut self, end: usize, next: usize, options: &ResolvedCopyOptions) -> Option<Range<usize>> {
         let line = self.start..end;
         self.start = next;
         self.scanned = next;
@@ -277,7 +293,7 @@ impl LineReader {
         if std::mem::take(&mut self.has_quotes) {
             self.number += memchr_iter(line_break, &self.buffer[line.clone()]).count() as u64;
         }
-        if &self.buffer[line.clone()] == b"\\." {
+        if !options.csv && &self.buffer[line.clone()] == END_MARKER {
             self.ended = true;
             return None;
         }

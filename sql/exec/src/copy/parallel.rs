@@ -173,6 +173,7 @@ impl LineGroup {
     pub fn reader(&self, original: &LineReader) -> LineReader {
         let mut reader = LineReader::default();
         reader.push(&self.bytes);
+        reader.is_replay = true;
         (reader.number, reader.counts_newlines) = (self.previous_number, original.counts_newlines);
         reader
     }
