@@ -6,7 +6,7 @@
 //! conversion through text.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use CastContext::{Assignment, Explicit, Implicit};
 use cairn_sql_parser::ast::CastContext;
@@ -14,7 +14,8 @@ use cairn_sql_types::builtin::*;
 use cairn_sql_types::numeric::Numeric as Num;
 use cairn_sql_types::range::related_types;
 use cairn_sql_types::{
-    Datum, Repr, Result, SqlError, SqlState, Type, TypeKind, datetime, modifier, order, parse_text, text_of,
+    Datum, Field, Repr, Result, SqlError, SqlState, Type, TypeKind, datetime, modifier, order, parse_text,
+    text_of,
 };
 
 use super::args::*;
@@ -58,8 +59,11 @@ pub fn cast(from: TypeKind, to: TypeKind) -> Option<Cast> {
         }
         let element = cast(from_element, to_element)?;
         // An array value records its bounds, which start at 0 for a vector, and its element type,
-        // which decides whether an OID prints as a name.
-        let changes_value = is_vector(from) || from_element.is_oid_alias() || to_element.is_oid_alias();
+        // which decides whether an OID prints as a name. An anonymous record has its field names.
+        let changes_value = is_vector(from)
+            || from_element.is_oid_alias()
+            || to_element.is_oid_alias()
+            || to_element == Record;
         let method = match element.method {
             CastMethod::Relabel if !changes_value => CastMethod::Relabel,
             _ => CastMethod::Call(&TO_ARRAY),
@@ -181,11 +185,17 @@ static TO_ARRAY: Builtin = Builtin::new(
         let from = array(&a[0]);
         let to = target_type(types).element().expect("an array type");
         let method = cast(from.element, to).map(|cast| cast.method);
+        let fields: Option<Arc<[Field]>> = c.text.fields(from.element).map(Arc::from);
         let items = from.items.iter().map(|item| match method {
             Some(CastMethod::Call(b)) => {
                 b.call(c, &[Type::new(from.element), Type::new(to)], std::slice::from_ref(item))
             }
-            _ => Ok(item.clone()),
+            _ => match (item, &fields) {
+                (Datum::Record(row), Some(fields)) => {
+                    Datum::row(to, fields, row.fields.iter().map(|(_, value)| value.clone()))
+                }
+                _ => Ok(item.clone()),
+            },
         });
         Ok(make_array(to, items.collect::<Result<Vec<_>>>()?, &dimensions(&a[0], types[0].kind)))
     }),

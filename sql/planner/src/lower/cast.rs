@@ -113,7 +113,10 @@ impl Planner<'_> {
             Scalar::Const { value: Datum::Null, .. } => {
                 return Ok(Scalar::Const { value: Datum::Null, ty: to });
             }
-            Scalar::Array { items, .. } if from.kind != to.kind && to.kind.is_array() => {
+            // Only the cast of the whole array attaches field names to its rows.
+            Scalar::Array { items, .. }
+                if from.kind != to.kind && to.kind.is_array() && !is_anonymous(to) =>
+            {
                 let element = to.element().expect("the target is an array type");
                 let items = items.into_iter().map(|item| {
                     // Nested arrays are subarrays and take the array type.
