@@ -68,6 +68,8 @@ pub struct Slot {
     pub fields: Option<Arc<[Field]>>,
     /// Declared as `record`, so it accepts any row type.
     pub is_record: bool,
+    /// Set for the hidden `record` that holds the operand of CASE, which can have any type.
+    pub takes_scalars: bool,
     pub is_constant: bool,
     pub not_null: bool,
 }
@@ -80,6 +82,7 @@ impl Slot {
             ty: ty.into(),
             fields: None,
             is_record: false,
+            takes_scalars: false,
             is_constant: false,
             not_null: false,
         }
@@ -715,6 +718,11 @@ impl Slot {
     /// Returns the fields, unless an assignment can change them.
     pub fn fixed_fields(&self) -> Option<&Arc<[Field]>> {
         self.fields.as_ref().filter(|_| !self.is_record)
+    }
+
+    /// Returns whether `value` is a scalar and the variable can hold only rows.
+    pub fn rejects(&self, value: &Datum) -> bool {
+        self.is_row() && !self.takes_scalars && !matches!(value, Datum::Record(_) | Datum::Null)
     }
 
     /// Returns whether the variable has a row type or is a `record`.

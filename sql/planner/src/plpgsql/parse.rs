@@ -549,6 +549,18 @@ impl<'c> Compiler<'c, '_, '_> {
         Ok(AssignTarget::Part(Box::new(base), self.fragment(&text, None)))
     }
 
+    /// Parses a target that must not be a whole row variable.
+    fn scalar_target(&mut self) -> Result<AssignTarget> {
+        let position = self.reader.token.start;
+        match self.target()?.0 {
+            AssignTarget::Slot(slot) if self.code.slots[slot].is_row() => {
+                let message = format!("\"{}\" is not a scalar variable", self.code.slots[slot].name);
+                Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(position))
+            }
+            target => Ok(target),
+        }
+    }
+
     /// Parses the targets after INTO.
     fn parse_into(&mut self) -> Result<RowTarget> {
         let (first, _) = self.target()?;
@@ -566,7 +578,7 @@ impl<'c> Compiler<'c, '_, '_> {
         }
         let mut targets = vec![first];
         while self.reader.eat(",")? {
-            targets.push(self.target()?.0);
+            targets.push(self.scalar_target()?);
         }
         Ok(RowTarget::List(targets))
     }
@@ -672,7 +684,7 @@ impl<'c> Compiler<'c, '_, '_> {
             let value = self.fragment(text, None);
             // Use a record slot, which takes the type of the operand.
             let name = format!("__Case__Variable_{}__", self.next_step_index());
-            let slot = self.code.add_slot(Slot::record(&name));
+            let slot = self.code.add_slot(Slot { takes_scalars: true, ..Slot::record(&name) });
             self.open_scope(None);
             self.code.scopes[self.scope].names.push((name.as_str().into(), slot));
             self.emit(Step::Assign(AssignTarget::Slot(slot), value));
@@ -1045,7 +1057,7 @@ impl<'c> Compiler<'c, '_, '_> {
         self.reader.expect_word("diagnostics")?;
         let mut items = Vec::new();
         loop {
-            let (target, _) = self.target()?;
+            let target = self.scalar_target()?;
             if !self.reader.eat(":=")? {
                 self.reader.expect("=")?;
             }

@@ -113,7 +113,15 @@ impl Session {
         let code = &routine.code;
         match &code.steps[frame.pc] {
             Step::Assign(target, value) => {
-                let typed = self.eval_fragment(frame, *value).await?;
+                let mut typed = self.eval_fragment(frame, *value).await?;
+                // Unlike an initializer, an assignment statement converts a scalar to a row.
+                if let AssignTarget::Slot(slot) = target
+                    && code.slots[*slot].rejects(&typed.value)
+                {
+                    let ty = code.slots[*slot].ty.base();
+                    let value = self.cast_value(typed.runtime_type.ty, ty, typed.value).await?;
+                    typed = TypedValue { value, runtime_type: RuntimeType { ty, fields: None } };
+                }
                 self.assign(frame, target, typed).await?;
             }
             Step::Initialize(slot, value) => match value {
@@ -710,7 +718,7 @@ impl Session {
         ty: Type,
     ) -> Result<()> {
         match (into, self.runtime_type_of(ty, &value).fields, value) {
-            (RowTarget::Row(slot), fields, value) if ty.kind.repr() == Repr::Record => {
+            (RowTarget::Row(slot), fields, value) => {
                 let typed = TypedValue { value, runtime_type: RuntimeType { ty, fields } };
                 self.assign(frame, &AssignTarget::Slot(*slot), typed).await
             }
@@ -727,10 +735,6 @@ impl Session {
                 self.assign_row(frame, into, &columns, Some(row)).await
             }
             (_, Some(columns), _) => self.assign_row(frame, into, &columns, None).await,
-            (RowTarget::Row(_), None, _) => {
-                let message = "cannot assign non-composite value to a record variable";
-                Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message))
-            }
             (RowTarget::List(_), None, value) => {
                 let columns: Arc<[Field]> = Arc::from([Field::new(String::new(), ty)]);
                 self.assign_row(frame, into, &columns, Some(vec![value])).await

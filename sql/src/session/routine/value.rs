@@ -149,6 +149,10 @@ impl Session {
             }
             from = to.base();
         }
+        if to.kind == TypeKind::Record && !matches!(value, Datum::Record(_) | Datum::Null) {
+            let message = "input of anonymous composite types is not implemented";
+            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+        }
         if is_row && to.domain().is_none() || to.kind == TypeKind::Record {
             return Ok(value);
         }
@@ -167,7 +171,18 @@ impl Session {
         match target {
             AssignTarget::Slot(slot) => {
                 let variable = frame.routine.code.slots[*slot].clone();
+                if variable.rejects(&typed.value) {
+                    let message = "cannot assign non-composite value to a record variable";
+                    return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message));
+                }
                 if variable.is_record {
+                    if typed.value.is_null()
+                        && typed.runtime_type.ty.kind.repr() != Repr::Record
+                        && !variable.takes_scalars
+                    {
+                        frame.runtime_types[*slot] = None;
+                        return frame.assign(*slot, Datum::Null);
+                    }
                     let runtime_type = match typed.runtime_type.fields {
                         Some(_) => typed.runtime_type,
                         None => self.runtime_type_of(typed.runtime_type.ty, &typed.value),
@@ -177,20 +192,12 @@ impl Session {
                 }
                 let (mut from, mut value) = (typed.runtime_type.ty, typed.value);
                 if let Some(fields) = &variable.fields {
-                    value = match &value {
-                        Datum::Record(record) => {
-                            let actual = typed
-                                .runtime_type
-                                .fields
-                                .unwrap_or_else(|| self.fields_of_record(from, record));
-                            self.cast_row(variable.ty.kind, fields, &actual, field_values(record)).await?
-                        }
-                        Datum::Null => Datum::Null,
-                        _ => {
-                            let message = "cannot assign non-composite value to a row variable";
-                            return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message));
-                        }
-                    };
+                    if let Datum::Record(record) = &value {
+                        let actual =
+                            typed.runtime_type.fields.unwrap_or_else(|| self.fields_of_record(from, record));
+                        value =
+                            self.cast_row(variable.ty.kind, fields, &actual, field_values(record)).await?;
+                    }
                     from = from.with_kind(variable.ty.kind);
                 }
                 let value = self.cast_value(from, variable.ty, value).await?;
