@@ -37,7 +37,7 @@ const FLUSH_THRESHOLD: usize = 64 << 10;
 /// Capacity to which an oversized buffer shrinks after a flush.
 const RETAINED_CAPACITY: usize = 16 << 10;
 
-/// Largest message that PostgreSQL's clients accept.
+/// Largest message that PostgreSQL sends. Only replication streams exceed it.
 const MAX_MESSAGE: usize = 0x3fff_fffe;
 
 /// Encodes and buffers the messages to one client.
@@ -491,10 +491,10 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
     fn copy_data_part(&mut self, data: &[u8], remaining: usize) {
         self.relay.result_buffered();
         if !std::mem::replace(&mut self.is_within_message, remaining > 0) {
-            let length = 4 + data.len() + remaining;
-            assert!(length <= MAX_MESSAGE, "the caller has checked the length");
+            let length =
+                i32::try_from(4 + data.len() + remaining).expect("the caller has checked the length");
             self.buffer.put_u8(b'd');
-            self.buffer.put_u32(length as u32);
+            self.buffer.put_i32(length);
         }
         self.buffer.put_slice(data);
     }

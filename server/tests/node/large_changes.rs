@@ -91,33 +91,70 @@ async fn a_subscription_copies_and_applies_rows_that_exceed_its_budget() {
 }
 
 #[tokio::test]
-async fn a_logged_table_refuses_small_values_that_cannot_be_printed() {
+async fn a_logged_table_refuses_only_rows_that_no_message_can_carry() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &BUDGET);
     let client = connect(&node).await;
+    // The text at each level has twice the quotes of the one before: 1 GiB at level 28.
     execute(&client, "CREATE TYPE r0 AS (v text)").await;
-    let mut nested = "ROW(' ')".to_owned();
-    for level in 1..=32 {
+    let mut nested = vec!["ROW(' ')::r0".to_owned()];
+    for level in 1..=29 {
         execute(&client, &format!("CREATE TYPE r{level} AS (v r{})", level - 1)).await;
-        nested = format!("ROW({nested}::r{})", level - 1);
+        nested.push(format!("ROW({})::r{level}", nested[level - 1]));
     }
-    execute(&client, "CREATE TABLE t (a numeric[], j jsonb, r r32)").await;
-    execute(&client, "SELECT pg_create_logical_replication_slot('s', 'test_decoding')").await;
-    for (column, value, expected) in [
-        ("a", "array_fill(1e-16000, '{10}')", ""),
-        ("a", "array_fill(1e-16000, '{70000}')", "ERROR 53200"),
-        ("j", "('[' || repeat('1e-16000,', 70000) || '0]')::jsonb", "ERROR 53200"),
-        ("r", &nested, "ERROR 53200"),
+    execute(&client, "CREATE TABLE t (c27 r27, c28 r28, c29 r29); CREATE PUBLICATION p FOR TABLE t").await;
+    // JSON doubles the quotes once more.
+    for (plugin, deepest) in [("pgoutput", 28), ("wal2json", 27)] {
+        execute(&client, &format!("SELECT pg_create_logical_replication_slot('{plugin}', '{plugin}')")).await;
+        for (level, expected) in [(deepest, ""), (deepest + 1, "ERROR 54000")] {
+            let insert = format!("INSERT INTO t (c{level}) VALUES ({})", nested[level]);
+            assert_eq!(response(&client, &insert).await, expected, "{plugin}, level {level}");
+        }
+    }
+    // An update has the old row as well.
+    execute(&client, "ALTER TABLE t REPLICA IDENTITY FULL").await;
+    assert_eq!(response(&client, "UPDATE t SET c29 = NULL WHERE c27 IS NOT NULL").await, "ERROR 54000");
+    node.stop();
+}
+
+#[tokio::test]
+async fn values_that_are_printed_in_pieces_have_their_usual_text() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), &BUDGET);
+    let client = connect(&node).await;
+    let schema = "CREATE TYPE span AS RANGE (subtype = jsonb);
+        CREATE TYPE item AS (j jsonb[], word text, blank text, absent int, spans span_multirange);
+        CREATE TABLE t (j jsonb, items item[], numbers numeric[], b bytea);
+        CREATE PUBLICATION p FOR TABLE t";
+    execute(&client, schema).await;
+    for (slot, plugin) in
+        [("text", "pgoutput"), ("binary", "pgoutput"), ("line", "test_decoding"), ("json", "wal2json")]
+    {
+        execute(&client, &format!("SELECT pg_create_logical_replication_slot('{slot}', '{plugin}')")).await;
+    }
+    let insert = r#"INSERT INTO t SELECT j,
+            array_fill((ARRAY[j, 'null', NULL, '1'], 'null', '', NULL, span_multirange(span(j, NULL)))::item, '{2,1}', '{0,1}'),
+            array_fill(1e-16000, '{550}'), repeat('ab', 1100000)::bytea
+        FROM jsonb_build_object('k"', repeat(E'é\\"''\n', 12000), 'list', '[1e-9, null, {}, ""]'::jsonb) j"#;
+    execute(&client, insert).await;
+    let end = response(&client, "SELECT pg_current_wal_lsn()").await;
+    let row =
+        client.query_one("SELECT j::text, items::text, numbers::text, b::text FROM t", &[]).await.unwrap();
+    let texts: [&str; 4] = [0_usize, 1, 2, 3].map(|column| row.get(column));
+    let counted = |tag: &[u8], data: &[u8]| [tag, &(data.len() as u32).to_be_bytes()[..], data].concat();
+    let [j, items, numbers, b] = texts.map(|text| text.replace('\'', "''"));
+    let line =
+        format!("'{j}' items[public.item[]]:'{items}' numbers[numeric[]]:'{numbers}' b[bytea]:'{b}'\n");
+    let strings = texts.map(|text| text.trim_start_matches("\\x").replace('\\', "\\\\").replace('"', "\\\""));
+    let options = [("proto_version", "1"), ("publication_names", "p"), ("binary", "on")];
+    for (slot, options, expected) in [
+        ("text", &options[..2], texts.map(|text| counted(b"t", text.as_bytes())).concat()),
+        ("binary", &options[..], counted(b"b", format!("\x01{}", texts[0]).as_bytes())),
+        ("line", &options[..0], line.into_bytes()),
+        ("json", &options[..0], format!("[\"{}\"]}}]}}\n", strings.join("\",\"")).into_bytes()),
     ] {
-        assert_eq!(
-            response(&client, &format!("INSERT INTO t ({column}) VALUES ({value})")).await,
-            expected,
-            "{value}"
-        );
+        let output = receive(&node, slot, &end, options);
+        assert!(output.windows(expected.len()).any(|window| window == expected), "{slot}");
     }
-    assert_eq!(
-        response(&client, "SELECT count(*) FROM pg_logical_slot_get_changes('s', NULL, NULL)").await,
-        "3"
-    );
     node.stop();
 }

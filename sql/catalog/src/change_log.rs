@@ -6,10 +6,7 @@
 //! ([`LogLevel`]). See `docs/design/publisher.md`.
 
 use bytes::Bytes;
-use cairn_sql_types::jsonb::{JsonbRef, JsonbValue};
-use cairn_sql_types::range::Range;
-use cairn_sql_types::text::MAX_TEXT_BYTES;
-use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, interrupt, write_text};
+use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, interrupt, long_text};
 use cairn_txn::Txn;
 use prost::Message;
 
@@ -21,6 +18,13 @@ use crate::rowenc::value::{decode_datum, put_datum};
 use crate::rowenc::{DATA, ids};
 use crate::{Catalog, Descriptor, ReplicaIdentity, TableDesc, codec};
 
+/// Maximum size of a message of an output plugin. The protocol has a signed 32-bit length, and
+/// libpq needs room for more than the message in a buffer of such a length.
+pub const MAX_OUTPUT_BYTES: usize = (2 << 30) - (1 << 20);
+
+/// Maximum size of the text of a change's values. The rest is for the names of columns and types.
+const MAX_CHANGE_BYTES: usize = (2 << 30) - (8 << 20);
+
 /// The anchor of a log without row changes, or with schema changes before them. The first shard has
 /// it, like the descriptors.
 const DEFAULT_ANCHOR: [u8; 5] = {
@@ -30,14 +34,6 @@ const DEFAULT_ANCHOR: [u8; 5] = {
 
 /// The length that stands for NULL in a [`LoggedRow`].
 const NULL_LEN: u32 = u32::MAX;
-
-/// Up to this many decimal places and levels of nesting, the text of a value is at most a small
-/// multiple of its stored size. Leading zeros are not stored, and each level doubles the quotes.
-const MAX_PLAIN_SCALE: i64 = 100;
-const MAX_PLAIN_DEPTH: usize = 4;
-
-/// The `jsonb` values within this many leading bytes of a row have at most about 11 MB of text.
-const UNCHECKED_JSONB_BYTES: usize = 4 << 10;
 
 /// The tables of a database whose changes are logged. It follows from the database's slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,6 +83,18 @@ impl TableDesc {
     }
 }
 
+impl LogLevel {
+    /// Returns the greatest length to which a plugin at this level escapes a byte of text.
+    fn escaped_width(self, byte: u8) -> usize {
+        match byte {
+            _ if self != LogLevel::All => 1,
+            b'"' | b'\\' | b'\'' | b'\n' | b'\r' | b'\t' | 0x08 | 0x0c => 2,
+            0..0x20 => 6,
+            _ => 1,
+        }
+    }
+}
+
 impl LogTopic {
     /// Decodes [`cairn_txn::txn::LogEntry::topic`].
     pub fn decode(topic: u64) -> LogTopic {
@@ -102,14 +110,15 @@ impl LogTopic {
     /// Logs the change of a row from `old` to `new`. The caller must anchor the log at the row's
     /// key if it [needs that](Txn::needs_log_anchor).
     ///
-    /// Fails with 53200 or 54000 for a small value whose text is too long to be printed. No
-    /// consumer could get past it.
+    /// Fails with 54000 if no protocol message could carry the change to a slot at `level`.
     pub fn append_row(
         self,
         txn: &mut Txn,
+        level: LogLevel,
         table: &TableDesc,
         old: Option<&[Datum]>,
         new: Option<&[Datum]>,
+        text: &TextContext,
     ) -> Result<()> {
         let is_in_identity = |column: usize| {
             table.logs_whole_old_rows()
@@ -117,9 +126,55 @@ impl LogTopic {
                     .replica_identity_index()
                     .is_some_and(|index| index.positions().any(|at| at == column))
         };
+        let old_values = old.unwrap_or_default().iter().enumerate().filter(|(at, _)| is_in_identity(*at));
+        let values = old_values.chain(new.unwrap_or_default().iter().enumerate());
+        let estimate =
+            values.clone().map(|(_, value)| long_text::estimate(value)).fold(0, usize::saturating_add);
+        if estimate > MAX_CHANGE_BYTES {
+            interrupt::catch(|| {
+                // The writer's own formats say nothing about those of a consumer.
+                let context = TextContext { names: text.names.clone(), ..TextContext::default() };
+                let mut room = MAX_CHANGE_BYTES;
+                for (at, value) in values {
+                    let Some(column) = table.columns.get(at).filter(|column| !column.hidden) else {
+                        continue;
+                    };
+                    let bytes = long_text::measure(
+                        value,
+                        column.ty,
+                        &context,
+                        |byte| level.escaped_width(byte),
+                        room,
+                    );
+                    room = room
+                        .checked_sub(bytes)
+                        .ok_or_else(|| too_large(&format!("a row of table \"{}\"", table.name)))?;
+                }
+                Ok(())
+            })?;
+        }
         let old = old.map(|row| encode_row(table, row, is_in_identity)).transpose()?;
         let new = new.map(|row| encode_row(table, row, |_| true)).transpose()?;
         self.append(txn, LogRecordKind::Row(LoggedRow { table: table.id, old, new }))
+    }
+
+    /// Logs a message. Fails like [`LogTopic::append_row`].
+    pub fn append_message(self, txn: &mut Txn, level: LogLevel, message: LoggedMessage) -> Result<()> {
+        let parts = [message.prefix.as_bytes(), &message.content[..]];
+        let mut bytes = parts[0].len() + parts[1].len();
+        if level == LogLevel::All && 6 * bytes > MAX_CHANGE_BYTES {
+            // `wal2json` stops at a zero byte, and replaces invalid UTF-8 with 3 bytes.
+            let printed = parts.iter().filter_map(|part| part.split(|byte| *byte == 0).next());
+            let widths = printed.flat_map(<[u8]>::utf8_chunks).map(|chunk| {
+                let valid: usize = chunk.valid().bytes().map(|byte| level.escaped_width(byte)).sum();
+                valid + 3 * chunk.invalid().len().min(1)
+            });
+            bytes = bytes.max(widths.sum());
+        }
+        if level != LogLevel::None && bytes > MAX_CHANGE_BYTES {
+            return Err(too_large("the message"));
+        }
+        self.append(txn, LogRecordKind::Message(message))
     }
 
     /// Logs that the object `id` has become `object`, or has been dropped.
@@ -154,7 +209,7 @@ pub fn decode_row(table: &TableDesc, mut bytes: &[u8]) -> Result<Vec<Datum>> {
 }
 
 fn encode_row(table: &TableDesc, row: &[Datum], is_wanted: impl Fn(usize) -> bool) -> Result<Vec<u8>> {
-    let (mut out, mut text) = (Vec::with_capacity(16 * table.columns.len()), Vec::new());
+    let mut out = Vec::with_capacity(16 * table.columns.len());
     for (position, (column, value)) in table.columns.iter().zip(row).enumerate() {
         out.extend_from_slice(&NULL_LEN.to_le_bytes());
         if !value.is_null() && !column.hidden && is_wanted(position) {
@@ -162,50 +217,14 @@ fn encode_row(table: &TableDesc, row: &[Datum], is_wanted: impl Fn(usize) -> boo
             put_datum(value, column.ty.kind, &mut out)?;
             let len = (out.len() - start) as u32;
             out[start - 4..start].copy_from_slice(&len.to_le_bytes());
-            let is_small = matches!(value, Datum::Jsonb(_)) && out.len() <= UNCHECKED_JSONB_BYTES;
-            if !is_small && may_expand(value, 0) {
-                interrupt::catch(|| {
-                    write_text(value, column.ty, &TextContext::default(), &mut text);
-                    Ok(())
-                })?;
-            }
         }
-    }
-    // An update can have two rows, and a plugin may escape each character. A row that is large in
-    // itself is not held to that margin, because most consumers can read it.
-    let limit = MAX_TEXT_BYTES.min((MAX_TEXT_BYTES / 4).max(4 * out.len()));
-    if text.len() > limit {
-        let message = format!("a row of table \"{}\" is too large for logical replication", table.name);
-        return Err(SqlError::new(SqlState::PROGRAM_LIMIT, message)
-            .detail(format!("Its text has {} bytes, and the limit is {limit}.", text.len())));
     }
     Ok(out)
 }
 
-/// Returns whether the text of a value within `depth` others can far exceed its stored size.
-fn may_expand(value: &Datum, depth: usize) -> bool {
-    let inner = |value: &Datum| depth == MAX_PLAIN_DEPTH || may_expand(value, depth + 1);
-    let in_range = |range: &Range| {
-        range.bounds.iter().flat_map(|(lower, upper)| [&lower.value, &upper.value]).flatten().any(inner)
-    };
-    match value {
-        Datum::Numeric(number) => number.scale() > Some(MAX_PLAIN_SCALE),
-        Datum::Jsonb(json) => has_long_fraction(json.root()),
-        Datum::Array(array) => array.items.iter().any(inner),
-        Datum::Record(record) => record.fields.iter().any(|(_, field)| inner(field)),
-        Datum::Range(range) => in_range(range),
-        Datum::Multirange(multirange) => multirange.ranges.iter().any(in_range),
-        _ => false,
-    }
-}
-
-fn has_long_fraction(json: JsonbRef<'_>) -> bool {
-    match json.value() {
-        JsonbValue::Number(number) => number.scale() > MAX_PLAIN_SCALE,
-        JsonbValue::Array(array) => array.iter().any(has_long_fraction),
-        JsonbValue::Object(object) => object.iter().any(|(_, value)| has_long_fraction(value)),
-        _ => false,
-    }
+fn too_large(what: &str) -> SqlError {
+    SqlError::new(SqlState::PROGRAM_LIMIT, format!("{what} is too large for logical replication"))
+        .detail(format!("Its text exceeds the {MAX_CHANGE_BYTES} bytes that a protocol message can carry."))
 }
 
 fn malformed() -> SqlError {

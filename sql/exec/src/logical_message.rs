@@ -6,12 +6,13 @@
 use std::sync::Arc;
 
 use cairn_kv::{Timestamp, boxed};
-use cairn_sql_catalog::change_log::{LogRecordKind, LogTopic, LoggedMessage};
+use cairn_sql_catalog::Catalog;
+use cairn_sql_catalog::change_log::{LogTopic, LoggedMessage};
 use cairn_sql_catalog::replication_slot::{change_lsn, end_lsn};
 use cairn_sql_catalog::session::CatalogSession;
 use cairn_sql_expr::func::AsyncOp;
 use cairn_sql_types::packed64::from_unsigned;
-use cairn_sql_types::{Datum, Oid, Result, SqlError};
+use cairn_sql_types::{Datum, Result, SqlError};
 use cairn_txn::{CancelToken, Db, Isolation, Txn, TxnOptions};
 
 use crate::Context;
@@ -30,7 +31,7 @@ pub(crate) async fn emit_message(cx: &mut Context<'_>, args: &[Datum]) -> Result
     }
     let view = cx.eval.session.catalog().and_then(|source| source.reader());
     let view = view.ok_or_else(|| SqlError::unsupported("pg_logical_emit_message in this context"))?;
-    append(cx.txn, LogTopic { database: view.catalog.database, is_transactional: true }, args)?;
+    append(cx.txn, &view.catalog, true, args)?;
     cx.txn.flush_log().await?;
     let now = Timestamp::from_micros(cx.eval.session.clock_micros());
     Ok(Datum::Int8(from_unsigned(change_lsn(now, 0))))
@@ -41,7 +42,7 @@ pub(crate) async fn emit_message(cx: &mut Context<'_>, args: &[Datum]) -> Result
 #[boxed]
 pub async fn commit_message(
     db: &Arc<Db>,
-    database: Oid,
+    catalog: &Catalog,
     args: &[Datum],
     cancel: &CancelToken,
 ) -> Result<Datum> {
@@ -49,15 +50,16 @@ pub async fn commit_message(
         TxnOptions { isolation: Isolation::ReadCommitted, cancel: cancel.clone(), ..TxnOptions::default() };
     let mut txn = db.begin(options);
     txn.begin_statement().await?;
-    append(&mut txn, LogTopic { database, is_transactional: false }, args)?;
+    append(&mut txn, catalog, false, args)?;
     Ok(Datum::Int8(from_unsigned(end_lsn(txn.commit().await?))))
 }
 
-fn append(txn: &mut Txn, topic: LogTopic, args: &[Datum]) -> Result<()> {
+fn append(txn: &mut Txn, catalog: &Catalog, is_transactional: bool, args: &[Datum]) -> Result<()> {
     let prefix = args[1].as_str().unwrap_or_default().to_owned();
     let content = match &args[2] {
         Datum::Bytea(bytes) => bytes.to_vec(),
         text => text.as_str().unwrap_or_default().as_bytes().to_vec(),
     };
-    topic.append(txn, LogRecordKind::Message(LoggedMessage { prefix, content }))
+    let topic = LogTopic { database: catalog.database, is_transactional };
+    topic.append_message(txn, catalog.log_level(catalog.database), LoggedMessage { prefix, content })
 }

@@ -328,7 +328,7 @@ impl SessionContext {
             return Ok(position.filter(|at| at.called).map_or(Datum::Null, |at| Datum::Int8(at.value)));
         }
         if wait == AsyncOp::EmitMessage {
-            let commit = || commit_message(self.node.db(), self.catalog.database, args, &self.cancel);
+            let commit = || commit_message(self.node.db(), &self.catalog, args, &self.cancel);
             let call = crate::jobs::store::retry_conflicts(&self.node, commit);
             return self.call_once(wait, args, Box::pin(call)).await;
         }

@@ -148,7 +148,7 @@ pub trait ResultSink: Send {
     fn copy_out(&mut self, columns: usize, format: Format);
     /// Sends a chunk of COPY output.
     fn copy_data(&mut self, data: &[u8]);
-    /// Sends a part of a CopyData message of less than 1 GiB. The next calls pass its `remaining`
+    /// Sends a part of a CopyData message of less than 2 GiB. The next calls pass its `remaining`
     /// bytes, with no other output in between. Only replication streams divide messages.
     fn copy_data_part(&mut self, data: &[u8], remaining: usize) {
         assert_eq!(remaining, 0, "this sink takes only whole messages");

@@ -35,6 +35,7 @@ pub mod jsonpath;
 pub mod key;
 pub mod keyword;
 pub mod kind;
+pub mod long_text;
 pub mod lookup3;
 pub mod ltree;
 pub mod modifier;

@@ -19,8 +19,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 const READ_BYTES: usize = 128 << 10;
 
-/// PostgreSQL's own limit, with room for the headers.
-const MAX_MESSAGE_BYTES: usize = (1 << 30) + 1024;
+/// The limit of the protocol, with the message's tag.
+const MAX_MESSAGE_BYTES: usize = 2 << 30;
 
 const COPY_BOTH_RESPONSE_TAG: u8 = b'W';
 

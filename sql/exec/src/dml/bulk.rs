@@ -82,7 +82,7 @@ impl InsertBuffer {
 
         writer.assert_storable(row);
         writer.queue_bulk_checks(state, row, eval)?;
-        writer.log_change(txn, None, Some(row))?;
+        writer.log_change(txn, None, Some(row), &eval.text)?;
         self.rows += 1;
         self.entries.add(&writer.layout, 0..writer.layout.indexes.len(), row, (eval.xid(), &eval.text), tag)
     }
@@ -410,7 +410,9 @@ impl PendingChanges {
             } else if is_final && !self.queued.is_empty() {
                 self.begin_writing_queue(cx, writer);
             } else if self.bulk.is_full() || is_final && !self.bulk.rows.is_empty() {
-                self.written += std::mem::take(&mut self.bulk).write(cx.txn, writer, &mut self.stale).await?;
+                self.written += std::mem::take(&mut self.bulk)
+                    .write(cx.txn, writer, &mut self.stale, &cx.eval.text)
+                    .await?;
             } else {
                 return Ok(None);
             }
@@ -595,6 +597,7 @@ impl ChangeBuffer {
         txn: &mut Txn,
         writer: &TableWriter,
         stale: &mut VecDeque<InputRow>,
+        text: &TextContext,
     ) -> Result<usize> {
         let ChangeBuffer { mut rows, details, mut entries, .. } = self;
         let kind = if rows[0].1.is_some() { RowChange::Update } else { RowChange::Delete };
@@ -622,7 +625,7 @@ impl ChangeBuffer {
             }
             kept.extend(own);
             if let Some(change) = logged {
-                writer.log_change(txn, Some(&change.old), change.new.as_deref())?;
+                writer.log_change(txn, Some(&change.old), change.new.as_deref(), text)?;
             }
         }
         txn.write_dependent_keys(&sorted(kept)).await?;

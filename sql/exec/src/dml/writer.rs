@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_sql_catalog::activity::{RowChange, TableKey};
-use cairn_sql_catalog::change_log::LogTopic;
+use cairn_sql_catalog::change_log::{LogLevel, LogTopic};
 use cairn_sql_catalog::inheritance_tree::{InheritanceTree, TreeMember};
 use cairn_sql_catalog::key_text::format_key_column;
 use cairn_sql_catalog::rowenc::entry_batch::EntryBatch;
@@ -43,6 +43,7 @@ pub struct TableWriter {
     pub row_id_column: Option<usize>,
     /// Set if a replication slot can decode the table's changes.
     pub(super) log_topic: Option<LogTopic>,
+    log_level: LogLevel,
     /// Positions of NOT NULL columns.
     pub(super) not_null: Vec<usize>,
     /// Positions of the columns that updates assign.
@@ -258,6 +259,7 @@ impl TableWriter {
         Ok(TableWriter {
             root: table.clone(),
             log_topic: rules.log_topic(table.id),
+            log_level: rules.log_level,
             table,
             layout,
             row_id_column,
@@ -661,7 +663,7 @@ impl TableWriter {
         if txn.may_have_deleted_row(self.table.id, &key) {
             txn.end_row(&key).await?;
         }
-        self.log_change(txn, None, Some(row))?;
+        self.log_change(txn, None, Some(row), &eval.text)?;
         txn.put(key, value.into()).await?;
         RowChange::Insert.count(txn, TableKey::of(&self.table), 1);
         if !state.reads_own_table {
@@ -823,7 +825,7 @@ impl TableWriter {
             )?;
             key_constraints.queue_parent_change(&self.table, &mut state.events, old, Some(new));
         }
-        self.log_change(txn, Some(old), Some(new))?;
+        self.log_change(txn, Some(old), Some(new), &eval.text)?;
         txn.put(new_key, value.into()).await?;
         RowChange::Update.count(txn, TableKey::of(&self.table), 1);
         Ok(())
@@ -861,7 +863,7 @@ impl TableWriter {
         if let Some(key_constraints) = &self.key_constraints {
             key_constraints.queue_parent_change(&self.table, &mut state.events, old, new);
         }
-        self.log_change(txn, Some(old), None)?;
+        self.log_change(txn, Some(old), None, text)?;
         txn.note_deleted_row(self.table.id, old_key);
         txn.delete(Bytes::copy_from_slice(old_key)).await?;
         RowChange::Delete.count(txn, TableKey::of(&self.table), 1);
@@ -876,9 +878,10 @@ impl TableWriter {
         txn: &mut Txn,
         old: Option<&[Datum]>,
         new: Option<&[Datum]>,
+        text: &TextContext,
     ) -> Result<()> {
         let Some(topic) = self.log_topic else { return Ok(()) };
-        topic.append_row(txn, &self.table, old, new)?;
+        topic.append_row(txn, self.log_level, &self.table, old, new, text)?;
         if txn.needs_log_anchor() {
             let mut key = Vec::new();
             self.layout.row_key(new.or(old).expect("a change has a row"), &mut key)?;

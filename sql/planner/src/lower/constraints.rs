@@ -145,6 +145,7 @@ impl Planner<'_> {
         if let Some(catalog) = self.catalog.full_catalog() {
             let modified = direct.into_keys().chain(done).filter_map(|id| catalog.table(id));
             constraints.log_topics = modified.map(|table| (table.id, catalog.log_topic(table))).collect();
+            constraints.log_level = catalog.log_level(catalog.database);
         }
         let triggers = constraints.tables.values().flat_map(|table| &table.triggers);
         let functions =

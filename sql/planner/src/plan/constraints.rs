@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_sql_catalog::change_log::LogTopic;
+use cairn_sql_catalog::change_log::{LogLevel, LogTopic};
 use cairn_sql_catalog::descriptor::routine::RoutineDesc;
 use cairn_sql_catalog::inheritance_tree::InheritanceTree;
 use cairn_sql_catalog::tree::PolicyEvent;
@@ -35,6 +35,8 @@ pub struct WriteConstraints {
     pub trigger_functions: BTreeMap<Oid, Arc<RoutineDesc>>,
     /// For every table that may be modified, the topic of the change log if its changes are logged.
     pub log_topics: BTreeMap<Oid, Option<LogTopic>>,
+    /// The level of the database, which determines the size limit of a logged row.
+    pub log_level: LogLevel,
 }
 
 /// A check of written rows: the condition of one restrictive policy, the OR of the permissive ones,

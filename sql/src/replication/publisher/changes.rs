@@ -5,11 +5,12 @@
 
 use cairn_kv::Timestamp;
 use cairn_sql_catalog::replication_slot::{ReplicationSlot, end_lsn, is_change_lsn, timestamp_before};
+use cairn_sql_types::text::MAX_TEXT_BYTES;
 use cairn_sql_types::{interrupt, memory};
 
 use super::decoder::{Decoder, TableSelection};
 use super::event::EventKind;
-use super::plugin::{Output, check_length};
+use super::plugin::Output;
 use super::poll::MAX_INTERVAL_MICROS;
 use super::slot::{self, SlotMoves};
 use super::stream::DecodingContext;
@@ -125,17 +126,30 @@ async fn read_from(
 
 /// Collects partial data in `joined`, and returns the output once it is complete.
 fn join_parts(joined: &mut Vec<u8>, output: Output) -> Result<Option<Output>> {
-    let is_complete = matches!(output, Output::Data(_));
-    let (Output::Data(data) | Output::Partial(data)) = output else { return Ok(Some(output)) };
-    check_length(joined.len() + data.len())?;
-    // The statement will copy the row. If there is no room for that, fail before the slot moves.
-    memory::check_copy(4 * (joined.len() + data.len()))?;
-    if joined.is_empty() {
-        *joined = data;
-    } else {
-        joined.extend(data);
+    let mut append = |data: &[u8]| -> Result<()> {
+        check_row_length(joined.len() + data.len())?;
+        joined.extend_from_slice(data);
+        Ok(())
+    };
+    match output {
+        Output::Partial(print) => interrupt::catch(|| print(&mut append)).map(|()| None),
+        Output::Data(data) => {
+            append(&data)?;
+            Ok(Some(Output::Data(std::mem::take(joined))))
+        }
+        other => Ok(Some(other)),
     }
-    Ok(is_complete.then(|| Output::Data(std::mem::take(joined))))
+}
+
+/// Fails with 54000 or 53200 unless the statement can return a value of this length.
+fn check_row_length(bytes: usize) -> Result<()> {
+    const HINT: &str = "Read this change through a replication connection.";
+    if bytes > MAX_TEXT_BYTES - 64 {
+        let message = "a message of the output plugin exceeds the limit of 1 GiB for a value";
+        return Err(SqlError::new(SqlState::PROGRAM_LIMIT, message).hint(HINT));
+    }
+    // The statement will copy the row. If there is no room for that, fail before the slot moves.
+    memory::check_copy(4 * bytes).map_err(|error| error.hint(HINT))
 }
 
 /// Moves the slot's pin to `last` if no options could make a reader see a change up to there.

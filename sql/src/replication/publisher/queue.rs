@@ -1,13 +1,14 @@
 //! The queue through which the decoding thread of a stream passes its output to the connection.
 //!
 //! Its size in bytes is bounded, because a long message passes in parts. The protocol puts the
-//! length of a message first, so a message that the plugin outputs in parts is collected in a
-//! temporary file.
+//! length of a message first, so a message that the plugin outputs in parts is collected first,
+//! in a temporary file if it is long.
 
 use std::sync::Arc;
 
 use cairn_sql_catalog::replication_slot::is_change_lsn;
 use cairn_sql_exec::spill::TempFile;
+use cairn_sql_types::interrupt;
 use cairn_txn::TxnError;
 use tokio::sync::mpsc;
 
@@ -20,6 +21,9 @@ const BATCH_BYTES: usize = 64 << 10;
 
 /// Maximum size of a part of a message.
 const MAX_PART_BYTES: usize = 1 << 20;
+
+/// Size above which a message is collected in a temporary file.
+const MAX_COLLECTED_BYTES: usize = 8 << 20;
 
 /// An element of the queue. A part of a divided message is the last item of its batch.
 #[derive(Default)]
@@ -47,11 +51,13 @@ pub struct BatchWriter<'a> {
     bytes: usize,
     /// The start of the next message, and its length.
     spilled: Option<(Arc<TempFile>, usize)>,
+    /// The bytes of the next message that follow `spilled`.
+    collected: Vec<u8>,
 }
 
 impl<'a> BatchWriter<'a> {
     pub fn new(cx: &'a DecodingContext, sender: &'a mpsc::Sender<Result<Batch>>) -> BatchWriter<'a> {
-        BatchWriter { cx, sender, batch: Batch::default(), bytes: 0, spilled: None }
+        BatchWriter { cx, sender, batch: Batch::default(), bytes: 0, spilled: None, collected: Vec::new() }
     }
 
     /// Adds an output for the event at `lsn`. Fails with 54000 if its message is too long.
@@ -59,11 +65,18 @@ impl<'a> BatchWriter<'a> {
         match output {
             Output::Warning(warning) => self.batch.items.push(BatchItem::Warning(warning)),
             Output::Description(data) => self.add_data(0, data, 0),
-            Output::Partial(data) => self.spill(&data)?,
-            Output::Data(data) if self.spilled.is_none() && data.len() <= MAX_PART_BYTES => {
-                self.add_data(lsn, data, 0);
+            Output::Partial(print) => interrupt::catch(|| print(&mut |data: &[u8]| self.collect(data)))?,
+            Output::Data(mut data) => {
+                if !self.collected.is_empty() {
+                    self.collect(&data)?;
+                    data = std::mem::take(&mut self.collected);
+                }
+                if self.spilled.is_none() && data.len() <= MAX_PART_BYTES {
+                    self.add_data(lsn, data, 0);
+                } else {
+                    self.send_in_parts(lsn, &data).await?;
+                }
             }
-            Output::Data(data) => self.send_in_parts(lsn, &data).await?,
         }
         Ok(())
     }
@@ -93,13 +106,22 @@ impl<'a> BatchWriter<'a> {
         self.batch.items.push(BatchItem::Data { lsn, data, remaining });
     }
 
-    fn spill(&mut self, data: &[u8]) -> Result<()> {
+    fn collect(&mut self, data: &[u8]) -> Result<()> {
+        if self.collected.len() + data.len() <= MAX_COLLECTED_BYTES {
+            self.collected.extend_from_slice(data);
+            return Ok(());
+        }
+        if self.sender.is_closed() {
+            return Err(TxnError::Canceled.into());
+        }
         let (file, len) = match &mut self.spilled {
             Some(spilled) => spilled,
             none => none.insert((TempFile::create_for(self.cx.node.env(), &(self.cx.memory)())?, 0)),
         };
-        *len += data.len();
+        *len += self.collected.len() + data.len();
         check_length(*len)?;
+        file.append(&self.collected)?;
+        self.collected.clear();
         file.append(data).map(drop)
     }
 

@@ -209,6 +209,7 @@ fn build_foreign_key_checks(
                 .write_constraints([(table.clone(), TableChanges::all(table))])?;
             rules.tables.extend(own.tables);
             rules.log_topics.extend(own.log_topics);
+            rules.log_level = own.log_level;
             rules.inheritance_trees.extend(own.inheritance_trees);
         }
     }

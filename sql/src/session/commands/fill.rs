@@ -61,9 +61,13 @@ pub(crate) async fn fill_table(
     let executable = Executable::new(query)?;
     let mut eval = session.eval_context(inputs.params.clone(), query.slots);
     let memory = session.memory();
-    let log_topics = [(table.id, session.catalog_view().catalog.log_topic(table))].into();
-    let writer =
-        TableWriter::new(table.clone(), &WriteConstraints { log_topics, ..WriteConstraints::default() })?;
+    let catalog = session.catalog_view().catalog;
+    let log_topics = [(table.id, catalog.log_topic(table))].into();
+    let log_level = catalog.log_level(catalog.database);
+    let writer = TableWriter::new(
+        table.clone(),
+        &WriteConstraints { log_topics, log_level, ..WriteConstraints::default() },
+    )?;
     let (mut bulk, mut state) = (InsertBuffer::default(), WriteState::new(false));
     // As for COPY, bulk loading requires that no portal or cursor is open.
     let no_open_portals = session.portals.is_empty() && session.cursors.read_points().next().is_none();

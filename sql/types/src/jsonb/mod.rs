@@ -328,13 +328,9 @@ fn utf8(bytes: &[u8]) -> &str {
 }
 
 impl JsonbNumber<'_> {
-    /// Returns the number of decimal places.
-    pub fn scale(self) -> i64 {
-        u16::from_le_bytes([self.0[0], self.0[1]]).into()
-    }
-
     pub fn to_numeric(self) -> Numeric {
-        Numeric::Finite(BigDecimal::new(BigInt::from_signed_bytes_le(&self.0[2..]), self.scale()))
+        let scale = i64::from(u16::from_le_bytes([self.0[0], self.0[1]]));
+        Numeric::Finite(BigDecimal::new(BigInt::from_signed_bytes_le(&self.0[2..]), scale))
     }
 
     fn write(self, out: &mut Vec<u8>) {

@@ -4,6 +4,7 @@
 //! Here the three common ones are built in. A slot names its plugin, and each reader of the slot
 //! passes the options.
 
+mod builder;
 mod pgoutput;
 mod test_decoding;
 mod wal2json;
@@ -11,8 +12,10 @@ mod wal2json;
 use std::collections::BTreeMap;
 
 use cairn_sql_catalog::ReplicaIdentity;
+use cairn_sql_catalog::change_log::MAX_OUTPUT_BYTES;
+use cairn_sql_catalog::rowenc::value::put_datum;
 use cairn_sql_types::encoding::Encoding;
-use cairn_sql_types::text::{MAX_TEXT_BYTES, parse_bool, text_of};
+use cairn_sql_types::text::{parse_bool, text_of};
 use cairn_sql_types::{Datum, Oid, TextContext, TypeKind};
 
 use super::decoder::TableSelection;
@@ -49,7 +52,7 @@ pub enum Output {
     /// Data at the position of the event.
     Data(Vec<u8>),
     /// A leading part of the next `Data`, which is too long for the plugin to keep.
-    Partial(Vec<u8>),
+    Partial(builder::Part),
     /// Data that describes a table or a type. A stream sends it without a position.
     Description(Vec<u8>),
     Warning(SqlError),
@@ -57,11 +60,11 @@ pub enum Output {
 
 /// Fails with 54000 unless data of this length fits in a protocol message, with its headers.
 pub fn check_length(bytes: usize) -> Result<()> {
-    if bytes <= MAX_TEXT_BYTES - 64 {
+    if bytes <= MAX_OUTPUT_BYTES {
         return Ok(());
     }
-    Err(SqlError::new(SqlState::PROGRAM_LIMIT, "a message of the output plugin exceeds the limit of 1 GiB")
-        .hint("Set the option write-in-chunks of wal2json, or the option binary of pgoutput."))
+    Err(SqlError::new(SqlState::PROGRAM_LIMIT, "a message of the output plugin exceeds the limit of 2 GiB")
+        .hint("Set the option write-in-chunks of wal2json, or set bytea_output to hex."))
 }
 
 /// Fails with 0A000 unless `name` is a plugin.
@@ -112,6 +115,25 @@ impl<T> TableCache<T> {
 /// Returns whether the column at `position` of a row belongs to the table's replica identity.
 fn is_identity(table: &PublishedTable, position: usize) -> bool {
     table.target.replica_identity == ReplicaIdentity::Full || table.key.contains(&position)
+}
+
+/// Returns whether the output for an update has the old row's replica identity. This compares the
+/// stored form of the key, because its text can be huge.
+fn sends_old_row(table: &PublishedTable, old: &[Datum], new: &[Datum]) -> Result<bool> {
+    for position in table.key.iter().filter(|position| table.columns.contains(position)) {
+        let stored = |row: &[Datum]| -> Result<Option<Vec<u8>>> {
+            let (value, mut bytes) = (&row[*position], Vec::new());
+            if value.is_null() {
+                return Ok(None);
+            }
+            put_datum(value, table.desc.columns[*position].ty.kind, &mut bytes)?;
+            Ok(Some(bytes))
+        };
+        if stored(old)? != stored(new)? {
+            return Ok(true);
+        }
+    }
+    Ok(table.key.is_empty())
 }
 
 /// Returns whether the text formats print values of this type without quotes.

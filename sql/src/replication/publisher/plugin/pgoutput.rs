@@ -2,14 +2,17 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use bytes::BufMut;
 use cairn_sql_types::encoding::ConversionDirection::ToClient;
 use cairn_sql_types::encoding::Encoding;
 use cairn_sql_types::text::parse_bool;
-use cairn_sql_types::{Datum, Oid, TextContext, write_binary, write_text};
+use cairn_sql_types::{Datum, Oid, TextContext, Type, long_text, write_binary, write_text};
 
-use super::{Output, OutputPlugin, PluginOptions, invalid, is_identity};
-use crate::replication::pgoutput::{Column, Field, Lsn, Message, OldTuple, Relation, Tuple};
+use super::builder::{ByteSink, MessageBuilder};
+use super::{Output, OutputPlugin, PluginOptions, check_length, invalid, is_identity, sends_old_row};
+use crate::replication::pgoutput::{Column, Lsn, Message, Relation};
 use crate::replication::publisher::command::{parse_names, two_phase_unsupported};
 use crate::replication::publisher::decoder::TableSelection;
 use crate::replication::publisher::event::{Event, EventKind, RowChange};
@@ -55,50 +58,86 @@ impl PgOutput {
         Ok(PgOutput { publications, has_binary_values, wants_messages, encoding, described: BTreeMap::new() })
     }
 
-    fn row_message(&self, table: &PublishedTable, text: &TextContext, change: &RowChange) -> Result<Message> {
-        let relation = table.target.id;
-        let whole = |row: &[Datum]| self.tuple(table, text, row, None);
-        let identity = |row: &[Datum]| match table.key.is_empty() {
-            true => whole(row).map(OldTuple::Full),
-            false => self.tuple(table, text, row, Some(&table.key[..])).map(OldTuple::Key),
-        };
-        Ok(match change {
-            RowChange::Insert { new } => Message::Insert { relation, new: whole(new)? },
-            RowChange::Update { old, new } => {
-                let old = identity(old)?;
-                let sends_old = table.key.is_empty() || old != identity(new)?;
-                Message::Update { relation, old: sends_old.then_some(old), new: whole(new)? }
-            }
-            RowChange::Delete { old } => Message::Delete { relation, old: identity(old)? },
-        })
-    }
-
-    /// Formats the published columns of a row, with NULL for those that are not in `wanted`.
-    fn tuple(
+    /// Builds an Insert, Update or Delete message. A [`Message`] would hold all its text in memory.
+    fn row_message(
         &self,
         table: &PublishedTable,
-        text: &TextContext,
-        row: &[Datum],
-        wanted: Option<&[usize]>,
-    ) -> Result<Tuple> {
-        let field = |position: &usize| -> Result<Field> {
-            let (value, ty, mut out) = (&row[*position], table.desc.columns[*position].ty, Vec::new());
-            if value.is_null() || wanted.is_some_and(|wanted| !wanted.contains(position)) {
-                return Ok(Field::Null);
+        text: &Arc<TextContext>,
+        change: &RowChange,
+    ) -> Result<MessageBuilder> {
+        let (tag, old, new) = match change {
+            RowChange::Insert { new } => (b'I', None, Some(new)),
+            RowChange::Update { old, new } => {
+                (b'U', sends_old_row(table, old, new)?.then_some(old), Some(new))
             }
-            let converted = if self.has_binary_values {
-                write_binary(value, ty, text, &mut out);
-                self.encoding.convert_binary(&out, ty.kind, ToClient, text)?
-            } else {
-                write_text(value, ty, text, &mut out);
-                self.encoding.convert_text(&out, ToClient)?
-            };
-            if let Cow::Owned(converted) = converted {
-                out = converted;
-            }
-            Ok(if self.has_binary_values { Field::Binary(out.into()) } else { Field::Text(out.into()) })
+            RowChange::Delete { old } => (b'D', Some(old), None),
         };
-        table.columns.iter().map(field).collect()
+        let mut message = MessageBuilder::new(vec![tag]);
+        message.tail.put_u32(table.target.id);
+        for (tag, row) in [(if table.key.is_empty() { b'O' } else { b'K' }, old), (b'N', new)] {
+            let Some(row) = row else { continue };
+            message.tail.push(tag);
+            message.tail.put_u16(table.columns.len() as u16);
+            for position in &table.columns {
+                if row[*position].is_null() || tag == b'K' && !table.key.contains(position) {
+                    message.tail.push(b'n');
+                } else {
+                    self.field(&row[*position], table.desc.columns[*position].ty, text, &mut message)?;
+                }
+            }
+        }
+        Ok(message)
+    }
+
+    /// Appends a value that is not NULL, after its format and its length.
+    fn field(
+        &self,
+        value: &Datum,
+        ty: Type,
+        text: &Arc<TextContext>,
+        message: &mut MessageBuilder,
+    ) -> Result<()> {
+        let (is_binary, encoding) = (self.has_binary_values, self.encoding);
+        message.tail.push(if is_binary { b'b' } else { b't' });
+        // The binary form of `jsonb` is a version number and the text.
+        if (!is_binary || matches!(value, Datum::Jsonb(_))) && message.is_long(value) {
+            let (value, text) = (value.clone(), text.clone());
+            message.defer(move |sink| {
+                let print = |sink: &mut ByteSink<'_>| -> Result<()> {
+                    if is_binary {
+                        sink(&[1])?;
+                    }
+                    long_text::print(&value, ty, &text, &mut |piece| {
+                        sink(&encoding.convert_text(piece.as_bytes(), ToClient)?)
+                    })
+                };
+                let mut length = 0_usize;
+                print(&mut |bytes: &[u8]| {
+                    length += bytes.len();
+                    check_length(length)
+                })?;
+                sink(&(length as u32).to_be_bytes())?;
+                print(sink)
+            });
+            return Ok(());
+        }
+        let out = &mut message.tail;
+        out.put_u32(0);
+        let start = out.len();
+        let converted = if is_binary {
+            write_binary(value, ty, text, out);
+            encoding.convert_binary(&out[start..], ty.kind, ToClient, text)?
+        } else {
+            write_text(value, ty, text, out);
+            encoding.convert_text(&out[start..], ToClient)?
+        };
+        if let Cow::Owned(converted) = converted {
+            out.truncate(start);
+            out.extend(converted);
+        }
+        let length = (out.len() - start) as u32;
+        out[start - 4..start].copy_from_slice(&length.to_be_bytes());
+        Ok(())
     }
 
     /// Outputs the table's description, unless the consumer already has it.
@@ -177,7 +216,8 @@ impl OutputPlugin for PgOutput {
             }
             EventKind::Row { table, text, change } => {
                 self.describe(table, out)?;
-                self.row_message(table, text, change)?
+                self.row_message(table, text, change)?.emit(out);
+                return Ok(());
             }
             EventKind::Truncate { tables, cascade, restart_identity } => {
                 tables.iter().try_for_each(|table| self.describe(table, out))?;

@@ -1,13 +1,16 @@
 //! The `test_decoding` plugin, which prints one line of text for each change of any table.
 
+use std::sync::Arc;
+
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::name::bare_name;
 use cairn_sql_types::text::text_of;
-use cairn_sql_types::{Datum, TextContext, Type, TypeKind};
+use cairn_sql_types::{Datum, TextContext, Type, TypeKind, long_text};
 
+use super::builder::MessageBuilder;
 use super::{
     Output, OutputPlugin, PluginOptions, TableCache, boolean, format_time, is_identity, is_number,
-    require_off, unknown_option,
+    require_off, sends_old_row, unknown_option,
 };
 use crate::Result;
 use crate::replication::publisher::event::{Event, EventKind, RowChange};
@@ -44,34 +47,35 @@ impl TestDecoding {
         if self.includes_xids { format!("{word} {xid}") } else { word.to_owned() }
     }
 
-    fn row_line(&mut self, table: &PublishedTable, text: &TextContext, change: &RowChange) -> String {
+    fn row_line(
+        &mut self,
+        table: &PublishedTable,
+        text: &Arc<TextContext>,
+        change: &RowChange,
+    ) -> Result<MessageBuilder> {
         let labels: &[String] = self.labels.get(table, || column_labels(table, text));
-        let columns = |row: &[Datum], is_old: bool| {
-            let mut line = String::new();
+        let mut line = MessageBuilder::new(format!("table {}: ", table_name(table)).into_bytes());
+        let mut columns = |heading: &str, row: &[Datum], is_old: bool| {
+            line.tail.extend(heading.as_bytes());
             for (position, label) in table.columns.iter().zip(labels) {
                 if !is_old || is_identity(table, *position) && !row[*position].is_null() {
-                    line += label;
-                    line += &literal(&row[*position], table.desc.columns[*position].ty, text);
+                    line.tail.extend(label.as_bytes());
+                    add_literal(&row[*position], table.desc.columns[*position].ty, text, &mut line);
                 }
             }
-            line
         };
-        let (name, has_identity) =
-            (table_name(table), table.columns.iter().any(|at| is_identity(table, *at)));
+        let has_identity = table.columns.iter().any(|at| is_identity(table, *at));
         match change {
-            RowChange::Insert { new } => format!("table {name}: INSERT:{}", columns(new, false)),
-            RowChange::Update { old, new } => {
-                let old = columns(old, true);
-                match has_identity && (table.key.is_empty() || old != columns(new, true)) {
-                    true => format!("table {name}: UPDATE: old-key:{old} new-tuple:{}", columns(new, false)),
-                    false => format!("table {name}: UPDATE:{}", columns(new, false)),
-                }
+            RowChange::Insert { new } => columns("INSERT:", new, false),
+            RowChange::Update { old, new } if has_identity && sends_old_row(table, old, new)? => {
+                columns("UPDATE: old-key:", old, true);
+                columns(" new-tuple:", new, false);
             }
-            RowChange::Delete { old } if has_identity => {
-                format!("table {name}: DELETE:{}", columns(old, true))
-            }
-            RowChange::Delete { .. } => format!("table {name}: DELETE: (no-tuple-data)"),
+            RowChange::Update { new, .. } => columns("UPDATE:", new, false),
+            RowChange::Delete { old } if has_identity => columns("DELETE:", old, true),
+            RowChange::Delete { .. } => line.tail.extend(b"DELETE: (no-tuple-data)"),
         }
+        Ok(line)
     }
 }
 
@@ -83,7 +87,10 @@ impl OutputPlugin for TestDecoding {
     fn format(&mut self, event: &Event, out: &mut Vec<Output>) -> Result<()> {
         let line = match &event.kind {
             EventKind::Begin(txn) => self.boundary("BEGIN", txn.xid).into_bytes(),
-            EventKind::Row { table, text, change } => self.row_line(table, text, change).into_bytes(),
+            EventKind::Row { table, text, change } => {
+                self.row_line(table, text, change)?.emit(out);
+                return Ok(());
+            }
             EventKind::Truncate { tables, cascade, restart_identity } => {
                 let names: Vec<String> = tables.iter().map(|table| table_name(table)).collect();
                 let flags = match (*restart_identity, *cascade) {
@@ -127,13 +134,24 @@ fn column_labels(table: &PublishedTable, text: &TextContext) -> Vec<String> {
     table.columns.iter().map(label).collect()
 }
 
-/// Formats a value as an SQL constant. The values of all domains are strings.
-fn literal(value: &Datum, ty: Type, context: &TextContext) -> String {
-    let Some(text) = text_of(value, ty, context) else { return "null".to_owned() };
-    match ty.domain().is_none().then_some(ty.kind) {
-        Some(kind) if is_number(kind) => text.to_string(),
-        Some(TypeKind::Bit | TypeKind::VarBit) => format!("B'{text}'"),
-        Some(TypeKind::Bool) => (value.as_bool() == Some(true)).to_string(),
-        _ => format!("'{}'", text.replace('\'', "''")),
+/// Appends a value as an SQL constant. The values of all domains are strings.
+fn add_literal(value: &Datum, ty: Type, context: &Arc<TextContext>, line: &mut MessageBuilder) {
+    let (open, close) = match ty.domain().is_none().then_some(ty.kind) {
+        _ if value.is_null() => return line.tail.extend(b"null"),
+        Some(TypeKind::Bool) => {
+            return line.tail.extend((value.as_bool() == Some(true)).to_string().as_bytes());
+        }
+        Some(kind) if is_number(kind) => ("", ""),
+        Some(TypeKind::Bit | TypeKind::VarBit) => ("B'", "'"),
+        _ => ("'", "'"),
+    };
+    let escape = |text: &str| text.replace('\'', "''").into_bytes();
+    line.tail.extend(open.as_bytes());
+    if line.is_long(value) {
+        let (value, context) = (value.clone(), context.clone());
+        line.defer(move |sink| long_text::print(&value, ty, &context, &mut |piece| sink(&escape(piece))));
+    } else {
+        line.tail.extend(text_of(value, ty, context).map(|text| escape(&text)).unwrap_or_default());
     }
+    line.tail.extend(close.as_bytes());
 }

@@ -4,9 +4,14 @@
 //! values. Version 2 has one object per change. The output equals that of PostgreSQL's plugin byte
 //! for byte, because some consumers search it as text.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
 use cairn_sql_types::json::write_string;
+use cairn_sql_types::long_text::{self, escape_json};
 use cairn_sql_types::{Datum, TextContext, Type, TypeKind, write_text};
 
+use super::builder::{MessageBuilder, constant_part};
 use super::{
     Output, OutputPlugin, PluginOptions, TableCache, boolean, format_time, invalid_value, is_identity,
     is_number, require_off, unknown_option, unsupported_option,
@@ -84,7 +89,7 @@ struct Column {
 struct Change<'a> {
     table: &'a PublishedTable,
     columns: &'a [Column],
-    text: &'a TextContext,
+    text: &'a Arc<TextContext>,
     action: &'static str,
     old: Option<&'a [Datum]>,
     new: Option<&'a [Datum]>,
@@ -108,7 +113,7 @@ impl Wal2Json {
     fn row(
         &mut self,
         lsn: u64,
-        (table, text, change): (&PublishedTable, &TextContext, &RowChange),
+        (table, text, change): (&PublishedTable, &Arc<TextContext>, &RowChange),
         out: &mut Vec<Output>,
     ) -> Option<Json> {
         let (action, old, new) = match change {
@@ -142,25 +147,26 @@ impl Wal2Json {
     fn add(&mut self, object: Json, out: &mut Vec<Output>) {
         let mut line = object.finish();
         if self.options.is_version_2 {
-            return out.push(Output::Data(line));
+            return line.emit(out);
         }
         let separator: &[u8] = if std::mem::replace(&mut self.has_changes, true) { b"," } else { b"" };
-        line.splice(..0, self.options.space(b"\t\t").iter().chain(separator).copied());
+        line.prepend(&[self.options.space(b"\t\t"), separator].concat());
         self.add_line(line, out);
     }
 
     /// Appends to the transaction's object in version 1. A line is a chunk if chunks are wanted.
-    fn add_line(&mut self, line: Vec<u8>, out: &mut Vec<Output>) {
+    fn add_line(&mut self, line: MessageBuilder, out: &mut Vec<Output>) {
         if self.options.writes_chunks {
-            return out.push(Output::Data(line));
+            return line.emit(out);
         }
         if !self.pending.is_empty() {
             self.pending.extend(self.options.space(b"\n"));
         }
-        if self.pending.len() + line.len() > MAX_PENDING_BYTES {
-            out.push(Output::Partial(std::mem::replace(&mut self.pending, line)));
+        if !line.parts.is_empty() || self.pending.len() + line.tail.len() > MAX_PENDING_BYTES {
+            out.push(Output::Partial(constant_part(std::mem::replace(&mut self.pending, line.tail))));
+            out.extend(line.parts.into_iter().map(Output::Partial));
         } else {
-            self.pending.extend(line);
+            self.pending.extend(line.tail);
         }
     }
 }
@@ -177,11 +183,11 @@ impl OutputPlugin for Wal2Json {
             EventKind::Begin(txn) => {
                 let start = options.start_v1(Some(*txn));
                 self.has_changes = false;
-                self.add_line(start, out);
+                self.add_line(MessageBuilder::new(start), out);
             }
             EventKind::Commit(_) => {
                 let end = options.end_v1();
-                self.add_line(end, out);
+                self.add_line(MessageBuilder::new(end), out);
                 if !self.pending.is_empty() {
                     out.push(Output::Data(std::mem::take(&mut self.pending)));
                 }
@@ -197,7 +203,7 @@ impl OutputPlugin for Wal2Json {
                 for table in tables.iter().filter(|table| is_wanted && options.selects(table)) {
                     let mut object = options.start_v2("T", self.txn, event.lsn);
                     options.name_table(table, &mut object);
-                    out.push(Output::Data(object.finish()));
+                    object.finish().emit(out);
                 }
             }
             EventKind::Message { is_transactional, prefix, content } => {
@@ -211,16 +217,17 @@ impl OutputPlugin for Wal2Json {
                     false => options.start_change_v1("message"),
                 };
                 object.key("transactional").raw(is_transactional);
-                object.key("prefix").string(prefix);
+                object.key("prefix").lossy_string(prefix.clone().into());
                 let before_nul = content.split(|byte| *byte == 0).next().unwrap_or_default();
-                object.key("content").string(&String::from_utf8_lossy(before_nul));
+                object.key("content").lossy_string(content.slice(..before_nul.len()));
                 if *is_transactional || options.is_version_2 {
                     self.add(object, out);
                     return Ok(());
                 }
-                let change = [options.space(b"\t\t"), &object.finish()[..]].concat();
-                let lines = [options.start_v1(None), change, options.end_v1()];
-                out.push(Output::Data(lines.join(options.space(b"\n"))));
+                let mut message = object.finish();
+                message.prepend(&[&options.start_v1(None)[..], options.space(b"\n\t\t")].concat());
+                message.tail.extend([options.space(b"\n"), &options.end_v1()[..]].concat());
+                message.emit(out);
             }
         }
         Ok(())
@@ -327,10 +334,23 @@ impl Options {
     }
 
     /// Appends a value. As JSON has no number for NaN or infinity, they become null.
-    fn value(&self, column: &Column, row: &[Datum], context: &TextContext, json: &mut Json) {
+    fn value(&self, column: &Column, row: &[Datum], context: &Arc<TextContext>, json: &mut Json) {
         let (value, mut bytes) = (&row[column.position], Vec::new());
         if value.is_null() {
             return json.raw("null");
+        }
+        if json.out.is_long(value) {
+            let (value, ty, context) = (value.clone(), column.ty, context.clone());
+            let is_hex = ty.domain().is_none() && ty.kind == TypeKind::Bytea && !context.bytea_escape;
+            json.raw('"');
+            json.out.defer(move |sink| {
+                long_text::print(&value, ty, &context, &mut |piece| {
+                    sink(
+                        escape_json(piece.strip_prefix("\\x").filter(|_| is_hex).unwrap_or(piece)).as_bytes(),
+                    )
+                })
+            });
+            return json.raw('"');
         }
         write_text(value, column.ty, context, &mut bytes);
         let text = String::from_utf8_lossy(&bytes);
@@ -364,7 +384,7 @@ impl Options {
             }
         }
         object.key("change").raw('[');
-        object.out
+        object.out.tail
     }
 
     fn end_v1(&self) -> Vec<u8> {
@@ -449,7 +469,7 @@ impl Options {
         if self.includes_lsn {
             object.key("nextlsn").string(&Lsn(txn.end_lsn).to_string());
         }
-        Some(Output::Data(object.finish()))
+        Some(Output::Data(object.finish().tail))
     }
 
     fn row_v2(&self, txn: Option<Transaction>, lsn: u64, change: &Change<'_>) -> Json {
@@ -492,7 +512,7 @@ impl Options {
 
 /// Writes a JSON object. Pretty printing puts each key on its own line, indented with tabs.
 struct Json {
-    out: Vec<u8>,
+    out: MessageBuilder,
     is_pretty: bool,
     /// The indentation of the next key.
     depth: usize,
@@ -501,28 +521,28 @@ struct Json {
 impl Json {
     /// Starts an object whose braces are indented by `depth`.
     fn new(is_pretty: bool, depth: usize) -> Json {
-        Json { out: vec![b'{'], is_pretty, depth: depth + 1 }
+        Json { out: MessageBuilder::new(vec![b'{']), is_pretty, depth: depth + 1 }
     }
 
-    fn finish(mut self) -> Vec<u8> {
+    fn finish(mut self) -> MessageBuilder {
         self.close();
         self.out
     }
 
     fn open(&mut self) {
-        self.out.push(b'{');
+        self.out.tail.push(b'{');
         self.depth += 1;
     }
 
     fn close(&mut self) {
         self.depth -= 1;
         self.break_line();
-        self.out.push(b'}');
+        self.out.tail.push(b'}');
     }
 
     fn key(&mut self, name: &str) -> &mut Json {
-        if self.out.last() != Some(&b'{') {
-            self.out.push(b',');
+        if self.out.tail.last() != Some(&b'{') {
+            self.out.tail.push(b',');
         }
         self.break_line();
         self.string(name);
@@ -542,18 +562,33 @@ impl Json {
     }
 
     fn string(&mut self, text: &str) {
-        write_string(text, &mut self.out);
+        write_string(text, &mut self.out.tail);
+    }
+
+    /// Appends a string of any length, in which invalid UTF-8 is replaced.
+    fn lossy_string(&mut self, bytes: Bytes) {
+        self.raw('"');
+        self.out.defer(move |sink| {
+            for chunk in bytes.utf8_chunks() {
+                long_text::pieces(chunk.valid()).try_for_each(|piece| sink(escape_json(piece).as_bytes()))?;
+                if !chunk.invalid().is_empty() {
+                    sink("\u{FFFD}".as_bytes())?;
+                }
+            }
+            Ok(())
+        });
+        self.raw('"');
     }
 
     fn raw(&mut self, value: impl std::fmt::Display) {
-        std::io::Write::write_fmt(&mut self.out, format_args!("{value}"))
+        std::io::Write::write_fmt(&mut self.out.tail, format_args!("{value}"))
             .expect("a vector accepts all writes");
     }
 
     fn break_line(&mut self) {
         if self.is_pretty {
-            self.out.push(b'\n');
-            self.out.resize(self.out.len() + self.depth, b'\t');
+            self.out.tail.push(b'\n');
+            self.out.tail.resize(self.out.tail.len() + self.depth, b'\t');
         }
     }
 }
