@@ -44,7 +44,7 @@ impl PhysicalPlanner<'_> {
             push_limit(&mut path.node, rows as u64);
             path.node = self.late_columns(path.node);
         } else if limit.is_some() {
-            limit_locking_scan(&mut path.node, false);
+            limit_locking_scan(&mut path.node, LOCKING_SCAN_ROWS, false);
             if let Some(rows) = assumed.filter(|_| ties.is_empty() && ends_with_sort(&path.node)) {
                 push_limit(&mut path.node, rows as u64);
                 path.node = self.late_columns(path.node);
@@ -107,9 +107,10 @@ fn push_limit(node: &mut Node, wanted: u64) {
     match &mut node.op {
         Op::Sort { limit, .. } | Op::TableScan { limit, .. } => *limit = Some(wanted),
         // With SKIP LOCKED, the number of rows that will be skipped is unknown.
-        Op::LockRows { wait: LockWait::SkipLocked, .. } => limit_locking_scan(node, false),
+        Op::LockRows { wait: LockWait::SkipLocked, .. } => limit_locking_scan(node, LOCKING_SCAN_ROWS, false),
+        // A sort must keep the rows that replace deleted or changed ones.
+        Op::LockRows { .. } => limit_locking_scan(node, wanted, false),
         Op::Project { input, .. }
-        | Op::LockRows { input, .. }
         | Op::With { input, .. }
         | Op::Apply { input, .. }
         | Op::Conditional { input, .. }
@@ -128,13 +129,20 @@ fn push_limit(node: &mut Node, wanted: u64) {
     }
 }
 
-/// Makes a scan below LockRows read in small batches, because rows are locked one by one only until
-/// there are enough.
-fn limit_locking_scan(node: &mut Node, locks: bool) {
+/// Makes a scan below LockRows read in batches of `rows`, because rows are locked one by one only
+/// until there are enough.
+fn limit_locking_scan(node: &mut Node, rows: u64, locks: bool) {
     match &mut node.op {
-        Op::TableScan { limit, .. } if locks => *limit = Some(LOCKING_SCAN_ROWS),
-        Op::LockRows { input, .. } => limit_locking_scan(input, true),
-        Op::Project { input, .. } => limit_locking_scan(input, locks),
+        Op::TableScan { limit, .. } if locks => *limit = Some(rows),
+        Op::LockRows { input, .. } => limit_locking_scan(input, rows, true),
+        Op::Project { input, .. }
+        | Op::Apply { input, .. }
+        | Op::Conditional { input, .. }
+        | Op::LookupJoin { kind: JoinKind::Left, left: input, .. }
+        | Op::LateralJoin { kind: JoinKind::Left, left: input, .. } => limit_locking_scan(input, rows, locks),
+        Op::Append { inputs, .. } => {
+            inputs.iter_mut().for_each(|input| limit_locking_scan(input, rows, locks))
+        }
         _ => {}
     }
 }
