@@ -1,5 +1,7 @@
 //! Evaluates the select list after ORDER BY and LIMIT, so that its subqueries and function calls
 //! run only for the rows that are returned. Whatever the sort keys depend on stays below the sort.
+//!
+//! Side effects follow the sort also without a LIMIT, because a cursor may fetch only some rows.
 
 use cairn_sql_catalog::settings::OptimizerRule;
 
@@ -7,16 +9,27 @@ use crate::optimize::columns::{ColumnSet, Context, IdPlan};
 use crate::optimize::walk::{for_each_own_scalar, has_effects, inputs, inputs_mut};
 use crate::plan::logical::Op;
 
-/// Applies the rule to every LIMIT in a plan.
+/// Applies the rule to every LIMIT and ORDER BY in a plan.
 pub fn apply(cx: &Context<'_>, plan: IdPlan) -> IdPlan {
     let mut plan = plan.map_inputs(cx, |_, input| apply(cx, input));
+    if !cx.is_enabled(OptimizerRule::LateProjection) {
+        return plan;
+    }
+    if let Op::Project { input, .. } | Op::LockRows { input, .. } = &plan.op
+        && matches!(&input.op, Op::Sort { input, .. } if has_columns_with_effects(input))
+    {
+        return plan.map_inputs(cx, |_, sort| {
+            let mut lifter = Lifter::default();
+            let sort = lifter.lift(cx, sort);
+            lifter.restore(cx, sort)
+        });
+    }
     let Op::Limit { input, offset, .. } = &plan.op else { return plan };
-    if !cx.is_enabled(OptimizerRule::LateProjection) || !has_expensive_columns(input) {
+    if !has_expensive_columns(input) {
         return plan;
     }
     let has_offset = offset.is_some();
-    let mut lifter =
-        Lifter { pinned: plan.input_columns(), lifted: Vec::new(), is_sorted: false, keeps_effects: false };
+    let mut lifter = Lifter { pinned: plan.input_columns(), ..Lifter::default() };
     plan = plan.map_inputs(cx, |_, input| lifter.lift(cx, input));
     // As in PostgreSQL, side effects also happen for the rows that OFFSET skips.
     if has_offset && lifter.lifted.iter().any(has_own_effects) {
@@ -25,6 +38,7 @@ pub fn apply(cx: &Context<'_>, plan: IdPlan) -> IdPlan {
     lifter.restore(cx, plan)
 }
 
+#[derive(Default)]
 struct Lifter {
     /// Columns that the operators that stay in place read.
     pinned: ColumnSet,
@@ -92,6 +106,11 @@ fn has_expensive_columns(plan: &IdPlan) -> bool {
         | Op::Distinct { input, .. } => has_own_effects(plan) || has_expensive_columns(input),
         _ => false,
     }
+}
+
+fn has_columns_with_effects(plan: &IdPlan) -> bool {
+    matches!(&plan.op, Op::Apply { input, .. } | Op::Conditional { input, .. }
+        if has_own_effects(plan) || has_columns_with_effects(input))
 }
 
 /// Returns true if the root operator or one of its subqueries has side effects.
