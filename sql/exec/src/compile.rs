@@ -274,6 +274,8 @@ struct Compiler<'a> {
     /// Output columns of the next node that its parent does not read.
     unused_columns: Vec<usize>,
     omitted: OmittedOutputs,
+    /// The numbers of the CTEs that lock rows.
+    locking_ctes: Vec<usize>,
     /// Set within a fragment, which sends no fragments itself.
     scan_roles: Option<&'a dyn Fn(usize) -> ScanRole>,
 }
@@ -285,10 +287,20 @@ impl Compiler<'_> {
             ancestor_effects: Effects::default(),
             unused_columns: Vec::new(),
             omitted: OmittedOutputs::default(),
+            locking_ctes: Vec::new(),
             is_plain_insert: false,
             rules,
             foreign_keys: None,
             scan_roles: None,
+        }
+    }
+
+    /// Returns whether reading from a plan may lock rows.
+    fn locks_rows(&self, node: &Node) -> bool {
+        match &node.op {
+            Op::LockRows { .. } => true,
+            Op::CteScan { number, .. } => self.locking_ctes.contains(number),
+            _ => children(node).into_iter().any(|child| self.locks_rows(child)),
         }
     }
 
@@ -356,6 +368,13 @@ impl Compiler<'_> {
         let number = self.next_number;
         self.next_number += 1;
         let kinds: Arc<[TypeKind]> = node.schema.iter().map(|c| c.ty.kind).collect();
+        if let Op::With { tables, .. } = &node.op {
+            for table in tables {
+                if self.locks_rows(&table.plan) {
+                    self.locking_ctes.push(table.number);
+                }
+            }
+        }
         let above = self.ancestor_effects.clone();
         let mut plan = self.compile_operator(node, &kinds)?;
         if self.scan_roles.is_none() {
@@ -471,10 +490,25 @@ impl Compiler<'_> {
                 }
                 Arc::new(ProjectPlan {
                     row_at_a_time: effects.conflicts_with(&self.ancestor_effects),
+                    has_effects: !effects.is_empty(),
                     input: self.compile_input(input, effects)?,
                     exprs: Program::compile_all(exprs)?.into(),
                     sequences: sequences.into(),
                 })
+            }
+            Op::NestedLoopJoin { kind: kind @ (JoinKind::Inner | JoinKind::Left), left, right, on }
+                if self.locks_rows(right) =>
+            {
+                Arc::new(Arc::new(LateralJoinPlan {
+                    kind: *kind,
+                    left: self.compile_node(left)?,
+                    right: self.compile_node(right)?,
+                    // Only this scan sees the CTE, so any number will do.
+                    rescan: Some(CteScanPlan { number: 0, columns: (0..right.schema.len()).collect() }),
+                    lookups: Vec::new(),
+                    slots: Vec::new(),
+                    on: compile_optional(on)?,
+                }))
             }
             Op::NestedLoopJoin { kind, left, right, on } => Arc::new(Arc::new(NestedLoopPlan {
                 kind: *kind,
@@ -533,6 +567,8 @@ impl Compiler<'_> {
                 None => Arc::new(Arc::new(ConditionalPlan {
                     row_at_a_time: value.is_volatile() && value.calls_routines()
                         || Effects::of([value]).conflicts_with(&self.ancestor_effects),
+                    has_effects: !Effects::of([value]).is_empty()
+                        || subqueries.iter().any(|subquery| self.locks_rows(&subquery.subplan)),
                     input: self.compile_input(input, Effects::of([value]))?,
                     subqueries: subqueries
                         .iter()
@@ -545,6 +581,7 @@ impl Compiler<'_> {
                 kind: *kind,
                 left: self.compile_node(left)?,
                 right: self.compile_node(right)?,
+                rescan: None,
                 lookups: IndexLookup::find_in(right, false)?,
                 slots: compile_slots(s)?,
                 on: compile_optional(on)?,

@@ -3,6 +3,9 @@
 //! A nested-loop join materializes its right side. If that does not fit in memory, it is written to
 //! a temporary file and reread for each left row, so that the output keeps the order of the left
 //! side.
+//!
+//! If the right side locks rows, an inner or left join runs as a LATERAL join over a CTE instead,
+//! which reads that side only on demand.
 
 use std::sync::Arc;
 
@@ -13,6 +16,7 @@ use cairn_sql_types::batch::{BATCH_BYTES, BATCH_ROWS, Batch, Bitmap, Column};
 use cairn_sql_types::{Datum, Result};
 
 use super::hash::{apply_join_kind, join_rows, null_column};
+use crate::operator::cte::CteScanPlan;
 use crate::row_hash::{MaterializedRows, count_fitting_pairs, materialize};
 use crate::scan::prefetch::{IndexLookup, PrefetchProgress, prefetch_correlated};
 use crate::scan::read_row;
@@ -373,8 +377,10 @@ pub struct LateralJoinPlan {
     /// `Inner` or `Left`.
     pub kind: JoinKind,
     pub left: PlanRef,
-    /// Runs once per left row.
+    /// Runs once per left row, unless there is a `rescan`.
     pub right: PlanRef,
+    /// If set, `right` is materialized as the CTE of this scan, which runs in its place.
+    pub rescan: Option<CteScanPlan>,
     /// Correlation parameters: each slot number with the expression that computes its value from
     /// the left row.
     pub slots: Vec<(usize, Program)>,
@@ -395,6 +401,7 @@ struct LateralJoin {
     right: Option<LateralRightSide>,
     pairs: Option<RowMatches>,
     demand: usize,
+    has_right_rows: bool,
 }
 
 /// One execution of the right side of a LATERAL join.
@@ -412,13 +419,17 @@ impl Plan for Arc<LateralJoinPlan> {
     fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
         Box::new(LateralJoin {
             plan: self.clone(),
-            exec_state: exec_state.clone(),
+            exec_state: match &self.rescan {
+                Some(scan) => exec_state.with_cte(scan.number, &self.right),
+                None => exec_state.clone(),
+            },
             left: self.left.open(exec_state),
             current: None,
             prefetched: PrefetchProgress::default(),
             right: None,
             pairs: None,
             demand: ALL_ROWS,
+            has_right_rows: false,
         })
     }
 }
@@ -467,7 +478,10 @@ impl Operator for LateralJoin {
                         set_slots(&plan.slots, cx, &values)?;
                         let slot_values =
                             plan.slots.iter().map(|(slot, _)| cx.eval.outer[*slot].clone()).collect();
-                        let operator = plan.right.open(&self.exec_state);
+                        let operator = match &plan.rescan {
+                            Some(scan) => scan.open(&self.exec_state),
+                            None => plan.right.open(&self.exec_state),
+                        };
                         self.right.insert(LateralRightSide { operator, slot_values, found: false })
                     }
                 };
@@ -475,10 +489,14 @@ impl Operator for LateralJoin {
                 right.operator.set_demand(self.demand);
                 match right.operator.next(cx).await? {
                     Some(right_batch) => {
+                        self.has_right_rows = true;
                         let right_batch = right_batch.compact();
                         let matches = find_matches(&row, &right_batch, plan.on.as_ref(), cx)?;
                         right.found |= !matches.is_empty();
                         self.pairs = Some(RowMatches { row, right: right_batch, matches });
+                    }
+                    None if plan.rescan.is_some() && plan.kind == JoinKind::Inner && !self.has_right_rows => {
+                        return Ok(None);
                     }
                     None => {
                         let found = right.found;

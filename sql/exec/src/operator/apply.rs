@@ -314,8 +314,10 @@ impl InputReader {
         InputReader { input, row_at_a_time, pending: None }
     }
 
-    /// See [`Operator::set_demand`].
-    pub fn set_demand(&mut self, rows: usize) {
+    /// See [`Operator::set_demand`]. `has_effects` tells whether the reader has side effects for
+    /// each row.
+    pub fn set_demand(&mut self, rows: usize, has_effects: bool) {
+        self.row_at_a_time |= rows != ALL_ROWS && has_effects;
         self.input.set_demand(rows);
     }
 
@@ -382,8 +384,6 @@ impl Operator for Apply {
 
     fn set_demand(&mut self, rows: usize) {
         // Each run of the subquery may lock rows.
-        self.input.row_at_a_time |=
-            rows != ALL_ROWS && self.plan.has_effects && !self.plan.subquery.slots.is_empty();
-        self.input.set_demand(rows);
+        self.input.set_demand(rows, self.plan.has_effects && !self.plan.subquery.slots.is_empty());
     }
 }

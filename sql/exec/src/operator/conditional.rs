@@ -24,6 +24,8 @@ pub struct ConditionalPlan {
     pub subqueries: Vec<Subquery>,
     /// Whether to return one row per batch. See [`super::apply::ApplyPlan`].
     pub row_at_a_time: bool,
+    /// Whether the expression has side effects, or a subquery locks rows.
+    pub has_effects: bool,
     pub value: Program,
 }
 
@@ -93,6 +95,6 @@ impl Operator for Conditional {
     }
 
     fn set_demand(&mut self, rows: usize) {
-        self.input.set_demand(rows);
+        self.input.set_demand(rows, self.plan.has_effects);
     }
 }

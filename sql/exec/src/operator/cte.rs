@@ -88,7 +88,8 @@ struct CteScan {
 }
 
 impl ExecState {
-    fn with_cte(&self, number: usize, plan: &PlanRef) -> ExecState {
+    /// Returns a state in which CTE `number` runs `plan` as far as its readers need.
+    pub(crate) fn with_cte(&self, number: usize, plan: &PlanRef) -> ExecState {
         self.push_cte(
             number,
             CteState { source: Some(plan.open(self)), rows: Arc::new(RowBuffer::new(plan.kinds().clone())) },

@@ -8,7 +8,7 @@ use cairn_sql_types::Result;
 use cairn_sql_types::batch::Batch;
 
 use crate::scan::runtime_filter::RuntimeFilter;
-use crate::{Context, ExecState, Operator, Plan, PlanRef};
+use crate::{ALL_ROWS, Context, ExecState, Operator, Plan, PlanRef};
 
 /// Keeps rows whose predicate is true.
 pub struct FilterPlan {
@@ -63,6 +63,8 @@ pub struct ProjectPlan {
     /// conflicting side effects, such as calling `nextval` on the same sequence, because the
     /// evaluation order then affects the results.
     pub row_at_a_time: bool,
+    /// Whether the expressions have side effects.
+    pub has_effects: bool,
 }
 
 struct Project {
@@ -70,6 +72,7 @@ struct Project {
     exprs: Arc<[Program]>,
     sequences: Arc<[SequenceRef]>,
     row_at_a_time: bool,
+    has_effects: bool,
     /// In row-at-a-time mode, the current batch and the index of its next row.
     pending: Option<(Batch, usize)>,
 }
@@ -81,6 +84,7 @@ impl Plan for ProjectPlan {
             exprs: self.exprs.clone(),
             sequences: self.sequences.clone(),
             row_at_a_time: self.row_at_a_time,
+            has_effects: self.has_effects,
             pending: None,
         })
     }
@@ -117,6 +121,7 @@ impl Operator for Project {
     }
 
     fn set_demand(&mut self, rows: usize) {
+        self.row_at_a_time |= rows != ALL_ROWS && self.has_effects;
         self.input.set_demand(rows);
     }
 }

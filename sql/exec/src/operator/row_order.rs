@@ -115,6 +115,6 @@ impl Operator for RowByRow {
     }
 
     fn set_demand(&mut self, rows: usize) {
-        self.input.set_demand(rows);
+        self.input.set_demand(rows, true);
     }
 }

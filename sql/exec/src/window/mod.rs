@@ -28,7 +28,7 @@ use self::frame::{FrameContext, FrameTracker, RowPositions};
 use self::store::{NEW_PARTITION, NEW_PEERS, WindowBuffer};
 use crate::operator::limit::slice;
 use crate::operator::sort::SortColumn;
-use crate::{Context, ExecState, Operator, Plan, PlanRef};
+use crate::{ALL_ROWS, Context, ExecState, Operator, Plan, PlanRef};
 
 pub use self::call::{CompiledWindowCall, WindowFunctionImpl};
 
@@ -65,6 +65,7 @@ struct WindowAgg {
     /// For the row before `next`: the start of its partition, the start of its peer group, and the
     /// number of that group.
     previous_position: (u64, u64, u64),
+    demand: usize,
 }
 
 impl Plan for Arc<WindowPlan> {
@@ -84,6 +85,7 @@ impl Plan for Arc<WindowPlan> {
             current: None,
             returned: 0,
             previous_position: (0, 0, 0),
+            demand: ALL_ROWS,
         })
     }
 }
@@ -280,11 +282,17 @@ impl Operator for WindowAgg {
                     return Ok(None);
                 }
                 cx.check_cancel()?;
+                let reads_groups = self.lookahead.partition || self.lookahead.peers;
+                self.input.set_demand(if reads_groups { ALL_ROWS } else { crate::join_demand(self.demand) });
                 match self.input.next(cx).await? {
                     Some(batch) => self.buffer_batch(batch, cx)?,
                     None => self.is_done = true,
                 }
             }
         })
+    }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.demand = rows;
     }
 }

@@ -152,9 +152,9 @@ impl Portal {
 }
 
 impl RunningQuery {
-    /// Makes each later batch lock at most `rows` rows; see [`Operator::set_demand`].
+    /// Limits the side effects of each later batch to `rows` rows; see [`Operator::set_demand`].
     pub fn set_demand(&mut self, rows: usize) {
-        if self.compiled.planned.query().is_some_and(|plan| plan.locks_rows) {
+        if self.compiled.planned.query().is_some_and(|plan| plan.locks_rows || plan.has_effects) {
             self.operator.set_demand(rows);
         }
     }
