@@ -339,6 +339,7 @@ impl Txn {
         rows: &[Row],
         condition: Precondition,
     ) -> Result<(), TxnError> {
+        self.last_written_seq = self.write_seq;
         // Rows that cannot go into blocks get individual intents.
         let (mut rest, mut single) = (rows, Vec::new());
         while !rest.is_empty() {

@@ -268,6 +268,37 @@ impl Txn {
         Ok(self.get_latest(key).await?.as_ref() != seen)
     }
 
+    /// Returns false if the running statement sees all writes of the transaction.
+    pub fn may_have_hidden_writes(&self) -> bool {
+        self.last_written_seq > self.statement.read_seq
+    }
+
+    /// Like [`Txn::has_hidden_write`] for each of `keys`, but takes no locks. An intent counts only
+    /// if it has changed the value.
+    #[boxed]
+    pub async fn hidden_writes(&mut self, keys: &[Bytes]) -> Result<Vec<bool>, TxnError> {
+        let read_seq = self.statement.read_seq;
+        let mut hidden: Vec<bool> =
+            keys.iter().map(|key| self.buffer.is_written_after(key, read_seq)).collect();
+        if self.intents.is_none() {
+            return Ok(hidden);
+        }
+        let mut seen = Vec::with_capacity(keys.len());
+        let mut save = |_: usize, value: Option<&[u8]>| {
+            seen.push(value.map(<[u8]>::to_vec));
+            true
+        };
+        self.get_many(keys, &mut save).await?;
+        let mut compare = |position: usize, value: Option<&[u8]>| {
+            hidden[position] |= seen[position].as_deref() != value;
+            true
+        };
+        self.statement.read_seq = self.write_seq;
+        let outcome = self.get_many(keys, &mut compare).await;
+        self.statement.read_seq = read_seq;
+        outcome.map(|_| hidden)
+    }
+
     /// Locks a key, waiting for its holders, and reads it.
     ///
     /// If the key has a version newer than the snapshot, SERIALIZABLE and READ COMMITTED advance

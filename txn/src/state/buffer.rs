@@ -151,6 +151,11 @@ impl WriteBuffer {
         self.entries.get(key)?.at(seq)
     }
 
+    /// Returns whether `key` has a buffered write that a read at `seq` does not see.
+    pub fn is_written_after(&self, key: &[u8], seq: SeqNum) -> bool {
+        self.entries.get(key).and_then(|entry| entry.values.last()).is_some_and(|(last, _)| *last > seq)
+    }
+
     /// Returns the buffered writes in `[start, end)` that a read at `seq` sees.
     pub fn range<'a>(
         &'a self,

@@ -126,6 +126,8 @@ pub struct Txn {
     /// The number of the next entry of [`Txn::forward_row`].
     forwarded_rows: u32,
     deleted_keys: DeletedKeys,
+    /// The sequence number of the last write, which may have been undone.
+    pub(crate) last_written_seq: SeqNum,
     /// Keys referenced by foreign keys that are known to exist.
     pub(crate) verified_keys: VerifiedKeys,
     /// In the order of their sequence numbers.
@@ -183,6 +185,7 @@ impl Txn {
             log: None,
             forwarded_rows: 0,
             deleted_keys: DeletedKeys::default(),
+            last_written_seq: 0,
             verified_keys: VerifiedKeys::default(),
             existence_requests: Vec::new(),
             write_candidates: WriteCandidates::default(),

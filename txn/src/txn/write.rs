@@ -65,6 +65,7 @@ impl Txn {
         );
         // Once there are intents, the buffer no longer shows all deletions.
         let is_new = is_new && self.intents.is_none();
+        self.last_written_seq = self.write_seq;
         self.buffer.write((key, hash), is_new, self.write_seq, value, &self.read_points);
         self.commit_no_earlier_than(self.statement.started_at);
         Ok(())

@@ -118,6 +118,20 @@ impl LockRowsPlan {
         Some(Bytes::copy_from_slice(keys.get(index)))
     }
 
+    /// Removes the rows that the transaction itself has updated or deleted since the query began.
+    /// The query cannot see their new versions, and must not return old ones as locked.
+    async fn omit_self_modified(&self, cx: &mut Context<'_>, batch: Batch) -> Result<Batch> {
+        if !cx.txn.may_have_hidden_writes() {
+            return Ok(batch);
+        }
+        let (rows, keys): (Vec<usize>, Vec<Bytes>) =
+            (0..batch.len()).filter_map(|i| Some((i, self.key(&batch, i)?))).unzip();
+        let hidden = cx.txn.hidden_writes(&keys).await?;
+        let kept = (0..batch.len()).filter(|i| !rows.binary_search(i).is_ok_and(|n| hidden[n]));
+        let selection = Some(kept.map(|i| batch.physical(i) as u32).collect());
+        Ok(Batch { selection, ..batch })
+    }
+
     fn lock_strength(&self) -> LockStrength {
         lock_strength(self.strength)
     }
@@ -337,6 +351,7 @@ impl Operator for LockRows {
                     }
                 };
                 let candidates = locked.len();
+                let locked = plan.omit_self_modified(cx, locked).await?;
                 let locked = self.recheck(cx, locked, &changed).await?;
                 if locked.len() == max_rows {
                     self.search_start = None;
