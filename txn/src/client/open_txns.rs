@@ -335,16 +335,17 @@ impl OpenTxns {
             return true;
         }
         for (key, retained) in &sent.released {
+            // As in `HeldLocks::record_release`.
+            let observed_ts = match retained.allows_writing() {
+                true => open.locks.iter().filter(|lock| lock.key == *key).find_map(|lock| lock.observed_ts),
+                false => None,
+            };
             let before = open.locks.len();
             open.locks.retain(|lock| lock.key != *key);
             open.bytes -= (before - open.locks.len()) * (key.len() + OVERHEAD);
             for strength in retained.iter() {
                 open.bytes += key.len() + OVERHEAD;
-                open.locks.push(OpenLock {
-                    key: key.clone(),
-                    strength: strength.to_wire(),
-                    observed_ts: None,
-                });
+                open.locks.push(OpenLock { key: key.clone(), strength: strength.to_wire(), observed_ts });
             }
         }
         let objects = sent.objects.iter().map(|ObjectLock { key, strength, must_be_absent }| OpenLock {

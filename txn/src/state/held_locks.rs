@@ -154,7 +154,8 @@ impl HeldLocks {
             if retained.is_empty() && !lock.taken.is_empty() {
                 (gone, objects) = (gone + 1, objects + usize::from(lock.is_object_lock()));
             }
-            let observed = lock.observed.take();
+            // A write under the remaining lock may depend on it (invariant `validate-locks`).
+            let observed = lock.observed.take_if(|_| !retained.allows_writing());
             let first = lock.taken.first().map_or(0, |(_, seq)| *seq);
             let since = |strength| {
                 let known = lock.taken.iter().find(|(held, _)| *held == strength);
@@ -321,6 +322,19 @@ impl HeldLocks {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn downgrade_keeps_the_version_that_a_write_depends_on() {
+        let (mut locks, key, hash) = (HeldLocks::default(), Bytes::from_static(b"k"), KeyHash::of(b"k"));
+        let ts = Timestamp(1);
+        let observed = ObservedVersion { ts, upto: ts, slot_version: SlotVersion(0), version: None };
+        locks.record_lock(key.clone(), hash, LockStrength::NO_KEY_UPDATE, 1);
+        locks.record_remote_observed(&key, hash, observed.clone());
+        locks.record_lock(key.clone(), hash, LockStrength::Exclusive, 2);
+        let released = locks.taken_since(1);
+        locks.record_release(&released);
+        assert_eq!(locks.find(&key, hash).expect("held").observed, Some(observed));
+    }
 
     #[test]
     fn lookup_works_with_and_without_index() {
