@@ -174,6 +174,29 @@ impl Txn {
         self.release_locks(handle, &[LockRelease { key, hash, was_observed: false, retained }]).await
     }
 
+    /// Returns the strengths with which the transaction holds `key` in a lock table.
+    pub fn held_strengths(&self, key: &[u8]) -> StrengthSet {
+        let hash = KeyHash::of(key);
+        let lock = self.participants.iter().find_map(|state| state.locks.find(key, hash));
+        lock.map_or(StrengthSet::NONE, |lock| lock.strengths())
+    }
+
+    /// Reduces a row lock to `retained`, an earlier result of [`Txn::held_strengths`]. The row must
+    /// not have been written since. A lock that has become an intent remains.
+    #[boxed]
+    pub async fn restore_row_lock(&mut self, key: &Bytes, retained: StrengthSet) -> Result<(), TxnError> {
+        following_moves!(self, self.restore_row_lock_once(key, retained).await)
+    }
+
+    async fn restore_row_lock_once(&mut self, key: &Bytes, retained: StrengthSet) -> Result<(), TxnError> {
+        let (handle, hash) = (self.route_to_key(key)?, KeyHash::of(key));
+        let was_observed = match self.participants[handle].locks.find(key, hash) {
+            Some(lock) if lock.strengths() != retained => lock.observed.is_some(),
+            _ => return Ok(()),
+        };
+        self.release_locks(handle, &[LockRelease { key: key.clone(), hash, was_observed, retained }]).await
+    }
+
     /// Returns whether the transaction holds row locks, as opposed to object locks only.
     pub fn has_locked_rows(&self) -> bool {
         self.participants.iter().any(|state| state.locks.row_lock_count() > 0)

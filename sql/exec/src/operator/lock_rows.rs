@@ -19,6 +19,7 @@ use cairn_kv::env::BoxFuture;
 use cairn_sql_parser::ast::{LockWait, RowLock};
 use cairn_sql_types::batch::{Batch, ColumnValues};
 use cairn_sql_types::{Result, SqlError, SqlState};
+use cairn_txn::strength::StrengthSet;
 use cairn_txn::{ExpectedLock, Isolation, LockKind, LockStrength, RetryReason, TxnError};
 
 use super::limit::slice;
@@ -242,22 +243,28 @@ impl LockRowsPlan {
         let end = batch.len().min(from.saturating_add(max_rows.max(SKIP_LOCKED_CANDIDATES)));
         let rows = (from..end).filter_map(|i| Some((i, self.key(batch, i)?)));
         let (rows, keys): (Vec<usize>, Vec<Bytes>) = rows.unzip();
+        let locks_existence = self.strength == RowLock::Update && self.is_referenced;
+        let mut held_before = Vec::new();
+        if locks_existence && cx.txn.has_locked_rows() {
+            held_before.extend(keys.iter().map(|key| cx.txn.held_strengths(key)));
+        }
         let acquired = cx.txn.lock_skip_locked_since(&keys, self.lock_strength(), max_rows, since).await?;
         let to = acquired.get(max_rows - 1).map_or(end, |last| rows[*last] + 1);
         let mut locked = Vec::with_capacity(acquired.len());
-        if self.strength == RowLock::Update && self.is_referenced && acquired.len() > 1 {
+        if locks_existence && acquired.len() > 1 {
             let mut locks = ExpectedLocks::default();
             acquired.iter().for_each(|index| locks.add_existence(&keys[*index]));
             locks.declare(cx.txn);
         }
         for index in acquired {
-            // If a foreign key check holds the existence lock, the row is skipped, but its row lock
-            // is not released.
-            if self.strength != RowLock::Update
-                || !self.is_referenced
+            if !locks_existence
                 || cx.txn.try_lock(&existence_lock(&keys[index]), LockStrength::Exclusive).await?
             {
                 locked.push(rows[index]);
+            } else {
+                // A foreign key check holds the existence lock.
+                let retained = held_before.get(index).copied().unwrap_or(StrengthSet::NONE);
+                cx.txn.restore_row_lock(&keys[index], retained).await?;
             }
         }
         cx.txn.finish_expected_locks().await?;
