@@ -18,13 +18,14 @@ use cairn_sql_expr::{EvalContext, SessionView};
 use cairn_sql_parser::parse;
 use cairn_sql_planner::plan::{PlannedStatement, QueryKind, QueryPlan};
 use cairn_sql_types::batch::Batch;
-use cairn_sql_types::{Datum, TextContext, Type, TypeKind, interrupt, parse_text};
+use cairn_sql_types::{Datum, Oid, TextContext, Type, TypeKind, interrupt, parse_text};
 use cairn_txn::{Isolation, Savepoint, TxnError, TxnOptions};
 use parking_lot::Mutex;
 
 use super::commands::context::CommandContext;
 use super::commands::current_of::bind_current_of;
 use super::commands::set::change_setting;
+use super::context::SessionContext;
 use super::monitoring::StatementClass;
 use super::prepared::footprint::Footprint;
 use super::prepared::plan_cache::{Compiled, Executable, PlanKey};
@@ -625,6 +626,7 @@ impl Session {
             compiled: compiled.clone(),
             operator: executable.root.open(&self.exec_state()),
             eval,
+            context: self.query_context(),
             memory: self.memory(),
             ready: Default::default(),
             next_row: 0,
@@ -657,6 +659,26 @@ impl Session {
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         running.view = Some(txn.txn.view().await?);
         Ok((None, PortalState::Running(running)))
+    }
+
+    /// Returns the [`RunningQuery::context`] that belongs to the last [`Session::eval_context`].
+    pub(super) fn query_context(&self) -> (Arc<SessionContext>, Option<Oid>) {
+        (self.derived.as_ref().expect("the query has an evaluation context").view.clone(), self.definer)
+    }
+
+    /// Makes a suspended query continue with the session's current role and settings. It keeps its
+    /// catalog, which is part of its snapshot.
+    pub(super) fn refresh_query_context(&mut self, running: &mut RunningQuery) {
+        let (old, definer) = &running.context;
+        if *definer == self.definer && old.settings.generation() == self.settings.generation() {
+            return;
+        }
+        let context =
+            Arc::new(SessionContext { catalog: old.catalog.clone(), ..(*self.derived().view).clone() });
+        let text = TextContext { names: Some(context.names()), ..(*self.current_text_context()).clone() };
+        running.eval.text = Arc::new(text);
+        running.eval.session = context.clone();
+        running.context = (context, self.definer);
     }
 
     /// Returns the next batch of a running query, after checking that its plan is still valid.
@@ -765,6 +787,7 @@ impl Session {
         max_rows: u32,
         sink: &mut dyn ResultSink,
     ) -> Result<bool> {
+        self.refresh_query_context(running);
         let (Some(txn), Some(view)) = (self.txn.as_deref_mut(), &running.view) else {
             return Err(super::prepared::portal::no_portal(""));
         };

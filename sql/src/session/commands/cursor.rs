@@ -484,6 +484,7 @@ async fn read_cursor_batch(session: &mut Session, cursor: &mut Cursor) -> Result
         ));
     };
     let remaining = txn.txn.enter_view(running.view.as_ref().expect("a cursor has a read view"));
+    session.refresh_query_context(running);
     let batch = session.next_checked_batch(running).await;
     let txn = session.txn.as_deref_mut().expect("a fetch does not end the transaction");
     txn.txn.leave_view(remaining);

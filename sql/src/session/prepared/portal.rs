@@ -15,7 +15,7 @@ use cairn_sql_planner::plan::catalog_independent::is_independent_type;
 use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, Utility};
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::encoding::ConversionDirection;
-use cairn_sql_types::{Datum, TextContext, Type, interrupt, parse_text, read_binary};
+use cairn_sql_types::{Datum, Oid, TextContext, Type, interrupt, parse_text, read_binary};
 use cairn_txn::{ReadView, Savepoint};
 
 use super::inferred_types::InferredTypes;
@@ -23,6 +23,7 @@ use super::plan_cache::{Compiled, PlanKey};
 use super::statements::PreparedInfo;
 use crate::session::commands::execute::{execute_arguments, resolve_execute};
 use crate::session::commands::run_utility;
+use crate::session::context::SessionContext;
 use crate::session::run::FetchOptions;
 use crate::session::{ResultSink, Session, StatementToRun};
 use crate::{Result, SqlError, SqlState};
@@ -88,6 +89,8 @@ pub struct RunningQuery {
     /// Root of the operator tree.
     pub operator: Box<dyn Operator>,
     pub eval: EvalContext,
+    /// The session as `eval` sees it, and the SECURITY DEFINER role at that time.
+    pub context: (Arc<SessionContext>, Option<Oid>),
     pub memory: MemoryAccount,
     /// Batches produced but not yet returned.
     pub ready: VecDeque<Batch>,

@@ -225,6 +225,7 @@ impl Session {
             operator: executable.root.open(&transition_tables(frame)),
             compiled: compiled.clone(),
             eval,
+            context: self.query_context(),
             memory: self.memory(),
             ready: Default::default(),
             next_row: 0,
@@ -329,6 +330,7 @@ impl Session {
                 continue;
             }
             let Some(running) = &mut rows.running else { return Ok(None) };
+            self.refresh_query_context(running);
             let view = running.view.as_ref().expect("an open query has a read view");
             let saved = self.txn.as_deref_mut().expect("routines run in transactions").txn.enter_view(view);
             let batch = self.next_checked_batch(running).await;
