@@ -348,7 +348,7 @@ impl Ddl<'_> {
 
     /// Removes a locked object and its data.
     pub(crate) async fn remove_object(&mut self, object: &Descriptor) -> Result<()> {
-        self.check_no_pending_events(object)?;
+        self.check_not_in_use(object)?;
         self.remove(object).await?;
         let Some(table) = object.as_table() else { return Ok(()) };
         for index in table.index_storage() {
@@ -363,7 +363,7 @@ impl Ddl<'_> {
             if old.kind == DescriptorKind::Type {
                 return Err(SqlError::unsupported("dropping a field of a composite type"));
             }
-            self.check_no_pending_events(old)?;
+            self.check_not_in_use(old)?;
         }
         let Some(old) = old.as_table() else { return self.put_object(without_parts(old, parts)).await };
         if let Some(column) = old.distribution_column().map(|position| &old.columns[position])

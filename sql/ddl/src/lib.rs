@@ -329,6 +329,8 @@ pub struct Ddl<'a> {
     /// The lock strength for objects that the statement changes. All strengths used here conflict
     /// with each other.
     pub strength: LockStrength,
+    /// The tables that the statement must not change, because queries of the session read them.
+    pub tables_in_use: Vec<Oid>,
     /// Notices to send to the client.
     pub notices: Vec<SqlError>,
     /// The session that runs user-defined functions. The mutex is never contended: it only makes
@@ -602,22 +604,26 @@ impl Ddl<'_> {
             if let Some(table) = self.lock(found.id).await?
                 && table.name == found.name
             {
-                self.check_no_pending_events(&table)?;
+                self.check_not_in_use(&table)?;
                 return Ok(table);
             }
         }
     }
 
-    /// Fails if the transaction has deferred trigger events or constraint checks pending on the
-    /// table.
-    fn check_no_pending_events(&self, table: &ObjectHeader) -> Result<()> {
+    /// Fails with 55006 if an open query reads the table, or if the transaction has deferred
+    /// trigger events or constraint checks pending on it.
+    fn check_not_in_use(&self, table: &ObjectHeader) -> Result<()> {
         let events = self.txn.deferred_items().filter_map(|note| note.downcast_ref::<DeferredEvent>());
-        if events.into_iter().any(|event| event.table() == table.id) {
-            let verb = if self.command == "TRUNCATE TABLE" { "TRUNCATE" } else { self.command };
-            let message = format!("cannot {verb} \"{}\" because it has pending trigger events", table.name);
-            return Err(SqlError::new(SqlState(*b"55006"), message));
-        }
-        Ok(())
+        let reason = if self.tables_in_use.contains(&table.id) {
+            "is being used by active queries in this session"
+        } else if events.into_iter().any(|event| event.table() == table.id) {
+            "has pending trigger events"
+        } else {
+            return Ok(());
+        };
+        let verb = if self.command == "TRUNCATE TABLE" { "TRUNCATE" } else { self.command };
+        let message = format!("cannot {verb} \"{}\" because it {reason}", table.name);
+        Err(SqlError::new(SqlState::OBJECT_IN_USE, message))
     }
 
     /// Returns the error for a relation that does not exist.

@@ -108,6 +108,7 @@ impl Ddl<'_> {
                 "Create a unique index with no WHERE clause on one or more columns of the materialized view.";
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(hint));
         }
+        self.check_not_in_use(&view)?;
         if refresh.concurrently {
             return Ok(Some(view));
         }

@@ -413,7 +413,7 @@ impl Ddl<'_> {
             if let Some(table) = self.lock(found.id).await?
                 && table.indexes.get(position).is_some_and(|index| index.id == id && index.name == name.name)
             {
-                self.check_no_pending_events(&table)?;
+                self.check_not_in_use(&table)?;
                 return Ok(Some((table.id, id)));
             }
         }
@@ -676,7 +676,7 @@ impl Ddl<'_> {
                 let can_reorder = table.indexes[0].name.is_empty();
                 kept_order |= !can_reorder;
                 if can_reorder && let Some(old) = self.lock(table.id).await? {
-                    self.check_no_pending_events(&old)?;
+                    self.check_not_in_use(&old)?;
                     self.rewrite(&old, (*old).clone(), &RewriteValues::in_order_of(position)).await?;
                 }
             }

@@ -46,14 +46,14 @@ impl Ddl<'_> {
     #[boxed]
     async fn redistribute(&mut self, old: &TableDesc, new: TableDesc) -> Result<Arc<TableDesc>> {
         new.check_distribution()?;
-        self.check_no_pending_events(old)?;
+        self.check_not_in_use(old)?;
         self.prepare_buckets(&new).await?;
         let partitions = if old.is_partitioned() { self.lock_descendants(old.id).await? } else { Vec::new() };
         let new = self.rewrite(old, new, &RewriteValues::default()).await?;
         for partition in partitions {
             let partition = self.locked(partition);
             self.check_owner(&partition)?;
-            self.check_no_pending_events(&partition)?;
+            self.check_not_in_use(&partition)?;
             let mut changed = (*partition).clone();
             changed.distribute_like(&new);
             self.rewrite(&partition, changed, &RewriteValues::default()).await?;

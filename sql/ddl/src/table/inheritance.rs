@@ -77,7 +77,7 @@ impl Ddl<'_> {
         let descendants = self.catalog().descendants(table);
         for id in &descendants {
             if let Some(child) = self.lock(*id).await? {
-                self.check_no_pending_events(&child)?;
+                self.check_not_in_use(&child)?;
             }
         }
         Ok(descendants)

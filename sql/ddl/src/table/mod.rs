@@ -361,7 +361,7 @@ impl Ddl<'_> {
     pub(crate) async fn empty_tables(&mut self, tables: Vec<Oid>, restart_identity: bool) -> Result<()> {
         for id in tables {
             let Some(table) = self.lock(id).await? else { continue };
-            self.check_no_pending_events(&table)?;
+            self.check_not_in_use(&table)?;
             let mut table = (*table).clone();
             // A partitioned table stores no rows itself.
             let indexes = if table.is_partitioned() { 0 } else { table.indexes.len() };

@@ -138,7 +138,7 @@ impl Ddl<'_> {
         self.put_object(found).await?;
         for table in tables {
             let Some(table) = self.lock(table).await? else { continue };
-            self.check_no_pending_events(&table)?;
+            self.check_not_in_use(&table)?;
             let mut values = RewriteValues::default();
             for (position, column) in table.columns.iter().enumerate() {
                 if self.contains_type(column.ty.kind, mapping.ty) {

@@ -78,7 +78,7 @@ impl Ddl<'_> {
         self.put_object(domain).await?;
         for table in tables {
             let Some(table) = self.lock(table).await? else { continue };
-            self.check_no_pending_events(&table)?;
+            self.check_not_in_use(&table)?;
             let mut conditions = Vec::new();
             for (position, column) in table.columns.iter().enumerate() {
                 if !column.ty.domain().is_some_and(|column_domain| self.is_based_on(column_domain, id)) {

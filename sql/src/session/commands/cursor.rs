@@ -148,10 +148,14 @@ impl Cursors {
         self.retain(|cursor| cursor.is_held || cursor.number <= number);
     }
 
+    /// Returns the queries of the cursors that are not materialized.
+    pub fn queries(&self) -> impl Iterator<Item = &RunningQuery> {
+        self.open.values().filter_map(|cursor| cursor.running.as_deref())
+    }
+
     /// Returns the read points of the running cursors.
     pub fn read_points(&self) -> impl Iterator<Item = cairn_txn::Savepoint> {
-        let running = self.open.values().filter_map(|cursor| cursor.running.as_ref());
-        running.filter_map(|running| running.view.as_ref().map(|view| view.point()))
+        self.queries().filter_map(|running| running.view.as_ref().map(|view| view.point()))
     }
 
     /// Returns a cursor's query and the primary keys of its current row, if it is on a row.

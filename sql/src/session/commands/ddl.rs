@@ -79,6 +79,7 @@ impl DdlEnvironment {
         command: &'static str,
     ) -> Ddl<'a> {
         Ddl {
+            tables_in_use: Vec::new(),
             node: node.env(),
             sessions: &**node,
             isolation,
@@ -298,6 +299,8 @@ async fn try_schema_change(
     let before_event = catalog_for_event_triggers(session, utility);
     let (text, before) = (session.derived().text.clone(), session.catalog_view().catalog);
     let ddl_env = DdlEnvironment::new(session);
+    let tables_in_use =
+        if conflicts_with_open_queries(utility) { session.tables_in_use() } else { Vec::new() };
     let txn = session.txn.as_deref_mut().expect("the caller opened one");
     let (saved, isolation) = (txn.changes.clone(), txn.options.isolation);
     txn.txn.begin_substatement();
@@ -309,6 +312,7 @@ async fn try_schema_change(
     let mut ddl = ddl_env.ddl_in(&node, &mut borrowed_txn, &mut changes, isolation, ddl_command_tag(utility));
     ddl.session = Some(Mutex::new(&mut *session));
     ddl.strength = ddl_lock_strength(utility);
+    ddl.tables_in_use = tables_in_use;
     let (mut created, mut refreshed) = (None, None);
     let outcome = match utility {
         Utility::CreateTable(new) => ddl.create_table(new).await.map(|table| {
@@ -620,5 +624,28 @@ pub(crate) fn ddl_command_tag(utility: &Utility) -> &'static str {
             RoleStatement::Revoke(_) => "REVOKE ROLE",
         },
         _ => "this statement",
+    }
+}
+
+/// Returns whether a statement is refused for a table that an open query of the session reads.
+fn conflicts_with_open_queries(utility: &Utility) -> bool {
+    match utility {
+        Utility::AlterTable(alter) => !alter.actions.iter().all(|action| {
+            matches!(
+                action,
+                AlterAction::RenameTable(_)
+                    | AlterAction::RenameColumn { .. }
+                    | AlterAction::RenameConstraint { .. }
+                    | AlterAction::SetSchema(_)
+            )
+        }),
+        Utility::CreateIndex(_)
+        | Utility::DropIndex(_)
+        | Utility::DropTable(_)
+        | Utility::DropMaterializedView(_)
+        | Utility::DropSchema(_)
+        | Utility::RefreshView(_)
+        | Utility::Truncate(_) => true,
+        _ => false,
     }
 }

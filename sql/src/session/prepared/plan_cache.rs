@@ -269,6 +269,15 @@ impl Compiled {
         Ok(Compiled { planned, query, version, plan_choice: None, size_check, stats_entry: OnceLock::new() })
     }
 
+    /// Returns the tables that a query accesses, including partitions and the parents that it names.
+    pub(crate) fn accessed_tables(&self) -> Vec<Oid> {
+        let Some(plan) = self.planned.query() else { return Vec::new() };
+        let mut tables = RelationLocks::default();
+        collect_tables(&plan.root, &mut tables, &mut false);
+        let parents = plan.inheritance_trees.iter().map(|tree| tree.table.id);
+        tables.0.iter().map(|(table, _)| table.id).chain(parents).collect()
+    }
+
     /// Returns the same plan for a catalog version in which its dependencies are unchanged.
     pub(super) fn at_version(&self, version: u64) -> Compiled {
         Compiled {

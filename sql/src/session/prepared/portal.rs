@@ -204,6 +204,16 @@ pub(crate) fn format_at(formats: &[Format], i: usize) -> Format {
 }
 
 impl Session {
+    /// Returns the tables that open cursors, suspended portals and FOR loops read.
+    pub(crate) fn tables_in_use(&self) -> Vec<Oid> {
+        let portals = self.portals.values().filter_map(|portal| match &portal.state {
+            PortalState::Running(running) if !running.done => Some(&**running),
+            _ => None,
+        });
+        let queries = portals.chain(self.cursors.queries()).map(|running| running.compiled.clone());
+        queries.chain(self.routines.loop_queries()).flat_map(|query| query.accessed_tables()).collect()
+    }
+
     /// Handles a Parse message.
     pub(crate) async fn prepare(&mut self, name: &str, sql: &str, types: &[u32]) -> Result<()> {
         if !name.is_empty() && self.statements.contains(name) {

@@ -214,6 +214,14 @@ impl Frame {
         }
     }
 
+    /// Closes the queries of the loops that an exception or a jump to an outer label has left.
+    pub fn close_abandoned_loops(&mut self) {
+        let pc = self.pc;
+        for rows in &mut self.rows {
+            rows.take_if(|rows| rows.open_loop.as_ref().is_some_and(|open| !open.steps.contains(&pc)));
+        }
+    }
+
     /// Runs steps until one has to wait, the routine should yield, or it returns.
     pub fn run(&mut self) -> Result<FrameExit> {
         let routine = self.routine.clone();

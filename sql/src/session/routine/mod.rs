@@ -73,6 +73,8 @@ pub struct RoutineState {
     pub in_use: Vec<Arc<TableDesc>>,
     /// The read points of the queries that routines have open.
     read_points: Vec<Weak<Savepoint>>,
+    /// The FOR loops whose queries are open.
+    open_loops: Vec<Weak<rows::OpenLoop>>,
 }
 
 /// The session state, other than rows, that routines can change. A statement retry restores it.

@@ -2,6 +2,7 @@
 //! set-returning routine.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_sql_exec::MemoryAccount;
@@ -11,8 +12,10 @@ use cairn_sql_types::batch::{BATCH_ROWS, Batch, Column};
 use cairn_sql_types::{Datum, Field, TypeKind};
 use cairn_txn::Savepoint;
 
+use super::RoutineState;
 use crate::Result;
 use crate::session::Session;
+use crate::session::prepared::plan_cache::Compiled;
 use crate::session::prepared::portal::RunningQuery;
 
 /// The result of a nested statement that is being read.
@@ -30,6 +33,15 @@ pub struct NestedRows {
     pub statement_text: Option<Arc<str>>,
     /// Keeps the query's read point registered while rows can still be read.
     pub _point: Option<Arc<Savepoint>>,
+    /// Set while a FOR loop reads from `running`.
+    pub open_loop: Option<Arc<OpenLoop>>,
+}
+
+/// A FOR loop over a query. Its tables are in use for as long as this exists.
+pub struct OpenLoop {
+    query: Arc<Compiled>,
+    /// The steps of the routine that belong to the loop.
+    pub steps: Range<usize>,
 }
 
 /// Collects the rows of a set-returning routine.
@@ -51,6 +63,7 @@ impl NestedRows {
             held: None,
             statement_text: None,
             _point: None,
+            open_loop: None,
         }
     }
 
@@ -59,6 +72,23 @@ impl NestedRows {
         if let Some(running) = &mut self.running {
             running.set_demand(rows);
         }
+    }
+}
+
+impl RoutineState {
+    /// Records that the loop at `steps` reads `rows`, unless that is known.
+    pub(super) fn register_loop(&mut self, rows: &mut NestedRows, steps: Range<usize>) {
+        if let (None, Some(running)) = (&rows.open_loop, &rows.running) {
+            let open = Arc::new(OpenLoop { query: running.compiled.clone(), steps });
+            self.open_loops.retain(|other| other.strong_count() > 0);
+            self.open_loops.push(Arc::downgrade(&open));
+            rows.open_loop = Some(open);
+        }
+    }
+
+    /// Returns the queries that FOR loops have open.
+    pub(crate) fn loop_queries(&self) -> impl Iterator<Item = Arc<Compiled>> {
+        self.open_loops.iter().filter_map(|open| Some(open.upgrade()?.query.clone()))
     }
 }
 

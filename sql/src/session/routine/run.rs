@@ -57,7 +57,10 @@ impl Session {
                         false => Ok(false),
                     }
                 }
-                Ok(FrameExit::Wait) => with_growing_stack(self.execute_step(frame)).await,
+                Ok(FrameExit::Wait) => {
+                    frame.close_abandoned_loops();
+                    with_growing_stack(self.execute_step(frame)).await
+                }
                 Err(error) => Err(error),
             };
             match stopped {
@@ -200,6 +203,7 @@ impl Session {
             }
             Step::ForRowsNext { number, into, end } => {
                 let mut rows = frame.rows[*number].take().expect("the loop's query is open");
+                self.routines.register_loop(&mut rows, frame.pc..*end);
                 rows.set_demand(match frame.loops[*number].has_run {
                     _ if rows.cursor.is_some() || !frame.is_atomic => 1,
                     false => FIRST_LOOP_ROWS,

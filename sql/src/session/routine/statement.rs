@@ -342,7 +342,7 @@ impl Session {
             match batch? {
                 Some(batch) => rows.ready.extend((0..batch.len()).map(|i| batch.row(i))),
                 None => {
-                    rows.running = None;
+                    (rows.running, rows.open_loop) = (None, None);
                     self.apply_effects().await?;
                 }
             }
