@@ -68,7 +68,13 @@ pub fn compile(root: &Node, rules: &Arc<WriteConstraints>) -> Result<PlanRef> {
     let (foreign_keys, is_plain_insert) =
         (ForeignKeyChecks::new(rules)?, matches!(root.op, Op::Insert { .. }));
     let root = with_length_columns(root);
-    Compiler { is_plain_insert, foreign_keys, ..Compiler::for_query(rules) }.compile_node(&root)
+    Compiler {
+        is_plain_insert,
+        modifies_rows: modifies_rows(&root),
+        foreign_keys,
+        ..Compiler::for_query(rules)
+    }
+    .compile_node(&root)
 }
 
 /// Compiles a query whose caller needs no out-of-line values in the `omitted` output columns.
@@ -243,6 +249,11 @@ fn contains_join(node: &Node) -> bool {
     matches_here || children(node).into_iter().any(contains_join)
 }
 
+fn modifies_rows(node: &Node) -> bool {
+    matches!(node.op, Op::Insert { .. } | Op::Update { .. } | Op::Delete { .. } | Op::Merge { .. })
+        || children(node).into_iter().any(modifies_rows)
+}
+
 /// Returns true if the plan calls functions that can block, such as locking functions.
 fn may_block(node: &Node) -> bool {
     let matches_here =
@@ -269,6 +280,8 @@ struct Compiler<'a> {
     next_number: usize,
     /// Whether the statement is a plain INSERT, so that no other part of it reads while it writes.
     is_plain_insert: bool,
+    /// Whether any part of the statement modifies rows.
+    modifies_rows: bool,
     /// Side effects of the ancestor operators that process each row as soon as it is produced.
     ancestor_effects: Effects,
     /// Output columns of the next node that its parent does not read.
@@ -289,6 +302,7 @@ impl Compiler<'_> {
             omitted: OmittedOutputs::default(),
             locking_ctes: Vec::new(),
             is_plain_insert: false,
+            modifies_rows: false,
             rules,
             foreign_keys: None,
             scan_roles: None,
@@ -770,6 +784,7 @@ impl Compiler<'_> {
                     key_column: *key_column,
                     strength: *strength,
                     wait: *wait,
+                    omits_self_modified: !self.modifies_rows,
                     is_referenced: !table.referenced_by.is_empty(),
                 }))
             }

@@ -43,6 +43,9 @@ pub struct LockRowsPlan {
     pub strength: RowLock,
     /// Whether to wait for, skip or fail on rows that other transactions have locked.
     pub wait: LockWait,
+    /// Whether to omit rows that the transaction has since changed. False in a statement that
+    /// modifies rows itself, whose result would otherwise depend on the order of its parts.
+    pub omits_self_modified: bool,
     /// Whether foreign keys reference the table.
     pub is_referenced: bool,
     /// Whether the input may use the non-waiting SKIP LOCKED scan. This requires that it reads only
@@ -122,7 +125,7 @@ impl LockRowsPlan {
     /// Removes the rows that the transaction itself has updated or deleted since the query began.
     /// The query cannot see their new versions, and must not return old ones as locked.
     async fn omit_self_modified(&self, cx: &mut Context<'_>, batch: Batch) -> Result<Batch> {
-        if !cx.txn.may_have_hidden_writes() {
+        if !self.omits_self_modified || !cx.txn.may_have_hidden_writes() {
             return Ok(batch);
         }
         let (rows, keys): (Vec<usize>, Vec<Bytes>) =
