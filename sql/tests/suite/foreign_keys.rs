@@ -242,3 +242,27 @@ fn rollback_to_savepoint_releases_existence_locks() {
         });
     }
 }
+
+#[test]
+fn skip_locked_keeps_no_new_lock_on_a_referenced_row() {
+    for (gateway, level) in [(0, "SERIALIZABLE"), (1, "SERIALIZABLE"), (1, "READ COMMITTED")] {
+        with_nodes(1, async move |_, nodes| {
+            let (mut client, mut other) =
+                (nodes::Client::new(&nodes[gateway], 1), nodes::Client::new(&nodes[0], 2));
+            let schema = "CREATE TABLE p (id int PRIMARY KEY, v int); CREATE TABLE c (id int REFERENCES p)
+                INSERT INTO p SELECT generate_series(1, 6)
+                BEGIN; INSERT INTO c VALUES (1), (2), (4)";
+            other.script(schema).await;
+            let claim = format!(
+                "BEGIN ISOLATION LEVEL {level}; UPDATE p SET v = 7 WHERE id = 2
+                SELECT id FROM p ORDER BY id LIMIT 2 FOR UPDATE SKIP LOCKED => 3,5"
+            );
+            client.script(&claim).await;
+            let probes = "COMMIT
+                SELECT id FROM p ORDER BY id FOR UPDATE SKIP LOCKED => 1,4,6
+                SELECT id FROM p ORDER BY id FOR KEY SHARE SKIP LOCKED => 1,2,4,6";
+            other.script(probes).await;
+            client.script("COMMIT\nSELECT v FROM p WHERE id = 2 => 7").await;
+        });
+    }
+}
