@@ -4,13 +4,18 @@
 //! transaction compares the descriptor with the one at its snapshot. ANALYZE, GRANT and COMMENT do
 //! not affect how rows are read. Neither does CREATE INDEX, provided that no plan scans the new
 //! index, which lacks the rows of older snapshots. A dump thus survives all of these.
+//!
+//! A REPEATABLE READ transaction also maintains such an index. It can change only rows that are
+//! unchanged since its snapshot, so the index has exactly the entries that it expects for them.
+//! Uniqueness is checked against the latest entries, as in PostgreSQL.
 
 use std::collections::BTreeMap;
 
 use cairn_kv::{Timestamp, boxed};
+use cairn_sql_catalog::rowenc::bucket::index_of;
 use cairn_sql_catalog::{Catalog, Descriptor, TableDesc, codec};
 use cairn_sql_types::Oid;
-use cairn_txn::{LockStrength, TxnError};
+use cairn_txn::{Isolation, LockStrength, TxnError};
 
 use super::SqlNode;
 use super::transaction::Transaction;
@@ -43,9 +48,10 @@ impl Transaction {
                 past.and_then(|past| added_indexes(table.id, &past, &self.changes.apply(&node.catalog())))
             }
         };
-        // A write has to read the entries of all indexes.
+        // At the other levels, a writer is retried with a new snapshot.
+        let may_write = self.options.isolation == Isolation::RepeatableRead;
         let added = added
-            .filter(|added| added.is_empty() || strength == LockStrength::AccessShare)
+            .filter(|added| added.is_empty() || may_write || strength == LockStrength::AccessShare)
             .ok_or(conflict)?;
         let is_usable = added.iter().all(|index| table.indexes_after_snapshot.contains(index));
         for index in &added {
@@ -55,6 +61,16 @@ impl Transaction {
             }
         }
         self.newer_tables.insert(key, added);
+        let all: Vec<Oid> = self
+            .newer_tables
+            .iter()
+            .filter(|(key, _)| key.2 == snapshot)
+            .flat_map(|(_, added)| added)
+            .copied()
+            .collect();
+        if may_write && !all.is_empty() {
+            self.txn.exempt_from_snapshot(move |key| index_of(key).is_some_and(|index| all.contains(&index)));
+        }
         Ok(is_usable)
     }
 }

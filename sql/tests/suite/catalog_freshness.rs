@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use cairn_kv::env::Runtime;
 use cairn_sql::SqlState;
+use cairn_sql_planner::check::check_tables;
+use cairn_txn::DbConfig;
 
-use crate::nodes::{Client, with_node, with_nodes};
+use crate::nodes::{Client, config, with_configured_nodes, with_node, with_nodes};
 use crate::sink::TextSink;
 use crate::world::{RpcFault, TestRuntime};
 
@@ -243,9 +245,55 @@ fn older_snapshot_does_not_scan_a_new_index() {
             }
             admin.sql("TRUNCATE q").await;
             reader
-                .script("TABLE u => 40001\nROLLBACK TO s\nINSERT INTO t VALUES (2) => 40001\nROLLBACK")
+                .script("TABLE u => 40001\nROLLBACK TO s\nINSERT INTO t VALUES (2) => 23505\nROLLBACK")
                 .await;
             assert!(reader.sql("EXPLAIN SELECT v FROM p WHERE v = 1").await.concat().contains("p_v_idx"));
+        });
+    }
+}
+
+#[test]
+fn older_snapshot_maintains_a_new_index() {
+    let bulk = DbConfig { bulk_threshold_rows: 2, max_locks: 3, ..config() };
+    for (gateway, config) in [(0, config()), (1, config()), (0, bulk.clone()), (1, bulk)] {
+        with_configured_nodes(1, config, async move |_, nodes| {
+            let (mut writer, mut admin) = (Client::new(&nodes[gateway], 1), Client::new(&nodes[0], 2));
+            let schema = "CREATE TABLE t (id int PRIMARY KEY, u int, v int)
+                INSERT INTO t SELECT g, g, g FROM generate_series(1, 12) g";
+            admin.script(schema).await;
+            writer.script("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t; SAVEPOINT s").await;
+            let changes = "UPDATE t SET u = 101 WHERE id = 1
+                CREATE UNIQUE INDEX ON t (u); CREATE INDEX ON t (v); CREATE INDEX ON t USING gin ((ARRAY[v]))
+                DELETE FROM t WHERE id = 2";
+            admin.script(changes).await;
+            for refused in [
+                "UPDATE t SET v = 0 WHERE u = 1 => 40001",
+                "DELETE FROM t => 40001",
+                "INSERT INTO t VALUES (20, 3) => 23505",
+                "INSERT INTO t VALUES (20, 20), (21, 21), (22, 101) => 23505",
+                "INSERT INTO t VALUES (20, 101) ON CONFLICT DO NOTHING => 40001",
+                "INSERT INTO t VALUES (20, 101) ON CONFLICT (u) DO UPDATE SET v = 0 => 40001",
+            ] {
+                writer.script(&format!("{refused}\nROLLBACK TO s")).await;
+            }
+            let writes = "SELECT id FROM t WHERE u = 3 FOR UPDATE => 3
+                INSERT INTO t VALUES (21, 1, 0), (22, 2, 0)
+                SELECT id FROM t WHERE u = 2 ORDER BY id => 2,22
+                INSERT INTO t VALUES (23, 3) ON CONFLICT DO NOTHING
+                INSERT INTO t VALUES (24, 4) ON CONFLICT (u) DO UPDATE SET u = 104
+                UPDATE t SET id = 25 WHERE id = 5
+                DELETE FROM t WHERE id BETWEEN 9 AND 12
+                UPDATE t SET v = -v WHERE id BETWEEN 6 AND 8
+                COMMIT
+                SET enable_seqscan = off
+                SELECT id FROM t WHERE u > 0 ORDER BY u => 21,22,3,25,6,7,8,1,4
+                SELECT v FROM t WHERE v > -9 ORDER BY v => -8,-7,-6,0,0,1,3,4,5
+                SELECT pg_sleep(1)";
+            writer.script(writes).await;
+            let mut problems = String::new();
+            let engine = nodes[0].db().store().engine();
+            check_tables(&**engine, &|_| Ok(false), &mut |problem| problems += &problem).unwrap();
+            assert_eq!(problems, "");
         });
     }
 }

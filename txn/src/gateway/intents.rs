@@ -185,7 +185,7 @@ impl Txn {
         let mut max_bytes = MAX_COMMAND_BYTES - COMMAND_MARGIN;
         let mut rest = entries;
         while !rest.is_empty() {
-            let (part, bytes) = self.next_batch(rest, max_bytes);
+            let (part, bytes) = self.next_batch(self.prefix_with_same_exemption(rest), max_bytes);
             match self.flush_batch(handle, &rest[..part], condition).await {
                 Ok(()) => rest = &rest[part..],
                 // Together with earlier values of the same keys, the batch is too large.
@@ -343,7 +343,7 @@ impl Txn {
         // Rows that cannot go into blocks get individual intents.
         let (mut rest, mut single) = (rows, Vec::new());
         while !rest.is_empty() {
-            let fitting = block::count_packable(rest);
+            let fitting = block::count_packable(self.prefix_with_same_exemption(rest));
             let (part, remaining) = rest.split_at(fitting.max(1));
             rest = remaining;
             if fitting == 0 || !self.write_blocks(handle, part, condition).await? {
@@ -371,7 +371,7 @@ impl Txn {
         part: &[Row],
         condition: Precondition,
     ) -> Result<bool, TxnError> {
-        let conditions = self.intent_conditions(handle, condition);
+        let conditions = self.intent_conditions(handle, &part[0].0, condition);
         let TxnParts { participant, ctx, locks, .. } = self.parts(handle);
         let is_written = Box::pin(participant.write_blocks(&ctx, locks, part, conditions)).await?;
         self.intent_spans(handle).is_written |= is_written;
@@ -440,12 +440,18 @@ impl Txn {
         (part, bytes)
     }
 
-    /// Returns the conditions for a write of intents at a participant.
-    fn intent_conditions(&self, handle: ParticipantHandle, condition: Precondition) -> IntentConditions {
+    /// Returns the conditions for a batch of intents that begins with the key `first`.
+    fn intent_conditions(
+        &self,
+        handle: ParticipantHandle,
+        first: &[u8],
+        condition: Precondition,
+    ) -> IntentConditions {
         // A commit prepares only the registered shards.
         assert!(self.has_intents_at(handle.shard_id()), "a shard is registered before it gets intents");
         // REPEATABLE READ makes the leaseholder check unlocked keys against the snapshot.
         let isolation = match condition {
+            _ if self.is_exempt_from_snapshot(first) => Isolation::ReadCommitted,
             Precondition::Unchanged => Isolation::RepeatableRead,
             _ => self.options.isolation,
         };
@@ -459,7 +465,7 @@ impl Txn {
         part: &[(Bytes, BufferEntry)],
         condition: Precondition,
     ) -> Result<(), TxnError> {
-        let conditions = self.intent_conditions(handle, condition);
+        let conditions = self.intent_conditions(handle, &part[0].0, condition);
         let TxnParts { participant, ctx, locks, read_points, .. } = self.parts(handle);
         // The write may wait for keys that the transaction has not locked.
         let written = participant.write_intents(&ctx, locks, part, read_points, conditions);

@@ -330,6 +330,7 @@ impl Txn {
         strength: LockStrength,
         accepts_newer: bool,
     ) -> Result<LockedVersion, TxnError> {
+        let accepts_newer = accepts_newer || self.is_exempt_from_snapshot(key);
         following_moves!(self, self.lock_and_read_once(key, strength, accepts_newer).await)
     }
 

@@ -75,6 +75,13 @@ impl Txn {
         self.check_running()?;
         self.buffer_log(true);
         self.flush_log().await?;
+        // A commit request has one isolation level for all keys, but each batch of intents has its
+        // own.
+        if self.keys_after_snapshot.is_some()
+            && self.buffer.iter().any(|(key, _)| self.is_exempt_from_snapshot(key))
+        {
+            self.flush_buffer(true).await?;
+        }
         if self.statement.defers_unique_checks && self.snapshot.read_ts.is_zero() {
             return self.commit_without_snapshot().await;
         }
@@ -144,6 +151,7 @@ impl Txn {
         self.statement.has_read = false;
         self.snapshot.has_view = false;
         self.snapshot.expected_catalog = None;
+        self.keys_after_snapshot = None;
         self.renew_snapshot();
         self.deferred_locks = None;
         self.lock_prefetch = None;

@@ -106,6 +106,8 @@ pub struct Txn {
     pub(crate) commit_resolver: Option<CommitResolver>,
     /// See [`Txn::exempt_from_read_only`].
     exempt_keys: Option<KeyFilter>,
+    /// See [`Txn::exempt_from_snapshot`].
+    keys_after_snapshot: Option<KeyFilter>,
     /// Set while the running statement expects locks ([`Txn::expect_locks`]).
     pub(crate) lock_prefetch: Option<Box<LockPrefetch>>,
     /// The sequence number of new writes.
@@ -164,6 +166,7 @@ impl Txn {
             partial: PartialState::new(&db),
             commit_resolver: None,
             exempt_keys: None,
+            keys_after_snapshot: None,
             db,
             participants: Participants::new(first),
             first_accessed_shard: None,
@@ -209,6 +212,27 @@ impl Txn {
     /// replaces an earlier exemption, and has no effect on a historical transaction.
     pub fn exempt_from_read_only(&mut self, is_exempt: impl Fn(&[u8]) -> bool + Send + Sync + 'static) {
         self.exempt_keys = Some(Box::new(is_exempt));
+    }
+
+    /// Makes locking reads and writes of the keys that `is_exempt` accepts use their latest
+    /// versions, as under READ COMMITTED. This replaces an earlier exemption.
+    ///
+    /// It is meant for an index that was built after the snapshot. The caller must not scan such
+    /// keys, and must write each only together with a row that is checked against the snapshot.
+    pub fn exempt_from_snapshot(&mut self, is_exempt: impl Fn(&[u8]) -> bool + Send + Sync + 'static) {
+        assert!(self.options.isolation == Isolation::RepeatableRead, "the other levels move their snapshot");
+        self.keys_after_snapshot = Some(Box::new(is_exempt));
+    }
+
+    #[inline]
+    pub(crate) fn is_exempt_from_snapshot(&self, key: &[u8]) -> bool {
+        self.keys_after_snapshot.as_ref().is_some_and(|is_exempt| is_exempt(key))
+    }
+
+    /// Returns the leading entries that are all exempt from the snapshot, or all not exempt.
+    pub(crate) fn prefix_with_same_exemption<'e, T>(&self, entries: &'e [(Bytes, T)]) -> &'e [(Bytes, T)] {
+        let Some(is_exempt) = &self.keys_after_snapshot else { return entries };
+        entries.chunk_by(|a, b| is_exempt(&a.0[..]) == is_exempt(&b.0[..])).next().unwrap_or(entries)
     }
 
     /// Changes the isolation level of a transaction that has neither read nor written. Its locks

@@ -591,6 +591,10 @@ impl TableWriter {
             if index.encode_entry(row, &primary_key, text, &mut entry)? == EntryKind::Unique
                 && let Some(other) = read_unique_key(txn, &entry, will_update).await?
             {
+                if self.table.indexes_after_snapshot.contains(&index.id) {
+                    // Only the row itself shows whether the snapshot contains it.
+                    read_unique_key(txn, &self.layout.key_of_row(&other), will_update).await?;
+                }
                 return Ok(Some((position, other)));
             }
         }
