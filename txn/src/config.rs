@@ -243,6 +243,8 @@ pub struct TestingKnobs {
     pub ignore_clock_skew: bool,
     /// Does not notify the other shards of a catalog commit.
     pub no_catalog_notice: bool,
+    /// Continues a statement although its names resolve differently after a catalog change.
+    pub keep_stale_plan: bool,
     /// Lets a transaction continue after it has missed a partial schema change.
     pub ignore_partial_changes: bool,
     /// Makes a participant that has lost its coordinator abort without asking the anchor.

@@ -45,6 +45,7 @@ pub use cancel::{CancelToken, unless_canceled};
 pub use client::LOCK_CHECK_INTERVAL;
 pub use config::{DbConfig, SplitPolicy, TestingKnobs};
 pub use gateway::batch::locks::{ExpectedLock, LockKind};
+pub use gateway::catalog::{OpaquePlan, PlanValidator};
 pub use gateway::commit::post_commit::PostCommit;
 pub use gateway::contention_queue::WritePredictor;
 pub use gateway::db::{BroadcastHandler, Db};

@@ -65,8 +65,18 @@ impl CatalogReadSet {
         (result, CatalogReadSet { lookups: lookups.collect(), roles, is_published })
     }
 
-    /// Returns whether all lookups have the same results in another version of the catalog.
+    /// Returns whether the roles and all lookups are the same in another version of the catalog.
     pub fn is_unchanged_in(&self, catalog: &Catalog) -> bool {
+        self.roles.same_as(&catalog.roles) && self.finds_same_objects_in(catalog)
+    }
+
+    /// Returns the OIDs of the objects that were found, possibly with duplicates.
+    pub fn objects(&self) -> impl Iterator<Item = Oid> {
+        self.lookups.iter().flat_map(|(_, found)| found).map(|object| object.id)
+    }
+
+    /// Like [`CatalogReadSet::is_unchanged_in`], but ignores the roles.
+    pub fn finds_same_objects_in(&self, catalog: &Catalog) -> bool {
         // A reload can decode a descriptor again, so compare their versions. That is not enough
         // for uncommitted changes, because a rollback makes a version number available again.
         let are_committed = self.is_published && catalog.is_published();
@@ -75,11 +85,10 @@ impl CatalogReadSet {
                 || are_committed
                     && (old.id, old.version, old.changed_at) == (new.id, new.version, new.changed_at)
         };
-        self.roles.same_as(&catalog.roles)
-            && self.lookups.iter().all(|(lookup, old)| {
-                let new = lookup.run(catalog);
-                *lookup != Lookup::Everything && old.len() == new.len() && old.iter().zip(&new).all(is_same)
-            })
+        self.lookups.iter().all(|(lookup, old)| {
+            let new = lookup.run(catalog);
+            *lookup != Lookup::Everything && old.len() == new.len() && old.iter().zip(&new).all(is_same)
+        })
     }
 }
 

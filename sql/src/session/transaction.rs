@@ -26,7 +26,9 @@ use cairn_sql_parser::ast::{self, TransactionModes};
 use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql_types::{Datum, Oid};
 use cairn_txn::strength::StrengthSet;
-use cairn_txn::{CancelToken, Isolation, LockStrength, Savepoint, Txn, TxnError, TxnOptions};
+use cairn_txn::{
+    CancelToken, Isolation, LockStrength, OpaquePlan, PlanValidator, Savepoint, Txn, TxnError, TxnOptions,
+};
 
 use super::commands::analyze::report_row_changes;
 use super::commands::constraints::{ConstraintTiming, check_all_deferred};
@@ -37,7 +39,7 @@ use super::newer_tables::NewerTables;
 use super::prepared::footprint::Footprint;
 use super::prepared::plan_cache::Executable;
 use super::prepared::portal::PortalState;
-use super::{ResultSink, Session, Severity, SqlNode};
+use super::{DerivedState, ResultSink, Session, Severity, SqlNode};
 use crate::{Result, SqlError, SqlState};
 
 /// The SQL-level state of an open transaction.
@@ -179,7 +181,7 @@ impl Transaction {
 struct UnlockedPlan {
     /// The catalog version of the plan.
     version: u64,
-    /// The catalog and roles at that version, if the plan only reads.
+    /// The catalog and roles at that version, if the session still had them.
     planned_with: Option<Arc<SessionContext>>,
     /// The snapshot for which the plan was validated.
     validated_at: Option<Timestamp>,
@@ -773,7 +775,7 @@ impl Session {
     /// `needs_locks` is set for a cursor, which cannot be retried, and after a stale plan.
     pub(super) fn try_lock_free_read(
         &mut self,
-        executable: &Executable,
+        executable: &Arc<Executable>,
         version: u64,
         needs_locks: bool,
     ) -> bool {
@@ -792,16 +794,14 @@ impl Session {
         }
         txn.prepare_read(executable);
         txn.txn.expect_catalog_version(watch);
-        let derived = self.derived.as_ref().filter(|derived| derived.version == version);
-        let planned_with = derived.map(|derived| derived.view.clone());
-        (txn.unlocked, txn.is_watched) =
-            (Some(UnlockedPlan { version, planned_with, validated_at: None }), true);
+        txn.begin_unlocked_plan(executable, version, self.derived.as_ref());
+        txn.is_watched = true;
         true
     }
 
     /// Fails with a stale-plan error if a local schema change may precede the snapshot of a
     /// statement that has not locked its tables. Call it after the first read, which acquires the
-    /// snapshot, or after a failure. A read fails only if it uses something that has changed.
+    /// snapshot, or after a failure. It fails only if it uses something that has changed.
     ///
     /// A change older than the snapshot was already committing when the snapshot was acquired, so
     /// it is visible here. Under SERIALIZABLE the snapshot moves at each new shard, and the check
@@ -931,7 +931,7 @@ impl Session {
     /// go to another node. Returns false if the tables must be locked beforehand. The leaseholder
     /// then detects schema changes by other nodes, and [`Session::check_unlocked_plan`] detects
     /// local ones.
-    pub(super) fn try_defer_table_locks(&mut self, executable: &Executable, version: u64) -> bool {
+    pub(super) fn try_defer_table_locks(&mut self, executable: &Arc<Executable>, version: u64) -> bool {
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         let can_defer = executable.locks_first(txn.txn.bulk_threshold_rows()) && txn.txn.should_defer_locks();
         if !can_defer || txn.historical_catalog.is_some() || !txn.changes.is_empty() {
@@ -954,7 +954,7 @@ impl Session {
         }
         txn.txn.defer_locks(requested.iter().map(|(id, strength)| (object_lock(*id), *strength)), watch);
         txn.locked.extend(requested);
-        txn.unlocked = Some(UnlockedPlan { version, planned_with: None, validated_at: None });
+        txn.begin_unlocked_plan(executable, version, self.derived.as_ref());
         true
     }
 
@@ -979,6 +979,23 @@ impl Transaction {
         if self.options.read_only && (self.shared || executable.direct.is_none()) {
             self.txn.fix_first_snapshot();
         }
+    }
+
+    /// Records that a plan from catalog `version` starts without having locked its objects.
+    fn begin_unlocked_plan(
+        &mut self,
+        executable: &Arc<Executable>,
+        version: u64,
+        derived: Option<&DerivedState>,
+    ) {
+        let planned_with =
+            derived.filter(|derived| derived.version == version).map(|derived| derived.view.clone());
+        // If the snapshot is already watched, an earlier plan relies on the catalog version too.
+        let validator = planned_with.clone().filter(|_| !self.is_watched);
+        self.txn.set_plan_validator(
+            validator.map(|view| (view as Arc<dyn PlanValidator>, executable.clone() as OpaquePlan)),
+        );
+        self.unlocked = Some(UnlockedPlan { version, planned_with, validated_at: None });
     }
 
     /// Returns whether the statement runs without table locks and has no snapshot yet.

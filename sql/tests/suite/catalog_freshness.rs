@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_kv::env::Runtime;
 use cairn_sql::SqlState;
 use cairn_sql_planner::check::check_tables;
-use cairn_txn::DbConfig;
+use cairn_txn::{DbConfig, TestingKnobs};
 
 use crate::nodes::{Client, config, with_configured_nodes, with_node, with_nodes};
 use crate::sink::TextSink;
@@ -296,4 +296,59 @@ fn older_snapshot_maintains_a_new_index() {
             assert_eq!(problems, "");
         });
     }
+}
+
+/// Runs statements on a node that has not yet heard of the preceding change.
+fn run_after_remote_changes(gateway: usize, faults: TestingKnobs) {
+    with_configured_nodes(1, DbConfig { faults, ..config() }, async move |_, nodes| {
+        let (mut user, mut admin) = (Client::new(&nodes[gateway], 1), Client::new(&nodes[1 - gateway], 2));
+        let schema =
+            "CREATE TYPE mood AS ENUM ('sad'); CREATE TABLE other (); CREATE ROLE me; CREATE SCHEMA s
+            CREATE TABLE t (id int PRIMARY KEY, m mood); INSERT INTO t VALUES (1, 'sad')
+            CREATE TABLE links AS SELECT 'other'::regclass AS r
+            CREATE FUNCTION f(bigint) RETURNS int RETURN 8
+            GRANT ALL ON t, links TO me; GRANT ALL ON SCHEMA s TO me
+            SET search_path = late, s, public; SET ROLE me";
+        user.script(schema).await;
+        for change in
+            ["ALTER ROLE me SET work_mem = '5MB'", "TRUNCATE other", "CREATE TABLE u ()\nDROP TABLE u"]
+        {
+            for statement in [
+                "SELECT id FROM t WHERE id = 1 => 1",
+                "SELECT count(*) FROM t, pg_sleep(0.1) WHERE id > -random() => 1",
+                "UPDATE t SET m = 'sad' WHERE id = 1",
+                "BEGIN; INSERT INTO t VALUES (2), (3); ROLLBACK",
+            ] {
+                admin.script(change).await;
+                user.script(statement).await;
+                assert_eq!(nodes[gateway].metrics().statement_retries.get(), 0, "{change}: {statement}");
+            }
+        }
+        for (change, statement) in [
+            ("CREATE FUNCTION f(int) RETURNS int RETURN 4", "SELECT f(id) FROM t => 4"),
+            ("ALTER TYPE mood RENAME VALUE 'sad' TO 'low'", "SELECT m::text FROM t => low"),
+            ("GRANT SELECT ON other TO me", "SELECT has_table_privilege('other', 'SELECT')::int FROM t => 1"),
+            ("ALTER TABLE other RENAME TO renamed", "SELECT to_json(links)->>'r' FROM links => renamed"),
+            ("REVOKE UPDATE ON t FROM me", "UPDATE t SET m = NULL WHERE id = 1 => 42501"),
+            ("CREATE TABLE s.t AS SELECT 2 AS id; GRANT ALL ON s.t TO me", "SELECT id FROM t => 2"),
+            (
+                "CREATE SCHEMA late AUTHORIZATION me; CREATE TABLE late.t (id int)",
+                "SELECT id FROM t => 42501",
+            ),
+        ] {
+            admin.script(change).await;
+            user.script(statement).await;
+        }
+    });
+}
+
+#[test]
+fn remote_ddl_restarts_only_the_statements_that_it_affects() {
+    (0..2).for_each(|gateway| run_after_remote_changes(gateway, TestingKnobs::default()));
+}
+
+#[test]
+#[should_panic(expected = "SELECT f(id) FROM t")]
+fn detects_stale_plan_kept_after_remote_ddl() {
+    run_after_remote_changes(1, TestingKnobs { keep_stale_plan: true, ..TestingKnobs::default() });
 }

@@ -88,6 +88,17 @@ fn queries_and_dumps() {
     check(&[query, dump], ALL);
 }
 
+/// The snapshot moves when the query reaches its second shard, long after it has started.
+#[test]
+fn serializable_query_beside_ddl() {
+    let query =
+        work("SELECT count(*) FROM (SELECT v FROM m UNION ALL SELECT v FROM t) u WHERE v >= -random()");
+    check(
+        &[Work { prepare: "SET default_transaction_isolation = 'serializable'", ..query }],
+        &[UnrelatedDdl],
+    );
+}
+
 #[test]
 #[ignore = "long"]
 fn bulk_writes_beside_writers() {
@@ -220,6 +231,9 @@ impl Fixture<'_> {
         let mut seen = Vec::new();
         if neighbor == LongReader {
             seen = far.sql(&format!("BEGIN ISOLATION LEVEL REPEATABLE READ; {READ}")).await;
+        } else if neighbor == UnrelatedDdl {
+            // The work is planned before its node hears of this.
+            far.sql("TRUNCATE other").await;
         }
         let metrics = self.nodes[0].metrics();
         let retries = || metrics.statement_retries.get() + metrics.txn_retries.get();
@@ -278,6 +292,7 @@ impl Fixture<'_> {
         };
         let (work_ms, ()) = join!(working, disturbing);
         let attempts = 1 + retries() - before;
+        println!("{attempts} attempts in {} steps", work_ms / STEP_MS);
         let max_attempts = if neighbor == LeaseMoves { 1 + MOVES } else { 1 };
         let problem = if work_ms < STEP_MS && !work.is_batched || rounds == 0 {
             "no overlap"

@@ -55,6 +55,7 @@
 //! strong request that is waiting for it at another shard. A single lock table would have let the
 //! upgrade go first.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -63,12 +64,13 @@ use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ShardId, injected};
+use futures_util::future::BoxFuture;
 
 use super::deadlock::with_deadlock_detection;
 use super::partial_changes::{CommitResolver, PartialState};
 use super::participant::{Participant, RequestContext, TxnParts};
 use crate::config::overlaps_span;
-use crate::gateway::moves::following_moves;
+use crate::gateway::moves::{Attempts, following_moves};
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::rpc::NodeRequest;
@@ -80,6 +82,16 @@ use crate::{CancelToken, Db, Isolation, LockEntry, LockStrength, Txn, TxnError};
 
 /// A version that matches no leaseholder and no cached catalog.
 const UNKNOWN: CatalogVersion = CatalogVersion { lease: u64::MAX, count: u64::MAX };
+
+/// A plan of the SQL layer. It is separate from its validator so that no statement allocates one.
+pub type OpaquePlan = Arc<dyn Any + Send + Sync>;
+
+/// Decides whether a catalog change affects a plan, which a leaseholder cannot tell.
+pub trait PlanValidator: Send + Sync {
+    /// Returns the current catalog version, or `None` if `plan` may be invalid under it.
+    /// `is_concurrent` indicates that all changes have followed the start of the statement.
+    fn revalidate(&self, plan: OpaquePlan, is_concurrent: bool) -> BoxFuture<'_, Option<CatalogVersion>>;
+}
 
 /// Catalog versions of other shards, and the first shard's version that covers them. All only
 /// increase.
@@ -183,6 +195,43 @@ impl Txn {
         self.route_to_shard(holder.unwrap_or(preferred)).map(drop)
     }
 
+    /// Names the only plan that relies on [`Txn::expect_catalog_version`] or [`Txn::defer_locks`].
+    /// While it is valid, a request that meets a newer catalog version is repeated under that one.
+    pub fn set_plan_validator(&mut self, validator: Option<(Arc<dyn PlanValidator>, OpaquePlan)>) {
+        self.plan_validator = validator;
+    }
+
+    /// Adopts the current catalog version after a leaseholder has refused the expected one. Fails
+    /// with [`TxnError::StaleCatalog`] if the statement must restart instead.
+    #[boxed]
+    pub(crate) async fn follow_catalog_change(&mut self, attempts: &mut Attempts) -> Result<(), TxnError> {
+        let is_watched = self.snapshot.expected_catalog.is_some();
+        let may_follow = (is_watched || self.has_deferred_locks())
+            && !self.defers_unique_checks()
+            && attempts.may_try(&self.db);
+        let (validator, plan) =
+            self.plan_validator.clone().filter(|_| may_follow).ok_or(TxnError::StaleCatalog)?;
+        let is_concurrent = is_watched && !self.snapshot.is_pending;
+        let version = validator.revalidate(plan, is_concurrent).await;
+        self.check_running()?;
+        let version = version.ok_or(TxnError::StaleCatalog)?;
+        self.snapshot.expected_catalog = is_watched.then_some(version);
+        if let Some(deferred) = &mut self.deferred_locks {
+            deferred.planned = version;
+        }
+        for state in self.participants.iter_mut() {
+            if let Some(remote) = state.participant.as_remote().filter(|remote| remote.has_deferred_locks()) {
+                remote.defer_locks([], self.db.expected_version_at(state.shard_id, version));
+            }
+        }
+        Ok(())
+    }
+
+    fn has_deferred_locks(&self) -> bool {
+        self.deferred_locks.is_some()
+            || self.participants.iter().any(|state| state.participant.has_deferred_locks())
+    }
+
     /// Returns whether the caller should use [`Txn::defer_locks`].
     pub fn should_defer_locks(&self) -> bool {
         if self.lock_prefetch.is_some() {
@@ -223,9 +272,7 @@ impl Txn {
     /// Takes the locks from [`Txn::defer_locks`] that are still pending. `check_version` indicates
     /// that the plan has been executed, so its catalog version must still be current.
     pub async fn take_deferred_locks(&mut self, check_version: bool) -> Result<(), TxnError> {
-        let is_due = self.deferred_locks.is_some()
-            || self.participants.iter().any(|state| state.participant.has_deferred_locks());
-        if is_due {
+        if self.has_deferred_locks() {
             following_moves!(self, self.take_all_deferred_locks(check_version).await)
         } else {
             Ok(())

@@ -135,9 +135,14 @@ impl Txn {
         is_shared: bool,
     ) -> Result<Option<FragmentCall>, TxnError> {
         assert!(fragment.len() <= MAX_FRAGMENT_BYTES);
-        match self.try_send_fragment(spans, fragment, is_shared).await {
-            Err(error) if is_move(&error) => Ok(None),
-            outcome => outcome,
+        let mut attempts = super::moves::Attempts::default();
+        loop {
+            match self.try_send_fragment(spans, fragment, is_shared).await {
+                Err(error) if is_move(&error) => return Ok(None),
+                Err(TxnError::StaleCatalog) => {}
+                outcome => return outcome,
+            }
+            self.follow_catalog_change(&mut attempts).await?;
         }
     }
 

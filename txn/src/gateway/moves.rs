@@ -37,7 +37,7 @@ const STRIPES: usize = 16;
 
 /// Evaluates an operation of the transaction `$txn`, and evaluates it again after each move that
 /// has made it fail. It must route again each time, and be repeatable after a failure for which
-/// `$may_repeat` holds.
+/// `$may_repeat` holds. The same applies after a catalog change that leaves its plan valid.
 macro_rules! following_moves {
     ($txn:ident, $operation:expr) => {
         $crate::gateway::moves::following_moves!($txn, $operation, true)
@@ -56,6 +56,11 @@ macro_rules! following_moves {
                         break Err(error);
                     }
                     if $txn.moves.count == followed || !attempts.may_try(&$txn.db) {
+                        break Err(error);
+                    }
+                }
+                Err($crate::TxnError::StaleCatalog) if $may_repeat => {
+                    if let Err(error) = $txn.follow_catalog_change(&mut attempts).await {
                         break Err(error);
                     }
                 }

@@ -49,6 +49,8 @@ impl Txn {
     /// [`Txn::rollback`].
     #[boxed]
     pub async fn try_commit(&mut self) -> Result<Timestamp, TxnError> {
+        // A refused commit has consumed the buffer, and cannot be repeated.
+        self.plan_validator = None;
         let is_read_only = !self.has_writes();
         let may_move = !self.db.store().is_alone();
         let result = following_moves!(

@@ -42,7 +42,7 @@ use cairn_raft::store::FIRST_SHARD;
 
 use crate::error::leaseholder_changed;
 use crate::gateway::batch::locks::LockPrefetch;
-use crate::gateway::catalog::DeferredLocks;
+use crate::gateway::catalog::{DeferredLocks, OpaquePlan, PlanValidator};
 use crate::gateway::commit::post_commit::PostCommit;
 use crate::gateway::contention_queue::WriteCandidates;
 use crate::gateway::counters::Increment;
@@ -99,6 +99,8 @@ pub struct Txn {
     min_commit_ts: Timestamp,
     /// In a multi-shard cluster, object locks that will be taken together with the next row lock.
     pub(crate) deferred_locks: Option<DeferredLocks>,
+    /// See [`Txn::set_plan_validator`].
+    pub(crate) plan_validator: Option<(Arc<dyn PlanValidator>, OpaquePlan)>,
     /// Set once the transaction has taken a strong lock ([`crate::shards::strong_lock_holders`]).
     pub(crate) strong_lock_activity: Option<Arc<AtomicBool>>,
     pub(crate) partial: PartialState,
@@ -177,6 +179,7 @@ impl Txn {
             statement: StatementState::default(),
             min_commit_ts: Timestamp::ZERO,
             deferred_locks: None,
+            plan_validator: None,
             strong_lock_activity: None,
             lock_prefetch: None,
             write_seq: 1,

@@ -258,6 +258,9 @@ pub struct QueryPlan {
     /// True if the statement and its parameter types do not depend on the catalog. See
     /// [`catalog_independent`].
     pub is_catalog_independent: bool,
+    /// True if its functions may look up objects or roles while it runs. This includes `nextval`,
+    /// whose result a catalog commit can invalidate without changing a descriptor.
+    pub may_read_catalog: bool,
     /// The constraints and triggers that apply to the modified rows.
     pub constraints: Arc<WriteConstraints>,
     /// Views that were expanded into the plan, and tables whose policies were.
@@ -444,6 +447,14 @@ fn finish_plan(
     let mut sequences: Vec<Oid> = sequences.iter().filter_map(SequenceRef::constant).collect();
     sequences.sort_unstable();
     sequences.dedup();
+    let mut checks = constraints.tables.values().flat_map(|rules| &rules.checks);
+    let may_read_catalog = !sequences.is_empty()
+        || !policies.is_empty()
+        || catalog_independent::plan_may_read_catalog(&plan)
+        || checks.any(|(_, condition)| catalog_independent::may_read_catalog(condition))
+        || changed
+            .iter()
+            .any(|table| table.row_expressions().any(|stored| stored.objects().next().is_some()));
     let initial_slots = stable_calls::hoist_stable_calls(&mut plan, slots);
     let slots = slots + initial_slots.len();
     parameter_folding::fold_parameters(&mut plan, settings);
@@ -482,6 +493,7 @@ fn finish_plan(
         reads_with_side_effects,
         needs_fresh_privileges,
         is_catalog_independent,
+        may_read_catalog,
         constraints: Arc::new(constraints),
         views,
         roles,

@@ -212,6 +212,9 @@ impl Session {
         }
         let view = self.derived().view.clone();
         let (version, before) = (view.catalog.version, thread_balance());
+        let key = key.filter(|key| key.environment == view.environment);
+        // Only the cache and top-level statements use a read set.
+        let needs_reads = key.is_some() || !self.routines.is_nested() && !self.is_isolated();
         let mut compile = || -> Result<_> {
             let (planned, assumptions) = self.plan_with_params(statement, types, &Arc::default(), None)?;
             if let Some(query) = planned.query() {
@@ -221,26 +224,24 @@ impl Session {
             compiled.size_check.confirm(self.monotonic_nanos());
             Ok((compiled, assumptions))
         };
-        let Some(key) = key.filter(|key| key.environment == view.environment) else {
+        if !needs_reads {
             return Ok(Arc::new(compile()?.0));
-        };
+        }
         let (outcome, reads) = CatalogReadSet::record(&view.catalog, compile);
         let (compiled, assumptions) = outcome?;
-        let compiled = Arc::new(compiled.with_custom_plans(assumptions, &key.environment));
         // If the catalog has changed meanwhile, the read set may describe another version than
         // the planner saw.
-        if compiled.query.is_some()
+        if self.derived().version == version {
+            compiled.set_reads(Arc::new(reads));
+        }
+        let Some(key) = key else { return Ok(Arc::new(compiled)) };
+        let compiled = Arc::new(compiled.with_custom_plans(assumptions, &key.environment));
+        if compiled.reads().is_some()
             // A PREPARE inside a routine has no text.
             && !key.text.is_empty()
-            && self.derived().version == version
             && let Some(plans) = self.plan_cache_for(version)
         {
-            plans.put(
-                key.clone(),
-                compiled.clone(),
-                reads,
-                (thread_balance() - before).max(0).cast_unsigned(),
-            );
+            plans.put(key.clone(), compiled.clone(), (thread_balance() - before).max(0).cast_unsigned());
         }
         Ok(compiled)
     }

@@ -79,6 +79,8 @@ pub struct Executable {
     pub needs_catalog_check: bool,
     /// Whether it calls user-defined routines.
     pub calls_routines: bool,
+    /// The catalog lookups that produced the plan, if they were recorded.
+    pub(super) reads: OnceLock<Arc<CatalogReadSet>>,
     footprint: OnceLock<FootprintPlan>,
     pub shard_predictor: ShardPredictor,
 }
@@ -129,6 +131,7 @@ impl Executable {
             needs_catalog_check,
             writes: plan.changes_rows || plan.locks_rows,
             plan: plan.clone(),
+            reads: OnceLock::new(),
             footprint: OnceLock::new(),
             shard_predictor: ShardPredictor::default(),
         })
@@ -278,6 +281,17 @@ impl Compiled {
         tables.0.iter().map(|(table, _)| table.id).chain(parents).collect()
     }
 
+    /// Returns the catalog lookups that produced the plan of a query, if they were recorded.
+    pub(super) fn reads(&self) -> Option<&Arc<CatalogReadSet>> {
+        self.query.as_ref()?.reads.get()
+    }
+
+    pub(super) fn set_reads(&self, reads: Arc<CatalogReadSet>) {
+        if let Some(query) = &self.query {
+            query.reads.get_or_init(|| reads);
+        }
+    }
+
     /// Returns the same plan for a catalog version in which its dependencies are unchanged.
     pub(super) fn at_version(&self, version: u64) -> Compiled {
         Compiled {
@@ -317,7 +331,6 @@ struct CachedPlans {
 
 struct CacheEntry {
     generic: Arc<Compiled>,
-    reads: Arc<CatalogReadSet>,
     /// The memory of the key and the generic plan.
     generic_bytes: usize,
     /// The memory of the custom plans, as of the last update.
@@ -333,17 +346,17 @@ impl Default for PlanCache {
 impl PlanCache {
     /// Returns the plan for `key`, if it is valid in `catalog`. `role` is the key's current role.
     pub fn get(&self, key: &PlanKey, catalog: &Catalog, role: Oid) -> Option<Arc<Compiled>> {
-        let (old, reads) = {
+        let old = {
             let mut plans = self.0.lock();
             let entry = plans.by_key.get(key)?;
             if entry.generic.version == catalog.version {
                 return Some(entry.generic.clone());
             }
-            (entry.generic.clone(), entry.reads.clone())
+            entry.generic.clone()
         };
         // Callers do not check privileges after a hit, so they are checked once per version here.
         let required = &old.planned.query()?.required_privileges;
-        if !reads.is_unchanged_in(catalog) || required.check(catalog, role).is_err() {
+        if !old.reads()?.is_unchanged_in(catalog) || required.check(catalog, role).is_err() {
             return None;
         }
         let new = Arc::new(old.at_version(catalog.version));
@@ -351,13 +364,13 @@ impl PlanCache {
         Some(new)
     }
 
-    /// Adds a generic plan that occupies `bytes` and depends on `reads`.
-    pub fn put(&self, key: PlanKey, generic: Arc<Compiled>, reads: CatalogReadSet, bytes: usize) {
+    /// Adds a generic plan that occupies `bytes`.
+    pub fn put(&self, key: PlanKey, generic: Arc<Compiled>, bytes: usize) {
         let generic_bytes = bytes + key.text.len() + key.environment.len();
         if generic_bytes > max_bytes() {
             return;
         }
-        let entry = CacheEntry { generic, reads: Arc::new(reads), generic_bytes, custom_bytes: 0 };
+        let entry = CacheEntry { generic, generic_bytes, custom_bytes: 0 };
         let mut plans = self.0.lock();
         let replaced = plans.by_key.put(key, entry);
         plans.bytes = plans.bytes + generic_bytes - replaced.as_ref().map_or(0, CacheEntry::bytes);

@@ -230,6 +230,9 @@ impl Session {
         }
         let (planned, assumptions) = planned?;
         let compiled = Arc::new(with_limits(|| Compiled::new(planned, generic.version))?);
+        if let Some(reads) = generic.reads() {
+            compiled.set_reads(reads.clone());
+        }
         if reuses_plans {
             let bytes = (thread_balance() - before).max(0).cast_unsigned();
             let used_at = AtomicU64::new(self.monotonic_nanos());

@@ -9,15 +9,21 @@
 //!
 //! A plan that could reveal data through a side effect, calls `setval` or computes the argument of
 //! `nextval` is not started this way: [`Session::lock_tables`] fetches the catalog version first.
+//!
+//! A statement that has not locked its tables instead sends the catalog version of its plan with
+//! its requests. If a leaseholder has a newer one, the transaction asks the [`PlanValidator`].
 
 use std::collections::BTreeSet;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use cairn_kv::boxed;
+use cairn_raft::injected;
 use cairn_sql_catalog::{Catalog, Descriptor, TableDesc, oids};
 use cairn_sql_expr::SessionView;
+use cairn_sql_planner::plan::catalog_independent::names_objects;
 use cairn_sql_types::Oid;
-use cairn_txn::{Isolation, TxnError};
+use cairn_txn::{CatalogVersion, Isolation, OpaquePlan, PlanValidator, TxnError};
 
 use super::plan_cache::Executable;
 use crate::session::Session;
@@ -76,7 +82,8 @@ impl Session {
         Err(TxnError::StaleCatalog.into())
     }
 
-    /// Fails with a stale-plan error if a read without table locks uses anything that has changed.
+    /// Fails with a stale-plan error if a statement that has started without table locks uses
+    /// anything that has changed.
     #[boxed]
     pub(crate) async fn revalidate_unlocked(
         &mut self,
@@ -85,8 +92,12 @@ impl Session {
     ) -> Result<()> {
         self.node.refresh_catalog(&self.cancel).await?;
         // The next attempt reports a revoked privilege.
-        let is_valid = executable.has_current_tables(&self.node.catalog())
-            && self.is_plan_valid(executable, planned_with, true).unwrap_or(false);
+        let is_valid = if executable.writes {
+            planned_with.is_plan_current(executable, false)
+        } else {
+            executable.has_current_tables(&self.node.catalog())
+                && self.is_plan_valid(executable, planned_with, true).unwrap_or(false)
+        };
         if is_valid { Ok(()) } else { Err(TxnError::StaleCatalog.into()) }
     }
 
@@ -126,7 +137,7 @@ impl Session {
             && plan.required_privileges.objects().all(is_usable)
             && plan.sequences.iter().copied().all(is_unchanged)
             // Policies and views may call pg_has_role; new rows may hold new enum labels.
-            && (!sees_new_rows || has_same_roles() && column_types(old, &executable.tables).into_iter().all(is_unchanged)))
+            && (!sees_new_rows || has_same_roles() && components(old, executable.tables.iter().map(|table| table.id)).into_iter().all(is_unchanged)))
     }
 
     /// Fetches current privileges for a statement that this node could answer from local data
@@ -143,9 +154,68 @@ impl Session {
     }
 }
 
-/// Returns the user-defined types that the rows of `tables` can contain, at any depth.
-fn column_types(catalog: &Catalog, tables: &[Arc<TableDesc>]) -> BTreeSet<Oid> {
-    let (mut found, mut pending) = (BTreeSet::new(), Vec::from_iter(tables.iter().map(|table| table.id)));
+impl PlanValidator for SessionContext {
+    fn revalidate(
+        &self,
+        plan: OpaquePlan,
+        is_concurrent: bool,
+    ) -> Pin<Box<dyn Future<Output = Option<CatalogVersion>> + Send + '_>> {
+        Box::pin(async move {
+            // The next attempt reports an error.
+            self.node.refresh_catalog(&self.cancel).await.ok()?;
+            // Read the watch first, so that the catalog is at least as new.
+            let watch = self.node.watch();
+            let executable = plan.downcast_ref::<Executable>().expect("sessions pass an executable");
+            self.is_plan_current(executable, is_concurrent).then_some(watch)
+        })
+    }
+}
+
+impl SessionContext {
+    /// Returns whether a statement that was planned in this context would have the same plan and
+    /// the same result under the node's catalog. Unless `is_concurrent` is set, the changes may
+    /// precede the statement, which must then see them in its own catalog lookups as well.
+    fn is_plan_current(&self, executable: &Executable, is_concurrent: bool) -> bool {
+        let Some(reads) = executable.reads.get().filter(|_| !self.is_unattended) else { return false };
+        let latest = self.node.catalog_of(self.catalog.database);
+        let (plan, old, new) = (&executable.plan, &*self.catalog, &*latest);
+        let version = |catalog: &Catalog, id: Oid| catalog.get(id).map(|object| object.version);
+        let is_unchanged = |id: Oid| version(old, id) == version(new, id);
+        let has_same_schema = |name: &String| {
+            let schema = old.schema_named(name);
+            schema == new.schema_named(name) && schema.is_none_or(is_unchanged)
+        };
+        let stores_names = |object: &Descriptor| {
+            let columns = object.as_table().into_iter().flat_map(|table| &table.columns);
+            let fields = object.as_type().and_then(|ty| ty.fields()).unwrap_or_default();
+            columns
+                .map(|column| column.ty.kind)
+                .chain(fields.iter().map(|field| field.ty.kind))
+                .any(names_objects)
+        };
+        let mut used: Vec<Oid> =
+            reads.objects().chain(executable.tables.iter().map(|table| table.id)).collect();
+        used.extend(plan.parameter_types.iter().map(|ty| ty.named_oid().0));
+        let contained = components(old, used.iter().copied());
+        used.extend(contained);
+        let may_read_catalog =
+            plan.may_read_catalog || used.iter().filter_map(|id| old.get(*id)).any(stores_names);
+        let users = [self.acting.current.id, self.acting.session.id];
+        (is_concurrent || !may_read_catalog)
+            && (reads.finds_same_objects_in(new) || injected!(self.node.db().faults(), keep_stale_plan))
+            && executable.is_current(new)
+            && used.into_iter().chain([old.database]).all(is_unchanged)
+            && self.settings.search_path(&self.acting.current.name).iter().all(has_same_schema)
+            && old.roles.cluster() == new.roles.cluster()
+            && users.into_iter().all(|user| old.roles.has_same_memberships(&new.roles, user))
+            && plan.required_privileges.check(new, users[0]).is_ok()
+            && plan.required_privileges.check_policies(new, old, users[0]).is_ok()
+    }
+}
+
+/// Returns the user-defined types that the values of tables or types can contain, at any depth.
+fn components(catalog: &Catalog, objects: impl Iterator<Item = Oid>) -> BTreeSet<Oid> {
+    let (mut found, mut pending) = (BTreeSet::new(), Vec::from_iter(objects));
     while let Some(id) = pending.pop() {
         let components = catalog.get(id).into_iter().flat_map(Descriptor::components);
         pending.extend(components.filter(|component| found.insert(*component)));
