@@ -5,6 +5,7 @@
 //! resumed job builds it again instead of storing it. Roles, and the objects that a restored table
 //! uses, are matched by name.
 
+mod changed_code;
 mod matching;
 mod publish;
 mod stored_oids;

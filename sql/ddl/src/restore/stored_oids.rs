@@ -37,6 +37,7 @@ use cairn_sql_types::{
 };
 use cairn_txn::{Scan, Txn};
 
+use super::changed_code::ChangedCode;
 use super::validation::Differences;
 use super::{RestorePlan, RestoreScope, Selection};
 use crate::index::conflicts::ConflictDetector;
@@ -50,7 +51,9 @@ pub struct OidRewriter {
     pub warnings: Vec<String>,
     /// The tables whose loaded entries have been deleted, each with its exclusion constraints.
     cleared: BTreeMap<Oid, Vec<ConflictDetector>>,
-    differences: Differences,
+    has_new_oids: bool,
+    /// `None` if no function or view differs from the backup.
+    changed_code: Option<ChangedCode>,
     /// Counts the values of the current table that get another OID.
     changed: usize,
     /// Whether a value of the current table names no object of the target.
@@ -77,7 +80,7 @@ impl OidMap {
 impl Selection {
     /// Returns whether new OIDs can alter a stored value or the result of a check constraint.
     pub fn depends_on_oids(&self) -> bool {
-        let differences = Differences { has_new_oids: true, has_changed_routines: false };
+        let differences = Differences { has_new_oids: true, changed_code: None };
         self.tables_with_oids().next().is_some()
             || self.tables().any(|table| differences.affect_table(&self.source, table))
     }
@@ -102,9 +105,11 @@ impl RestorePlan {
 
     /// Returns the new OIDs of the tables that may need [`Differences::validate`].
     pub fn tables_to_validate(&self, rewriter: &OidRewriter) -> Vec<Oid> {
-        let differences = Differences { has_new_oids: true, ..rewriter.differences };
-        let tables =
-            self.selection.tables().filter(|table| differences.affect_table(&self.selection.source, table));
+        let differences = Differences { has_new_oids: true, changed_code: None };
+        let tables = self.selection.tables().filter(|table| {
+            rewriter.changed_code.is_some() && table.has_rows() && !table.is_partitioned()
+                || differences.affect_table(&self.selection.source, table)
+        });
         tables.map(|table| self.new_oid(table.id)).collect()
     }
 
@@ -132,7 +137,7 @@ impl RestorePlan {
         let (source, mut counterparts) = (&self.selection.source, self.renumbering.0.clone());
         counterparts.extend(self.selection.oids().into_iter().map(|old| (old, self.new_oid(old))));
         let mut taken: BTreeSet<Oid> = counterparts.values().copied().collect();
-        let mut has_changed_routines = false;
+        let mut changed_code = None;
         if let RestoreScope::Table { source: root, database, .. } = &self.selection.scope {
             let before = names(source, source.database_of(&self.selection.objects[root]));
             let now = names(target, *database);
@@ -148,16 +153,11 @@ impl RestorePlan {
                 }
             }
             taken.extend(existing);
-            // A body that is a string can call any routine of the database.
-            let renumbering = Renumbering(counterparts.clone());
-            let is_unchanged = |copy: Descriptor| {
-                copy.as_routine()
-                    .zip(target.routine(copy.id))
-                    .is_some_and(|(old, new)| old.name == new.name && old.definition == new.definition)
-            };
-            has_changed_routines = before.values().filter_map(|id| source.routine(*id)).any(|old| {
-                !counterparts.contains_key(&old.id) || !renumbering.copy(&old.into()).is_ok_and(is_unchanged)
-            });
+            let others = before.values().filter(|id| !self.selection.objects.contains_key(*id));
+            let old: Vec<_> = others.filter_map(|id| source.get(*id)).collect();
+            let new: Vec<_> = now.values().filter_map(|id| target.get(*id)).collect();
+            let changed = ChangedCode::new(&old, &new, target, &Renumbering(counterparts.clone()));
+            changed_code = Some(changed).filter(|changed| !changed.is_empty());
         }
         let has_new_oids = counterparts.range(FIRST_USER_OID..).any(|(old, new)| old != new);
         OidRewriter {
@@ -169,7 +169,8 @@ impl RestorePlan {
             named_roles: BTreeSet::new(),
             warnings: Vec::new(),
             cleared: BTreeMap::new(),
-            differences: Differences { has_new_oids, has_changed_routines },
+            has_new_oids,
+            changed_code,
             changed: 0,
             has_dangling: false,
             has_invalid_range: false,
@@ -179,9 +180,9 @@ impl RestorePlan {
 
 impl OidRewriter {
     /// Returns what can alter the results of a table's constraints, once all tables are rewritten.
-    pub fn differences(&self, table: Oid) -> Differences {
-        let has_new_oids = self.differences.has_new_oids || self.cleared.contains_key(&table);
-        Differences { has_new_oids, ..self.differences }
+    pub fn differences(&self, table: Oid) -> Differences<'_> {
+        let has_new_oids = self.has_new_oids || self.cleared.contains_key(&table);
+        Differences { has_new_oids, changed_code: self.changed_code.as_ref() }
     }
 
     /// Rewrites a loaded table in the running statement of `txn`, unless no value changes.

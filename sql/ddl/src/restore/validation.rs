@@ -1,6 +1,6 @@
 //! Validates restored rows against the check constraints whose results the restore can alter.
 //!
-//! That happens if objects get new OIDs, or if a table is restored beside functions that have
+//! That happens if objects get new OIDs, or if a constraint can reach a function that has
 //! changed. No session can see the restored objects yet, so functions run as they do for an index:
 //! without tables or side effects. If a constraint needs more, the restore fails.
 
@@ -10,19 +10,20 @@ use std::sync::Arc;
 use cairn_kv::boxed;
 use cairn_sql_catalog::rowenc::large_value::decode_row;
 use cairn_sql_catalog::rowenc::row::RowLayout;
-use cairn_sql_catalog::tree::{Definition, Expr, Form, Function};
+use cairn_sql_catalog::tree::{Definition, Expr, Form};
 use cairn_sql_catalog::{Catalog, CheckDesc, TableDesc};
 use cairn_sql_expr::{CallMode, EvalContext, Program, Scalar};
 use cairn_sql_types::{Datum, Domain, Oid, Result, SqlError, SqlState, Type, TypeKind};
 use cairn_txn::Txn;
 
+use super::changed_code::ChangedCode;
 use super::stored_oids::{contains, fields_of, next_entries, with_binder};
 
 /// How the target of a restore differs from its backup.
 #[derive(Clone, Copy)]
-pub struct Differences {
+pub struct Differences<'a> {
     pub(super) has_new_oids: bool,
-    pub(super) has_changed_routines: bool,
+    pub(super) changed_code: Option<&'a ChangedCode>,
 }
 
 /// The check constraints of one table, compiled.
@@ -35,7 +36,7 @@ struct RowValidator<'a> {
     checks: BTreeMap<Option<Oid>, Vec<(&'a str, Result<Program>)>>,
 }
 
-impl Differences {
+impl Differences<'_> {
     /// Returns whether a table needs [`Differences::validate`].
     pub(super) fn affect_table(self, catalog: &Catalog, table: &TableDesc) -> bool {
         let mut of_domains = domains_in(catalog, table).into_values().flat_map(|domain| &domain.checks);
@@ -86,25 +87,20 @@ impl Differences {
         let is_affected = |expr: &Expr| match &expr.form {
             // These only select a language.
             Form::Const(_) if matches!(expr.ty.kind, TypeKind::Regconfig | TypeKind::Regdictionary) => false,
-            Form::Call(call)
-                if self.has_changed_routines && matches!(call.function, Function::Routine(_)) =>
-            {
-                true
-            }
-            Form::Cast(_) if self.has_changed_routines && expr.ty.domain().is_some() => true,
             _ => {
                 self.has_new_oids
                     && contains(catalog, expr.ty.kind, &|kind| kind.is_oid_alias() || kind == TypeKind::Oid)
             }
         };
-        Definition::read(stored, |tree| tree.expr.is_none_or(|expr| expr.find(&is_affected).is_some()))
-            .unwrap_or(true)
+        self.changed_code.is_some_and(|code| code.is_reachable_from(catalog, stored))
+            || Definition::read(stored, |tree| tree.expr.is_none_or(|expr| expr.find(&is_affected).is_some()))
+                .unwrap_or(true)
     }
 }
 
 impl<'a> RowValidator<'a> {
     fn new(
-        differences: Differences,
+        differences: Differences<'_>,
         catalog: &'a Arc<Catalog>,
         table: &'a TableDesc,
         eval: &'a EvalContext,

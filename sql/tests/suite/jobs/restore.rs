@@ -376,6 +376,36 @@ fn a_new_cluster_restores_checks_that_cannot_be_validated() {
 }
 
 #[test]
+fn a_check_that_reads_tables_is_refused_only_if_it_can_reach_changed_code() {
+    with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
+        admin.script(
+            "CREATE FUNCTION unrelated() RETURNS int RETURN 1; CREATE FUNCTION gone() RETURNS int RETURN 1
+             CREATE FUNCTION margin(bigint) RETURNS int RETURN 0
+             CREATE TABLE limits (n int DEFAULT unrelated()); INSERT INTO limits VALUES (9)
+             CREATE VIEW bounds AS SELECT n - margin(n) AS n FROM limits
+             CREATE FUNCTION twice(bigint) RETURNS bigint RETURN 2 * $1
+             CREATE FUNCTION fits(int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN twice($1) < (SELECT n FROM Bounds); END'
+             CREATE FUNCTION computed() RETURNS bool LANGUAGE plpgsql AS $$DECLARE b bool; BEGIN EXECUTE 'SELECT un' || 'related() = 1 FROM limits' INTO b; RETURN b; END$$
+             CREATE TABLE t (v int CHECK (fits(v))); INSERT INTO t VALUES (4)
+             CREATE TABLE d (v int CHECK (computed())); INSERT INTO d VALUES (4)
+             BACKUP INTO 'all'
+             CREATE OR REPLACE FUNCTION unrelated() RETURNS int RETURN 2; DROP FUNCTION gone
+             RESTORE TABLE t FROM 'all' WITH (new_name = 'first')
+             RESTORE TABLE d FROM 'all' WITH (new_name = 'refused') => 0A000
+             CREATE OR REPLACE FUNCTION margin(bigint) RETURNS int RETURN 5
+             RESTORE TABLE t FROM 'all' WITH (new_name = 'refused') => 0A000
+             CREATE OR REPLACE FUNCTION margin(bigint) RETURNS int RETURN 0
+             CREATE FUNCTION twice(int) RETURNS int RETURN 99
+             RESTORE TABLE t FROM 'all' WITH (new_name = 'refused') => 0A000
+             DROP FUNCTION twice(int)
+             RESTORE TABLE t FROM 'all' WITH (new_name = 'second')
+             CREATE OR REPLACE VIEW bounds AS SELECT 0 AS n FROM limits
+             RESTORE TABLE t FROM 'all' WITH (new_name = 'refused') => 0A000",
+        ).await;
+    });
+}
+
+#[test]
 fn a_table_is_validated_against_functions_that_changed_after_its_backup() {
     with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
         admin.script(

@@ -1,0 +1,143 @@
+//! Finds the expressions that can reach a function or view that has changed since a backup.
+//!
+//! A stored tree lists what it uses. A body that is a string does not, and its names depend on the
+//! caller's search path. It is therefore assumed to use every cast and operator, and every object
+//! whose name occurs in it. With dynamic SQL it can use anything.
+
+use std::collections::BTreeSet;
+
+use cairn_sql_catalog::codec::Renumbering;
+use cairn_sql_catalog::dependency::Part;
+use cairn_sql_catalog::tree::{Definition, NodeMut, Statement, objects_in};
+use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind};
+use cairn_sql_types::Oid;
+
+/// An identifier of this many bytes may be the truncated form of a longer word.
+const MIN_TRUNCATED_BYTES: usize = 60;
+
+/// The functions and views that differ between a backup and the target of a restore.
+#[derive(Default)]
+pub(super) struct ChangedCode {
+    /// The OIDs in the target of the changed objects, and of new functions.
+    objects: BTreeSet<Oid>,
+    /// The names in the backup of the objects that were changed or dropped, or have new overloads.
+    old_names: BTreeSet<String>,
+}
+
+impl ChangedCode {
+    /// Compares the objects of a database in the backup with those in the target. `counterparts`
+    /// maps the OIDs of the former to those of the latter.
+    pub(super) fn new(
+        old: &[&Descriptor],
+        new: &[&Descriptor],
+        target: &Catalog,
+        counterparts: &Renumbering,
+    ) -> ChangedCode {
+        let mut changed = ChangedCode::default();
+        let is_same = |copy: Descriptor| match (&copy, target.get(copy.id)) {
+            (_, Some(now)) if (copy.schema, &copy.name) != (now.schema, &now.name) => false,
+            (Descriptor::Routine(then), Some(Descriptor::Routine(now))) => then.definition == now.definition,
+            (Descriptor::Relation(then), Some(Descriptor::Relation(now))) => then.view == now.view,
+            _ => false,
+        };
+        let (mut kept, mut names) = (BTreeSet::new(), BTreeSet::new());
+        for object in
+            old.iter().filter(|object| matches!(object.kind, DescriptorKind::Routine | DescriptorKind::View))
+        {
+            let counterpart = counterparts.0.get(&object.id).copied();
+            if counterpart.is_some() && counterparts.copy(object).is_ok_and(is_same) {
+                kept.insert(counterpart);
+                names.insert(&object.name);
+            } else {
+                changed.objects.extend(counterpart);
+                changed.old_names.insert(object.name.clone());
+            }
+        }
+        for object in new {
+            if object.kind == DescriptorKind::Routine && !kept.contains(&Some(object.id)) {
+                changed.objects.insert(object.id);
+                if names.contains(&object.name) {
+                    changed.old_names.insert(object.name.clone());
+                }
+            }
+        }
+        changed
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.objects.is_empty() && self.old_names.is_empty()
+    }
+
+    /// Returns whether a stored expression may run changed code. `catalog` has the target database.
+    pub(super) fn is_reachable_from(&self, catalog: &Catalog, stored: &str) -> bool {
+        let mut reached: BTreeSet<Oid> = objects_in(stored).into_iter().map(|used| used.object).collect();
+        let mut words: BTreeSet<String> = BTreeSet::new();
+        let (mut is_dynamic, mut writes) = (false, false);
+        // The sets only grow, so this reaches a fixed point.
+        loop {
+            let before = (reached.len(), writes);
+            for object in reached.clone().into_iter().filter_map(|id| catalog.get(id)) {
+                // A schema would lead to its database, and so to the event triggers.
+                if object.kind == DescriptorKind::Schema {
+                    continue;
+                }
+                if let Some(routine) = object.as_routine().map(|routine| &routine.definition) {
+                    words.extend(words_of(&routine.source));
+                    // Unicode escapes hide a name as well.
+                    is_dynamic |= words.contains("execute") || routine.source.to_lowercase().contains("u&\"");
+                    writes |= ["insert", "update", "delete", "merge", "truncate"]
+                        .iter()
+                        .any(|verb| words.contains(*verb))
+                        || routine.sql_body.as_deref().is_some_and(modifies_rows);
+                }
+                // Reading a table runs none of its triggers, defaults and constraints.
+                let is_used = |part: Part| {
+                    writes
+                        || object.as_table().is_none()
+                        || matches!(part, Part::Whole | Part::Column(_) | Part::Policy(_))
+                };
+                let used = object.dependencies().into_iter().filter(|needed| is_used(needed.dependent));
+                reached.extend(used.map(|needed| needed.referenced.object));
+                reached.extend(catalog.children(object.id).map(|child| child.id));
+                // A foreign key's action writes the referencing table.
+                let referencing = catalog
+                    .tables()
+                    .filter(|table| writes && table.foreign_keys.iter().any(|key| key.table == object.id));
+                reached.extend(referencing.map(|table| table.id));
+            }
+            // The name of an operator has no words, so it always matches.
+            let is_named = |name: &str| {
+                name.len() >= MIN_TRUNCATED_BYTES || words_of(name).all(|word| words.contains(&word))
+            };
+            if !words.is_empty() {
+                if self.old_names.iter().any(|name| is_dynamic || is_named(name)) {
+                    return true;
+                }
+                let named = catalog.all().filter(|object| match object.kind {
+                    DescriptorKind::Database | DescriptorKind::Publication | DescriptorKind::RoleSettings => {
+                        false
+                    }
+                    kind => kind == DescriptorKind::Cast || is_named(&object.name),
+                });
+                reached.extend(named.map(|object| object.id));
+            }
+            if (reached.len(), writes) == before {
+                return !reached.is_disjoint(&self.objects);
+            }
+        }
+    }
+}
+
+fn words_of(text: &str) -> impl Iterator<Item = String> {
+    let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
+    words.filter(|word| !word.is_empty()).map(str::to_lowercase)
+}
+
+fn modifies_rows(body: &str) -> bool {
+    let modifies = Definition::read(body, |mut tree| {
+        let mut found = false;
+        tree.walk(&mut |node| found |= matches!(node, NodeMut::Statement(Statement::Modify(_))));
+        found
+    });
+    modifies.unwrap_or(true)
+}
