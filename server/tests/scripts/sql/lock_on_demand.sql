@@ -134,3 +134,82 @@ INSERT INTO claims VALUES (1);
 SELECT next_job();
 --! session worker
 ROLLBACK;
+-- Windows, nested loops and volatile functions follow the demand too.
+CREATE FUNCTION take(int) RETURNS int LANGUAGE sql AS 'SELECT id FROM jobs WHERE id = $1 FOR UPDATE';
+BEGIN;
+SELECT id, row_number() OVER (), lead(id, 2) OVER () FROM free LIMIT 2;
+--! session other
+TABLE locked;
+--! session worker
+ROLLBACK;
+BEGIN;
+SELECT id, count(*) OVER () FROM free LIMIT 1;
+--! session other
+TABLE locked;
+--! session worker
+ROLLBACK;
+BEGIN;
+SELECT * FROM generate_series(3, 4) g LEFT JOIN free ON id > g LIMIT 2;
+--! session other
+TABLE locked;
+--! session worker
+ROLLBACK;
+BEGIN;
+WITH j AS (TABLE free) SELECT * FROM generate_series(3, 4) g LEFT JOIN j ON true LIMIT 2;
+--! session other
+TABLE locked;
+--! session worker
+ROLLBACK;
+BEGIN;
+SELECT * FROM generate_series(598, 600) g LEFT JOIN free ON id > g;
+--! session other
+TABLE locked;
+--! session worker
+ROLLBACK;
+BEGIN;
+SELECT take(601 - id) FROM jobs ORDER BY -id LIMIT 1 FOR UPDATE;
+--! session other
+TABLE locked;
+--! session worker
+ROLLBACK;
+BEGIN;
+DECLARE c CURSOR FOR SELECT take(id) FROM jobs ORDER BY -id;
+FETCH 2 FROM c;
+--! session other
+TABLE locked;
+--! session worker
+ROLLBACK;
+BEGIN;
+DECLARE c CURSOR FOR
+    SELECT CASE WHEN g > 1 THEN (SELECT id FROM jobs WHERE id = g FOR UPDATE) END FROM generate_series(1, 9) g;
+FETCH 2 FROM c;
+--! session other
+TABLE locked;
+--! session worker
+ROLLBACK;
+CREATE SEQUENCE tickets;
+WITH t AS (SELECT nextval('tickets') FROM jobs) TABLE t LIMIT 1;
+BEGIN;
+DECLARE c CURSOR FOR SELECT nextval('tickets') FROM jobs;
+FETCH 2 FROM c;
+SELECT nextval('tickets');
+ROLLBACK;
+-- A job that is skipped for a foreign key check is free after that check.
+BEGIN;
+INSERT INTO claims VALUES (1);
+--! session other
+BEGIN;
+SELECT next_job();
+--! session worker
+ROLLBACK;
+SELECT next_job();
+--! session other
+ROLLBACK;
+-- The next row of a sort replaces one that another transaction has deleted.
+BEGIN ISOLATION LEVEL READ COMMITTED;
+DECLARE c CURSOR FOR SELECT id FROM jobs ORDER BY -id LIMIT 2 FOR UPDATE;
+--! session worker
+DELETE FROM jobs WHERE id = 600;
+--! session other
+FETCH ALL c;
+ROLLBACK;

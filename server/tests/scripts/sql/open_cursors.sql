@@ -1,0 +1,109 @@
+-- What a session does between opening a cursor and fetching from it.
+CREATE TABLE items (id int PRIMARY KEY, note text) PARTITION BY RANGE (id);
+CREATE TABLE low PARTITION OF items FOR VALUES FROM (0) TO (3);
+CREATE TABLE high PARTITION OF items DEFAULT;
+INSERT INTO items SELECT generate_series(1, 7);
+-- A locking cursor omits the rows that its transaction has changed.
+BEGIN;
+UPDATE items SET note = 'before' WHERE id IN (3, 4);
+DECLARE c CURSOR FOR SELECT * FROM items ORDER BY id FOR UPDATE;
+FETCH c;
+DELETE FROM items WHERE id = 2;
+UPDATE items SET note = note WHERE id = 3;
+SAVEPOINT s;
+DELETE FROM items WHERE id = 5;
+ROLLBACK TO s;
+FETCH ALL c;
+ROLLBACK;
+BEGIN;
+UPDATE items SET note = 'before' WHERE id IN (3, 4);
+DECLARE c CURSOR FOR SELECT * FROM items ORDER BY id FOR KEY SHARE SKIP LOCKED;
+FETCH c;
+DELETE FROM items WHERE id = 2;
+UPDATE items SET note = note WHERE id = 3;
+SAVEPOINT s;
+DELETE FROM items WHERE id = 5;
+ROLLBACK TO s;
+FETCH ALL c;
+ROLLBACK;
+BEGIN;
+UPDATE items SET note = 'before' WHERE id IN (3, 4);
+DECLARE c CURSOR FOR SELECT * FROM items ORDER BY id + 0 LIMIT 3 FOR SHARE;
+FETCH c;
+DELETE FROM items WHERE id = 2;
+UPDATE items SET note = note WHERE id = 3;
+SAVEPOINT s;
+DELETE FROM items WHERE id = 5;
+ROLLBACK TO s;
+FETCH ALL c;
+ROLLBACK;
+-- The same holds once the changes have left the write buffer.
+CREATE TABLE filler (body text);
+BEGIN;
+UPDATE items SET note = 'before' WHERE id = 4;
+DECLARE c CURSOR FOR SELECT * FROM items ORDER BY id FOR UPDATE;
+DELETE FROM items WHERE id = 2;
+UPDATE items SET note = 'after' WHERE id = 3;
+INSERT INTO filler SELECT repeat('x', 1900) FROM generate_series(1, 2500);
+FETCH ALL c;
+ROLLBACK;
+WITH previous AS (SELECT note FROM items WHERE id = 1 FOR UPDATE),
+    changed AS (UPDATE items SET note = 'new' WHERE id = 1 RETURNING note)
+SELECT * FROM previous LEFT JOIN changed ON true;
+-- Tables that are being read cannot be changed.
+CREATE MATERIALIZED VIEW ids AS SELECT id FROM items;
+CREATE UNIQUE INDEX ON ids (id);
+BEGIN;
+DECLARE c CURSOR FOR SELECT id FROM items UNION ALL TABLE ids;
+SAVEPOINT s;
+REFRESH MATERIALIZED VIEW CONCURRENTLY ids;
+ROLLBACK TO s;
+REFRESH MATERIALIZED VIEW ids;
+ROLLBACK TO s;
+DROP TABLE high;
+ROLLBACK TO s;
+TRUNCATE low;
+ROLLBACK TO s;
+CREATE INDEX ON high (note);
+ROLLBACK TO s;
+ALTER TABLE low ADD CHECK (id > 0);
+ROLLBACK TO s;
+ALTER TABLE low RENAME TO lower;
+ALTER TABLE filler ADD item int REFERENCES items;
+CLOSE c;
+REFRESH MATERIALIZED VIEW CONCURRENTLY ids;
+--! bind p
+SELECT id FROM ids ORDER BY id;
+--! fetch
+p 1;
+REFRESH MATERIALIZED VIEW CONCURRENTLY ids;
+ROLLBACK;
+DECLARE held CURSOR WITH HOLD FOR TABLE ids;
+REFRESH MATERIALIZED VIEW CONCURRENTLY ids;
+CLOSE held;
+DO $$ DECLARE i int; BEGIN FOR i IN TABLE ids LOOP REFRESH MATERIALIZED VIEW CONCURRENTLY ids; END LOOP; END $$;
+DO $$ DECLARE i int; BEGIN <<b>> BEGIN FOR i IN TABLE ids LOOP EXIT b; END LOOP; END; REFRESH MATERIALIZED VIEW ids; END $$;
+DO $$ DECLARE i int; BEGIN FOR i IN TABLE ids LOOP i := i / 0; END LOOP; EXCEPTION WHEN others THEN REFRESH MATERIALIZED VIEW ids; END $$;
+DO $$ DECLARE i int; BEGIN FOR i IN TABLE ids LOOP COMMIT; REFRESH MATERIALIZED VIEW ids; EXIT; END LOOP; END $$;
+DO $$ DECLARE i int; BEGIN FOR i IN TABLE ids LOOP BEGIN i := i / 0; EXCEPTION WHEN others THEN PERFORM FROM ids; END; END LOOP; END $$;
+-- Expressions see the role and the settings of the FETCH.
+BEGIN;
+CREATE ROLE cursor_owner;
+CREATE ROLE cursor_reader;
+DO $$ BEGIN EXECUTE format('GRANT USAGE ON SCHEMA %I TO PUBLIC', current_schema); END $$;
+CREATE TABLE mail (recipient text);
+INSERT INTO mail VALUES ('cursor_owner'), ('cursor_reader');
+CREATE SEQUENCE stamps;
+GRANT ALL ON mail, stamps TO cursor_owner;
+ALTER TABLE mail ENABLE ROW LEVEL SECURITY;
+CREATE POLICY own ON mail TO cursor_owner USING (recipient = current_user);
+CREATE FUNCTION open_cursor(c refcursor, query text) RETURNS refcursor SECURITY DEFINER SET app.mode = 'inside'
+    LANGUAGE plpgsql AS 'BEGIN OPEN c FOR EXECUTE query; RETURN c; END';
+ALTER FUNCTION open_cursor OWNER TO cursor_owner;
+SET LOCAL app.mode = 'outside';
+SET LOCAL ROLE cursor_reader;
+SELECT open_cursor('a', $$SELECT *, current_user, current_setting('app.mode') FROM mail$$);
+FETCH ALL a;
+SELECT open_cursor('b', $$SELECT nextval('stamps')$$);
+FETCH b;
+ROLLBACK;
