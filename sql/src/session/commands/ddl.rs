@@ -630,6 +630,8 @@ pub(crate) fn ddl_command_tag(utility: &Utility) -> &'static str {
 /// Returns whether a statement is refused for a table that an open query of the session reads.
 fn conflicts_with_open_queries(utility: &Utility) -> bool {
     match utility {
+        Utility::AlterTable(alter) if alter.object_kind == AlterObjectKind::Index => false,
+        // ATTACH and DETACH lock the other partitions too, which may be in use.
         Utility::AlterTable(alter) => !alter.actions.iter().all(|action| {
             matches!(
                 action,
@@ -637,6 +639,8 @@ fn conflicts_with_open_queries(utility: &Utility) -> bool {
                     | AlterAction::RenameColumn { .. }
                     | AlterAction::RenameConstraint { .. }
                     | AlterAction::SetSchema(_)
+                    | AlterAction::AttachPartition { .. }
+                    | AlterAction::DetachPartition { .. }
             )
         }),
         Utility::CreateIndex(_)
