@@ -80,6 +80,132 @@ CALL refill();
 --! concurrent: UPDATE bin SET id = 9 WHERE id = 1; INSERT INTO bin VALUES (1); UPDATE bin SET qty = 0 WHERE id = 3
 SELECT * FROM bin ORDER BY id FOR KEY SHARE;
 
+-- FOR KEY SHARE also notices a change of another unique key.
+CALL refill();
+--! concurrent: UPDATE bin SET code = 'x' WHERE id = 1; UPDATE bin SET code = 'a' WHERE id = 2
+SELECT * FROM bin WHERE code < 'x' ORDER BY id FOR KEY SHARE;
+
+-- A row that takes the key of a deleted one is not its new version.
+CALL refill();
+--! concurrent: DELETE FROM bin WHERE id = 2; INSERT INTO bin VALUES (2, 1, 70)
+UPDATE bin SET qty = qty + 1;
+SELECT * FROM bin ORDER BY id;
+
+CALL refill();
+--! concurrent: DELETE FROM bin WHERE id = 2; INSERT INTO bin VALUES (2, 1, 70)
+SELECT * FROM bin ORDER BY id FOR KEY SHARE;
+
+CALL refill();
+--! concurrent: DELETE FROM bin WHERE id = 2; INSERT INTO bin VALUES (2, 1, 70); UPDATE bin SET id = 7 WHERE id = 2
+UPDATE bin SET qty = qty + 1;
+SELECT * FROM bin ORDER BY id;
+
+CALL refill();
+--! concurrent: DELETE FROM bin WHERE id = 2; UPDATE bin SET id = 2 WHERE id = 1
+UPDATE bin SET qty = 0 WHERE id + 0 = 2;
+SELECT * FROM bin ORDER BY id;
+
+CALL refill();
+--! concurrent: SAVEPOINT s; DELETE FROM bin WHERE id = 2; INSERT INTO bin VALUES (2, 1, 70); ROLLBACK TO s; UPDATE bin SET qty = 5
+UPDATE bin SET qty = qty + 1;
+SELECT * FROM bin ORDER BY id;
+
+CALL refill();
+BEGIN;
+DECLARE c CURSOR FOR SELECT * FROM bin WHERE qty < 50 ORDER BY id FOR UPDATE;
+--! session other
+DELETE FROM bin WHERE id = 2;
+INSERT INTO bin VALUES (2, 1, 70);
+BEGIN;
+UPDATE bin SET id = 7 WHERE id = 3;
+DELETE FROM bin WHERE id = 7;
+COMMIT;
+INSERT INTO bin VALUES (7, 1, 7);
+UPDATE bin SET qty = 2 WHERE id = 2;
+--! session main
+FETCH ALL c;
+ROLLBACK;
+
+CALL refill();
+BEGIN;
+DECLARE c CURSOR FOR SELECT * FROM bin WHERE qty < 50 ORDER BY id FOR KEY SHARE SKIP LOCKED;
+--! session other
+DELETE FROM bin WHERE id = 2;
+INSERT INTO bin VALUES (2, 1, 70);
+UPDATE bin SET id = 7 WHERE id = 3;
+--! session main
+FETCH ALL c;
+ROLLBACK;
+
+-- SKIP LOCKED rechecks rows that are no longer locked.
+CALL refill();
+BEGIN;
+DECLARE c CURSOR FOR SELECT * FROM bin WHERE qty < 50 ORDER BY id FOR UPDATE SKIP LOCKED;
+--! session other
+UPDATE bin SET qty = qty * 2;
+UPDATE bin SET id = 7 WHERE id = 1;
+--! session main
+FETCH ALL c;
+ROLLBACK;
+
+-- A row is locked under its new key as it would be under the old one.
+CALL refill();
+BEGIN;
+DECLARE c CURSOR FOR SELECT * FROM bin WHERE qty < 50 ORDER BY id FOR UPDATE SKIP LOCKED;
+--! session other
+UPDATE bin SET id = 7 WHERE id = 2;
+BEGIN;
+SELECT id FROM bin WHERE id = 7 FOR UPDATE;
+--! session main
+FETCH ALL c;
+--! session other
+COMMIT;
+--! session main
+ROLLBACK;
+
+CALL refill();
+BEGIN;
+DECLARE c CURSOR FOR SELECT * FROM bin WHERE qty < 50 ORDER BY id FOR UPDATE NOWAIT;
+--! session other
+UPDATE bin SET id = 7 WHERE id = 2;
+BEGIN;
+SELECT id FROM bin WHERE id = 7 FOR UPDATE;
+--! session main
+FETCH ALL c;
+--! session other
+COMMIT;
+--! session main
+ROLLBACK;
+
+CREATE TABLE lid (bin int REFERENCES bin);
+CALL refill();
+BEGIN;
+DECLARE c CURSOR FOR SELECT * FROM bin WHERE qty < 50 ORDER BY id FOR UPDATE NOWAIT;
+--! session other
+UPDATE bin SET id = 7 WHERE id = 2;
+BEGIN;
+INSERT INTO lid VALUES (7);
+--! session main
+FETCH ALL c;
+--! session other
+ROLLBACK;
+--! session main
+ROLLBACK;
+DROP TABLE lid;
+
+-- REPEATABLE READ fails on a replaced row.
+SET cairn.retry_conflicts = off;
+CALL refill();
+BEGIN ISOLATION LEVEL REPEATABLE READ;
+DECLARE c CURSOR FOR SELECT * FROM bin WHERE qty < 50 ORDER BY id FOR KEY SHARE;
+--! session other
+DELETE FROM bin WHERE id = 2;
+INSERT INTO bin VALUES (2, 1, 70);
+--! session main
+FETCH ALL c;
+ROLLBACK;
+RESET cairn.retry_conflicts;
+
 -- Joined rows and subqueries stay at the snapshot.
 CALL refill();
 --! concurrent: UPDATE bin SET qty = qty + 1 WHERE id = 2; UPDATE shelf SET extra = 0
@@ -287,6 +413,25 @@ CALL refill();
 --! concurrent: UPDATE bin SET qty = qty + 1 WHERE id = 2
 MERGE INTO bin USING (VALUES (2), (2)) v (n) ON id = n WHEN MATCHED THEN UPDATE SET qty = qty + n;
 
+CALL refill();
+--! concurrent: UPDATE bin SET qty = qty + 8; DELETE FROM bin WHERE id = 3; INSERT INTO bin VALUES (4, 0, 4)
+MERGE INTO bin b USING (VALUES (1, 'a'), (2, 'b'), (0, 'b'), (3, 'c')) v (n, code)
+ON b.code = v.code AND qty < (SELECT 15 * v.n + b.shelf)
+WHEN MATCHED THEN UPDATE SET qty = qty + n
+WHEN NOT MATCHED THEN INSERT VALUES (n + 10, 0, 0)
+WHEN NOT MATCHED BY SOURCE THEN UPDATE SET qty = -qty;
+SELECT * FROM bin ORDER BY id;
+
+CALL refill();
+--! concurrent: UPDATE bin SET id = 7 WHERE id = 1; UPDATE bin SET code = 'x' WHERE id = 2
+--! unordered
+MERGE INTO bin b USING (VALUES (1, 'a'), (2, 'b'), (0, 'b'), (3, 'c')) v (n, code)
+ON b.code = v.code AND qty < (SELECT 15 * v.n + b.shelf)
+WHEN MATCHED THEN UPDATE SET qty = qty + n
+WHEN NOT MATCHED THEN INSERT VALUES (n + 10, 0, 0)
+WHEN NOT MATCHED BY SOURCE THEN UPDATE SET qty = -qty
+RETURNING merge_action(), id, qty;
+
 -- An upsert finds the newest row, but its source stays at the snapshot.
 CALL refill();
 --! concurrent: UPDATE bin SET qty = qty + 1 WHERE id = 2; DELETE FROM bin WHERE id = 3; INSERT INTO bin VALUES (4, 0, 40)
@@ -415,6 +560,9 @@ SELECT n, count(*), sum(id) FROM wide GROUP BY n ORDER BY n;
 --! concurrent: UPDATE wide SET n = 0 WHERE id = 1200
 UPDATE wide SET n = n + 1 WHERE id IN (SELECT id FROM wide FOR UPDATE);
 SELECT n, count(*), sum(id) FROM wide GROUP BY n ORDER BY n;
+
+--! concurrent: DELETE FROM wide WHERE id > 100; INSERT INTO wide SELECT g, 0 FROM generate_series(101, 1600) g
+UPDATE wide SET n = n + 1 WHERE id % 50 = 0;
 
 --! concurrent: DELETE FROM wide
 UPDATE wide SET n = n + 1;
