@@ -62,3 +62,19 @@ pub(crate) fn forwarded_key<'k>(start: &'k [u8], end: &[u8]) -> Option<&'k [u8]>
 pub(crate) fn entry_prefix(key: &[u8]) -> Vec<u8> {
     [key, &LOG_KEY_MARKER, &LOG_ID].concat()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleted_keys_beyond_the_limit_are_kept_as_bounds() {
+        let (mut keys, limit) = (DeletedKeys::default(), MAX_DELETED_HASHES);
+        for number in (0..limit).chain([limit + 5, limit + 2, limit + 8]) {
+            keys.add(1, &number.to_be_bytes());
+        }
+        let found = [0, limit + 1, limit + 2, limit + 8, limit + 9]
+            .map(|number: usize| keys.may_contain(1, &number.to_be_bytes()));
+        assert_eq!(found, [true, false, true, true, false]);
+    }
+}

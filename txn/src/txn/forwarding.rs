@@ -45,7 +45,7 @@ impl Txn {
         self.db.cluster_version() >= ROW_FORWARDING
     }
 
-    /// Records the deletion of a row for [`Txn::may_have_deleted_row`]. `table` identifies its table.
+    /// Records the deletion of a row for [`Txn::may_have_deleted_row`]. `table` is its table's ID.
     pub fn note_deleted_row(&mut self, table: u32, key: &[u8]) {
         self.deleted_keys.add(table, key);
     }
@@ -104,8 +104,8 @@ impl Txn {
         Ok(None)
     }
 
-    /// Returns whether the snapshot's row at `key`, which is locked with `strength`, has since had a
-    /// change that conflicts with that lock. Not for SERIALIZABLE.
+    /// Returns whether the snapshot's row at `key`, which is locked with `strength`, has since had
+    /// a change that conflicts with that lock. Not for SERIALIZABLE.
     ///
     /// For KEY SHARE, it can fail like [`Txn::follow_row`].
     #[boxed]

@@ -206,12 +206,21 @@ impl LockRowsPlan {
 
     /// Returns those of the locked `keys` whose rows need a recheck.
     async fn changed_rows(&self, cx: &mut Context<'_>, keys: Vec<Bytes>) -> Result<BTreeSet<Bytes>> {
+        if self.strength == RowLock::KeyShare && self.wait == LockWait::SkipLocked && cx.txn.should_prefetch()
+        {
+            // The request that took these locks has read nothing.
+            let (strength, kind) = (LockStrength::KEY_SHARE, LockKind::RowWithValue);
+            cx.txn.expect_locks(
+                keys.iter().map(|key| ExpectedLock { key: key.clone(), strength, kind }).collect(),
+            );
+        }
         let mut changed = BTreeSet::new();
         for key in keys {
             if cx.txn.has_row_changed(&key, self.lock_strength()).await? {
                 changed.insert(key);
             }
         }
+        cx.txn.finish_expected_locks().await?;
         Ok(changed)
     }
 

@@ -58,6 +58,7 @@ const STATEMENTS: &[(&str, u64)] = &[
     ("SELECT FROM parent WHERE id IN (KEYS) FOR UPDATE", 3),
     ("SELECT FROM parent WHERE id IN (KEYS) FOR UPDATE SKIP LOCKED", 4),
     ("SELECT FROM parent WHERE id IN (KEYS) FOR KEY SHARE", 4),
+    ("SELECT FROM parent WHERE id IN (KEYS) FOR KEY SHARE SKIP LOCKED", 5),
     ("SELECT v FROM child WHERE parent IN (KEYS)", 3),
     ("SELECT v FROM (VALUES OLD) s (k, w) JOIN child ON id = k", 2),
     ("SELECT v FROM (VALUES OLD) s (k, w) JOIN child ON parent = k", 3),

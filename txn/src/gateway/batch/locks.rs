@@ -230,7 +230,7 @@ impl Txn {
         reads: bool,
     ) -> Result<ParticipantHandle, TxnError> {
         let is_ready = self.participants[handle].locks.covers(key, hash, strength)
-            && (!reads || self.has_locked_value(handle, key));
+            && (!reads || self.has_locked_value(handle, key, strength));
         if !is_ready && let Some(first) = self.prefetch_state().start_batch(key, strength) {
             self.send_lock_batch(handle, first).await?;
             handle = self.route_to_key(key)?;
@@ -249,10 +249,13 @@ impl Txn {
     }
 
     /// Returns whether a participant can read a locked key without a request.
-    fn has_locked_value(&mut self, handle: ParticipantHandle, key: &[u8]) -> bool {
+    fn has_locked_value(&mut self, handle: ParticipantHandle, key: &[u8], strength: LockStrength) -> bool {
         let at = self.current_snapshot().unwrap_or(Timestamp::ZERO);
         let TxnParts { participant, ctx, .. } = self.parts(handle);
-        participant.as_remote().is_none_or(|remote| remote.locked_value(&ctx, key, at).is_some())
+        participant.as_remote().is_none_or(|remote| {
+            remote.locked_value(&ctx, key, at).is_some()
+                || strength == LockStrength::KEY_SHARE && remote.has_key_shared_value(key)
+        })
     }
 
     /// Requests the expected locks from position `first` on.

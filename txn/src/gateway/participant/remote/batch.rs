@@ -203,6 +203,11 @@ impl RemoteParticipant {
         Ok((found.granted as usize, visibility.read_ts))
     }
 
+    /// Returns whether a batch has read `key` under a KEY SHARE lock, and the value is unused.
+    pub(crate) fn has_key_shared_value(&self, key: &[u8]) -> bool {
+        self.prefetched.key_shared.contains_key(key)
+    }
+
     /// Returns the result of a locking read of `key` at the snapshot `at`, if it is known.
     pub(crate) fn locked_value(
         &self,
