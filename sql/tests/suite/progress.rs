@@ -23,8 +23,8 @@ const ROWS: u64 = 8_300;
 /// The duration of one step of the work. A round of a neighbor that does not wait is shorter.
 const STEP_MS: u64 = 300;
 const PAUSE_MS: u64 = 40;
-/// Work that takes longer is starving.
-const MAX_WORK_MS: u64 = 200 * STEP_MS;
+/// An attempt that takes longer is starving. Work without a join needs up to 6 steps.
+const MAX_STEPS: u64 = 20;
 const MOVES: u64 = 2;
 
 /// Activity that is repeated in rounds until the work has finished.
@@ -57,6 +57,8 @@ struct Work {
     excludes: &'static [Neighbor],
     /// Its transactions are too short to yield, so the neighbor must start at once.
     is_batched: bool,
+    /// Steps allowed in addition to [`MAX_STEPS`], because a join yields for each batch.
+    join_steps: u64,
 }
 
 fn work(script: &'static str) -> Work {
@@ -69,7 +71,10 @@ fn bulk_writes() -> [Work; 5] {
     [
         write("UPDATE t SET v = v + 1"),
         write("SELECT count(*) FROM (SELECT FROM t FOR UPDATE) locked"),
-        write("MERGE INTO t USING m ON t.id = m.id WHEN MATCHED THEN UPDATE SET v = t.v + 1"),
+        Work {
+            join_steps: 20,
+            ..write("MERGE INTO t USING m ON t.id = m.id WHEN MATCHED THEN UPDATE SET v = t.v + 1")
+        },
         write("INSERT INTO t SELECT id, 0 FROM m ON CONFLICT (id) DO UPDATE SET v = t.v + 1"),
         Work { prepare: refill, ..write("DELETE FROM t WHERE v >= 0") },
     ]
@@ -135,7 +140,10 @@ fn rewrites() {
 fn refreshes() {
     let blocking = Work { excludes: &[LongReader, ShortReaders], ..work("REFRESH MATERIALIZED VIEW m") };
     let prepare = "UPDATE t SET v = v + 1 WHERE id % 4 = 0";
-    check(&[blocking, Work { prepare, ..work("REFRESH MATERIALIZED VIEW CONCURRENTLY m") }], ALL);
+    check(
+        &[blocking, Work { prepare, join_steps: 50, ..work("REFRESH MATERIALIZED VIEW CONCURRENTLY m") }],
+        ALL,
+    );
 }
 
 #[test]
@@ -238,11 +246,13 @@ impl Fixture<'_> {
         let metrics = self.nodes[0].metrics();
         let retries = || metrics.statement_retries.get() + metrics.txn_retries.get();
         let (before, start, is_done) = (retries(), cluster.now_ms(), Cell::new(false));
+        let max_attempts = if neighbor == LeaseMoves { 1 + MOVES } else { 1 };
+        let max_work_ms = max_attempts * (MAX_STEPS + work.join_steps) * STEP_MS;
         let working = async {
             slowly(worker.script(work.script)).await;
             while let Some(pending) = work.pending
                 && !worker.sql(&format!("BEGIN; {pending}; COMMIT")).await.is_empty()
-                && cluster.now_ms() - start < MAX_WORK_MS
+                && cluster.now_ms() - start < max_work_ms
             {
                 cluster.sleep_ms(PAUSE_MS).await;
             }
@@ -258,7 +268,7 @@ impl Fixture<'_> {
         };
         let disturbing = async {
             pause().await;
-            while !is_done.get() && cluster.now_ms() - start < MAX_WORK_MS {
+            while !is_done.get() && cluster.now_ms() - start < max_work_ms {
                 let (began, n) = (cluster.now_ms(), self.next_number());
                 match neighbor {
                     Updates => {
@@ -293,10 +303,9 @@ impl Fixture<'_> {
         let (work_ms, ()) = join!(working, disturbing);
         let attempts = 1 + retries() - before;
         println!("{attempts} attempts in {} steps", work_ms / STEP_MS);
-        let max_attempts = if neighbor == LeaseMoves { 1 + MOVES } else { 1 };
         let problem = if work_ms < STEP_MS && !work.is_batched || rounds == 0 {
             "no overlap"
-        } else if work_ms >= MAX_WORK_MS || attempts > max_attempts {
+        } else if work_ms >= max_work_ms || attempts > max_attempts {
             "the work starved"
         } else if !is_excluded && neighbor != LeaseMoves && longest_round_ms >= STEP_MS - 2 * PAUSE_MS {
             "the neighbor waited"
