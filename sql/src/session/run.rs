@@ -673,8 +673,14 @@ impl Session {
         if *definer == self.definer && old.settings.generation() == self.settings.generation() {
             return;
         }
-        let context =
-            Arc::new(SessionContext { catalog: old.catalog.clone(), ..(*self.derived().view).clone() });
+        let (view, mut catalog) = (self.derived().view.clone(), old.catalog.clone());
+        // The new role, or one of its memberships, may be newer than the query.
+        if view.acting.current.id != old.acting.current.id && !catalog.roles.same_as(&view.catalog.roles) {
+            let mut copy = catalog.private_copy();
+            copy.roles.clone_from(&view.catalog.roles);
+            catalog = Arc::new(copy);
+        }
+        let context = Arc::new(SessionContext { catalog, ..(*view).clone() });
         let text = TextContext { names: Some(context.names()), ..(*self.current_text_context()).clone() };
         running.eval.text = Arc::new(text);
         running.eval.session = context.clone();

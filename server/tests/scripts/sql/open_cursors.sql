@@ -112,3 +112,16 @@ FETCH ALL a;
 SELECT open_cursor('b', $$SELECT nextval('stamps')$$);
 FETCH b;
 ROLLBACK;
+-- The role of the FETCH can be newer than the cursor.
+BEGIN;
+DECLARE c CURSOR FOR SELECT current_user, pg_has_role('pg_monitor', 'member');
+CREATE ROLE cursor_latecomer IN ROLE pg_monitor;
+SET LOCAL ROLE cursor_latecomer;
+FETCH c;
+ROLLBACK;
+-- A cursor on a partition prevents only the changes that reach the partition.
+BEGIN;
+DECLARE c CURSOR FOR TABLE low;
+ALTER TABLE items OWNER TO CURRENT_USER, ENABLE ROW LEVEL SECURITY, DISABLE TRIGGER USER;
+ALTER TABLE items OWNER TO CURRENT_USER, ADD extra int;
+ROLLBACK;
