@@ -11,6 +11,7 @@ use cairn_sql::replication::pgoutput::Lsn;
 use cairn_sql::session::SqlNode;
 use cairn_sql_catalog::rowenc::key::index_prefix;
 use cairn_txn::DbConfig;
+use cairn_txn::cluster_version::ROW_FORWARDING;
 use futures_util::future::join;
 
 use super::CREATE_SLOT;
@@ -238,22 +239,24 @@ fn a_bulk_update_logs_only_the_rechecked_version_of_a_row() {
     });
 }
 
+/// Returns a configuration in which a statement restarts instead of rechecking a changed row.
+fn restarting_config() -> DbConfig {
+    DbConfig { cluster_version: ROW_FORWARDING - 1, ..config() }
+}
+
 #[test]
 fn a_retried_statement_repeats_no_effect_outside_its_transaction() {
-    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
+    with_configured_cluster(1, restarting_config(), &MemoryStorage::default(), async |node, mut admin, _| {
         let create = |name: &str| format!("pg_create_logical_replication_slot('{name}', 'test_decoding')");
         admin
             .sql("CREATE UNLOGGED TABLE u (id int PRIMARY KEY, n bigint); INSERT INTO u VALUES (1, 0)")
             .await;
         admin.sql(&format!("SELECT {}, {}, {}", create("s"), create("old"), create("moved"))).await;
         let mut holder = connect(&node, "postgres", "postgres");
-        // This kind of MERGE restarts instead of rechecking the row.
         let update = |calls: &str| {
             format!(
                 "WITH called AS MATERIALIZED (SELECT {calls}) \
-                 MERGE INTO u USING (SELECT least(count(*), 1) AS added FROM called) c \
-                 ON (SELECT id + added) > 0 WHEN MATCHED THEN UPDATE SET n = n + added \
-                 WHEN NOT MATCHED THEN INSERT VALUES (2) WHEN NOT MATCHED BY SOURCE THEN DELETE"
+                 UPDATE u SET n = n + added FROM (SELECT least(count(*), 1) AS added FROM called) c"
             )
         };
         let low = admin.sql("SELECT pg_current_wal_lsn()").await.remove(0);
@@ -290,7 +293,7 @@ fn a_retried_statement_repeats_no_effect_outside_its_transaction() {
 
 #[test]
 fn a_retried_statement_gets_the_consumed_changes_again() {
-    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
+    with_configured_cluster(1, restarting_config(), &MemoryStorage::default(), async |node, mut admin, _| {
         let changes = "pg_logical_slot_get_changes('s', NULL, 1)";
         let setup = "CREATE TABLE t (id int); CREATE UNLOGGED TABLE total (id int PRIMARY KEY, n bigint)
             INSERT INTO total VALUES (1, 0)
