@@ -272,7 +272,7 @@ impl Compiled {
         Ok(Compiled { planned, query, version, plan_choice: None, size_check, stats_entry: OnceLock::new() })
     }
 
-    /// Returns the tables that a query accesses, including partitions and the parents that it names.
+    /// Returns the tables that a query accesses, including partitions and named parents.
     pub(crate) fn accessed_tables(&self) -> Vec<Oid> {
         let Some(plan) = self.planned.query() else { return Vec::new() };
         let mut tables = RelationLocks::default();
