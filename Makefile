@@ -6,6 +6,7 @@ STORE ?= cairn-data
 # Directory of the binaries that the test suite builds.
 BUILT := $(CARGO_TARGET_DIR)/debug
 
+SIMULATE := $(BUILT)/cairn-jepsen preset check
 BUILD_JEPSEN := .ci/cargo build --release -p cairn-jepsen --features injected-bugs
 
 .PHONY: setup tools postgresql build release measure run test suite simulation jepsen jepsen-smoke bench bench-smoke clients crash fuzz check fmt clippy doc deny
@@ -91,7 +92,7 @@ suite: setup postgresql test ## also run the long tests, and those that need Pos
 
 # Uses the test suite's binaries, because a release build takes longer than it would save.
 simulation: test ## simulate 500 single-node seeds and 152 cluster seeds
-	$(BUILT)/cairn-jepsen preset check
+	$(SIMULATE)
 
 # Takes over 20 minutes on 2 cores, after a release build that takes about as long.
 jepsen: setup ## run long simulations from SEED, then real clusters; for SEARCH options see cairn-jepsen preset search --help
@@ -141,8 +142,12 @@ bench-smoke: setup postgresql test
 clients: setup postgresql build ## run the client compatibility tests, or those in CLIENTS
 	python3 tools/clients/run.py $(CARGO_TARGET_DIR)/bin/cairn $(CLIENTS)
 
+# Tests of real nodes often wait. The simulation uses that time, and its result cannot depend on it.
 check: override export CAIRN_ROCKSDB = bundled
-check: postgresql fmt deny clippy doc suite simulation bench-smoke jepsen-smoke drill-smoke ## everything that CI runs
+check: postgresql fmt deny clippy doc ## everything that CI runs
+	.ci/cargo nextest run --workspace --no-run
+	nice -n 19 $(SIMULATE) & trap 'kill $$! 2> /dev/null' EXIT; \
+		$(MAKE) suite bench-smoke jepsen-smoke drill-smoke && wait $$!
 
 crash: setup ## run the process crash tests for 1,000 rounds
 	CAIRN_CRASH_ROUNDS=1000 .ci/cargo nextest run --workspace --run-ignored all --test crash
