@@ -84,8 +84,7 @@ manual: ## build the manual as a searchable site in target/manual, and fail on b
 
 test: tools ## run the short tests that need no outside programs; `make suite` adds the others
 	@.ci/setup test
-	.ci/cargo nextest run --workspace --no-fail-fast
-	.ci/cargo test --doc --workspace
+	.ci/cargo test --workspace --no-fail-fast
 
 suite: setup postgresql test ## also run the long tests, and those that need PostgreSQL, drivers or tools
 	.ci/cargo nextest run --workspace --no-fail-fast --run-ignored only -E 'not test(store_latency::)'
@@ -145,7 +144,7 @@ clients: setup postgresql build ## run the client compatibility tests, or those 
 # Tests of real nodes often wait. The simulation uses that time, and its result cannot depend on it.
 check: override export CAIRN_ROCKSDB = bundled
 check: postgresql fmt deny clippy doc ## everything that CI runs
-	.ci/cargo nextest run --workspace --no-run
+	.ci/cargo test --workspace --no-run
 	nice -n 19 $(SIMULATE) & trap 'kill $$! 2> /dev/null' EXIT; \
 		$(MAKE) suite bench-smoke jepsen-smoke drill-smoke && wait $$!
 
