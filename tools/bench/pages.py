@@ -73,7 +73,7 @@ STEPS = {
     "scaling": Step(
         90,
         "scaling.py {cairn} --load 0.3 --json {out}/results.json",
-        "--clusters 3 1 3:declared 9:declared --runs 3 --seconds 60",
+        "--clusters 3 1 3:declared 9:declared --runs 3 --seconds 60 --parallel 2",
         "--clusters 3 --cases update --seconds 1",
         scaling_chart.report,
     ),

@@ -44,6 +44,7 @@ import argparse
 import collections
 import contextlib
 import dataclasses
+import itertools
 import json
 import pathlib
 import random
@@ -211,11 +212,11 @@ CASES = ["read", "update", "insert", "ledger", "ledger-affinity", "tenant", "ten
 class Cluster:
     """Cairn processes on loopback. A node's RPC and HTTP ports follow its SQL port."""
 
-    def __init__(self, name, binary, root, first_port):
+    def __init__(self, name, binary, root, first_port, case=None):
         size, _, self.placement = name.partition(":")
         if self.placement not in ("", "manual", "declared"):
             sys.exit(f"unknown placement: {name}")
-        self.name, self.binary, self.size = name, binary, int(size)
+        self.name, self.binary, self.size, self.case = name, binary, int(size), case
         self.dir = pathlib.Path(tempfile.mkdtemp(dir=root))
         self.ports = [first_port + 3 * n for n in range(self.size)]
         self.nodes, self.clients, self.errors = [], [], 0
@@ -342,9 +343,9 @@ def workload_of(case):
     return WORKLOADS[case.partition("-")[0]]
 
 
-def start_clients(cluster, case, seconds):
+def start_clients(cluster, seconds):
     for node in range(cluster.size):
-        command = workload_of(case).client_command(cluster, case, node, seconds)
+        command = workload_of(cluster.case).client_command(cluster, cluster.case, node, seconds)
         cluster.clients.append(spawn(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True))
 
 
@@ -380,10 +381,10 @@ def observe(clusters, seconds):
     return [(start, end, [(b - a) / (end - start) for a, b in zip(old, new)]) for (start, old), (end, new) in pairs]
 
 
-def measure(case, clusters, seconds):
-    """Runs a case on all clusters at once. Returns the columns of each cluster, by its name."""
+def measure(clusters, seconds):
+    """Runs the cases of all clusters at once. Returns the columns of each, by its case and name."""
     for cluster in clusters:
-        start_clients(cluster, case, LEAD_SECONDS + seconds + 3)
+        start_clients(cluster, LEAD_SECONDS + seconds + 3)
     time.sleep(LEAD_SECONDS)
     busy = observe(clusters, seconds)
     commits = [finish_clients(cluster) for cluster in clusters]
@@ -393,10 +394,10 @@ def measure(case, clusters, seconds):
     for cluster, times, (start, end, rates), (_, _, idle_rates) in zip(clusters, commits, busy, idle):
         rate = sum(start <= at < end for at in times) / (end - start)
         if not rate:
-            sys.exit(f"{cluster.name}: no transaction of {case} completed")
+            sys.exit(f"{cluster.name}: no transaction of {cluster.case} completed")
         _, entries, messages, *cpu = [max(0, a - b) / rate for a, b in zip(rates, idle_rates)]
-        rows[cluster.name] = {
-            "done": rate / (workload_of(case).rate * cluster.size),
+        rows[cluster.case, cluster.name] = {
+            "done": rate / (workload_of(cluster.case).rate * cluster.size),
             "cpu_us": sum(cpu) * 1e6,
             "skew": max(cpu) * cluster.size / sum(cpu),
             "messages": messages,
@@ -408,10 +409,10 @@ def measure(case, clusters, seconds):
             "node_cpu_us": [part * 1e6 for part in cpu],
         }
         cluster.errors = 0
-    for name, row in rows.items():
+    for (case, name), row in rows.items():
         if name in ("1", REFERENCE) and row["shards"] != 1:
             sys.exit(f"cluster {name} must have exactly one shard, but has {row['shards']}")
-        row["capacity"] = max(rows[REFERENCE]["node_cpu_us"]) / max(row["node_cpu_us"])
+        row["capacity"] = max(rows[case, REFERENCE]["node_cpu_us"]) / max(row["node_cpu_us"])
     return rows
 
 
@@ -444,29 +445,35 @@ def save(case, rows, args):
     args.json.write_text(json.dumps(results, indent=1) + "\n")
 
 
-def run(case, args):
-    """Runs a case on new clusters. Returns whether it was free of errors."""
-    workload = workload_of(case)
+def report(case, clusters, runs, args):
+    """Prints and saves the results of a case. Returns whether it was free of errors."""
+    rows = {name: summarize([run[case, name] for run in runs]) for name in args.clusters}
+    print_table(case, rows)
+    own = [cluster for cluster in clusters if cluster.case == case]
+    inconsistent = [cluster.name for cluster in own if not workload_of(case).is_consistent(cluster)]
+    if inconsistent:
+        print("INCONSISTENT:", *inconsistent)
+    elif args.json:
+        save(case, rows, args)
+    return not inconsistent and not any(row["errors"] for row in rows.values())
+
+
+def run(cases, args):
+    """Runs cases at the same time, each on new clusters. Returns whether all were free of errors."""
     with tempfile.TemporaryDirectory(dir=args.dir) as root, contextlib.ExitStack() as cleanup:
-        clusters = [Cluster(name, args.binary, root, args.port + 50 * n) for n, name in enumerate(args.clusters)]
+        pairs = enumerate(itertools.product(cases, args.clusters))
+        clusters = [Cluster(name, args.binary, root, args.port + 50 * n, case) for n, (case, name) in pairs]
         automatic = [cluster for cluster in clusters if cluster.size > 3 and not cluster.placement]
         for cluster in sorted(clusters, key=lambda cluster: cluster not in automatic):
             cleanup.callback(cluster.stop)
             cluster.start()
-            cluster.homes = workload.load(cluster)
+            cluster.homes = workload_of(cluster.case).load(cluster)
             if cluster in automatic:
-                start_clients(cluster, case, args.warmup)
+                start_clients(cluster, args.warmup)
         for cluster in automatic:
             finish_clients(cluster)
-        runs = [measure(case, clusters, args.seconds) for _ in range(args.runs)]
-        rows = {name: summarize([run[name] for run in runs]) for name in args.clusters}
-        print_table(case, rows)
-        inconsistent = [cluster.name for cluster in clusters if not workload.is_consistent(cluster)]
-        if inconsistent:
-            print("INCONSISTENT:", *inconsistent)
-        elif args.json:
-            save(case, rows, args)
-        return not inconsistent and not any(row["errors"] for row in rows.values())
+        runs = [measure(clusters, args.seconds) for _ in range(args.runs)]
+        return all([report(case, clusters, runs, args) for case in cases])
 
 
 def main():
@@ -478,6 +485,7 @@ def main():
     parser.add_argument("--warmup", type=int, default=180, help="seconds")
     parser.add_argument("--seconds", type=int, default=20, help="of one run")
     parser.add_argument("--runs", type=int, default=1, help="measurements on the same clusters")
+    parser.add_argument("--parallel", type=int, default=1, help="cases at a time; each needs a core at --load 0.3")
     parser.add_argument("--json", type=pathlib.Path, help="merge the results into this file, by case and cluster")
     parser.add_argument("--port", type=int, default=25000, help="the first of 50 ports per cluster")
     parser.add_argument("--dir", default="/dev/shm", help="where to put the stores")
@@ -487,7 +495,8 @@ def main():
     for workload in WORKLOADS.values():
         workload.rate *= args.load
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop the nodes
-    sys.exit(not all([run(case, args) for case in args.cases]))
+    groups = [args.cases[n : n + args.parallel] for n in range(0, len(args.cases), args.parallel)]
+    sys.exit(not all([run(cases, args) for cases in groups]))
 
 
 if __name__ == "__main__":
