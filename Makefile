@@ -89,6 +89,12 @@ test: tools ## run the short tests that need no outside programs; `make suite` a
 suite: setup postgresql test ## also run the long tests, and those that need PostgreSQL, drivers or tools
 	.ci/cargo nextest run --workspace --no-fail-fast --run-ignored only -E 'not test(store_latency::)'
 
+.PHONY: cluster-sql
+cluster-sql: tools ## run all SQL scripts, or SCRIPTS, on a sharded cluster; also takes SETTINGS, SHARDS, PROTOCOL and CAIRN
+	CAIRN_SCRIPT=$(or $(SCRIPTS),all) CAIRN_SETTINGS='$(SETTINGS)' $(if $(SHARDS),CAIRN_SHARDS=$(SHARDS)) \
+		$(if $(PROTOCOL),CAIRN_PROTOCOL=$(PROTOCOL)) $(if $(CAIRN),CAIRN_BINARY=$(abspath $(CAIRN))) \
+		.ci/cargo test --workspace --test golden -- --ignored --nocapture sharded_cluster_matches_recording
+
 # Uses the test suite's binaries, because a release build takes longer than it would save.
 simulation: test ## simulate 500 single-node seeds and 152 cluster seeds
 	$(SIMULATE)

@@ -73,7 +73,8 @@ fn grammar_matches_postgresql() {
     let (seed, count) = config.split_once(':').expect("CAIRN_GRAMMAR is SEED:COUNT");
     let (mut rng, count): (SplitMix, usize) = (SplitMix(seed.parse().unwrap()), count.parse().unwrap());
 
-    let texts: Vec<String> = crate::scripts().iter().map(|path| fs::read_to_string(path).unwrap()).collect();
+    let texts: Vec<String> =
+        crate::scripts_or("all").iter().map(|path| fs::read_to_string(path).unwrap()).collect();
     let scripts: Vec<Script> = texts.iter().map(|text| Script::parse(text)).collect();
     let statements = scripts.iter().flat_map(|script| &script.statements);
     let statements = statements

@@ -47,15 +47,17 @@ fn cairn() -> &'static str {
     env!("CARGO_BIN_EXE_cairn")
 }
 
-/// Returns the paths of the scripts to run.
-fn scripts() -> Vec<PathBuf> {
-    let files = fs::read_dir("tests/scripts/sql").unwrap().map(|entry| entry.unwrap().path());
+/// Returns the paths of the scripts that `CAIRN_SCRIPT` names, or else `default`. Each is `all` or
+/// a list of names that commas separate.
+fn scripts_or(default: &str) -> Vec<PathBuf> {
+    let directory = Path::new("tests/scripts/sql");
+    let selected = env::var("CAIRN_SCRIPT").unwrap_or_else(|_| default.to_owned());
+    if selected != "all" {
+        return selected.split(',').map(|name| directory.join(format!("{name}.sql"))).collect();
+    }
+    let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> =
         files.filter(|path| path.extension().is_some_and(|extension| extension == "sql")).collect();
-    // `CAIRN_SCRIPT=name` runs a single script.
-    if let Ok(only) = env::var("CAIRN_SCRIPT") {
-        files.retain(|path| path.file_stem().is_some_and(|stem| stem.to_string_lossy() == only));
-    }
     files.sort();
     files
 }
@@ -187,7 +189,7 @@ fn check_node(protocol: Protocol, label: &str) {
     let node = Node::start(root.path(), &[]);
     let address: SocketAddr = ([127, 0, 0, 1], node.port).into();
     let mut report = String::new();
-    let paths = scripts();
+    let paths = scripts_or("all");
     assert!(!paths.is_empty(), "no scripts found");
     for path in paths {
         let script = Script::parse(&fs::read_to_string(&path).unwrap());
@@ -234,7 +236,7 @@ fn check_or_record(server: &PostgreSql, record: bool) -> String {
     let root = tempfile::tempdir().unwrap();
     let node = record.then(|| Node::start(root.path(), &[]));
     let mut report = String::new();
-    for path in scripts() {
+    for path in scripts_or("all") {
         let script = Script::parse(&fs::read_to_string(&path).unwrap());
         reset_database(server.address());
         let found = run_script(&script, server.address(), Protocol::Simple, false);
