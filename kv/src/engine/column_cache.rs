@@ -4,23 +4,28 @@
 //! scanned spans into *row groups* of a few thousand rows, and keeps the columns that scans have
 //! needed. Their format belongs to the SQL layer.
 //!
-//! The first scan of a span only records its row groups. A later scan fills in its columns, and any
-//! write in a group removes that group. A span that is scanned once, or that changes between any
-//! two scans, therefore costs neither memory for columns nor the time to encode them.
+//! The first scan of a span only records its row groups, and a later scan fills in their keys and
+//! columns. These are the group's *base*. A write leaves the base alone and adds its key to the
+//! group's *changed keys*. A scan reads those from the engine at its own snapshot, and merges them
+//! into the base, like the delta layer of TiFlash (Huang et al., "TiDB: A Raft-based HTAP Database",
+//! VLDB 2020). A group with too many changes is removed, and one whose merges have cost more than a
+//! fill is filled again.
 //!
 //! # Consistency
 //!
-//! A group's columns are those of the newest versions in `data` (invariant `column-cache`):
+//! Apart from the changed keys, a base has the newest versions in `data` (invariant
+//! `column-cache`):
 //!
-//! - A write removes its groups *before* it reaches the engine.
-//! - A fill begins while no write is in progress, and takes effect only if its group still exists
-//!   when it ends. No write can have changed the span in between.
+//! - A write records its keys, or removes their groups, *before* it reaches the engine.
+//! - A fill begins while no write is in progress, and takes effect only if its group has recorded
+//!   every write since.
 //! - The filling scan must have met no version above its snapshot. Any read at or above that
-//!   snapshot then sees the same versions.
+//!   snapshot then sees the same versions of the unchanged keys.
 
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -28,8 +33,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::cache_budget::HeapUsage;
-use super::{Cf, WriteBatch, WriteOp};
-use crate::Timestamp;
+use super::{Cf, Engine, SortedKeys, WriteBatch, WriteOp};
+use crate::mvcc::GetResults;
+use crate::{Result, Timestamp};
 
 /// Limits on the rows of a group. Wide rows count as 1 row per [`NARROW_ROW_BYTES`].
 const MIN_GROUP_ROWS: usize = 64;
@@ -39,6 +45,15 @@ const NARROW_ROW_BYTES: usize = 512;
 /// Encoding this many columns costs about as much as a scan. A scan that needs more columns fills
 /// them in only after further misses.
 const COLUMNS_PER_MISS: usize = 8;
+
+/// A group may have one changed key for this many rows, plus [`SPARE_CHANGES`]. With more, reading
+/// them one by one can cost as much as a scan.
+const ROWS_PER_CHANGE: usize = 16;
+const SPARE_CHANGES: usize = 4;
+
+/// A group is filled again once scans have merged this many changes for each of its rows. Each
+/// merge counts as [`SPARE_CHANGES`] more, for copying the columns.
+const MERGES_PER_ROW: usize = 2;
 
 /// A full cache admits only one in this many additions, so that scans of more data than it holds
 /// keep finding a part (Qureshi et al., "Adaptive Insertion Policies for High Performance Caching",
@@ -73,12 +88,28 @@ pub struct CachedColumn {
 
 /// How to read the leading part of a span; see [`ColumnCache::lookup`].
 pub enum ColumnLookup {
-    /// The part has this many rows. The columns are in the requested order.
-    Hit(usize, Vec<Arc<dyn Any + Send + Sync>>),
+    /// The part is a cached row group.
+    Hit(ColumnHit),
     /// The caller should read the part and call [`ColumnCache::finish_fill`].
     Fill(ColumnFill),
     /// The caller should read the part and call [`ColumnCache::record_scan`].
     Miss,
+}
+
+/// A row group as of its lookup.
+pub struct ColumnHit {
+    /// The columns of the base, in the requested order.
+    pub columns: Vec<Arc<dyn Any + Send + Sync>>,
+    /// The ascending keys for which the base is not valid; see [`ColumnHit::read_changes`].
+    pub changed: Arc<Vec<Bytes>>,
+    keys: Arc<SortedKeys>,
+    read_ts: Timestamp,
+}
+
+/// Describes how the rows of a base and its changed rows interleave in key order.
+pub struct RowMerge {
+    /// Runs of valid rows in the base, each with whether the next changed row follows it.
+    runs: Vec<(Range<usize>, bool)>,
 }
 
 /// The permission to add columns to a row group.
@@ -113,13 +144,20 @@ struct RowGroups {
 }
 
 struct RowGroup {
+    /// Replaced whenever the group forgets a write, so that running fills have no effect.
     id: u64,
     end: Bytes,
     /// An estimate until the group is filled.
     size: ScannedRows,
-    /// The lowest snapshot that may use the group, or `None` until it is filled.
-    since: Option<Timestamp>,
+    /// The keys of the base, or `None` until the group is filled.
+    keys: Option<Arc<SortedKeys>>,
+    /// The lowest snapshot that may use the base.
+    since: Timestamp,
     columns: Vec<CachedColumn>,
+    /// The keys that have been written since the group got its id, ascending.
+    changed: Arc<Vec<Bytes>>,
+    /// The number of changes that scans have merged into this base.
+    merged: usize,
     /// Lookups that lacked a column, since the last attempt at a fill.
     misses: usize,
     last_use: u64,
@@ -159,25 +197,38 @@ impl ColumnCache {
             return (ColumnLookup::Miss, next.map_or(end, |(next, _)| next.min(end)).clone());
         };
         let part_end = end.min(&group.end).clone();
-        if first != start || group.end > *end || group.since.is_some_and(|since| read_ts < since) {
+        if first != start || group.end > *end || read_ts < group.since {
             return (ColumnLookup::Miss, part_end);
         }
         let group = state.touch(start, read_ts);
         let found: Vec<_> = ids.iter().filter_map(|id| Some(Arc::clone(&group.column(id)?.values))).collect();
-        if found.len() == ids.len() && group.since.is_some() {
+        let is_writing = self.writes.load(Ordering::SeqCst) > 0;
+        let needs_refill =
+            group.merged > MERGES_PER_ROW * group.size.rows.max(ROWS_PER_CHANGE) && !is_writing;
+        if let Some(keys) = group.keys.clone().filter(|_| found.len() == ids.len() && !needs_refill) {
             self.hits.fetch_add(1, Ordering::Relaxed);
-            return (ColumnLookup::Hit(group.size.rows, found), part_end);
+            let changed = Arc::clone(&group.changed);
+            if !changed.is_empty() {
+                group.merged += changed.len() + SPARE_CHANGES;
+            }
+            return (ColumnLookup::Hit(ColumnHit { columns: found, changed, keys, read_ts }), part_end);
         }
         group.misses += 1;
-        if group.misses * COLUMNS_PER_MISS < ids.len() - found.len() || self.writes.load(Ordering::SeqCst) > 0
+        let starts_over = needs_refill || group.keys.is_none() && !group.changed.is_empty();
+        if group.misses * COLUMNS_PER_MISS < ids.len() - found.len()
+            || is_writing
+            || !needs_refill && !state.admits(self.capacity, read_ts)
         {
             return (ColumnLookup::Miss, part_end);
         }
-        let fill = ColumnFill { start: start.clone(), group_id: group.id, read_ts };
-        if !state.admits(self.capacity, read_ts) {
-            return (ColumnLookup::Miss, part_end);
+        let (start, mut group) = state.remove(start).expect("the group was found above");
+        if starts_over {
+            state.drop_base(&mut group);
+            group.changed = Arc::default();
         }
-        state.groups.get_mut(start).expect("the group was found above").misses = 0;
+        group.misses = 0;
+        let fill = ColumnFill { start: start.clone(), group_id: group.id, read_ts };
+        self.insert(&mut state, start, group);
         (ColumnLookup::Fill(fill), part_end)
     }
 
@@ -211,7 +262,10 @@ impl ColumnCache {
                 id: state.counter,
                 end: Bytes::copy_from_slice(end),
                 size,
-                since: None,
+                keys: None,
+                since: Timestamp::ZERO,
+                changed: Arc::default(),
+                merged: 0,
                 columns: Vec::new(),
                 misses: 0,
                 last_use: state.counter,
@@ -224,25 +278,48 @@ impl ColumnCache {
     /// Adds the columns of the rows from the start of the fill's group to `end`, which must not lie
     /// beyond that group. They must come from an iterator that was opened after the lookup, and
     /// that has met no version above the snapshot.
-    pub fn finish_fill(&self, fill: ColumnFill, end: &[u8], size: ScannedRows, columns: Vec<CachedColumn>) {
+    ///
+    /// `keys` are the keys of these rows. If they differ from those of the group's base, `columns`
+    /// receives the positions of the rows that it must return, in that order.
+    pub fn finish_fill(
+        &self,
+        fill: ColumnFill,
+        end: &[u8],
+        size: ScannedRows,
+        mut keys: SortedKeys,
+        columns: impl FnOnce(Option<&[u32]>) -> Vec<CachedColumn>,
+    ) {
+        assert_eq!(keys.len(), size.rows, "each row has a key");
+        let find_base = |state: &RowGroups| {
+            let group = state.groups.get(&fill.start).filter(|group| group.id == fill.group_id)?;
+            Some(group.keys.clone().filter(|_| group.end == end && size.rows > 0))
+        };
+        // Writers need the lock, so it is not held while the columns are prepared.
+        let Some(base) = find_base(&self.state.lock()) else { return };
+        let differing = base.as_deref().filter(|base| **base != keys);
+        let (positions, unmatched) = differing.map(|base| base.positions_in(&keys)).unzip();
+        let columns = columns(positions.as_deref());
+        keys.shrink_to_fit();
         let mut state = self.state.lock();
-        if state.groups.get(&fill.start).is_none_or(|group| group.id != fill.group_id) {
+        // An id has at most one base.
+        if find_base(&state).is_none_or(|now| now.is_some() != base.is_some()) {
             return;
         }
         let (start, mut group) = state.remove(&fill.start).expect("the group was found above");
         assert!(end <= &group.end[..], "a fill stays within its row group");
-        if group.end != end {
-            // Writes beyond the new end will not be noticed, so other fills must fail.
-            state.counter += 1;
-            (group.id, group.end, group.since) = (state.counter, Bytes::copy_from_slice(end), None);
-            group.columns.clear();
-        }
         assert!(
-            group.since.is_none() || group.size.rows == size.rows,
-            "an unchanged group has the same rows"
+            unmatched.iter().flatten().all(|key| group.find_changed(key).is_ok()),
+            "only changed keys enter or leave a row group (column-cache)"
         );
-        group.since.get_or_insert(fill.read_ts);
-        group.size = size;
+        if base.is_none() {
+            if group.end != end || group.keys.as_ref().is_some_and(|old| **old != keys) {
+                // Writes beyond the new end will not be noticed, so other fills must fail.
+                state.drop_base(&mut group);
+                group.end = Bytes::copy_from_slice(end);
+                Arc::make_mut(&mut group.changed).retain(|key| &key[..] < end);
+            }
+            (group.keys, group.since, group.size) = (Some(Arc::new(keys)), fill.read_ts, size);
+        }
         for column in columns {
             if group.column(&column.id).is_none() {
                 group.columns.push(column);
@@ -257,7 +334,7 @@ impl ColumnCache {
             for op in &batch.ops {
                 match op {
                     WriteOp::Put { cf: Cf::Data, key, .. } | WriteOp::Delete { cf: Cf::Data, key } => {
-                        state.remove_overlapping(key, key)
+                        state.record_change(key)
                     }
                     WriteOp::DeleteRange { cf: Cf::Data, start, end } => state.remove_overlapping(start, end),
                     _ => {}
@@ -272,30 +349,86 @@ impl ColumnCache {
         (cf == Cf::Data).then(|| self.begin_change(|state| state.remove_overlapping(first, last)))
     }
 
-    fn begin_change(&self, remove_groups: impl FnOnce(&mut RowGroups)) -> WriteGuard<'_> {
+    fn begin_change(&self, record: impl FnOnce(&mut RowGroups)) -> WriteGuard<'_> {
         let mut state = self.state.lock();
         self.writes.fetch_add(1, Ordering::SeqCst);
         if !state.groups.is_empty() {
-            remove_groups(&mut state);
-            self.publish_usage(&state);
+            record(&mut state);
+            self.evict(&mut state);
         }
         WriteGuard(self)
     }
 
-    /// Adds a group, and evicts the least recently used ones as necessary.
     fn insert(&self, state: &mut RowGroups, start: Bytes, group: RowGroup) {
         state.bytes += start.len() + group.bytes();
         state.by_use.insert(group.last_use, start.clone());
         state.groups.insert(start, group);
+        self.evict(state);
+    }
+
+    /// Removes the least recently used groups as necessary, and publishes the memory in use.
+    fn evict(&self, state: &mut RowGroups) {
         while state.bytes > self.capacity {
             let (_, oldest) = state.by_use.pop_first().expect("some group holds the memory");
             state.remove(&oldest);
         }
-        self.publish_usage(state);
+        self.usage.grow(state.bytes.wrapping_sub(self.usage.get()));
+    }
+}
+
+impl ColumnHit {
+    /// Returns the number of rows in the base.
+    pub fn rows(&self) -> usize {
+        self.keys.len()
     }
 
-    fn publish_usage(&self, state: &RowGroups) {
-        self.usage.grow(state.bytes.wrapping_sub(self.usage.get()));
+    /// Passes the key and value of each changed row that exists at the snapshot of the lookup to
+    /// `row`, in key order. Returns `None` as soon as `row` returns false. `engine` must be the
+    /// engine of the cache. Fails like [`crate::mvcc::get`].
+    pub fn read_changes(
+        &self,
+        engine: &dyn Engine,
+        row: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<Option<RowMerge>> {
+        /// Bounds the memory if the rows have become large.
+        const BATCH_KEYS: usize = 16;
+        let (mut found, mut runs, mut next) = (GetResults::default(), Vec::new(), 0);
+        for keys in self.changed.chunks(BATCH_KEYS) {
+            found.read(engine, keys, self.read_ts)?;
+            for (number, key) in keys.iter().enumerate() {
+                let (value, in_base) = (found.get(number).1, self.keys.search(key));
+                if value.is_some_and(|value| !row(key, value)) {
+                    return Ok(None);
+                }
+                let (Ok(position) | Err(position)) = in_base;
+                runs.push((next..position, value.is_some()));
+                next = position + usize::from(in_base.is_ok());
+            }
+        }
+        runs.push((next..self.rows(), false));
+        Ok(Some(RowMerge { runs }))
+    }
+}
+
+impl RowMerge {
+    /// Returns the number of rows after the merge.
+    pub fn rows(&self) -> usize {
+        self.runs.iter().map(|(run, adds_row)| run.len() + usize::from(*adds_row)).sum()
+    }
+
+    /// Merges one value for each row of the base with one for each changed row that exists.
+    pub fn apply<T: Clone>(&self, base: &[T], changed: &[T]) -> Vec<T> {
+        assert_eq!(self.runs.last().map(|(run, _)| run.end), Some(base.len()), "a column matches its keys");
+        let (mut merged, mut used) = (Vec::with_capacity(base.len() + changed.len()), 0);
+        for (run, adds_row) in &self.runs {
+            merged.extend_from_slice(&base[run.clone()]);
+            if *adds_row {
+                merged.push(changed[used].clone());
+                used += 1;
+            }
+        }
+        assert_eq!(used, changed.len(), "each changed row has a position");
+        merged
     }
 }
 
@@ -343,6 +476,26 @@ impl RowGroups {
         self.proposals.is_multiple_of(FULL_ADMISSION_INTERVAL)
     }
 
+    /// Adds a written key to its group, or removes the group if that has too many.
+    fn record_change(&mut self, key: &[u8]) {
+        let before = self.groups.range_mut::<[u8], _>((Unbounded, Included(key))).next_back();
+        let Some((_, group)) = before.filter(|(_, group)| key < &group.end[..]) else { return };
+        let Err(position) = group.find_changed(key) else { return };
+        if group.changed.len() >= group.size.rows / ROWS_PER_CHANGE + SPARE_CHANGES {
+            return self.remove_overlapping(key, key);
+        }
+        // The key may share its buffer with a whole log entry.
+        Arc::make_mut(&mut group.changed).insert(position, Bytes::copy_from_slice(key));
+        self.bytes += changed_key_bytes(key);
+    }
+
+    /// Drops the base of a group that has been taken out, and makes its running fills fail.
+    fn drop_base(&mut self, group: &mut RowGroup) {
+        self.counter += 1;
+        (group.id, group.keys, group.since, group.merged) = (self.counter, None, Timestamp::ZERO, 0);
+        group.columns.clear();
+    }
+
     /// Removes the groups with any key from `first` to `last` inclusive, or from `first` on if
     /// `last` is empty.
     fn remove_overlapping(&mut self, first: &[u8], last: &[u8]) {
@@ -369,80 +522,17 @@ impl RowGroup {
 
     fn bytes(&self) -> usize {
         let columns = self.columns.iter().map(|column| column.bytes + OVERHEAD_BYTES);
-        self.end.len() + OVERHEAD_BYTES + columns.sum::<usize>()
+        let changed = self.changed.iter().map(|key| changed_key_bytes(key));
+        let keys = self.keys.as_deref().map_or(0, SortedKeys::bytes);
+        self.end.len() + OVERHEAD_BYTES + keys + columns.chain(changed).sum::<usize>()
+    }
+
+    fn find_changed(&self, key: &[u8]) -> std::result::Result<usize, usize> {
+        self.changed.binary_search_by(|changed| changed[..].cmp(key))
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SIZE: ScannedRows = ScannedRows { rows: 4096, bytes: 0 };
-    const NOW: Timestamp = Timestamp(1 << 50);
-    const ID: Bytes = Bytes::from_static(b"id");
-
-    /// Looks up the group of the keys that begin with `number`.
-    fn lookup(cache: &ColumnCache, number: u8, read_ts: Timestamp) -> ColumnLookup {
-        cache.lookup((&vec![number].into(), &vec![number + 1].into()), read_ts, &[ID]).0
-    }
-
-    fn finish(cache: &ColumnCache, number: u8, lookup: ColumnLookup) -> &'static str {
-        match lookup {
-            ColumnLookup::Hit(..) => "hit",
-            ColumnLookup::Fill(fill) => {
-                let column = CachedColumn { id: ID, values: Arc::new(()), bytes: 20_000 };
-                cache.finish_fill(fill, &[number + 1], SIZE, vec![column]);
-                "fill"
-            }
-            ColumnLookup::Miss => {
-                cache.record_scan((&[number], &[number + 1]), SIZE, NOW);
-                "miss"
-            }
-        }
-    }
-
-    fn scan(cache: &ColumnCache, number: u8) -> &'static str {
-        finish(cache, number, lookup(cache, number, NOW))
-    }
-
-    fn put(key: &'static [u8]) -> WriteBatch {
-        let mut batch = WriteBatch::default();
-        batch.put(Cf::Data, key, "");
-        batch
-    }
-
-    #[test]
-    fn write_removes_only_its_group() {
-        let cache = ColumnCache::new(1 << 20);
-        for expected in ["miss", "fill", "hit"] {
-            assert_eq!([1, 2, 3].map(|number| scan(&cache, number)), [expected; 3]);
-        }
-        drop(cache.begin_write(&put(&[2])));
-        assert_eq!([1, 2, 3].map(|number| scan(&cache, number)), ["hit", "miss", "hit"]);
-        assert!(matches!(lookup(&cache, 1, NOW.sub_micros(1)), ColumnLookup::Miss), "an older snapshot");
-        drop(cache.begin_ingestion(Cf::Data, &[1, 9], &[3]));
-        assert_eq!(cache.bytes(), 0);
-    }
-
-    #[test]
-    fn fill_that_overlaps_a_write_has_no_effect() {
-        let cache = ColumnCache::new(1 << 20);
-        scan(&cache, 1);
-        let overtaken = lookup(&cache, 1, NOW);
-        let write = cache.begin_write(&put(&[1, 5]));
-        assert_eq!([scan(&cache, 1), scan(&cache, 1)], ["miss"; 2], "no fill begins during a write");
-        drop(write);
-        assert_eq!(finish(&cache, 1, overtaken), "fill");
-        assert_eq!([scan(&cache, 1), scan(&cache, 1)], ["fill", "hit"]);
-    }
-
-    #[test]
-    fn scans_of_twice_the_capacity_keep_finding_groups() {
-        let cache = ColumnCache::new(2 << 20);
-        for round in 0..12 {
-            let hits = (0..200).filter(|number| scan(&cache, *number) == "hit").count();
-            assert!(cache.bytes() <= 2 << 20);
-            assert!(round < 2 || hits > 50, "{hits} hits in round {round}");
-        }
-    }
+/// Returns the memory of a changed key, including the unused capacity of its list.
+fn changed_key_bytes(key: &[u8]) -> usize {
+    key.len() + 2 * size_of::<Bytes>()
 }

@@ -17,13 +17,17 @@ mod column_cache;
 pub mod mem;
 pub mod overlay;
 mod row_cache;
+mod sorted_keys;
 
 pub use ascending::AscendingReader;
 pub use cache_budget::{CacheBudget, CacheCharge, cached_heap_bytes};
-pub use column_cache::{CachedColumn, ColumnCache, ColumnFill, ColumnLookup, ScannedRows};
+pub use column_cache::{
+    CachedColumn, ColumnCache, ColumnFill, ColumnHit, ColumnLookup, RowMerge, ScannedRows,
+};
 pub use mem::MemEngine;
 pub use overlay::OverlayEngine;
 pub use row_cache::RowCache;
+pub use sorted_keys::SortedKeys;
 
 /// A column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

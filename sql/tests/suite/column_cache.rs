@@ -56,7 +56,7 @@ fn cached_columns_have_the_stored_values() {
                 'name ' || g, 1 / g::float8, nullif(g % 3, 0) = 1 FROM generate_series(1, 14000) g";
         sessions.cached.sql(setup).await;
         cluster.sleep_ms(1000).await;
-        for query in [
+        let queries = [
             "SELECT count(*) FROM t",
             "SELECT id, small, huge, price, mixed, day FROM t WHERE id % 7 < 2",
             "SELECT tag, code, name, ratio, flag, nothing FROM t WHERE small <= -100 AND small <> -120",
@@ -71,8 +71,30 @@ fn cached_columns_have_the_stored_values() {
             "SELECT id FROM t ORDER BY day DESC, id LIMIT 12",
             "SELECT id FROM t ORDER BY small DESC, id DESC LIMIT 60",
             "SELECT count(*), sum(id) FROM t JOIN (VALUES (3), (-9), (NULL)) v (small) USING (small)",
-        ] {
+        ];
+        for query in queries {
             assert!(sessions.compare(query).await, "{query} did not use the cache");
+        }
+        // The values of the first change fit in the packed columns, and those of the second do not.
+        for (change, queries) in [
+            (
+                "UPDATE t SET small = -130, price = 9.99, day = day + 700, tag = 'new string', code = NULL
+                    WHERE id IN (9002, 13006);
+                UPDATE t SET small = NULL, price = NULL WHERE id = 9009;
+                UPDATE t SET id = id + 7000 WHERE id IN (9003, 14000)",
+                &queries[..],
+            ),
+            (
+                "UPDATE t SET small = -999, price = 99999, mixed = 0.125, nothing = 1 WHERE id IN (9016, 13013)",
+                &queries[1..5],
+            ),
+        ] {
+            sessions.cached.sql(change).await;
+            for query in queries {
+                let (expected, hits) = (sessions.uncached.sql(query).await, sessions.hits());
+                assert!(sessions.cached.sql(query).await == expected, "{query} differs after {change}");
+                assert!(sessions.hits() > hits, "{query} did not use the cache after {change}");
+            }
         }
         sessions.compare("SELECT sum(price) FROM t WHERE id BETWEEN 1234 AND 13500").await;
         for default in [1, 2] {

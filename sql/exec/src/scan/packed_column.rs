@@ -9,6 +9,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use cairn_kv::engine::RowMerge;
 use cairn_sql_types::TypeKind;
 use cairn_sql_types::batch::{Bitmap, Column, ColumnValues, Decimals, Strings};
 
@@ -25,6 +26,7 @@ pub struct PackedIntegers {
     kind: TypeKind,
     /// The number of digits after the decimal point.
     pub scale: u32,
+    /// Bounds of the values. Their difference fits in an offset.
     min: i64,
     max: i64,
     /// Arbitrary for a NULL.
@@ -79,6 +81,22 @@ impl PackedColumn {
         }
     }
 
+    /// Returns a copy with the `changed` rows merged in. It stays packed if their values fit.
+    pub fn merged(&self, changed: &Column, merge: &RowMerge) -> PackedColumn {
+        let packed = match self {
+            PackedColumn::Integers(integers) => integers.merged(changed, merge).map(PackedColumn::Integers),
+            PackedColumn::Dictionary(values, codes) => extend_dictionary(values, changed)
+                .map(|(values, added)| PackedColumn::Dictionary(values, merge.apply(codes, &added))),
+            PackedColumn::Plain(_) => None,
+        };
+        packed.unwrap_or_else(|| {
+            let mut all = Arc::unwrap_or_clone(self.unpack(None));
+            let rows = merged_positions(merge, all.len(), changed.len());
+            all.extend(changed);
+            PackedColumn::Plain(Arc::new(all.gather(&rows)))
+        })
+    }
+
     /// Returns the approximate memory usage in bytes.
     pub fn memory(&self) -> usize {
         match self {
@@ -115,6 +133,40 @@ impl PackedIntegers {
         }
     }
 
+    /// Returns `None` unless every changed value has an offset of the same size.
+    fn merged(&self, changed: &Column, merge: &RowMerge) -> Option<PackedIntegers> {
+        fn apply<T: Clone + TryFrom<u64>>(merge: &RowMerge, base: &[T], added: &[u64]) -> Option<Vec<T>> {
+            let added: Option<Vec<T>> = added.iter().map(|offset| T::try_from(*offset).ok()).collect();
+            Some(merge.apply(base, &added?))
+        }
+        let (mut added, mut max) = (Vec::with_capacity(changed.len()), self.max);
+        for row in 0..changed.len() {
+            let value = match changed.values() {
+                _ if changed.is_null(row) => self.min,
+                ColumnValues::I16(values) => i64::from(values[row]),
+                ColumnValues::I32(values) => i64::from(values[row]),
+                ColumnValues::I64(values) => values[row],
+                ColumnValues::Decimal(values) if values.scaled(row).1 == self.scale => values.scaled(row).0,
+                _ => return None,
+            };
+            added.push((value >= self.min).then_some(value.abs_diff(self.min))?);
+            max = max.max(value);
+        }
+        let offsets = match &self.offsets {
+            Offsets::U8(base) => Offsets::U8(apply(merge, base, &added)?),
+            Offsets::U16(base) => Offsets::U16(apply(merge, base, &added)?),
+            Offsets::U32(base) => Offsets::U32(apply(merge, base, &added)?),
+            Offsets::U64(base) => Offsets::U64(apply(merge, base, &added)?),
+        };
+        let nulls = (self.has_nulls() || changed.nulls().is_some()).then(|| {
+            let rows = with_offsets!(self, base => base.len());
+            let mut all = self.nulls.clone().unwrap_or_else(|| Bitmap::zeroes(rows));
+            (0..changed.len()).for_each(|row| all.push(changed.is_null(row)));
+            all.gather(&merged_positions(merge, rows, changed.len()))
+        });
+        Some(PackedIntegers { max, offsets, nulls, ..*self })
+    }
+
     fn unpack(&self, rows: Option<&[u32]>) -> Column {
         let values = match Column::new(self.kind, 0).values() {
             ColumnValues::I16(_) => ColumnValues::I16(self.values(rows, |value| value as i16)),
@@ -143,6 +195,22 @@ pub fn set_positions(flags: impl ExactSizeIterator<Item = bool>) -> Vec<u32> {
     }
     positions.truncate(count);
     positions
+}
+
+/// Returns the position of each merged row in the concatenation of the base and the changed rows.
+fn merged_positions(merge: &RowMerge, base: usize, changed: usize) -> Vec<u32> {
+    let all: Vec<u32> = (0..(base + changed) as u32).collect();
+    merge.apply(&all[..base], &all[base..])
+}
+
+/// Returns a dictionary that begins with `values` and has those of `changed`, with the position of
+/// each of the latter. Returns `None` if it would have more than 256 values.
+fn extend_dictionary(values: &Column, changed: &Column) -> Option<(Arc<Column>, Vec<u8>)> {
+    let mut all = values.clone();
+    all.extend(changed);
+    // Positions are assigned in order of first appearance, so the old values keep theirs.
+    let PackedColumn::Dictionary(extended, codes) = PackedColumn::new(&all) else { return None };
+    Some((extended, codes[values.len()..].to_vec()))
 }
 
 fn pick<T: Copy, U>(values: &[T], rows: Option<&[u32]>, convert: impl Fn(T) -> U) -> Vec<U> {

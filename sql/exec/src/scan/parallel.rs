@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
-use cairn_kv::engine::{ColumnLookup, ScannedRows};
+use cairn_kv::engine::{ColumnLookup, ScannedRows, SharedEngine};
 use cairn_kv::env::Runtime;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::access::Span;
@@ -74,6 +74,7 @@ pub struct ScanPipeline {
 struct ParallelScanState {
     pipeline: ScanPipeline,
     reader: SpanReader,
+    engine: SharedEngine,
     eval: EvalContext,
     runtime: Arc<dyn Runtime>,
     queue: Mutex<SegmentQueue>,
@@ -149,6 +150,7 @@ impl ParallelScan {
         let shared = Arc::new(ParallelScanState {
             pipeline,
             reader,
+            engine: Arc::clone(node.db().store().engine()),
             eval: eval.clone(),
             runtime: node.db().store().env().runtime.clone(),
             queue: Mutex::new(queue),
@@ -366,9 +368,8 @@ impl ParallelScanState {
             let lookup;
             (lookup, part_end) = reader.lookup_columns(start, end, &needed.ids);
             let found = match lookup {
-                ColumnLookup::Hit(rows, columns) => {
-                    Some((RowGroup::cached(needed, rows, columns), part_end.clone()))
-                }
+                ColumnLookup::Hit(hit) => RowGroup::cached((&*self.engine, hit), &pipeline.decoder, needed)?
+                    .map(|group| (group, part_end.clone())),
                 ColumnLookup::Fill(fill) => {
                     RowGroup::fill((reader, fill), (start, &part_end), &pipeline.decoder, needed)?
                 }

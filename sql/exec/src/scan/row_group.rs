@@ -1,13 +1,12 @@
 //! Reads the row groups of a parallel scan from the column cache, and fills that cache. See
 //! [`cairn_kv::engine::ColumnCache`] for when a group is cached, and why it is current.
 
-use std::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::engine::{CachedColumn, ColumnFill, ScannedRows};
+use cairn_kv::engine::{CachedColumn, ColumnFill, ColumnHit, Engine, ScannedRows, SortedKeys};
 use cairn_sql_types::Result;
-use cairn_txn::SpanReader;
+use cairn_txn::{SpanReader, TxnError};
 
 use super::decode::BatchDecoder;
 use super::packed_column::PackedColumn;
@@ -28,10 +27,32 @@ pub struct RowGroup {
 }
 
 impl RowGroup {
-    /// Wraps the result of a lookup of `needed`.
-    pub fn cached(needed: &ColumnIds, rows: usize, columns: Vec<Arc<dyn Any + Send + Sync>>) -> RowGroup {
-        let columns = columns.into_iter().map(|column| column.downcast().expect("all columns are packed"));
-        RowGroup { rows, columns: needed.outputs.iter().copied().zip(columns).collect() }
+    /// Merges the changed rows of `hit`, a lookup of `needed`, into its columns. Returns `None` if
+    /// such a row needs out-of-line values or cannot be decoded, or if they are too large.
+    pub fn cached(
+        (engine, hit): (&dyn Engine, ColumnHit),
+        decoder: &BatchDecoder,
+        needed: &ColumnIds,
+    ) -> Result<Option<RowGroup>> {
+        let columns =
+            hit.columns.iter().map(|column| Arc::clone(column).downcast().expect("all columns are packed"));
+        let mut group =
+            RowGroup { rows: hit.rows(), columns: needed.outputs.iter().copied().zip(columns).collect() };
+        if hit.changed.is_empty() {
+            return Ok(Some(group));
+        }
+        let (mut builder, mut size) = (decoder.start(hit.changed.len()), ScannedRows::default());
+        let merge = hit.read_changes(engine, &mut |key, value| {
+            size.bytes += value.len();
+            builder.add(key, value).is_ok() && !builder.needs_load() && !size.is_oversized()
+        });
+        let Some(merge) = merge.map_err(TxnError::from)? else { return Ok(None) };
+        let Ok(changed) = builder.finish() else { return Ok(None) };
+        for (output, column) in &mut group.columns {
+            *column = Arc::new(column.merged(&changed[*output], &merge));
+        }
+        group.rows = merge.rows();
+        Ok(Some(group))
     }
 
     /// Reads the span of `fill` and adds its columns to the cache. Returns the rows and the end of
@@ -44,7 +65,9 @@ impl RowGroup {
     ) -> Result<Option<(RowGroup, Bytes)>> {
         let (mut builder, mut size, mut is_decoded) =
             (decoder.start(super::SCAN_ROWS), ScannedRows::default(), true);
+        let mut keys = SortedKeys::within(start, end);
         let (end, is_newest) = reader.scan_for_fill(start, end, &mut |key, value| {
+            keys.push(key);
             size = ScannedRows { rows: size.rows + 1, bytes: size.bytes + value.len() };
             is_decoded = builder.add(key, value).is_ok() && !builder.needs_load();
             is_decoded && !size.is_oversized()
@@ -53,12 +76,16 @@ impl RowGroup {
         let pack = |output: &usize| (*output, Arc::new(PackedColumn::new(&decoded[*output])));
         let columns: Vec<_> = needed.outputs.iter().map(pack).collect();
         if let Some(cache) = reader.column_cache().filter(|_| is_newest) {
-            let cached = needed.ids.iter().zip(&columns).map(|(id, (_, column))| CachedColumn {
-                id: id.clone(),
-                values: column.clone(),
-                bytes: column.memory(),
+            cache.finish_fill(fill, &end, size, keys, |rows| {
+                let cached = needed.ids.iter().zip(&columns).map(|(id, (output, column))| {
+                    let column = match rows {
+                        Some(rows) => Arc::new(PackedColumn::new(&decoded[*output].gather(rows))),
+                        None => Arc::clone(column),
+                    };
+                    CachedColumn { id: id.clone(), bytes: column.memory(), values: column }
+                });
+                cached.collect()
             });
-            cache.finish_fill(fill, &end, size, cached.collect());
         }
         Ok(Some((RowGroup { rows: size.rows, columns }, end)))
     }
