@@ -32,7 +32,11 @@ enum Command {
     /// Simulate large and distant clusters, and write tables and charts of the results.
     Scale(command::scale::ScaleArgs),
     /// Reintroduce past bugs one at a time, and report which of them random simulations find.
-    PastBugs(command::past_bugs::PastBugsArgs),
+    PastBugs(command::mutation::MutationArgs),
+    /// Disable randomly drawn safeguards one at a time, and report the same.
+    Safeguards(command::mutation::MutationArgs),
+    /// Simulate new seeds for some time, and add to the totals in a file.
+    Search(command::search::SearchArgs),
     /// Run a cluster of real processes with injected faults, workloads and an availability probe.
     Real(command::real::RealArgs),
     /// Perform the operator guide's runbooks on real processes under the bank workload.
@@ -59,7 +63,9 @@ impl Command {
             Command::Sim(arguments) => command::sim::run(&arguments),
             Command::Cluster(arguments) => command::cluster::run(&arguments),
             Command::Scale(arguments) => command::scale::run(&arguments),
-            Command::PastBugs(arguments) => command::past_bugs::run(&arguments),
+            Command::PastBugs(arguments) => command::mutation::past_bugs(&arguments),
+            Command::Safeguards(arguments) => command::mutation::safeguards(&arguments),
+            Command::Search(arguments) => command::search::run(&arguments),
             Command::Real(arguments) => command::real::run(&arguments),
             Command::Drill(arguments) => command::drill::run(&arguments),
             Command::Node(arguments) => command::node::run(&arguments),

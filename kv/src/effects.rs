@@ -22,6 +22,7 @@ pub use crate::proto::{
 };
 use crate::stats::RangeChanges;
 use crate::thresholds::{self, Thresholds};
+use crate::tunable;
 use crate::version::{self, escape, in_span};
 use crate::{Error, Result, Timestamp, local_keys};
 
@@ -462,7 +463,7 @@ impl<'a> Applier<'a> {
         // in blob files.
         for run in locks.chunk_by(|a, b| a.run == b.run) {
             let bytes: usize = run.iter().map(|lock| lock.value.len()).sum();
-            if run.len() < MIN_LOCKS_FOR_DELETE_RANGE || bytes >= run.len() * LARGE_LOCK_BYTES {
+            if run.len() < tunable!(MIN_LOCKS_FOR_DELETE_RANGE) || bytes >= run.len() * LARGE_LOCK_BYTES {
                 for lock in run {
                     self.batch.delete(Cf::Lock, lock.raw_key.clone());
                 }

@@ -14,6 +14,7 @@
 //! - [`gc`] and [`thresholds`]: garbage collection of old versions.
 //! - [`mod@env`]: the environment traits for time, randomness, tasks, files and the network.
 //! - [`sim`]: a deterministic implementation of the environment, driven by a seed.
+//! - [`probe`]: what the simulator can observe and change in the production code.
 
 mod affected_keys;
 pub mod changes;
@@ -27,6 +28,7 @@ pub mod gc;
 pub mod hlc;
 pub mod local_keys;
 pub mod mvcc;
+pub mod probe;
 mod proto;
 pub mod sim;
 pub mod stats;

@@ -4,14 +4,10 @@
 //! effect only if [`HAS_INJECTED_BUGS`] is true. Otherwise each check is the constant `false`, so
 //! the shipped binary does not contain the faulty code.
 //!
-//! A check that states a condition is also counted (`bug_counts`), whether its switch is on or off.
-//! A run without bugs thus shows which of them would have changed it.
+//! A check that states a condition is also a [`cairn_kv::safeguard!`] with the name of its switch.
 
 /// Whether this build contains the injected bugs and the fault points.
-///
-/// It follows the profile, so that a development server and the tests share all libraries. The
-/// Cargo feature is for optimized builds of the simulator.
-pub const HAS_INJECTED_BUGS: bool = cfg!(any(debug_assertions, feature = "injected-bugs"));
+pub const HAS_INJECTED_BUGS: bool = cairn_kv::probe::IS_ENABLED;
 
 /// Returns whether a switch is on.
 ///
@@ -23,9 +19,10 @@ macro_rules! injected {
         $crate::HAS_INJECTED_BUGS && $switches.$bug
     };
     ($switches:expr, $bug:ident, $condition:expr) => {
-        $crate::HAS_INJECTED_BUGS
-            && $crate::bug_counts::record(stringify!($bug), $condition)
-            && $switches.$bug
+        $crate::HAS_INJECTED_BUGS && {
+            let condition: bool = $condition;
+            (!cairn_kv::safeguard!($bug, condition) || $switches.$bug) && condition
+        }
     };
 }
 

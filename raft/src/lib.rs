@@ -21,7 +21,6 @@
 #[macro_use]
 mod injected_bugs;
 
-pub mod bug_counts;
 pub mod command;
 pub mod debug;
 mod descriptor;

@@ -72,6 +72,9 @@ pub struct ClusterArgs {
     /// Inject a bug, which at least one seed must detect.
     #[arg(long = "fault", value_enum)]
     injected_bug: Option<ClusterInjectedBug>,
+    /// Disable a safeguard that `past-bugs` or `safeguards` lists.
+    #[arg(long)]
+    disable: Option<String>,
     /// Stop at the first seed that fails.
     #[arg(long)]
     first: bool,
@@ -196,6 +199,7 @@ impl ClusterArgs {
         ClusterConfig {
             fault_ms: self.seconds.map_or(config.fault_ms, |seconds| seconds * 1_000),
             injected_bug: self.injected_bug,
+            disabled_safeguards: self.disable.iter().cloned().collect(),
             timeline: self.trace.then_some(Timeline::Print),
             ..config
         }

@@ -2,15 +2,18 @@
 
 pub mod cluster;
 pub mod drill;
+pub mod mutation;
 pub mod node;
-pub mod past_bugs;
 pub mod preset;
 pub mod real;
 pub mod scale;
+pub mod search;
 pub mod sim;
 
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 /// Runs `run_seed` for `seeds` consecutive seeds from `first`, on up to `jobs` threads. Stops early
 /// once `should_stop` returns true. Returns the number of threads used.
@@ -36,6 +39,17 @@ fn for_each_seed(
         }
     });
     jobs
+}
+
+/// Returns the CPU time of this process. Without `/proc`, returns the time since the first call.
+fn cpu_seconds() -> f64 {
+    const TICKS_PER_SECOND: f64 = 100.0;
+    static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let Some((_, fields)) = stat.rsplit_once(')') else { return STARTED.elapsed().as_secs_f64() };
+    // The user time and the system time.
+    let ticks = fields.split_whitespace().skip(11).take(2).filter_map(|field| field.parse::<f64>().ok());
+    ticks.sum::<f64>() / TICKS_PER_SECOND
 }
 
 /// Returns the exit code for `failed` failures in `seeds` simulations. With an injected bug, at

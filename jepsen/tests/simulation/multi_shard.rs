@@ -95,7 +95,11 @@ fn index_in_its_own_shard_stays_consistent() {
 /// Runs seeds until one detects the bug. The failure message must contain one of `words`.
 fn assert_detected(injected_bug: ClusterInjectedBug, config: impl Fn(u64) -> ClusterConfig, words: &[&str]) {
     let fails = |seed| {
-        Some((seed, run(&ClusterConfig { injected_bug: Some(injected_bug), ..config(seed) }).failure?))
+        Some((
+            seed,
+            run(&ClusterConfig { injected_bug: Some(injected_bug), checks_model: false, ..config(seed) })
+                .failure?,
+        ))
     };
     let (seed, failure) =
         (1..=80).find_map(fails).unwrap_or_else(|| panic!("{injected_bug:?} was not detected"));

@@ -35,6 +35,7 @@ use parking_lot::Mutex;
 use super::cache_budget::HeapUsage;
 use super::{Cf, Engine, SortedKeys, WriteBatch, WriteOp};
 use crate::mvcc::GetResults;
+use crate::tunable;
 use crate::{Result, Timestamp};
 
 /// Limits on the rows of a group. Wide rows count as 1 row per [`NARROW_ROW_BYTES`].
@@ -250,12 +251,12 @@ impl ColumnCache {
                 ScannedRows { rows: before.size.rows + size.rows, bytes: before.size.bytes + size.bytes };
             if before.end > start {
                 return;
-            } else if before.end == start && sum.weight() <= MAX_GROUP_ROWS {
+            } else if before.end == start && sum.weight() <= tunable!(MAX_GROUP_ROWS) {
                 (start, size) = (first.clone(), sum);
             }
         }
         if state.remove(&start).is_some()
-            || size.weight() >= MIN_GROUP_ROWS && state.admits(self.capacity, read_ts)
+            || size.weight() >= tunable!(MIN_GROUP_ROWS) && state.admits(self.capacity, read_ts)
         {
             state.counter += 1;
             let group = RowGroup {
@@ -441,7 +442,7 @@ impl Drop for WriteGuard<'_> {
 impl ScannedRows {
     /// Returns whether a fill should stop, because its group is much larger than was estimated.
     pub fn is_oversized(self) -> bool {
-        self.weight() >= 2 * MAX_GROUP_ROWS
+        self.weight() >= 2 * tunable!(MAX_GROUP_ROWS)
     }
 
     fn weight(self) -> usize {

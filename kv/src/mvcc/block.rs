@@ -25,6 +25,7 @@ use super::{
 use crate::effects::RawWrite;
 use crate::engine::{Cf, Engine};
 pub use crate::proto::Block;
+use crate::tunable;
 use crate::{Error, Result};
 
 /// Length of the prefix that all keys of a block share.
@@ -143,7 +144,7 @@ pub fn pack(rows: &[Row], seq: SeqNum) -> Vec<PackedBlock> {
         let mut keys = 0;
         for (key, value) in rest {
             let more = row_bytes(key, value.as_ref());
-            if keys == MAX_KEYS || keys > 0 && entries.len() + more > MAX_BYTES {
+            if keys == tunable!(MAX_KEYS) || keys > 0 && entries.len() + more > MAX_BYTES {
                 break;
             }
             encode_varint(key.len() as u64, &mut entries);

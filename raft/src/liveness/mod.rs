@@ -33,6 +33,7 @@ use std::time::Duration;
 use cairn_kv::env::{Clock, NodeId};
 use cairn_kv::hlc::Hlc;
 use cairn_kv::{Error, Result, Timestamp};
+use cairn_kv::{safeguard, sim_assert};
 use prost::Message as _;
 
 use self::round_trip::{MAX_EXTENSION_MICROS, RoundTrips, support_extension_micros};
@@ -338,7 +339,7 @@ impl StoreLiveness {
             // its faulty clock.
             return Some(response);
         }
-        if self.is_too_late_to_start(from, request, now) {
+        if safeguard!(stale_support_request, self.is_too_late_to_start(from, request, now)) {
             // The response measures the round trip, so a distant requester asks for more next time.
             return Some(response);
         }
@@ -439,7 +440,8 @@ impl StoreLiveness {
                     (granted.max(existing.until), existing.persisted_until, granted.max(existing.sent_until));
             }
             Some(existing) if !existing.until.is_zero() => return None,
-            _ => {}
+            // Only an acknowledged grant that has not expired is extended.
+            _ => sim_assert!(granted > now.hlc, "a new epoch of support can be extended"),
         }
         let (promised_before, extended_before) =
             existing.map_or((0, 0), |existing| (existing.promised_nanos, existing.extension_micros));

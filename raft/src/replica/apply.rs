@@ -9,6 +9,7 @@ use cairn_kv::changes::ChangeBuffer;
 use cairn_kv::effects::{Applier, Effects};
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::hlc::Hlc;
+use cairn_kv::probe::{self, Event};
 use cairn_kv::stats::StatsDelta;
 use cairn_kv::thresholds::Thresholds;
 use cairn_kv::{Error, Result, Timestamp};
@@ -255,6 +256,7 @@ impl Replica {
         }
         self.mvcc_info.max_commit_ts = self.mvcc_info.max_commit_ts.max(committed);
         applier.apply(effects)?;
+        probe::observe(|| Event::Applied { shard: self.shard, index: entry.index, effects });
         Ok(ApplyOutcome::Applied)
     }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use cairn_kv::effects::{Applier, Effects};
 use cairn_kv::engine::Cf;
 use cairn_kv::env::NodeId;
+use cairn_kv::safeguard;
 use cairn_kv::stats::RangeChanges;
 use cairn_kv::{Error, Result, Timestamp, local_keys};
 use prost::Message as _;
@@ -134,7 +135,10 @@ impl Replica {
     /// removed until another replica leads.
     pub(super) fn is_changing_voters(&self) -> bool {
         is_joint(&self.descriptor)
-            || self.descriptor.replicas.iter().any(|r| r.replica == self.id && !will_vote(r.role()))
+            || safeguard!(
+                learner_keeps_lease,
+                self.descriptor.replicas.iter().any(|r| r.replica == self.id && !will_vote(r.role()))
+            )
     }
 
     /// Leaves a joint configuration. If this replica is being demoted, or has been, it transfers

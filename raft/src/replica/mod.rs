@@ -35,6 +35,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::env::NodeId;
+use cairn_kv::sim_assert;
 use cairn_kv::stats::RangeChanges;
 use cairn_kv::{Error, Result, Timestamp, local_keys};
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -363,6 +364,7 @@ impl Replica {
                 self.maybe_leave_joint(liveness, now);
                 is_idle &= !self.send_heartbeats(liveness, now);
             }
+            sim_assert!(!is_idle || self.raw.raft.promotable(), "an idle leader is a voter");
             return Ok(is_idle);
         }
         self.maybe_campaign(liveness, now, leader_timeout, step_nanos, random)

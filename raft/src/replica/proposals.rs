@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use cairn_kv::effects::Effects;
+use cairn_kv::probe;
 use cairn_kv::version::in_span;
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
@@ -58,6 +59,10 @@ impl Replica {
     /// Queues a command for [`Replica::step_queued`]. This replica must hold the lease under which
     /// it was evaluated.
     pub(crate) fn queue_proposal(&mut self, mut payload: Vec<u8>, effects: Effects, reply: Reply) {
+        if probe::should_fail("proposal") {
+            // As when the lease has just lost its liveness support.
+            return reply.send(Err(ProposeError::Unavailable("simulated rejection".into())));
+        }
         // The keys cannot change before the command applies (invariant `keys-fixed-per-lease`).
         if !self.owns_keys_of(&effects) {
             let reason = format!("shard {} does not own all keys of the command", self.shard);

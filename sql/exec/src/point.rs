@@ -240,6 +240,9 @@ impl PointPlan {
     /// Compiles a plan that the optimizer has marked for the fast path. Returns `None` if it is not
     /// marked or does not have the expected shape.
     pub fn new(plan: &QueryPlan) -> Result<Option<PointPlan>> {
+        if cairn_kv::probe::should_fail("point plan") {
+            return Ok(None);
+        }
         match plan.fast_path {
             None => Ok(None),
             Some(FastPathKind::PointRead) => Self::compile_read(&with_length_columns(&plan.root)),

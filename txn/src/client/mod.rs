@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
+use cairn_kv::tunable;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{LeaseChanges, ShardId, Store};
@@ -368,7 +369,7 @@ impl LeaseholderClient {
         let oldest_read = self.snapshots.oldest().0;
         *self.last_heartbeat.lock() = (oldest_read, oldest_txn);
         let reported_bytes = txns.iter().map(Message::encoded_len).sum();
-        truncate(&mut handover, MAX_HANDOVER_BYTES.saturating_sub(reported_bytes));
+        truncate(&mut handover, tunable!(MAX_HANDOVER_BYTES).saturating_sub(reported_bytes));
         let redirect = OpenTxnsResponse {
             gateway,
             heartbeat_seq,

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::tunable;
 
 use crate::leaseholder::lease::lifecycle::GATEWAY_TIMEOUT;
 use crate::rpc::{
@@ -193,7 +194,7 @@ impl SentRequest {
 /// Returns whether a transaction with these locks is small enough to be resumed.
 pub fn can_track_locks(held: &HeldLocks) -> bool {
     let bytes = held.iter().map(|lock| lock.strengths().iter().count() * (lock.key.len() + OVERHEAD));
-    bytes.sum::<usize>() <= MAX_LOCK_BYTES
+    bytes.sum::<usize>() <= tunable!(MAX_LOCK_BYTES)
 }
 
 impl Default for OpenTxns {
@@ -360,7 +361,7 @@ impl OpenTxns {
                 open.locks.push(lock);
             }
         }
-        if open.bytes > MAX_LOCK_BYTES {
+        if open.bytes > tunable!(MAX_LOCK_BYTES) {
             (open.is_lease_bound, open.locks) = (true, Vec::new());
         }
         true

@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::mvcc::block::{self, Row};
+use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::MAX_COMMAND_BYTES;
 use cairn_raft::{Ranges, ShardId, unless_injected};
@@ -258,7 +259,7 @@ impl Txn {
         // ([`IntentConditions::previous_seq`]).
         self.write_seq = self.write_seq.checked_add(1).expect("write sequence number overflow");
         let rows: Vec<Row> = rows.into_iter().map(|(key, value)| (key, Some(value))).collect();
-        match self.write_bulk(&rows, Precondition::Absent).await {
+        let outcome = match self.write_bulk(&rows, Precondition::Absent).await {
             // The caller may catch the error and act on it, so the key must still exist at commit.
             // This statement may have written it itself.
             Err(TxnError::Exists { key })
@@ -270,7 +271,11 @@ impl Txn {
                 Err(if exists? { TxnError::Exists { key } } else { read_write_conflict(&key) })
             }
             outcome => outcome,
+        };
+        if let Err(TxnError::Exists { key }) = &outcome {
+            self.report(|| TxnEvent::Duplicate(key));
         }
+        outcome
     }
 
     /// Like [`Txn::insert_new`], but updates or (for `None`) deletes rows that were read without a
@@ -340,6 +345,7 @@ impl Txn {
         condition: Precondition,
     ) -> Result<(), TxnError> {
         self.last_written_seq = self.write_seq;
+        self.report_writes(rows, false);
         // Rows that cannot go into blocks get individual intents.
         let (mut rest, mut single) = (rows, Vec::new());
         while !rest.is_empty() {
@@ -350,7 +356,9 @@ impl Txn {
                 single.extend(part.iter().map(|row| self.entry(row)));
             }
         }
-        self.flush_entries(handle, &single, condition).await.map_err(|(_, error)| error)
+        self.flush_entries(handle, &single, condition).await.map_err(|(_, error)| error)?;
+        self.report_writes(rows, true);
+        Ok(())
     }
 
     fn entry(&self, (key, value): &Row) -> (Bytes, BufferEntry) {

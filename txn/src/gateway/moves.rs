@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{Ranges, ShardId};
@@ -175,6 +176,7 @@ impl Txn {
         if self.finished || self.db.store().is_closed() {
             return Ok(());
         }
+        self.report(|| TxnEvent::Reroute);
         let home = start_of(&self.moves.ranges, self.last_used().shard_id());
         let mut attempts = Attempts::default();
         while !self.moves.is_lost {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::probe::{self, ObservedRead, TxnEvent};
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 
@@ -72,6 +73,7 @@ impl Txn {
                     for (offset, key) in ahead[..count].iter().enumerate() {
                         let (hash, slot_version, value) = batch.get(offset);
                         self.record_point(handle, (key, hash), slot_version);
+                        self.report_read(|ts| ObservedRead::point(key, ts, value));
                         if !row(position + offset, value) {
                             return Ok(position + offset + 1);
                         }
@@ -396,6 +398,10 @@ impl Txn {
                 self.participants[handle].locks.record_observed(key, hash, seen, value.as_ref());
             }
         }
+        if strength != LockStrength::KEY_SHARE {
+            let (seq, snapshot) = (self.statement.read_seq, self.snapshot.read_ts);
+            self.report(|| TxnEvent::LockedRead { key, value: value.as_ref(), seq, snapshot });
+        }
         // A collected tombstone has no timestamp.
         let ts = if found.ts.is_zero() { later } else { found.ts };
         let is_changed = accepts_newer
@@ -440,14 +446,29 @@ impl Txn {
     /// at the end of the span. Only the part that was scanned is recorded as read.
     #[boxed]
     pub async fn scan(&mut self, scan: &Scan, row: &mut RowCallback<'_>) -> Result<Option<Bytes>, TxnError> {
-        following_moves!(
+        let mut seen = Vec::new();
+        let mut copy_row;
+        let row: &mut RowCallback<'_> = if probe::is_active() {
+            copy_row = |key: &[u8], value: &[u8]| {
+                seen.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+                row(key, value)
+            };
+            &mut copy_row
+        } else {
+            row
+        };
+        let resume = following_moves!(
             self,
             self.scan_once(scan, row).await,
             !self.participants[self.last_used()]
                 .participant
                 .as_local()
                 .is_some_and(|local| local.has_unconfirmed_rows)
-        )
+        )?;
+        if !self.snapshot.is_pending {
+            self.report_read(|ts| ObservedRead::span(scan.part_before(resume.as_ref()), ts, seen));
+        }
+        Ok(resume)
     }
 
     async fn scan_once(&mut self, scan: &Scan, row: &mut RowCallback<'_>) -> Result<Option<Bytes>, TxnError> {
@@ -508,7 +529,9 @@ impl Txn {
     /// Reads an unbuffered key into the scratch buffer, and returns whether it exists. `batch` is
     /// empty, or has this key and those that are likely to be read next.
     async fn read_point(&mut self, key: &[u8], batch: &[Bytes]) -> Result<bool, TxnError> {
-        following_moves!(self, self.read_point_once(key, batch).await)
+        let exists = following_moves!(self, self.read_point_once(key, batch).await)?;
+        self.report_read(|ts| ObservedRead::point(key, ts, exists.then_some(&self.scratch[..])));
+        Ok(exists)
     }
 
     async fn read_point_once(&mut self, key: &[u8], batch: &[Bytes]) -> Result<bool, TxnError> {

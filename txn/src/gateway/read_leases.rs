@@ -318,6 +318,7 @@ impl Txn {
         drop(state);
         self.leased_reads(&lease).add_referenced(key, KeyHash::of(key), SlotVersion::UNKNOWN);
         self.commit_no_earlier_than(lease.valid_from);
+        self.report_reference(key, lease.valid_from, lease.get(key).map(|value| &value[..]));
         Some(true)
     }
 

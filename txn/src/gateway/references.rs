@@ -193,6 +193,7 @@ impl Txn {
                 self.verified_keys.add(key.clone(), hash, seen);
             }
             found[number] = read.exists;
+            self.report_reference(key, now, read.exists.then_some(&self.scratch[..]));
         }
         Ok(found)
     }

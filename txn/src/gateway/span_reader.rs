@@ -13,7 +13,9 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::engine::{Cf, ColumnCache, ColumnLookup, Engine, ScannedRows};
 use cairn_kv::mvcc::{ScanMode, Scanner};
+use cairn_kv::probe::{self, Event, ObservedRead};
 use cairn_kv::version::in_span;
+use futures_util::FutureExt;
 
 use super::participant::{Participant, TxnParts};
 use crate::client::LeaseholderClient;
@@ -147,6 +149,27 @@ impl SpanReader {
     /// Scans part of the span like [`Txn::scan`], and returns the resume key. The caller must call
     /// [`SpanReader::confirm`] before using the rows.
     pub fn scan(
+        &self,
+        start: &Bytes,
+        end: &Bytes,
+        row: &mut RowCallback<'_>,
+    ) -> Result<Option<Bytes>, TxnError> {
+        if !probe::is_active() {
+            return self.scan_source(start, end, row);
+        }
+        let mut seen = Vec::new();
+        let resume = self.scan_source(start, end, &mut |key, value| {
+            seen.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+            row(key, value)
+        })?;
+        if matches!(self.confirm().now_or_never(), Some(Ok(true))) {
+            let span = (start, resume.as_ref().unwrap_or(end));
+            probe::observe(|| Event::Read(ObservedRead::span(span, self.read_ts, seen)));
+        }
+        Ok(resume)
+    }
+
+    fn scan_source(
         &self,
         start: &Bytes,
         end: &Bytes,

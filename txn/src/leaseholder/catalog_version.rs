@@ -151,6 +151,11 @@ impl CatalogCommitCounter {
         drop(self.begin_any(NO_NODE));
     }
 
+    /// Returns whether [`CatalogCommitCounter::invalidate`] was ever called.
+    pub(crate) fn was_invalidated(&self) -> bool {
+        self.own_commits(NO_NODE).0 > 0
+    }
+
     /// Returns the version for the gateway of `node`.
     pub fn version(&self, node: NodeId) -> CatalogVersion {
         let count = if node == self.node {

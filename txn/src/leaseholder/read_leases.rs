@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::tunable;
 use cairn_kv::version::in_span;
 use cairn_kv::{Timestamp, boxed, mvcc};
 use cairn_raft::injected;
@@ -36,10 +37,10 @@ use crate::{CancelToken, LockStrength, TxnError};
 pub(crate) const MAX_ROWS: u32 = 20_000;
 
 /// A span is leased only if it has not been written for this long.
-const QUIET_PERIOD: Duration = Duration::from_secs(2);
+const QUIET_PERIOD_MICROS: u64 = 2_000_000;
 
 /// After a recall, the span is not leased again for this long.
-const RECALL_COOLDOWN: Duration = Duration::from_secs(10);
+const RECALL_COOLDOWN_NANOS: u64 = 10_000_000_000;
 
 /// How long a recall waits for the locks of a holder whose promise has expired, plus a round trip.
 const EXPIRED_HOLDER_TIMEOUT: Duration = Duration::from_millis(20);
@@ -190,7 +191,7 @@ impl Leaseholder {
             let mode = mvcc::ScanMode::Forward;
             next = self.scan_chunk((&from, end), mode, now, None, std::iter::empty(), &mut add)?.resume;
         }
-        let since = now.sub_micros(QUIET_PERIOD.as_micros() as u64);
+        let since = now.sub_micros(tunable!(QUIET_PERIOD_MICROS));
         if !has_room || mvcc::changed_in(self.engine(), start, end, since, now)?.is_some() {
             return Ok(None);
         }
@@ -223,7 +224,7 @@ impl Leaseholder {
             self.record_span(&start, &end, read_upto?);
         }
         let mut state = self.read_leases.state.lock();
-        let until = self.store.env().clock.monotonic_nanos() + RECALL_COOLDOWN.as_nanos() as u64;
+        let until = self.store.env().clock.monotonic_nanos() + tunable!(RECALL_COOLDOWN_NANOS);
         state.cooldowns.insert(start.clone(), until);
         if state.spans.get(&start).is_some_and(|leased| leased.id == id) {
             self.unregister(&mut state, &start);

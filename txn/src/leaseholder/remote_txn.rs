@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
 use cairn_kv::Timestamp;
+use cairn_kv::tunable;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -318,7 +319,7 @@ impl GatewayRegistry {
         };
         entry.txns.remove(&txn.number);
         entry.ended.add(txn.number);
-        if entry.final_responses.len() == MAX_CACHED_RESPONSES {
+        if entry.final_responses.len() == tunable!(MAX_CACHED_RESPONSES) {
             entry.final_responses.pop_front();
         }
         entry.final_responses.push_back((txn.number, txn.request_seq, response));

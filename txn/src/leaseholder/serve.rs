@@ -12,6 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
 use cairn_kv::mvcc::ScanMode;
+use cairn_kv::probe::{self, Event};
+use cairn_kv::tunable;
 use cairn_kv::{Timestamp, local_keys};
 use cairn_raft::{FaultPoint, injected, unless_injected};
 use prost::Message;
@@ -81,7 +83,7 @@ impl RowCollector {
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> bool {
         self.bytes += key.len() + value.len() + ROW_OVERHEAD;
         self.rows.push(KeyValue { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) });
-        self.bytes < MAX_RESPONSE_BYTES && self.rows.len() < self.max_rows
+        self.bytes < tunable!(MAX_RESPONSE_BYTES) && self.rows.len() < self.max_rows
     }
 }
 
@@ -496,7 +498,7 @@ impl Leaseholder {
                 }
             };
             bytes += point.value.as_ref().map_or(0, Bytes::len) + ROW_OVERHEAD;
-            if bytes > MAX_RESPONSE_BYTES && !found.is_empty() {
+            if bytes > tunable!(MAX_RESPONSE_BYTES) && !found.is_empty() {
                 break;
             }
             found.push(point);
@@ -589,7 +591,14 @@ impl Leaseholder {
             RequestBody::CommitIntents(_) | RequestBody::End(_) => false,
             _ => true,
         };
-        let begin = || self.attach(txn.key(gateway.node), txn.session, txn.number);
+        let (is_last, name) =
+            (body.is_final(), [self.shard_id, gateway.node, gateway.incarnation, txn.number]);
+        let begin = || {
+            if !is_last {
+                self.report_remote_txn(name, false);
+            }
+            self.attach(txn.key(gateway.node), txn.session, txn.number)
+        };
         let remote_txn = match self.gateways.lookup(gateway, txn, if begins { Some(&begin) } else { None }) {
             TxnLookup::Found(remote_txn) => remote_txn,
             TxnLookup::Cached(response) => return Ok(response),
@@ -607,7 +616,6 @@ impl Leaseholder {
                 return self.handle_unknown_txn(gateway, txn, &body).await;
             }
         };
-        let is_last = body.is_final();
         if !matches!(body, RequestBody::Vote(_) | RequestBody::End(_)) {
             // Any other request means that the gateway has abandoned the commit in progress.
             if let Some(prepared) = state.prepared.take() {
@@ -694,6 +702,7 @@ impl Leaseholder {
         let leaves_session = taken.is_err() && survives_failure(txn, is_commit);
         let response = taken.unwrap_or_else(|error| ResponseBody::Failed(error.into()));
         if is_last && !leaves_session {
+            self.report_remote_txn(name, true);
             self.clean_up_remote_txn(&remote_txn, state).await;
             remote_txn.finish_final_request(Some(response.clone()));
             self.gateways.record_ended(gateway, txn, response.clone());
@@ -701,6 +710,14 @@ impl Leaseholder {
             remote_txn.finish_request(state, response.clone());
         }
         Ok(response)
+    }
+
+    /// Reports the start or end of a remote transaction to a simulation, if the lease is in force.
+    #[inline]
+    fn report_remote_txn(&self, name: [u64; 4], has_ended: bool) {
+        if probe::is_active() && self.store.can_serve(self.shard_id, self.lease, self.store.hlc().reading()) {
+            probe::observe(|| Event::RemoteTxn { name, has_ended });
+        }
     }
 
     /// Responds to a sequenced request whose transaction is unknown.

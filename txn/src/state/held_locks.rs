@@ -8,6 +8,7 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::effects::SupersededVersion;
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::tunable;
 use hashbrown::HashTable;
 use smallvec::{SmallVec, smallvec};
 
@@ -205,7 +206,7 @@ impl HeldLocks {
         }
         let len = value.map_or(0, Bytes::len);
         let is_cached = !observed.ts.is_zero()
-            && len <= MAX_CACHED_VALUE
+            && len <= tunable!(MAX_CACHED_VALUE)
             && self.cached_bytes + len + CACHED_OVERHEAD <= MAX_CACHED_BYTES;
         if is_cached {
             self.cached_bytes += len + CACHED_OVERHEAD;

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::tunable;
 
 use crate::state::key_hash::{KeyHash, SlotVersion};
 
@@ -107,7 +108,7 @@ pub struct CheckedSpan {
 impl ReadSet {
     /// Records a point read.
     pub fn add_point(&mut self, key: &[u8], hash: KeyHash, slot_version: SlotVersion) {
-        if self.points.points.len() >= MAX_POINTS {
+        if self.points.points.len() >= tunable!(MAX_POINTS) {
             self.points_to_spans();
         }
         self.points.add(key, hash, slot_version);
@@ -144,7 +145,7 @@ impl ReadSet {
             }
         }
         self.spans.push((Bytes::copy_from_slice(start), Bytes::copy_from_slice(end)));
-        if self.spans.len() > MAX_SPANS {
+        if self.spans.len() > tunable!(MAX_SPANS) {
             self.merge_spans();
         }
     }
@@ -286,7 +287,7 @@ impl ReadSet {
                 _ => self.spans.push((start, end)),
             }
         }
-        if self.spans.len() > MAX_SPANS / 2 {
+        if self.spans.len() > tunable!(MAX_SPANS) / 2 {
             let pairs = std::mem::take(&mut self.spans);
             for (position, (start, end)) in pairs.into_iter().enumerate() {
                 match self.spans.last_mut() {

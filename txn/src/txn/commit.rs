@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use cairn_kv::mvcc::TxnId;
+use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 use futures_util::future::join_all;
@@ -62,6 +63,11 @@ impl Txn {
             Ok(ts) => {
                 self.serial_position = Some(SerialPosition { ts: *ts, is_read_only });
                 self.write_candidates.committed();
+                self.report(|| TxnEvent::Commit {
+                    ts: *ts,
+                    is_read_only,
+                    is_serializable: self.tracks_reads(),
+                });
             }
             Err(TxnError::Retry { .. }) if self.intents.is_none() => return result,
             // The leaseholder may be unreachable, so clean up in the background.
@@ -146,6 +152,7 @@ impl Txn {
         self.leased.clear();
         self.statement.outer_read_seqs.clear();
         self.undo_writes(Savepoint::START);
+        self.report(|| TxnEvent::Restart);
         self.statement.nesting = Nesting::TopLevel;
         self.statement.validates_scans = false;
         self.statement.is_skip_locked_scan = false;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 
@@ -45,6 +46,9 @@ impl Txn {
         } else {
             self.lock_hashed(key, KeyHash::of(key), strength, 0, false).await.map(drop)
         };
+        if cairn_kv::probe::is_active() && locked.is_ok() && self.db.config.is_catalog_lock(key) {
+            self.report(|| TxnEvent::Lock(key, Some(strength.to_wire())));
+        }
         if matches!(locked, Err(TxnError::LockTimeout)) {
             self.timed_out_lock = Some((Bytes::copy_from_slice(key), strength));
         }
@@ -164,6 +168,7 @@ impl Txn {
 
     /// Releases an object lock before the transaction ends, or downgrades it to `retained`.
     pub async fn unlock(&mut self, key: &[u8], retained: Option<LockStrength>) -> Result<(), TxnError> {
+        self.report(|| TxnEvent::Lock(key, None));
         following_moves!(self, self.unlock_once(key, retained).await)
     }
 

@@ -23,6 +23,7 @@ mod commit;
 mod forwarding;
 mod locks;
 mod log;
+mod observe;
 mod participants;
 mod savepoint;
 mod scope;
@@ -37,6 +38,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::probe::{self, Event, TxnEvent};
 use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
 
@@ -160,6 +162,7 @@ impl Txn {
     pub(crate) fn new(db: Arc<Db>, options: TxnOptions) -> Txn {
         let id = db.node_state.next_id.fetch_add(1, Ordering::Relaxed);
         db.open_txns.stripe(id).lock().insert(id);
+        probe::observe(|| Event::Txn(db.node, id, TxnEvent::Begin));
         let first = ParticipantState::new(FIRST_SHARD, Participant::new(&db, &options, id));
         Txn {
             id,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use cairn_kv::boxed;
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::probe::TxnEvent;
 
 use super::Txn;
 use super::statement::Nesting;
@@ -129,6 +130,7 @@ impl Txn {
 
     /// Like [`Txn::rollback_to`], but keeps all locks.
     pub fn undo_writes(&mut self, savepoint: Savepoint) {
+        self.report(|| TxnEvent::Undo(savepoint.0));
         self.buffer.rollback_to(savepoint.0);
         self.log.iter_mut().for_each(|log| log.rollback_to(savepoint.0));
         self.verified_keys.clear();

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::safeguard;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{ShardId, injected};
 
@@ -12,6 +13,7 @@ use super::{ParticipantHandle, ParticipantState, SnapshotScope, Txn};
 use crate::error::{concurrent_update, store_unavailable};
 use crate::gateway::moves::following_moves;
 use crate::gateway::participant::TxnParts;
+use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::snapshot_registry::SnapshotRegistry;
 use crate::rpc::convert::malformed;
@@ -160,7 +162,13 @@ impl Txn {
                 // the lease to another node, or go to a shard that a later leaseholder has split
                 // off, and keeps this snapshot. If the lease had already expired, this node's
                 // clock can be below commits that its successor has acknowledged.
-                local.leaseholder.confirm_read(ts, &self.options.cancel).await?;
+                let Leaseholder { store, shard_id, lease, .. } = &*local.leaseholder;
+                if self.needs_global_snapshot()
+                    || !store.is_alone()
+                        && safeguard!(unconfirmed_snapshot, !store.can_serve(*shard_id, *lease, ts))
+                {
+                    local.leaseholder.confirm_read(ts, &self.options.cancel).await?;
+                }
                 local.leaseholder.check_catalog_version(self.db.node, self.snapshot.expected_catalog)?;
             }
             self.snapshot.set(ts, handle.shard_id());

@@ -5,6 +5,7 @@
 //! latest reads change the read position temporarily and then restore it.
 
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 
@@ -110,6 +111,7 @@ impl Txn {
         if self.snapshot.start_ts.is_zero() && !self.db.store().is_alone() {
             self.rebind();
         }
+        self.report(|| TxnEvent::Statement(self.rechecks_rows().then(|| self.snapshot.highest_read_ts())));
         self.participants.iter_mut().for_each(ParticipantState::end_statement);
         self.participants.remotes_mut().for_each(|remote| remote.discard_batches());
         self.lock_prefetch = None;
@@ -342,6 +344,7 @@ impl Txn {
         }
         self.finish_expected_locks().await?;
         self.participants.iter_mut().for_each(|state| state.reads.clear());
+        self.report(|| TxnEvent::RestartStatement);
         // Keep the locks: they prevent the same conflict in the next attempt.
         self.undo_writes(Savepoint(self.statement.start_seq));
         self.advance_command();

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::probe::TxnEvent;
 use cairn_kv::version::in_span;
 
 use super::Txn;
@@ -66,6 +67,12 @@ impl Txn {
         // Once there are intents, the buffer no longer shows all deletions.
         let is_new = is_new && self.intents.is_none();
         self.last_written_seq = self.write_seq;
+        self.report(|| TxnEvent::Write {
+            key: &key,
+            value: value.value(),
+            seq: self.write_seq,
+            is_certain: true,
+        });
         self.buffer.write((key, hash), is_new, self.write_seq, value, &self.read_points);
         self.commit_no_earlier_than(self.statement.started_at);
         Ok(())

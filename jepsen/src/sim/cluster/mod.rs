@@ -18,7 +18,9 @@
 
 mod client;
 pub mod fault_points;
+mod model;
 pub mod past_bugs;
+mod probe;
 pub mod random_sql;
 pub mod schedule;
 mod swarm;
@@ -35,15 +37,16 @@ use cairn_kv::Timestamp;
 use cairn_kv::engine::Cf;
 use cairn_kv::env::{Clock, Runtime};
 use cairn_kv::sim::{Digest, Link, SimRng, Timeline};
-use cairn_raft::bug_counts::{self, BugCounts};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ShardId, SnapshotConfig, Store, StoreConfig};
 use cairn_server::cluster::allocator::placement::REPLICATION_FACTOR;
 use cairn_server::node::layers;
-use cairn_txn::{CancelToken, DbConfig, SplitPolicy, TestingKnobs};
+use cairn_txn::{CancelToken, DbConfig, SplitPolicy};
 
 use self::client::SimConnection;
 use self::fault_points::FaultPointStats;
+pub use self::probe::TriggerCounts;
+use self::probe::{ClusterProbe, ReplayProbe};
 use self::random_sql::{Feature, RandomSql, Scenario};
 use self::schedule::{ClusterFault, FaultEvent};
 use self::targeted::{CrossShardStats, TargetedFault};
@@ -164,8 +167,10 @@ pub struct ClusterConfig {
     /// Also run the sessions of the [`random_sql`] workload. Requires `swarm`.
     pub random_sql: Option<Scenario>,
     pub injected_bug: Option<ClusterInjectedBug>,
-    /// Further injected bugs; see [`past_bugs`].
-    pub txn_bugs: TestingKnobs,
+    /// The names of the safeguards to disable ([`cairn_kv::safeguard!`]).
+    pub disabled_safeguards: Vec<String>,
+    /// Whether a violation of the model fails the run. Tests of the other checkers turn it off.
+    pub checks_model: bool,
     /// Whether to print the timeline or keep its tail.
     pub timeline: Option<Timeline>,
 }
@@ -197,7 +202,8 @@ impl ClusterConfig {
             clients,
             random_sql: None,
             injected_bug: None,
-            txn_bugs: TestingKnobs::default(),
+            disabled_safeguards: Vec::new(),
+            checks_model: true,
             timeline: None,
         }
     }
@@ -342,8 +348,9 @@ pub struct ClusterReport {
     /// Multi-shard commits and the targeted faults that hit them.
     pub cross_shard: CrossShardStats,
     pub fault_points: FaultPointStats,
-    /// How often the code of each past bug was reached, and how often the bug was triggered.
-    pub bug_counts: BugCounts,
+    pub triggers: TriggerCounts,
+    /// Reads that were compared with the model.
+    pub checked_reads: u64,
     /// Transactions of the [`random_sql`] workload that matched their serial replay.
     pub replayed: u64,
     /// Virtual milliseconds from the final coordinator crash until all transactions were cleaned
@@ -364,26 +371,36 @@ pub struct ClusterReport {
 pub fn run(config: &ClusterConfig) -> ClusterReport {
     let events = config.events.clone().unwrap_or_else(|| config.generate_schedule());
     let owned = ClusterConfig { events: Some(events.clone()), ..config.clone() };
-    on_own_thread(config.seed, move || run_on_this_thread(&owned)).unwrap_or_else(|panic| ClusterReport {
-        commits: 0,
-        conflicts: 0,
-        unknown: 0,
-        crashes: 0,
-        leases: 0,
-        merges: 0,
-        follower_reads: 0,
-        commits_while_sparse: 0,
-        cross_shard: CrossShardStats::default(),
-        fault_points: FaultPointStats::default(),
-        bug_counts: BugCounts::new(),
-        replayed: 0,
-        cleanup_ms: 0,
-        virtual_time: Duration::ZERO,
-        digest: Default::default(),
-        events,
-        failure: Some(panic),
-        tail: Vec::new(),
-    })
+    let probe = Arc::new(ClusterProbe::new(config));
+    let shared = Arc::clone(&probe);
+    let mut report =
+        on_own_thread(config.seed, move || run_on_this_thread(&owned, &shared)).unwrap_or_else(|panic| {
+            ClusterReport {
+                commits: 0,
+                conflicts: 0,
+                unknown: 0,
+                crashes: 0,
+                leases: 0,
+                merges: 0,
+                follower_reads: 0,
+                commits_while_sparse: 0,
+                cross_shard: CrossShardStats::default(),
+                fault_points: FaultPointStats::default(),
+                triggers: TriggerCounts::new(),
+                checked_reads: 0,
+                replayed: 0,
+                cleanup_ms: 0,
+                virtual_time: Duration::ZERO,
+                digest: Default::default(),
+                events,
+                failure: Some(panic),
+                tail: Vec::new(),
+            }
+        });
+    // The model's violations come first, because they are closer to the cause.
+    let violations = probe.model.lock().verdict().err().filter(|_| config.checks_model);
+    report.failure = violations.into_iter().chain(report.failure).reduce(|a, b| format!("{a}\n{b}"));
+    report
 }
 
 /// Removes the faults that a failing simulation does not need in order to fail, in at most `tries`
@@ -395,8 +412,9 @@ pub fn shrink(config: &ClusterConfig, events: &[FaultEvent], tries: usize) -> Ve
     })
 }
 
-fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
-    let (mut store, mut db) = configs(config.injected_bug, config.txn_bugs);
+fn run_on_this_thread(config: &ClusterConfig, probe: &Arc<ClusterProbe>) -> ClusterReport {
+    cairn_kv::probe::install(Some(Arc::<ClusterProbe>::clone(probe)));
+    let (mut store, mut db) = configs(config.injected_bug);
     // As in a real cluster of this size, each shard is on 3 of the nodes.
     let bootstrap_nodes =
         if config.multi_shard { config.nodes.min(REPLICATION_FACTOR) } else { config.nodes };
@@ -415,6 +433,7 @@ fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
     db.user_data_start = db.user_data_start.filter(|_| config.multi_shard);
     db.sizing = config.resizes.then_some(sizing);
     let world = Arc::new(SimCluster::new(config.seed, bootstrap_nodes, joining, store, db, config.timeline));
+    probe.trace.get_or_init(|| world.harness.trace.clone());
     let recorder = Arc::new(Recorder::new(|| true));
     let sessions = config.random_sql.as_ref().map_or(0, Scenario::sessions);
     let start = |scenario| Arc::new(RandomSql::new(scenario, Arc::clone(&world), Arc::clone(&recorder)));
@@ -431,14 +450,19 @@ fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
         cleanup_ms: AtomicU64::new(0),
         world: Arc::clone(&world),
         plan: config,
+        probe,
     };
     if config.multi_shard {
         run.recorder.invoke(|histories| histories.real_time = RealTimeOrder::SharedKeyOrGateway);
     }
     let outcome = world.run(run.run());
     let outcome = outcome.unwrap_or_else(|stopped| Err(format!("the simulation stopped: {stopped:?}")));
-    // The replay runs on this thread too, and must not be counted.
-    let bug_counts = bug_counts::take();
+    // The replay runs on this thread too.
+    cairn_kv::probe::install(Some(Arc::new(ReplayProbe)));
+    let are_clocks_bounded =
+        config.events.iter().flatten().all(|event| event.fault != ClusterFault::ExcessClockSkew);
+    let checked_reads = probe.model.lock().check_transactions(are_clocks_bounded);
+    probe.model.lock().check_tables();
     let replayed = outcome.and_then(|()| {
         run.random_sql.as_ref().map_or(Ok(0), |sql| random_sql::check(&sql.scenario, sql.take_history()))
     });
@@ -453,7 +477,8 @@ fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
         commits_while_sparse: run.commits_while_sparse.load(Ordering::SeqCst),
         cross_shard: world.interceptor.stats(),
         fault_points: world.fault_points.stats(),
-        bug_counts,
+        triggers: probe.triggers.lock().clone(),
+        checked_reads,
         replayed: *replayed.as_ref().unwrap_or(&0),
         cleanup_ms: run.cleanup_ms.load(Ordering::SeqCst),
         virtual_time: Duration::from_nanos(world.harness.clock.now_nanos()),
@@ -469,7 +494,7 @@ fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
 
 /// Returns configurations with limits so small that log segments roll over, flushes run, Raft
 /// snapshots are needed and garbage is collected within one simulation.
-fn configs(injected_bug: Option<ClusterInjectedBug>, faults: TestingKnobs) -> (StoreConfig, DbConfig) {
+fn configs(injected_bug: Option<ClusterInjectedBug>) -> (StoreConfig, DbConfig) {
     let mut store = StoreConfig {
         segment_bytes: 128 << 10,
         flush_log_bytes: 512 << 10,
@@ -488,7 +513,6 @@ fn configs(injected_bug: Option<ClusterInjectedBug>, faults: TestingKnobs) -> (S
         remote_scan_rows: 2,
         // The detection rates of the injected bugs were measured without the contention queue.
         contention_wait_micros: if injected_bug.is_none() { 5_000 } else { 0 },
-        faults,
         ..layers::db_config()
     };
     store.faults.fault_points = true;
@@ -563,6 +587,7 @@ const FINAL_CRASH_WAIT_MS: u64 = 300;
 
 struct ClusterRun<'a> {
     plan: &'a ClusterConfig,
+    probe: &'a ClusterProbe,
     world: Arc<SimCluster>,
     recorder: Arc<Recorder>,
     random_sql: Option<Arc<RandomSql>>,
@@ -619,7 +644,9 @@ impl ClusterRun<'_> {
         let violation = self.monitor_invariants();
         let targeted_faults = world.interceptor.run(world, SimRng::stream(self.plan.seed, "blows"));
         let faults_done = async {
+            self.probe.start_faults();
             self.run_fault_schedule(start_ms).await?;
+            self.probe.stop_faults();
             self.heal();
             // The crash also moves leases, which can clear what a bug has left behind.
             let is_spared = self.plan.swarm && !SimRng::stream(self.plan.seed, "spared").one_in(2);

@@ -5,6 +5,7 @@
 //! the state that subtler faults need. With fixed rates, two faults rarely hit one transaction.
 //! With fixed limits, some code never runs.
 
+use std::collections::BTreeMap;
 use std::mem::discriminant;
 
 use cairn_kv::sim::SimRng;
@@ -17,6 +18,39 @@ use super::targeted::TargetedFault;
 
 /// The highest rate of a kind of fault, as a multiple of its rate in other runs.
 const MAX_RATE: u64 = 8;
+
+/// The small values of the constants that are read through [`cairn_kv::tunable!`]. The constants of
+/// a group lead to the same code, so a seed lowers all of them or none.
+const TUNABLES: &[&[(&str, &[u64])]] = &[
+    // Parallel scans, runtime filters and the column cache.
+    &[
+        ("SCAN_ROWS", &[1, 2, 5]),
+        ("LARGE_SCAN_ROWS", &[1, 2]),
+        ("SEGMENT_ROWS", &[2, 8]),
+        ("MIN_GROUP_ROWS", &[1]),
+        ("MAX_GROUP_ROWS", &[2, 8, 64]),
+    ],
+    // Other parallel work.
+    &[("TASK_ROWS", &[2, 4]), ("MIN_PARALLEL_ROWS", &[2]), ("PART_ROWS", &[2, 8])],
+    // Reads in several parts.
+    &[("CHUNK_ROWS", &[3, 16]), ("CHUNK_INTENTS", &[1, 4]), ("MAX_SPAN_KEYS", &[1, 3])],
+    &[("MAX_RESPONSE_BYTES", &[200, 2_000])],
+    // Read leases.
+    &[("QUIET_PERIOD_MICROS", &[0, 20_000]), ("RECALL_COOLDOWN_NANOS", &[0, 50_000_000])],
+    // Intents in several blocks and spans.
+    &[("MAX_KEYS", &[2, 4]), ("MAX_FINGERPRINTED_BLOCKS", &[0, 1])],
+    &[("SAMPLE_KEYS", &[2, 4]), ("RESOLVE_KEYS", &[2, 8]), ("MAX_RECORD_SPANS", &[1, 2])],
+    &[("MIN_LOCKS_FOR_DELETE_RANGE", &[2])],
+    // Commits.
+    &[("MAX_POINTS", &[2, 8]), ("MAX_SPANS", &[2, 8])],
+    &[("MAX_LATCH_WAITS", &[0]), ("MAX_INLINE_KEYS", &[0, 2]), ("MAX_CACHED_VALUE", &[0])],
+    &[("MAX_CACHED_RESPONSES", &[1, 2])],
+    // Transactions that do not survive a lease change.
+    &[("MAX_LOCK_BYTES", &[0, 100]), ("MAX_HANDOVER_BYTES", &[0, 200, 1 << 20])],
+    // Foreign keys and the vector index.
+    &[("CHECK_BATCH_KEYS", &[1, 3]), ("EARLY_CHECK_THRESHOLD", &[2])],
+    &[("MIN_PENDING", &[1, 4])],
+];
 
 /// Returns a schedule for `ms` milliseconds. `generate` returns the events of a given duration at
 /// their usual rates, and `slowdown` divides all rates.
@@ -78,7 +112,15 @@ pub(super) fn draw_limits(seed: u64, store: &mut StoreConfig, db: &mut DbConfig)
             (16 << 10, 32 << 10, 4 << 10);
         store.flush_keys = 50;
     }
+    db.faults.lose_handovers = rng.one_in(5);
     db.requests_before_local_reads = *rng.choose(&[0, 1, usual.requests_before_local_reads]);
+}
+
+/// Draws the constants that the seed lowers, and their values.
+pub(super) fn draw_tunables(seed: u64) -> BTreeMap<&'static str, u64> {
+    let rng = SimRng::stream(seed, "tunables");
+    let lowered = TUNABLES.iter().filter(|_| rng.one_in(3)).flat_map(|group| group.iter());
+    lowered.map(|(name, values)| (*name, *rng.choose(values))).collect()
 }
 
 /// Returns the rates from which a seed chooses one for this kind of event.

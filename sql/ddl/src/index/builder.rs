@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_kv::effects::BulkLoad;
+use cairn_kv::tunable;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch, EntryMerge, SortedEntries};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
@@ -228,7 +229,7 @@ impl<'a> IndexBuilder<'a> {
         self.next_rows += batch.rows;
         self.next_bytes += bytes;
         self.next.push(batch);
-        if self.next_rows >= PART_ROWS || self.next_bytes >= self.part_bytes {
+        if self.next_rows >= tunable!(PART_ROWS) || self.next_bytes >= self.part_bytes {
             self.spawn_sort();
             if self.sorting.len() > MAX_IN_FLIGHT {
                 self.take_part().await?;

@@ -14,6 +14,7 @@ pub(crate) mod state;
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
+use cairn_kv::tunable;
 use cairn_sql_expr::func::aggregate::SortDirection;
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_types::batch::{BATCH_ROWS, Batch, Column, ColumnValues};
@@ -479,9 +480,9 @@ impl Operator for Aggregation {
             if !self.done {
                 while let Some(batch) = self.input.next(cx).await? {
                     cx.check_cancel()?;
-                    let was_small = self.rows < TASK_ROWS;
+                    let was_small = self.rows < tunable!(TASK_ROWS);
                     self.consume(batch.compact(), cx).await?;
-                    if was_small && self.rows >= TASK_ROWS && self.consume_in_parallel(cx).await? {
+                    if was_small && self.rows >= tunable!(TASK_ROWS) && self.consume_in_parallel(cx).await? {
                         break;
                     }
                 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
+use cairn_kv::tunable;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_expr::{EvalContext, Program, Scalar, SequenceRef, collect_sequences};
 use cairn_sql_parser::ast::CopyVerbosity;
@@ -457,7 +458,8 @@ impl CopyIn {
                 let (cx, events) = self.context_and_events(node, txn);
                 events.spill_if_full(&cx)?;
             }
-            if self.rows == txn.bulk_threshold_rows().max(MIN_PARALLEL_ROWS) && self.start_workers() {
+            if self.rows == txn.bulk_threshold_rows().max(tunable!(MIN_PARALLEL_ROWS)) && self.start_workers()
+            {
                 break;
             }
         }

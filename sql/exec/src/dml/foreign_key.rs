@@ -23,6 +23,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
+use cairn_kv::tunable;
 use cairn_kv::{Timestamp, boxed, encoding};
 use cairn_sql_catalog::inheritance_tree::InheritanceTree;
 use cairn_sql_catalog::rowenc::EXISTENCE_LOCK;
@@ -490,7 +491,7 @@ impl TableKeyConstraints {
     /// their parent rows.
     pub async fn check_references_early(&self, txn: &mut Txn, events: &mut StatementEvents) -> Result<()> {
         events.missing = events.missing.max(events.early_references);
-        if events.references.len() < events.missing + EARLY_CHECK_THRESHOLD {
+        if events.references.len() < events.missing + tunable!(EARLY_CHECK_THRESHOLD) {
             return Ok(());
         }
         let unchecked = events.references.split_off(events.missing);
@@ -544,7 +545,7 @@ impl TableKeyConstraints {
         keys.sort_unstable();
         keys.dedup();
         let (mut absent, mut newer) = (Vec::new(), Vec::new());
-        for keys in keys.chunks(CHECK_BATCH_KEYS) {
+        for keys in keys.chunks(tunable!(CHECK_BATCH_KEYS)) {
             let locks = keys.iter().map(|key| existence_lock(key)).collect();
             let found = txn.check_references(keys, locks).await?;
             if txn.has_strict_snapshot() {
@@ -806,7 +807,7 @@ impl ForeignKeyChecks {
             removed.retain(needs_final_check);
             // SET DEFAULT is checked too, because the default may be the removed key.
             removed.sort_by_key(|removed| removed.action() == ReferentialAction::SetDefault);
-            for removed in removed.chunks(CHECK_BATCH_KEYS) {
+            for removed in removed.chunks(tunable!(CHECK_BATCH_KEYS)) {
                 self.check_no_action(cx, removed, locked.as_ref()).await?;
             }
         }
@@ -1116,7 +1117,7 @@ impl ForeignKeyChecks {
         }
         // Lock in key order, so that two transactions with the same keys do not deadlock.
         due.sort_by(|(a, ..), (b, ..)| a.key.cmp(&b.key));
-        for due in due.chunks(CHECK_BATCH_KEYS) {
+        for due in due.chunks(tunable!(CHECK_BATCH_KEYS)) {
             // Another transaction that writes the same key waits for this lock, and then sees this
             // row.
             let keys: Vec<Bytes> = due.iter().map(|(key_check, ..)| key_check.key.clone()).collect();

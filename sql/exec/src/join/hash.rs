@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
+use cairn_kv::tunable;
 use cairn_sql_expr::Program;
 use cairn_sql_planner::plan::physical::JoinKind;
 use cairn_sql_types::batch::{BATCH_ROWS, Batch, Bitmap, Column};
@@ -362,9 +363,13 @@ impl HashJoin {
             self.left_done = true;
             return Ok(());
         };
-        let was_small = self.left_rows < TASK_ROWS;
+        let was_small = self.left_rows < tunable!(TASK_ROWS);
         self.left_rows += batch.len();
-        if was_small && self.left_rows >= TASK_ROWS && self.plan.is_parallel && self.multi_pass.is_none() {
+        if was_small
+            && self.left_rows >= tunable!(TASK_ROWS)
+            && self.plan.is_parallel
+            && self.multi_pass.is_none()
+        {
             let (plan, build) = (self.plan.clone(), self.hash_table.clone().expect("built before probing"));
             self.parallel = MorselMap::new(cx, move |morsel, eval| build.probe_morsel(&plan, morsel, eval));
         }

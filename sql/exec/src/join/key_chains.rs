@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use cairn_kv::boxed;
+use cairn_kv::tunable;
 use cairn_sql_types::batch::Column;
 use cairn_sql_types::{Result, interrupt};
 use hashbrown::HashTable;
@@ -43,7 +44,7 @@ struct KeyedRows {
 impl KeyChains {
     /// Indexes `count` rows by their dense `keys`. Fails if the statement is canceled.
     pub async fn build(keys: Vec<Arc<Column>>, count: usize, cx: &Context<'_>) -> Result<KeyChains> {
-        if count >= 2 * TASK_ROWS && cx.eval.session.may_wait() && max_workers(cx.eval) > 0 {
+        if count >= 2 * tunable!(TASK_ROWS) && cx.eval.session.may_wait() && max_workers(cx.eval) > 0 {
             return KeyChains::build_in_parallel(keys, count, cx).await;
         }
         let hashes = hash_rows(&keys.iter().map(Arc::as_ref).collect::<Vec<_>>(), count)?;
@@ -54,10 +55,10 @@ impl KeyChains {
 
     #[boxed]
     async fn build_in_parallel(keys: Vec<Arc<Column>>, count: usize, cx: &Context<'_>) -> Result<KeyChains> {
-        let partition_count = (count / TASK_ROWS).next_power_of_two().min(MAX_PARTITIONS);
+        let partition_count = (count / tunable!(TASK_ROWS)).next_power_of_two().min(MAX_PARTITIONS);
         let mut runs = TaskQueue::new(cx.eval);
-        for first in (0..count).step_by(TASK_ROWS) {
-            let (keys, run) = (keys.clone(), first as u32..count.min(first + TASK_ROWS) as u32);
+        for first in (0..count).step_by(tunable!(TASK_ROWS)) {
+            let (keys, run) = (keys.clone(), first as u32..count.min(first + tunable!(TASK_ROWS)) as u32);
             runs.submit(cx.node, move |_| {
                 partition_run(&keys, &run.clone().collect::<Vec<_>>(), partition_count)
             });

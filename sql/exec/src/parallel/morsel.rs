@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::tunable;
 use cairn_sql_expr::{EvalContext, Scalar};
 use cairn_sql_planner::plan::physical::{Node, Op, children};
 use cairn_sql_types::Result;
@@ -56,7 +57,7 @@ impl<T: Send + 'static> MorselMap<T> {
     pub async fn next(&mut self, input: &mut dyn Operator, cx: &mut Context<'_>) -> Result<Option<T>> {
         while !self.is_input_done && self.queue.pending() < self.read_ahead {
             let (mut morsel, mut rows, mut bytes) = (Vec::new(), 0, 0);
-            while rows < TASK_ROWS && bytes < MORSEL_BYTES {
+            while rows < tunable!(TASK_ROWS) && bytes < MORSEL_BYTES {
                 cx.check_cancel()?;
                 let Some(batch) = input.next(cx).await? else {
                     self.is_input_done = true;

@@ -25,6 +25,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
+use cairn_kv::tunable;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
@@ -229,7 +230,7 @@ impl Operator for TableScan {
                 let may_be_short =
                     plan.limit.is_some() || plan.filter.is_empty() && !plan.access.is_sequential();
                 if let Some(pushdown) = &plan.pushdown
-                    && (!may_be_short || self.scanned >= SCAN_ROWS)
+                    && (!may_be_short || self.scanned >= tunable!(SCAN_ROWS))
                     && let Some(batch) = self.pushdown.next(pushdown, cx, cursor, &plan.counter).await?
                 {
                     self.returned += batch.len() as u64;
@@ -259,7 +260,7 @@ impl Operator for TableScan {
                         *slice.unread.lock() = cursor.take_spans();
                         return Ok(None);
                     }
-                    cursor.expect_entries(wanted.min(SCAN_ROWS as u64) as u32);
+                    cursor.expect_entries(wanted.min(tunable!(SCAN_ROWS) as u64) as u32);
                     match &plan.method {
                         ScanMethod::Covering(decoder) => {
                             let from = cursor.current_span().map(|span| span.start.clone());
@@ -277,14 +278,15 @@ impl Operator for TableScan {
                             chunk.load(cx.txn, cx.eval).await?;
                             batch = chunk.finish(cx.eval)?;
                             let mut is_restricted = false;
-                            if before < LARGE_SCAN_ROWS && self.scanned >= LARGE_SCAN_ROWS {
+                            if before < tunable!(LARGE_SCAN_ROWS) && self.scanned >= tunable!(LARGE_SCAN_ROWS)
+                            {
                                 is_restricted = restrict_to_join_keys(plan, &self.filter, decoder, cursor)?;
                                 self.filter.enable_prefilter(decoder, cx.eval);
                             }
                             if let Some(first) = from
                                 && !self.loads_values
                                 && !is_restricted
-                                && self.scanned >= LARGE_SCAN_ROWS
+                                && self.scanned >= tunable!(LARGE_SCAN_ROWS)
                             {
                                 let pipeline = ScanPipeline {
                                     decoder: decoder.clone(),
@@ -376,7 +378,7 @@ pub struct ScanChunk<'a> {
 impl<'a> ScanChunk<'a> {
     /// Starts a chunk of at most `max_rows` rows.
     pub fn new(decoder: &'a BatchDecoder, filter: &'a ScanFilter, max_rows: usize) -> ScanChunk<'a> {
-        let max_rows = max_rows.min(SCAN_ROWS);
+        let max_rows = max_rows.min(tunable!(SCAN_ROWS));
         let builder = if filter.prefers_lazy_decoding() {
             decoder.start_lazy(max_rows)
         } else {

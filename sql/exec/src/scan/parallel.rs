@@ -16,6 +16,7 @@ use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::{ColumnLookup, ScannedRows, SharedEngine};
 use cairn_kv::env::Runtime;
+use cairn_kv::tunable;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::access::Span;
 use cairn_sql_types::batch::Batch;
@@ -285,7 +286,8 @@ impl ParallelScanState {
     fn split_key(&self, span: &Span, sample: &KeySample) -> Option<Bytes> {
         let boundary_after = |key: &[u8], groups| self.reader.column_cache()?.boundary_after(key, groups);
         boundary_after(&span.start, SEGMENT_GROUPS).or_else(|| {
-            let estimate = sample.estimate_end(&span.start, SEGMENT_ROWS).filter(|key| *key < span.end)?;
+            let estimate =
+                sample.estimate_end(&span.start, tunable!(SEGMENT_ROWS)).filter(|key| *key < span.end)?;
             // Ignore an error here. The read of that span will fail with it too.
             let key = self.reader.first_key(&estimate, &span.end).ok()??;
             Some(boundary_after(&key, 1).unwrap_or(key))

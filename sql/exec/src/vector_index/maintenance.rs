@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
+use cairn_kv::tunable;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::key::{PREFIX_LEN, index_prefix};
 use cairn_sql_catalog::rowenc::object_lock;
@@ -140,7 +141,7 @@ impl Merger<'_> {
         txn.set_lock_timeout(timeout);
         txn.begin_statement().await?;
         let (mut pending, is_complete) = self.reader.pending(txn, self.builder.max_rows()).await?;
-        if pending.len() < MIN_PENDING {
+        if pending.len() < tunable!(MIN_PENDING) {
             pending.clear();
         }
         let (segments, has_more) = self.choose_segments(txn, pending.len()).await?;

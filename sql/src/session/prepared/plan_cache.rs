@@ -346,6 +346,9 @@ impl Default for PlanCache {
 impl PlanCache {
     /// Returns the plan for `key`, if it is valid in `catalog`. `role` is the key's current role.
     pub fn get(&self, key: &PlanKey, catalog: &Catalog, role: Oid) -> Option<Arc<Compiled>> {
+        if cairn_kv::probe::should_fail("plan cache") {
+            return None;
+        }
         let old = {
             let mut plans = self.0.lock();
             let entry = plans.by_key.get(key)?;

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::sim_assert;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{FaultPoint, injected};
 
@@ -146,6 +147,12 @@ impl Leaseholder {
                 if let Some(own) = own {
                     self.resolve_below_block(own, key, wait_policy.cancel).await?;
                 }
+                sim_assert!(
+                    strength == LockStrength::KEY_SHARE
+                        || self.has_lost_lease()
+                        || self.intent_of_other(key, own)?.is_none_or(|other| !other.is_committed()),
+                    "a locked key has no unresolved commit"
+                );
                 return Ok(None);
             }
             LockAttempt::Granted { before } => *before,
@@ -175,6 +182,12 @@ impl Leaseholder {
         // write their intents under those latches. So check latches first, then intents.
         self.wait_for_writes_and_intents(requester, own, &guard, strength, wait_policy).await?;
         self.check_lease()?;
+        sim_assert!(
+            !self.node.config.is_catalog_lock(key)
+                || !self.prepared.has_abandoned_catalog_commit()
+                || self.catalog_commits.was_invalidated(),
+            "a table lock reveals the schema changes that have lost their locks"
+        );
         Ok(Some(guard))
     }
 

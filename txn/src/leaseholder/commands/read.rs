@@ -15,6 +15,8 @@ use cairn_kv::mvcc::block::{self, Block, Rows};
 use cairn_kv::mvcc::{
     self, LockValue, RowVisitor, ScanMode, Scanner, SeqNum, Strength, TombstoneCache, TxnId,
 };
+use cairn_kv::sim_assert;
+use cairn_kv::tunable;
 use cairn_kv::version::{in_span, physical_end};
 use cairn_raft::{injected, unless_injected};
 
@@ -297,6 +299,7 @@ impl Leaseholder {
         read_ts: Timestamp,
         out: &mut Vec<u8>,
     ) -> Result<LockedLookup, TxnError> {
+        sim_assert!(self.owns_key(key), "a leaseholder reads only its own keys");
         let slot_version = self.slots.version(hash);
         let found = mvcc::get(self.engine(), key, Timestamp::MAX, out)?;
         let newer = found.ts > read_ts || (found.ts.is_zero() && self.was_deleted_since(key, read_ts)?);
@@ -343,6 +346,7 @@ impl Leaseholder {
         row: &mut RowCallback<'_>,
     ) -> Result<ScanChunk, TxnError> {
         let reverse = mode == ScanMode::Reverse;
+        sim_assert!(self.owns_span(start, end), "a leaseholder scans only its own keys");
         let mut unresolved = self.intent_holders.committed(start, end, read_ts);
         if injected!(self.faults, ignore_unresolved_intents) {
             unresolved.clear();
@@ -475,7 +479,7 @@ impl Leaseholder {
                 if view_of(&txn_id).is_some() {
                     counted += if strength == Strength::Block { ASSUMED_BLOCK_KEYS } else { 1 };
                 }
-                if counted >= CHUNK_INTENTS && key > &start[..] && in_span(key, start, end) {
+                if counted >= tunable!(CHUNK_INTENTS) && key > &start[..] && in_span(key, start, end) {
                     from = Bytes::copy_from_slice(key);
                     upto = Some(from.clone());
                     break;
@@ -490,7 +494,8 @@ impl Leaseholder {
         let mut intents = LoadedIntents::default();
         while let Some((stored, value)) = iter.entry() {
             let (key, strength, txn_id) = mvcc::parse_lock_key(stored)?;
-            let is_full = intents.found.len() >= CHUNK_INTENTS || intents.bytes >= CHUNK_INTENT_BYTES;
+            let is_full =
+                intents.found.len() >= tunable!(CHUNK_INTENTS) || intents.bytes >= CHUNK_INTENT_BYTES;
             if !reverse && is_full && key > &start[..] && in_span(key, start, end) {
                 upto = Some(Bytes::copy_from_slice(key));
                 break;
@@ -534,7 +539,7 @@ pub fn merge<'a>(
     let mut stopped_at: Option<Bytes> = None;
     let mut emit = |key: &[u8], value: &[u8]| {
         rows += 1;
-        let keep_going = row(key, value) && rows < CHUNK_ROWS;
+        let keep_going = row(key, value) && rows < tunable!(CHUNK_ROWS);
         if !keep_going {
             stopped_at = Some(Bytes::copy_from_slice(key));
         }

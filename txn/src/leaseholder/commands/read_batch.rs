@@ -10,6 +10,7 @@ use std::hint::black_box;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::{GetResults, Scanner};
+use cairn_kv::tunable;
 
 use crate::TxnError;
 use crate::leaseholder::concurrency::admit::next_key;
@@ -143,7 +144,7 @@ impl Leaseholder {
         // The iterator must be opened after admission, to see the writes that preceded it.
         let mut scanner = Scanner::new(self.engine(), start, end, ts, false)?;
         self.check_not_collected(ts)?;
-        let max_keys = max_keys.min(MAX_SPAN_KEYS);
+        let max_keys = max_keys.min(tunable!(MAX_SPAN_KEYS));
         let (mut rows, mut parts) = (Vec::new(), Vec::with_capacity(count));
         for (start, end) in spans {
             let first = rows.len();

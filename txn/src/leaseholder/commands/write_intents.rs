@@ -12,6 +12,7 @@ use std::sync::Arc;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite};
 use cairn_kv::engine::{AscendingReader, Cf};
 use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, SeqNum, Strength};
+use cairn_kv::sim_assert;
 use cairn_kv::{Timestamp, version};
 use cairn_raft::{FaultPoint, injected};
 use prost::Message;
@@ -168,6 +169,11 @@ impl Leaseholder {
     /// Returns the record that accompanies a transaction's first intents, if its anchor is in this
     /// shard.
     pub(crate) fn first_record(&self, identity: &TxnIdentity, is_first: bool) -> Option<TxnRecord> {
+        // The end of a prepared transaction resolves by span, and would remove the new intents.
+        sim_assert!(
+            self.prepared.find(&identity.txn_id).is_none(),
+            "a prepared transaction writes no intents"
+        );
         (is_first && self.owns_key(&identity.anchor)).then(|| TxnRecord::pending(identity))
     }
 

@@ -37,6 +37,7 @@ use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, VersionWrite};
 use cairn_kv::engine::{AscendingReader, Cf};
 use cairn_kv::env::BoxFuture;
 use cairn_kv::mvcc::{self};
+use cairn_kv::tunable;
 use cairn_kv::{Timestamp, boxed, local_keys};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{FaultPoint, injected};
@@ -255,7 +256,7 @@ impl Leaseholder {
                         return Err(self.outcome_unknown());
                     }
                     waits += 1;
-                    if waits > MAX_LATCH_WAITS
+                    if waits > tunable!(MAX_LATCH_WAITS)
                         && let Some(index) = unlocked_among(writes, &other)
                     {
                         let write = &mut writes[index];

@@ -17,6 +17,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects};
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::sim_assert;
+use cairn_kv::tunable;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::FaultPoint;
 use tokio::sync::oneshot;
@@ -179,7 +181,7 @@ async fn commit_and_resolve(
 ) {
     let identity = &holder.identity;
     let (spans, ignored_seqs) = (holder.spans(), encode_seq_ranges(ignored));
-    let merged = spans.len().div_ceil(MAX_RECORD_SPANS).max(1);
+    let merged = spans.len().div_ceil(tunable!(MAX_RECORD_SPANS)).max(1);
     let own = spans
         .chunks(merged)
         .map(|group| RecordSpan { start: group[0].0.clone(), end: group[group.len() - 1].1.clone() });
@@ -254,6 +256,10 @@ pub(crate) async fn resolve_and_finish(
         Err(error) => {
             // The lease has ended, which is routine, or the store accepts no more commands. The
             // next leaseholder resolves the remaining intents.
+            sim_assert!(
+                leaseholder.has_lost_lease() || leaseholder.store.is_closed(),
+                "resolution ends only with the lease"
+            );
             if !matches!(error, TxnError::Retry { .. }) {
                 tracing::warn!(%error, "failed to resolve intents; leaving them to recovery");
             }

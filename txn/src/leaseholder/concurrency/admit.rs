@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::sim_assert;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 
@@ -37,6 +38,7 @@ impl Leaseholder {
         (ts, known): (Timestamp, Timestamp),
         own: OwnWrites<'_>,
     ) -> Result<SlotVersion, ReadBlocker> {
+        sim_assert!(self.owns_key(key), "a leaseholder reads only its own keys");
         let writer = if injected!(self.faults, no_timestamp_cache) {
             self.slots.has_writer(hash)
         } else {

@@ -36,6 +36,7 @@ use cairn_kv::Timestamp;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::mvcc::block::{self, PackedBlock};
 use cairn_kv::mvcc::{self, LockValue, SeqNum, Strength, TxnId};
+use cairn_kv::tunable;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
@@ -279,7 +280,7 @@ impl IntentHolder {
         for write in writes {
             keys += 1;
             bytes += intent_bytes(&write.key, &write.values);
-            if keys >= SAMPLE_KEYS || bytes >= SAMPLE_BYTES {
+            if keys >= tunable!(SAMPLE_KEYS) || bytes >= SAMPLE_BYTES {
                 (keys, bytes) = (0, 0);
                 written.samples.push(detach(&write.key));
             }
@@ -301,14 +302,16 @@ impl IntentHolder {
         for packed in blocks {
             keys += packed.keys;
             bytes += packed.block.entries.len();
-            if keys >= SAMPLE_KEYS || bytes >= SAMPLE_BYTES {
+            if keys >= tunable!(SAMPLE_KEYS) || bytes >= SAMPLE_BYTES {
                 (keys, bytes) = (0, 0);
                 written.samples.push(detach(&packed.first));
             }
         }
         let mut fingerprints = self.fingerprints.write();
         for packed in blocks {
-            if fingerprints.len() < MAX_FINGERPRINTED_BLOCKS || fingerprints.contains_key(&packed.first) {
+            if fingerprints.len() < tunable!(MAX_FINGERPRINTED_BLOCKS)
+                || fingerprints.contains_key(&packed.first)
+            {
                 let keys = packed.block.rows().map(|row| row.expect("the block was just packed").0);
                 let mut sorted: Box<[u32]> = keys.map(|key| fingerprint(&key)).collect();
                 sorted.sort_unstable();

@@ -35,6 +35,7 @@ use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_kv::mvcc::TxnId;
 use cairn_kv::version::in_span;
+use cairn_kv::{safeguard, sim_assert};
 use cairn_raft::{ShardId, injected};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -117,6 +118,7 @@ impl NodeState {
 
 impl Leaseholder {
     fn hand_over(&self) -> Vec<HandedTxn> {
+        sim_assert!(self.has_lost_lease(), "a handover follows the end of the lease");
         // Look at the transactions first. One that is ended meanwhile is then seen without locks
         // or with an ending holder, and its gateway has no further use for it.
         let (remote_txns, mut entries) = (self.gateways.all_txns(), Vec::new());
@@ -396,10 +398,10 @@ impl Leaseholder {
         if let Some(Reservation { entries, locks: reserved, .. }) = reservation.filter(|_| claim.is_last) {
             for lock in reserved.take().into_iter().filter(|lock| locks.find(&lock.key, lock.hash).is_none())
             {
-                if entries
+                let is_awaited = entries
                     .iter()
-                    .any(|entry| !entry.is_claimed && covers_lock(&self.node.config, entry, &lock.key))
-                {
+                    .any(|entry| !entry.is_claimed && covers_lock(&self.node.config, entry, &lock.key));
+                if safeguard!(release_unclaimed_locks, is_awaited) {
                     reserved.absorb(lock);
                 } else {
                     self.locks.release(remote_txn.requester.owner, &lock.key, lock.hash);

@@ -30,6 +30,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::engine::{Cf, EngineIter};
 use cairn_kv::mvcc::{self, Strength, TxnId, block};
+use cairn_kv::tunable;
 use cairn_kv::version::{in_span, physical_end};
 use cairn_kv::{Timestamp, local_keys};
 use cairn_raft::{injected, unless_injected};
@@ -84,7 +85,7 @@ impl UnfinishedTxn {
         }
         match self.spans.last_mut() {
             // Individual intents within a block's bounds are resolved together with the block.
-            Some((_, last_end)) if self.keys_in_last_span < RESOLVE_KEYS || key < &last_end[..] => {
+            Some((_, last_end)) if self.keys_in_last_span < tunable!(RESOLVE_KEYS) || key < &last_end[..] => {
                 *last_end = end.max(last_end.clone());
             }
             _ => {
@@ -335,7 +336,7 @@ fn scan_intents(
                     in_doubt: is_in_doubt.then(Default::default),
                     identity,
                     spans: Vec::new(),
-                    keys_in_last_span: RESOLVE_KEYS,
+                    keys_in_last_span: tunable!(RESOLVE_KEYS),
                     samples: Vec::new(),
                     unsampled: (0, 0),
                     blocks: Vec::new(),

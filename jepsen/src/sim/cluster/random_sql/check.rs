@@ -1,4 +1,5 @@
-//! Replays a history on a single node with the default limits, and compares the responses.
+//! Replays a history on a single node with the default limits and without caches, and compares the
+//! responses.
 
 use cairn_kv::sim::Machine;
 use cairn_raft::StoreConfig;
@@ -26,7 +27,8 @@ pub fn check(scenario: &Scenario, mut history: History) -> Result<u64, String> {
     }
     let machine = Machine::new(scenario.seed);
     let replayed = machine.env.block_on(async {
-        let (env, engine) = (machine.env.env(), machine.traced_engine());
+        // The row and column caches belong to the wrapper that traces the engine.
+        let (env, engine) = (machine.env.env(), machine.engine.clone());
         let node = Layers::open(env, engine, StoreConfig::default(), layers::db_config()).await;
         let mut client = SqlClient::new(&node.expect("a new node opens").sql, 1).expect("the user exists");
         client.query_text(&Generator::schema(scenario)).await.expect("the schema is valid");

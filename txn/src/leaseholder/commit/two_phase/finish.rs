@@ -18,6 +18,8 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::effects::{Effects, RawWrite};
 use cairn_kv::mvcc::TxnId;
+use cairn_kv::sim_assert;
+use cairn_kv::tunable;
 use cairn_raft::{FaultPoint, injected, unless_injected};
 
 use super::{Outcome, PreparedGuards, PreparedTxn, PreparedWrites, Stage};
@@ -77,7 +79,7 @@ impl Leaseholder {
         }
         let (name, task) =
             ("resolve a multi-shard commit", Box::pin(Arc::clone(self).finish(Arc::clone(prepared))));
-        if holder.is_none() && values.len() <= MAX_INLINE_KEYS {
+        if holder.is_none() && values.len() <= tunable!(MAX_INLINE_KEYS) {
             self.node.inline_tasks.spawn(name, task);
         } else {
             self.store.env().runtime.spawn(name, task);
@@ -124,6 +126,11 @@ impl Leaseholder {
             InDoubtIntents::None => {}
             InDoubtIntents::Holder(holder) => writes.holder = Some(holder),
             InDoubtIntents::Keys(keys, write_ts) => {
+                // The resolution of a block waits for earlier intent holders, but not for latches.
+                sim_assert!(
+                    !keys.iter().any(|key| self.is_within_block(key)),
+                    "no block lies on a latched intent"
+                );
                 let keys = keys.iter().map(|key| (key.clone(), KeyHash::of(key))).collect();
                 let Ok(latch) = self.latches.try_acquire(keys) else {
                     unreachable!("a key has at most one prepared intent")
@@ -139,6 +146,12 @@ impl Leaseholder {
             self.prepared.register(identity, requester, writes, guards).expect("it is recovered once");
         prepared.update(|state| (state.stage, state.record) = (Stage::Voted, record));
         self.end_prepared(&prepared, Outcome::Unknown);
+    }
+
+    /// Returns whether `key` is within the bounds of any intent block. Reads all earlier intents.
+    fn is_within_block(&self, key: &Bytes) -> bool {
+        let locks = cairn_kv::mvcc::locks(self.engine(), b"", &next_key(key), usize::MAX).unwrap_or_default();
+        locks.iter().filter_map(|lock| lock.value.block.as_ref()).any(|block| block.last >= *key)
     }
 
     /// Handles the anchors' reports of explicit commits. Returns once the transactions' intents and
@@ -175,6 +188,10 @@ impl Leaseholder {
     async fn finish(self: Arc<Leaseholder>, prepared: Arc<PreparedTxn>) {
         let vote = prepared.wait_until(|state| (!state.is_voting).then(|| state.record.take())).await;
         let Ok(commit_ts) = self.resolve_prepared(&prepared, vote.as_ref()).await else {
+            sim_assert!(
+                self.has_lost_lease() || self.has_node_stopped(),
+                "resolution ends only with the lease"
+            );
             prepared.take_guards().latch.into_iter().for_each(LatchGuard::poison);
             prepared.writes.holder.iter().for_each(|holder| holder.mark_outcome_unknown());
             return prepared.update(|state| state.stage = Stage::Interrupted);

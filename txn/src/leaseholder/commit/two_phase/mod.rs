@@ -150,6 +150,14 @@ impl PreparedTxns {
         self.0.lock().values().any(|prepared| prepared.state.lock().stage == Stage::Prepared)
     }
 
+    /// Returns whether a commit to the catalog continues without its gateway.
+    pub(crate) fn has_abandoned_catalog_commit(&self) -> bool {
+        self.0.lock().values().filter(|prepared| prepared.writes_catalog).any(|prepared| {
+            let state = prepared.state.lock();
+            (state.stage, state.outcome) == (Stage::Ending, Outcome::Unknown)
+        })
+    }
+
     /// Describes each transaction in one line, for tests and debugging.
     pub fn describe(&self) -> String {
         let line = |prepared: &Arc<PreparedTxn>| {

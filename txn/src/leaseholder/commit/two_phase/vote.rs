@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::sim_assert;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{FaultPoint, ProposeError, injected, unless_injected};
 
@@ -208,6 +209,8 @@ impl Leaseholder {
         let record = if record_key == identity.anchor {
             TxnRecord::staging(identity, commit_ts, participants, encode_seq_ranges(ignored))
         } else {
+            // This shard may have to ask the anchor for the outcome.
+            sim_assert!(!self.owns_key(&identity.anchor), "a participant does not wait for itself");
             TxnRecord::prepared(identity, commit_ts)
         };
         let versions = self.evaluate(writes.values.clone(), identity, commit_ts).writes;

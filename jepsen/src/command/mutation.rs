@@ -1,0 +1,134 @@
+//! `cairn-jepsen past-bugs` and `safeguards`: mutation testing of the general search.
+//!
+//! Each seed first runs unchanged, which shows the safeguards that it triggers. Disabling any other
+//! would only repeat that run. The seed is then repeated without one triggered safeguard at a time,
+//! starting with those that have had the fewest trials, so a rare trigger is never wasted.
+
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use cairn_jepsen::sim::cluster::past_bugs::{LATER_FIXES, PAST_BUGS};
+use cairn_jepsen::sim::cluster::{self, ClusterConfig};
+use parking_lot::Mutex;
+
+use super::{cpu_seconds, for_each_seed};
+
+/// The output of `tools/fuzz/draw-safeguards.py`: a name and a file in each line.
+const DRAWN_SAFEGUARDS: &str = include_str!("../../safeguards.tsv");
+
+#[derive(clap::Args)]
+pub struct MutationArgs {
+    /// First seed.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Start no further seed after this much CPU time.
+    #[arg(long, default_value_t = 30.0)]
+    cpu_minutes: f64,
+    /// Try these safeguards instead of all.
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<String>,
+    /// Maximum number of safeguards to try with one seed.
+    #[arg(long, default_value_t = 2)]
+    trials: usize,
+    /// Number of parallel simulations.
+    #[arg(long, default_value_t = 2)]
+    jobs: u64,
+}
+
+/// The progress of the search for one disabled safeguard. The counts are numbers of seeds.
+#[derive(Default)]
+struct Mutant {
+    group: &'static str,
+    name: &'static str,
+    origin: &'static str,
+    reached: u64,
+    triggered: u64,
+    tried: u64,
+    /// The first seed that fails without the safeguard and passes with it.
+    detected_by: Option<u64>,
+}
+
+impl Mutant {
+    fn new(group: &'static str, (name, origin): (&'static str, &'static str)) -> Mutant {
+        Mutant { group, name, origin, ..Mutant::default() }
+    }
+}
+
+pub fn past_bugs(args: &MutationArgs) -> ExitCode {
+    let bugs = PAST_BUGS.map(|bug| Mutant::new("past bugs", bug));
+    run(args, bugs.into_iter().chain(LATER_FIXES.map(|fix| Mutant::new("later fixes", fix))).collect())
+}
+
+pub fn safeguards(args: &MutationArgs) -> ExitCode {
+    let drawn = DRAWN_SAFEGUARDS.lines().filter_map(|line| line.split_once('\t'));
+    run(args, drawn.map(|safeguard| Mutant::new("safeguards", safeguard)).collect())
+}
+
+/// Prints one line per safeguard and the scores. Fails only if a seed fails with all safeguards.
+fn run(args: &MutationArgs, mut mutants: Vec<Mutant>) -> ExitCode {
+    if let Some(unknown) =
+        args.only.iter().find(|name| mutants.iter().all(|mutant| mutant.name != name.as_str()))
+    {
+        eprintln!("error: there is no safeguard {unknown}");
+        return ExitCode::FAILURE;
+    }
+    mutants.retain(|mutant| args.only.is_empty() || args.only.iter().any(|name| name == mutant.name));
+    let (mutants, seeds, failed) = (Mutex::new(mutants), AtomicU64::new(0), AtomicU64::new(0));
+    let should_stop = || {
+        cpu_seconds() >= args.cpu_minutes * 60.0
+            || mutants.lock().iter().all(|mutant| mutant.detected_by.is_some())
+    };
+    for_each_seed((args.seed, u64::from(u32::MAX)), args.jobs, should_stop, |seed| {
+        seeds.fetch_add(1, Ordering::SeqCst);
+        if let Err(failure) = run_seed(seed, args.trials, &mutants) {
+            println!("seed {seed} FAILED with all safeguards: {failure}");
+            println!("reproduce: cairn-jepsen cluster --mixed --seed {seed} --trace");
+            failed.fetch_add(1, Ordering::SeqCst);
+        }
+    });
+    println!(
+        "{:<36} {:>7} {:>9} {:>6}  {:<14} origin",
+        "safeguard", "reached", "triggered", "tried", "detected"
+    );
+    for group in mutants.into_inner().chunk_by(|a, b| a.group == b.group) {
+        for Mutant { name, origin, reached, triggered, tried, detected_by, .. } in group {
+            let detected = detected_by.map_or("no".to_owned(), |seed| format!("by seed {seed}"));
+            println!("{name:<36} {reached:>7} {triggered:>9} {tried:>6}  {detected:<14} {origin}");
+        }
+        let score = group.iter().filter(|mutant| mutant.detected_by.is_some()).count();
+        println!("detected {score} of {} {}", group.len(), group[0].group);
+    }
+    let (seeds, failed) = (seeds.into_inner(), failed.into_inner());
+    println!("{seeds} seeds in {:.0} CPU-seconds, of which {failed} failed", cpu_seconds());
+    if failed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+}
+
+/// Runs a seed and up to `trials` mutations of it. Returns the failure of the unchanged run.
+fn run_seed(seed: u64, trials: usize, mutants: &Mutex<Vec<Mutant>>) -> Result<(), String> {
+    let config = ClusterConfig::mixed(seed);
+    let report = cluster::run(&config);
+    let mut candidates = Vec::new();
+    for (position, mutant) in mutants.lock().iter_mut().enumerate() {
+        let Some(&count) = report.triggers.get(mutant.name) else { continue };
+        mutant.reached += 1;
+        mutant.triggered += u64::from(count > 0);
+        if count > 0 && mutant.detected_by.is_none() {
+            candidates.push((mutant.tried, position, mutant.name));
+        }
+    }
+    report.failure.map_or(Ok(()), Err)?;
+    candidates.sort_unstable();
+    for (_, position, name) in candidates.into_iter().take(trials) {
+        mutants.lock()[position].tried += 1;
+        let mutated = ClusterConfig { disabled_safeguards: vec![name.to_owned()], ..config.clone() };
+        if let Some(failure) = cluster::run(&mutated).failure {
+            println!(
+                "seed {seed} detects {name} after {:.0} CPU-seconds: {:.300}",
+                cpu_seconds(),
+                failure.replace('\n', " ")
+            );
+            mutants.lock()[position].detected_by.get_or_insert(seed);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! The probe of a cluster simulation ([`cairn_kv::probe`]): it feeds the model, and answers with
+//! the seed's limits and disabled safeguards.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use cairn_kv::probe::{Event, Probe};
+use cairn_kv::sim::{SimRng, Trace};
+use parking_lot::Mutex;
+
+use super::model::Model;
+use super::{ClusterConfig, swarm};
+
+/// For each safeguard that a run has evaluated, how often it was triggered.
+pub type TriggerCounts = BTreeMap<&'static str, u64>;
+
+pub(super) struct ClusterProbe {
+    pub(super) model: Mutex<Model>,
+    pub(super) triggers: Mutex<TriggerCounts>,
+    /// Shows when a rule was violated.
+    pub(super) trace: OnceLock<Trace>,
+    limits: BTreeMap<&'static str, u64>,
+    disabled: Vec<String>,
+    /// While faults are injected, 1 in this many operations that may fail does.
+    failure_ratio: Option<u64>,
+    has_faults: AtomicBool,
+    rng: SimRng,
+}
+
+/// The probe of a serial replay. It turns off the caches and fast paths, so that the replay does not
+/// repeat their mistakes.
+pub(super) struct ReplayProbe;
+
+impl ClusterProbe {
+    pub(super) fn new(config: &ClusterConfig) -> ClusterProbe {
+        let rng = SimRng::stream(config.seed, "failures");
+        ClusterProbe {
+            model: Mutex::default(),
+            triggers: Mutex::default(),
+            trace: OnceLock::new(),
+            limits: if config.swarm { swarm::draw_tunables(config.seed) } else { BTreeMap::new() },
+            disabled: config.disabled_safeguards.clone(),
+            failure_ratio: rng.choose(&[None, None, Some(20), Some(100)]).filter(|_| config.swarm),
+            has_faults: AtomicBool::new(false),
+            rng,
+        }
+    }
+
+    pub(super) fn start_faults(&self) {
+        self.has_faults.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn stop_faults(&self) {
+        self.has_faults.store(false, Ordering::SeqCst);
+        self.model.lock().stop_faults();
+    }
+}
+
+impl Probe for ClusterProbe {
+    fn observe(&self, event: Event<'_>) {
+        let mut model = self.model.lock();
+        let known = model.violation_count();
+        model.observe(event);
+        if let Some(trace) = self.trace.get().filter(|_| model.violation_count() > known) {
+            trace.note("model", || model.verdict().err().unwrap_or_default());
+        }
+    }
+
+    fn limit(&self, name: &'static str) -> Option<u64> {
+        self.limits.get(name).copied()
+    }
+
+    fn is_disabled(&self, name: &'static str, is_triggered: bool) -> bool {
+        *self.triggers.lock().entry(name).or_default() += u64::from(is_triggered);
+        is_triggered && self.disabled.iter().any(|disabled| disabled == name)
+    }
+
+    fn should_fail(&self, operation: &'static str) -> bool {
+        let fails =
+            self.has_faults.load(Ordering::SeqCst) && self.failure_ratio.is_some_and(|n| self.rng.one_in(n));
+        if let Some(trace) = self.trace.get().filter(|_| fails) {
+            trace.note("nemesis", || format!("{operation} fails"));
+        }
+        fails
+    }
+}
+
+impl Probe for ReplayProbe {
+    fn observe(&self, _: Event<'_>) {}
+
+    fn limit(&self, _: &'static str) -> Option<u64> {
+        None
+    }
+
+    fn is_disabled(&self, _: &'static str, _: bool) -> bool {
+        false
+    }
+
+    fn should_fail(&self, operation: &'static str) -> bool {
+        matches!(operation, "point plan" | "plan cache")
+    }
+}

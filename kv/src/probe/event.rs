@@ -1,0 +1,112 @@
+//! What the production code reports to the simulator's model.
+
+use std::panic::Location;
+
+use bytes::Bytes;
+
+use crate::Timestamp;
+use crate::effects::Effects;
+use crate::env::NodeId;
+use crate::mvcc::SeqNum;
+
+pub enum Event<'a> {
+    /// A replica applies the command at `index` of a shard's log, possibly not for the first time.
+    Applied { shard: u64, index: u64, effects: &'a Effects },
+    /// A step of the transaction with this id at this gateway. A restarted node reuses the ids.
+    Txn(NodeId, u64, TxnEvent<'a>),
+    /// A read outside a transaction, which sees only committed versions.
+    Read(ObservedRead),
+    /// A leaseholder creates or, at the gateway's request, ends its state for a remote transaction.
+    /// `name` has the shard, the gateway's node and incarnation, and the transaction's number.
+    RemoteTxn { name: [u64; 4], has_ended: bool },
+    /// A [`crate::sim_assert!`] has failed.
+    Violation { rule: &'static str, location: &'static Location<'static> },
+}
+
+/// A step of a transaction, as its caller sees it. A `value` of `None` is an absent or deleted key.
+pub enum TxnEvent<'a> {
+    Begin,
+    /// A top-level statement begins. If it gets a new snapshot, this has the highest earlier one.
+    Statement(Option<Timestamp>),
+    /// A read that sees the transaction's writes up to this sequence number.
+    Read(ObservedRead, SeqNum),
+    /// A read of the newest version, under a lock that excludes writers.
+    LockedRead {
+        key: &'a [u8],
+        value: Option<&'a Bytes>,
+        seq: SeqNum,
+        snapshot: Timestamp,
+    },
+    /// A write has failed because this key exists.
+    Duplicate(&'a Bytes),
+    /// A write. One that has failed may have taken effect, and is not certain.
+    Write {
+        key: &'a Bytes,
+        value: Option<&'a Bytes>,
+        seq: SeqNum,
+        is_certain: bool,
+    },
+    /// The writes above this sequence number are rolled back.
+    Undo(SeqNum),
+    /// A lock on a catalog object is granted with this strength, in its wire form, or released.
+    Lock(&'a [u8], Option<u32>),
+    /// The reads of the running statement are discarded.
+    RestartStatement,
+    /// All reads are discarded.
+    Restart,
+    /// The transaction looks for its leaseholders again.
+    Reroute,
+    /// The commit is acknowledged. Without writes, `ts` is the snapshot.
+    Commit {
+        ts: Timestamp,
+        is_read_only: bool,
+        is_serializable: bool,
+    },
+}
+
+/// The result of a read of `[start, end)` at `ts`. An empty `end` means no upper bound.
+pub struct ObservedRead {
+    pub start: Bytes,
+    pub end: Bytes,
+    pub ts: Timestamp,
+    /// Keys and values, in ascending or descending order.
+    pub rows: Vec<(Bytes, Bytes)>,
+    pub freshness: Freshness,
+    pub usage: ReadUse,
+}
+
+/// The commits that a snapshot must contain, if they were acknowledged before it was requested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    None,
+    /// Those that wrote the keys that are read.
+    Keys,
+    All,
+}
+
+/// What the reader concludes from a result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadUse {
+    /// These are all rows. Under SERIALIZABLE, that must still be true at the commit.
+    Rows,
+    /// The keys exist. That must still be true at the commit.
+    Existence,
+    /// These are some of the rows, as for SKIP LOCKED or a prefetch.
+    Candidates,
+}
+
+impl ObservedRead {
+    /// Describes a read of `[start, end)` that promises no freshness.
+    pub fn span((start, end): (&Bytes, &Bytes), ts: Timestamp, rows: Vec<(Bytes, Bytes)>) -> ObservedRead {
+        let (start, end) = (start.clone(), end.clone());
+        ObservedRead { start, end, ts, rows, freshness: Freshness::None, usage: ReadUse::Rows }
+    }
+
+    /// Like [`ObservedRead::span`], for one key.
+    pub fn point(key: &[u8], ts: Timestamp, value: Option<&[u8]>) -> ObservedRead {
+        let end = Bytes::from([key, &[0]].concat());
+        let start = end.slice(..key.len());
+        let row = value.map(|value| (start.clone(), Bytes::copy_from_slice(value)));
+        ObservedRead::span((&start, &end), ts, row.into_iter().collect())
+    }
+}
