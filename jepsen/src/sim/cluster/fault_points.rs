@@ -17,6 +17,9 @@ use super::schedule::{ClusterFault, FaultEvent};
 use super::targeted::COMMIT_STEPS;
 use super::world::SimCluster;
 
+/// In some swarm runs, any step is sometimes delayed by this long.
+const SLOW_STEP: Duration = Duration::from_millis(8);
+
 /// What happens while a task is paused at a fault point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PointFault {
@@ -27,6 +30,10 @@ pub enum PointFault {
     /// The shard's lease is transferred to the node of the event, or to the next if that is the
     /// paused one.
     MoveLease,
+    /// Like `MoveLease`, but without waiting for the commits in progress. Only swarm runs have this.
+    LoseLease,
+    /// The statements of all nodes are canceled. Only swarm runs have this.
+    Cancel,
     /// The shard is merged with the one before it. Only swarm runs have this.
     MergeShard,
 }
@@ -101,7 +108,10 @@ pub(super) fn attach(world: &Arc<SimCluster>, node: usize, store: &Store) {
         }
         let armed = world.fault_points.armed.lock().remove(&point);
         world.fault_points.count(point, armed.is_some());
-        let (fault, event) = armed?;
+        let Some((fault, event)) = armed else {
+            let delay = || world.machines[node].env.executor.runtime().sleep(SLOW_STEP);
+            return cairn_kv::probe::should_fail("timely step").then(delay);
+        };
         world
             .harness
             .trace
@@ -113,6 +123,15 @@ pub(super) fn attach(world: &Arc<SimCluster>, node: usize, store: &Store) {
             PointFault::MoveLease => {
                 let to = (event.node + usize::from(event.node == node)) % world.machines.len();
                 world.transfer_lease(shard_id, to);
+            }
+            PointFault::LoseLease => {
+                let to = (event.node + usize::from(event.node == node)) % world.machines.len();
+                world.transfer_leadership(shard_id, to, || {});
+            }
+            PointFault::Cancel => {
+                for layers in (0..world.machines.len()).filter_map(|node| world.layers(node)) {
+                    layers.sql.sessions().into_iter().for_each(|(_, session)| session.cancel.cancel());
+                }
             }
             PointFault::MergeShard => {
                 // In its own task, because the paused one may hold a mutex of the store.

@@ -260,8 +260,12 @@ impl ClusterConfig {
         } else {
             ClusterConfig::random_sql(seed, 3)
         };
+        let multi_shard = !rng.one_in(6)
+            || base.random_sql.as_ref().is_some_and(|scenario| scenario.has(Feature::Distribution));
         ClusterConfig {
-            multi_shard: !rng.one_in(6),
+            multi_shard,
+            // Random SQL draws its own distributed tables, which its replay needs too.
+            distributed: multi_shard && base.random_sql.is_none() && rng.one_in(4),
             spares: if rng.one_in(6) { 2 } else { 0 },
             resizes: rng.one_in(6),
             stragglers: rng.one_in(2),
@@ -293,7 +297,9 @@ impl ClusterConfig {
         } else {
             events = self.generate_events(self.fault_ms, shards);
         }
-        if self.clients.contains(&Workload::Statements) {
+        if self.clients.contains(&Workload::Statements)
+            || self.swarm && SimRng::stream(seed, "lags").one_in(4)
+        {
             events.extend(schedule::generate_lags(seed, nodes, self.fault_ms));
         }
         // Without receipts, a crash during a commit ends the replay, so most such seeds have none.

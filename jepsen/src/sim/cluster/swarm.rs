@@ -63,13 +63,16 @@ pub(super) fn draw_schedule(
     let (rng, mut rates) = (SimRng::stream(seed, "enabled faults"), Vec::new());
     let mut events = generate(ms * MAX_RATE / slowdown);
     // In a calm run, more transactions complete, and so more of them overlap.
-    let (divisor, merges_at_points) = (*rng.choose(&[1, 1, 4]), rng.one_in(3));
+    let divisor = *rng.choose(&[1, 1, 4]);
+    let mut at_points = vec![PointFault::Pause];
+    at_points.extend(
+        [PointFault::MergeShard, PointFault::LoseLease, PointFault::Cancel]
+            .into_iter()
+            .filter(|_| rng.one_in(2)),
+    );
     events.retain_mut(|event| {
-        if let ClusterFault::AtPoint(_, fault @ PointFault::Pause) = &mut event.fault
-            && merges_at_points
-            && rng.one_in(3)
-        {
-            *fault = PointFault::MergeShard;
+        if let ClusterFault::AtPoint(_, fault @ PointFault::Pause) = &mut event.fault {
+            *fault = *rng.choose(&at_points);
         }
         event.at_ms = event.at_ms * slowdown / MAX_RATE;
         if let ClusterFault::Flaky { delay_ms, .. } = &mut event.fault {
@@ -126,11 +129,13 @@ pub(super) fn draw_tunables(seed: u64) -> BTreeMap<&'static str, u64> {
 /// Returns the rates from which a seed chooses one for this kind of event.
 fn rate_choices(event: &FaultEvent) -> &'static [u64] {
     match event.fault {
-        ClusterFault::AtPoint(_, PointFault::Pause | PointFault::MoveLease | PointFault::MergeShard) => {
-            &[0, 1, 3, MAX_RATE, MAX_RATE]
-        }
+        ClusterFault::AtPoint(_, fault) if fault != PointFault::Crash => &[0, 1, 3, MAX_RATE, MAX_RATE],
         ClusterFault::Targeted(TargetedFault::AnchorMoves | TargetedFault::OtherMoves, _) => {
             &[0, 1, MAX_RATE]
+        }
+        // These cost little, and each leaves the other nodes with stale routes.
+        ClusterFault::SplitAt { .. } | ClusterFault::MergeAt(_) | ClusterFault::MergeShard(_) => {
+            &[0, 1, MAX_RATE, MAX_RATE]
         }
         // Stragglers.
         ClusterFault::Flaky { lost: 0, .. } => &[0, 1, 3],

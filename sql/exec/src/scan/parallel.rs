@@ -16,6 +16,7 @@ use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::{ColumnLookup, ScannedRows, SharedEngine};
 use cairn_kv::env::Runtime;
+use cairn_kv::sim_assert;
 use cairn_kv::tunable;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::access::Span;
@@ -354,6 +355,20 @@ impl ParallelScanState {
         continues
     }
 
+    /// Returns whether a scan of `[start, end)` yields the rows of `group` (invariant
+    /// `column-cache`). The simulator's model checks that scan, but cannot decode columns.
+    fn matches_stored_rows(&self, group: &RowGroup, start: &Bytes, end: &Bytes) -> Result<bool> {
+        let (decoder, unfiltered) = (&self.pipeline.decoder, ScanFilter::default());
+        let text = |batch: Batch| (0..batch.len()).map(move |row| format!("{:?}", batch.row(row)));
+        let (mut stored, mut next) = (Vec::new(), Some(start.clone()));
+        while let Some(from) = next {
+            let mut chunk = ScanChunk::new(decoder, &unfiltered, usize::MAX);
+            next = self.reader.scan(&from, end, &mut |key, value| chunk.add(key, value))?;
+            stored.extend(text(chunk.finish(&self.eval)?));
+        }
+        Ok(text(unfiltered.filter_group(&self.eval, group, decoder)?).eq(stored))
+    }
+
     /// Reads a leading part of a span, and returns the resume key and the filtered rows.
     fn read_chunk(
         &self,
@@ -378,6 +393,10 @@ impl ParallelScanState {
                 ColumnLookup::Miss => None,
             };
             if let Some((group, group_end)) = found {
+                sim_assert!(
+                    self.matches_stored_rows(&group, start, &group_end).unwrap_or(true),
+                    "a row group has the rows of the snapshot"
+                );
                 *rows += group.rows;
                 reader.count_rows(group.rows);
                 let batch = limit_time_if(is_worker, || {

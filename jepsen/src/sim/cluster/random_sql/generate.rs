@@ -23,6 +23,34 @@ pub const CONTENTS: [&str; 10] = [
     "SELECT id, words, md5(body) FROM document",
 ];
 
+/// The objects that exist only with a feature, and a query for their final contents.
+pub const OPTIONAL_SCHEMAS: [(Feature, &str, &str); 4] = [
+    (
+        Feature::Roles,
+        "CREATE ROLE clerk; CREATE ROLE visitor; GRANT ALL ON ALL TABLES IN SCHEMA public TO clerk;
+         CREATE POLICY odd ON plain TO clerk USING (id % 2 = 1); ALTER TABLE plain ENABLE ROW LEVEL SECURITY",
+        "SELECT rolconnlimit, has_table_privilege(oid, 'plain', 'UPDATE') FROM pg_roles WHERE rolname = 'visitor'",
+    ),
+    (
+        Feature::Vectors,
+        "CREATE EXTENSION vector; CREATE TABLE embedding (id int PRIMARY KEY, v vector(2));
+         INSERT INTO embedding SELECT id, ARRAY[id, 1] FROM total;
+         CREATE INDEX ON embedding USING hnsw (v vector_l2_ops)",
+        "SELECT * FROM embedding ORDER BY v <-> '[0,0]' LIMIT 100",
+    ),
+    (
+        Feature::RowTtl,
+        "CREATE TABLE expiring (id int PRIMARY KEY, v int, ends timestamptz)
+         WITH (ttl_column = 'ends', ttl_job_interval = '1 second')",
+        "SELECT id, v FROM expiring WHERE ends IS NULL",
+    ),
+    (
+        Feature::Distribution,
+        "SELECT create_distributed_table(name::regclass, 'id') FROM unnest('{plain,total,document}'::text[]) name",
+        "SELECT count(*) FROM plain JOIN total USING (id)",
+    ),
+];
+
 /// Queries that return no row at any isolation level, with sequential scans discouraged.
 pub const INVARIANTS: [&str; 8] = [
     "SELECT * FROM child WHERE parent + 0 NOT IN (SELECT id FROM parent) AND parent IS NOT NULL",
@@ -177,6 +205,32 @@ const TRIGGERS: &[&str] = &[
     "CREATE OR REPLACE TRIGGER b BEFORE UPDATE ON <t> FOR EACH ROW EXECUTE FUNCTION wrap()",
 ];
 
+// As in PostgreSQL, a change of privileges has no place in the serial order of the statements that
+// need them. Only the privileges of a role that runs no statements therefore change.
+const ROLES: &[&str] = &[
+    "SET LOCAL ROLE clerk; SELECT id, v FROM <t> WHERE <filter>; RESET ROLE",
+    "SET LOCAL ROLE clerk; UPDATE plain SET v = v + 1 WHERE <filter> RETURNING id, v; RESET ROLE",
+    "GRANT UPDATE ON <t> TO visitor | REVOKE UPDATE ON <t> FROM visitor",
+    "ALTER ROLE visitor CONNECTION LIMIT <k>",
+];
+
+// The limit exceeds the number of rows, so an approximate search must return them all.
+const VECTORS: &[&str] =
+    &["INSERT INTO embedding VALUES (<k>, '[<k>,<k>]') ON CONFLICT (id) DO UPDATE SET v = excluded.v \
+     | DELETE FROM embedding WHERE id = <k> | SELECT * FROM embedding ORDER BY v <-> '[<k>,<k>]' LIMIT 100"];
+
+// No result depends on whether an expired row has been deleted yet. A renewed row must stay.
+const ROW_TTL: &[&str] =
+    &["INSERT INTO expiring VALUES (<k>, <k>) ON CONFLICT (id) DO UPDATE SET v = excluded.v, ends = NULL \
+     | UPDATE expiring SET ends = 'epoch' WHERE <filter> AND ends IS NULL \
+     | SELECT id, v FROM expiring WHERE ends IS NULL"];
+
+const MAINTENANCE: &[&str] = &[
+    "CREATE INDEX CONCURRENTLY <t>_built ON <t> (v, id) | DROP INDEX CONCURRENTLY <t>_built",
+    "REINDEX INDEX CONCURRENTLY child_parent_idx",
+    "VACUUM <t> | ANALYZE <t>",
+];
+
 /// The statements of a transaction.
 pub struct Script {
     /// The isolation level.
@@ -221,8 +275,9 @@ impl<'s> Generator<'s> {
     pub fn schema(scenario: &Scenario) -> String {
         let generator = Generator::new(scenario, "schema");
         let triggers = if scenario.has(Feature::Triggers) { 2 } else { 0 };
-        (0..triggers)
-            .fold(generator.one_of(&[SCHEMA]), |sql, _| format!("{sql}; {}", generator.one_of(TRIGGERS)))
+        let optional = OPTIONAL_SCHEMAS.iter().filter(|(feature, ..)| scenario.has(*feature));
+        let tables = optional.fold(generator.one_of(&[SCHEMA]), |sql, (_, more, _)| format!("{sql}; {more}"));
+        (0..triggers).fold(tables, |sql, _| format!("{sql}; {}", generator.one_of(TRIGGERS)))
     }
 
     /// Returns the settings of a session.
@@ -237,6 +292,11 @@ impl<'s> Generator<'s> {
             .iter()
             .filter(|_| self.rng.one_in(3))
             .fold(String::new(), |sql, setting| sql + "SET " + setting + ";")
+    }
+
+    /// Sometimes returns a command that runs outside a transaction, and that the replay omits.
+    pub fn maintenance(&self) -> Option<String> {
+        (self.scenario.has(Feature::Maintenance) && self.rng.one_in(15)).then(|| self.one_of(MAINTENANCE))
     }
 
     pub fn transaction(&self) -> Script {
@@ -258,7 +318,14 @@ impl<'s> Generator<'s> {
         let is_block = !rng.one_in(3);
         let count = if is_block { rng.between(1, scenario.max_statements) } else { 1 };
         let catches_errors = is_block && scenario.has(Feature::Savepoints) && !rng.one_in(4);
-        Script { level, is_block, catches_errors, statements: (0..count).map(|_| self.statement()).collect() }
+        let mut statements: Vec<String> = (0..count).map(|_| self.statement()).collect();
+        if is_block && scenario.has(Feature::Cursors) && rng.one_in(3) {
+            let declare =
+                self.one_of(&["DECLARE c CURSOR FOR SELECT id, v FROM <t> ORDER BY id; FETCH 1 FROM c"]);
+            statements.insert(rng.below(count) as usize, declare);
+            statements.push("FETCH ALL FROM c".into());
+        }
+        Script { level, is_block, catches_errors, statements }
     }
 
     fn statement(&self) -> String {
@@ -271,6 +338,13 @@ impl<'s> Generator<'s> {
                 ]),
                 _ => self.one_of(SCHEMA_CHANGES),
             };
+        }
+        for (feature, templates) in
+            [(Feature::Roles, ROLES), (Feature::Vectors, VECTORS), (Feature::RowTtl, ROW_TTL)]
+        {
+            if has(feature) && self.rng.one_in(8) {
+                return self.one_of(templates);
+            }
         }
         match self.scenario.focus.filter(|_| self.rng.one_in(2)) {
             Some(Feature::ForeignKeys) => return self.one_of(FOREIGN_KEYS),

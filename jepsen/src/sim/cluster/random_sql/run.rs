@@ -13,7 +13,7 @@ use cairn_sql::SqlError;
 use cairn_txn::txn::SerialPosition;
 use parking_lot::Mutex;
 
-use super::generate::{CONTENTS, Generator, INSERT_TICKETS, INVARIANTS, Script};
+use super::generate::{CONTENTS, Generator, INSERT_TICKETS, INVARIANTS, OPTIONAL_SCHEMAS, Script};
 use super::scenario::{Feature, Scenario};
 use crate::history::Recorder;
 use crate::sim::cluster::client::SimConnection;
@@ -22,6 +22,9 @@ use crate::sim::sql_client::TextResponse;
 
 /// Virtual time after which a statement on a healthy, idle cluster counts as stuck.
 const STUCK_AFTER_MS: u64 = 30_000;
+
+/// Attempts of a transaction on a healthy, idle cluster. Leases and ranges may still move.
+const MAX_IDLE_ATTEMPTS: u32 = 3;
 
 /// Longest pause between two transactions of a session.
 const MAX_THINK_MS: u64 = 20;
@@ -106,6 +109,9 @@ impl RandomSql {
                     break;
                 }
                 world.sleep(rng.below(MAX_THINK_MS)).await;
+                if let Some(sql) = generator.maintenance() {
+                    drop(self.execute(&mut connection, session, &sql).await);
+                }
             }
             connection.close().await;
         }
@@ -124,7 +130,9 @@ impl RandomSql {
                 return Err(format!("violated invariant: {sql}: {}", describe(&response)));
             }
         }
-        for sql in CONTENTS {
+        self.check_progress().await?;
+        let optional = OPTIONAL_SCHEMAS.iter().filter(|(feature, ..)| self.scenario.has(*feature));
+        for sql in CONTENTS.into_iter().chain(optional.map(|(.., contents)| *contents)) {
             let response = self.execute_when_idle(connection, sql).await?;
             self.history.lock().contents.push((sql.to_owned(), response));
         }
@@ -141,6 +149,24 @@ impl RandomSql {
 
     pub fn take_history(&self) -> History {
         std::mem::take(&mut self.history.lock())
+    }
+
+    /// Checks that every node can commit a transaction that locks and writes at most shards.
+    async fn check_progress(&self) -> Result<(), String> {
+        const SQL: &str =
+            "SELECT FROM parent FOR UPDATE; SELECT FROM plain FOR UPDATE; UPDATE total SET v = v";
+        for node in 0..self.world.machines.len() {
+            let Some(mut connection) = SimConnection::open(&self.world, node) else { continue };
+            let mut attempts = 1;
+            while let Err(error) = self.execute_when_idle(&mut connection, SQL).await? {
+                if attempts == MAX_IDLE_ATTEMPTS {
+                    return Err(format!("no progress at node {} in {attempts} attempts: {error}", node + 1));
+                }
+                attempts += 1;
+            }
+            connection.close().await;
+        }
+        Ok(())
     }
 
     /// Runs and records a transaction. Returns whether the connection is still usable.

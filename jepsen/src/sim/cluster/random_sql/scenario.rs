@@ -52,6 +52,18 @@ pub enum Feature {
     BulkWrites,
     /// Text search through an inverted index, and values that are stored out of line.
     Documents,
+    /// Cursors that stay open while the transaction runs other statements.
+    Cursors,
+    /// Concurrent index builds, VACUUM and ANALYZE, which must not change any result.
+    Maintenance,
+    /// Statements under a role with a row security policy, and changes to another role.
+    Roles,
+    /// A vector index.
+    Vectors,
+    /// A table whose rows expire.
+    RowTtl,
+    /// Some tables are distributed by hash.
+    Distribution,
     /// Each transaction that writes also inserts a receipt. Other seeds do without, because that
     /// rules out autocommit and most single-shard commits.
     Receipts,
@@ -88,6 +100,16 @@ impl Scenario {
         if SimRng::stream(seed, "documents").one_in(2) {
             features.push(Documents);
         }
+        let rare = [
+            Feature::Cursors,
+            Feature::Maintenance,
+            Feature::Roles,
+            Feature::Vectors,
+            Feature::RowTtl,
+            Feature::Distribution,
+        ];
+        let rare_rng = SimRng::stream(seed, "rare features");
+        features.extend(rare.into_iter().filter(|_| rare_rng.one_in(5)));
         let focus =
             rng.choose(&[None, Some(ForeignKeys), Some(BulkWrites)]).filter(|focus| features.contains(focus));
         Scenario {
