@@ -26,7 +26,9 @@ use cairn_sql_parser::ast::{ExclusionOp, TriggerState};
 use cairn_sql_types::collation::{Derivation, Locale};
 use cairn_sql_types::domain::{Domain, DomainCheck};
 use cairn_sql_types::regconfig::SearchKind;
-use cairn_sql_types::{Datum, EnumLabel, EnumLabels, Field, Result, SqlError, SqlState, Type, TypeKind};
+use cairn_sql_types::{
+    Datum, EnumLabel, EnumLabels, Field, Result, SqlError, SqlState, StoredDefinition, Type, TypeKind,
+};
 use prost::Message;
 
 use self::partition::{decode_key, encode_bound, encode_key};
@@ -392,7 +394,7 @@ impl From<&CheckDesc> for StoredCheck {
         StoredCheck {
             id: check.id,
             name: check.name.clone(),
-            condition: check.condition.clone(),
+            condition: check.condition.to_string(),
             columns: widen_attnums(&check.columns),
             no_inherit: check.no_inherit,
             not_enforced: check.not_enforced,
@@ -407,7 +409,7 @@ impl From<StoredCheck> for CheckDesc {
         CheckDesc {
             id: stored.id,
             name: stored.name,
-            condition: stored.condition,
+            condition: StoredDefinition::new(stored.condition),
             columns: narrow_attnums(stored.columns),
             no_inherit: stored.no_inherit,
             not_enforced: stored.not_enforced,
@@ -658,7 +660,7 @@ impl From<&RowExpression> for StoredExpression {
         let StoredColumn { type_oid, modifier, representation, array_or_element, .. } =
             encode_type(expression.ty);
         let collation_oid = expression.ty.collation.declared().unwrap_or(0);
-        let (text, columns) = (expression.text.clone(), widen_attnums(&expression.columns));
+        let (text, columns) = (expression.text.to_string(), widen_attnums(&expression.columns));
         StoredExpression {
             text,
             columns,
@@ -696,7 +698,8 @@ impl TryFrom<StoredExpression> for RowExpression {
             collation_oid,
             ..StoredColumn::default()
         };
-        let mut expression = RowExpression::new(text, decode_type(&ty)?, narrow_attnums(columns));
+        let mut expression =
+            RowExpression::new(StoredDefinition::new(text), decode_type(&ty)?, narrow_attnums(columns));
         (expression.body_objects, expression.is_virtual) = (body_objects.into(), is_virtual);
         Ok(expression)
     }
@@ -705,7 +708,7 @@ impl TryFrom<StoredExpression> for RowExpression {
 impl From<&ViewDesc> for StoredView {
     fn from(view: &ViewDesc) -> StoredView {
         StoredView {
-            query: view.query.clone(),
+            query: view.query.to_string(),
             options: view.options.iter().flat_map(|(name, value)| [name.clone(), value.clone()]).collect(),
             is_empty: view.is_unpopulated,
         }
@@ -715,7 +718,11 @@ impl From<&ViewDesc> for StoredView {
 impl From<StoredView> for ViewDesc {
     fn from(stored: StoredView) -> ViewDesc {
         let options = stored.options.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
-        ViewDesc { query: stored.query, options: options.collect(), is_unpopulated: stored.is_empty }
+        ViewDesc {
+            query: StoredDefinition::new(stored.query),
+            options: options.collect(),
+            is_unpopulated: stored.is_empty,
+        }
     }
 }
 
@@ -732,7 +739,7 @@ fn encode_column(column: &ColumnDesc) -> Result<StoredColumn> {
         not_null_id: not_null.map_or(0, |constraint| constraint.id),
         not_null_no_inherit: not_null.is_some_and(|constraint| constraint.no_inherit),
         not_null_inherited_only: not_null.is_some_and(|constraint| constraint.inherited_only),
-        default_text: column.default.clone(),
+        default_text: column.default.as_deref().map(str::to_owned),
         attnum: column.attnum as i32,
         hidden: column.hidden,
         missing,
@@ -790,12 +797,12 @@ fn encode_definition(definition: &TypeDesc) -> StoredType {
             let value = StoredColumn {
                 not_null: domain.not_null.is_some(),
                 not_null_name: domain.not_null.clone(),
-                default_text: domain.default.clone(),
+                default_text: domain.default.as_deref().map(str::to_owned),
                 ..encode_type(domain.base)
             };
             let check = |check: &DomainCheck| StoredDomainCheck {
                 name: check.name.clone(),
-                condition: check.condition.clone(),
+                condition: check.condition.to_string(),
                 not_valid: !check.validated,
             };
             StoredType {
@@ -827,7 +834,7 @@ fn decode_definition(header: ObjectHeader, stored: StoredType) -> Result<TypeDes
             let value = stored.fields.into_iter().next().ok_or_else(|| corrupt("a domain has no type"))?;
             let check = |check: StoredDomainCheck| DomainCheck {
                 name: check.name,
-                condition: check.condition,
+                condition: StoredDefinition::new(check.condition),
                 validated: !check.not_valid,
             };
             let derived_name = || choose_name(&header.name, &[], "not_null", |_| false);
@@ -1076,7 +1083,7 @@ fn decode_column(column: StoredColumn) -> Result<ColumnDesc> {
             no_inherit: column.not_null_no_inherit,
             inherited_only: column.not_null_inherited_only,
         }),
-        default: column.default_text,
+        default: column.default_text.map(StoredDefinition::new),
         attnum: column.attnum as i16,
         hidden: column.hidden,
         missing,

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_sql_types::{Domain, Oid, Type, TypeKind};
+use cairn_sql_types::{Domain, Oid, StoredDefinition, Type, TypeKind};
 
 use crate::descriptor::cast::UserCastMethod;
 use crate::object_index::ObjectKey;
@@ -394,11 +394,11 @@ impl Catalog {
             needed.map(|dependency| (object.part_ref(dependency.dependent), dependency)).collect();
         // A query that groups by a primary key, and selects other columns, depends on that key.
         for (dependent, stored) in object.queries() {
-            let keys = Definition::read(stored, |mut definition| {
+            let keys = Definition::read(stored, |definition| {
                 let grouped = definition.grouped_tables().into_iter();
                 let mut keys: Vec<_> =
                     grouped.filter_map(|id| Some((id, self.table(id)?.indexes.first()?.id))).collect();
-                definition.for_each_constraint(&mut |id, name| {
+                definition.clone().for_each_constraint(&mut |id, name| {
                     let index = self
                         .table(id)
                         .and_then(|table| table.indexes.iter().find(|index| index.name == *name));
@@ -476,7 +476,7 @@ pub(crate) fn type_ref(ty: impl Into<Type>) -> Option<ObjectRef> {
     TypeKind::from_oid(object).is_none().then_some(ObjectRef { object, part })
 }
 
-fn text_deps(text: &str, dependent: Part) -> impl Iterator<Item = Dependency> {
+fn text_deps(text: &StoredDefinition, dependent: Part) -> impl Iterator<Item = Dependency> {
     objects_in(text).into_iter().map(move |referenced| Dependency::normal(dependent, referenced))
 }
 

@@ -49,7 +49,7 @@ use std::collections::BTreeMap;
 use cairn_kv::Timestamp;
 use cairn_sql_parser::ast::{IdentityDef, TriggerState};
 use cairn_sql_types::regconfig::SearchKind;
-use cairn_sql_types::{Datum, Oid, Type, TypeKind};
+use cairn_sql_types::{Datum, Oid, StoredDefinition, Type, TypeKind};
 
 use self::dependency::Part;
 
@@ -142,7 +142,7 @@ pub struct ColumnDesc {
     /// The NOT NULL constraint. Without `not_null` it is NOT VALID, and applies to new rows only.
     pub not_null_constraint: Option<NotNullDesc>,
     /// The DEFAULT expression as SQL text. It is bound again whenever a statement is planned.
-    pub default: Option<String>,
+    pub default: Option<StoredDefinition>,
     /// Attribute number, from 1; never reused. It identifies the column in stored rows.
     pub attnum: i16,
     /// True for the hidden row id of a table without a primary key. `*` does not expand to it. The
@@ -167,12 +167,12 @@ impl ColumnDesc {
         self.generated.as_ref().is_some_and(|expression| expression.is_virtual)
     }
 
-    /// Returns the stored text of the default that clients see. This is the generation expression
-    /// for a generated column, and `None` for an identity column.
-    pub fn visible_default(&self) -> Option<&str> {
+    /// Returns the default that clients see. This is the generation expression for a generated
+    /// column, and `None` for an identity column.
+    pub fn visible_default(&self) -> Option<&StoredDefinition> {
         match &self.generated {
             Some(expression) => Some(&expression.text),
-            None => self.default.as_deref().filter(|_| self.identity.is_none()),
+            None => self.default.as_ref().filter(|_| self.identity.is_none()),
         }
     }
 }

@@ -67,7 +67,7 @@ impl Descriptor {
                 keys.extend(inherited.map(|key| ObjectKey::IndirectUser(key.table)));
                 if table.is_view() {
                     keys.extend(self.declared_types().into_iter().map(|(_, ty)| ObjectKey::IndirectUser(ty)));
-                    let defaults = table.columns.iter().filter_map(|column| column.default.as_deref());
+                    let defaults = table.columns.iter().filter_map(|column| column.default.as_ref());
                     keys.extend(
                         defaults.flat_map(objects_in).map(|used| ObjectKey::IndirectUser(used.object)),
                     );

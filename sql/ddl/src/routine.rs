@@ -76,7 +76,7 @@ impl Ddl<'_> {
                 let id = self.node.new_oid().await?;
                 let mut header = ObjectHeader::new(DescriptorKind::Routine, id, schema, name);
                 let is_temporary = |of: Oid| catalog.get(of).is_some_and(|found| found.is_temporary());
-                let in_body = routine.sql_body.as_deref().map(objects_in).unwrap_or_default();
+                let in_body = routine.sql_body.as_ref().map(objects_in).unwrap_or_default();
                 header.uses_temp_objects = routine.inputs().any(|arg| is_temporary(arg.ty.oid()))
                     || in_body.iter().any(|used| is_temporary(used.object));
                 return self.put_object(RoutineDesc { header, definition: routine }).await;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cairn_sql_catalog::{
     ColumnStorage, DescriptorKind, Identity, IndexColumn, IndexMethod, Inherited, TableDesc, TypeDesc, oids,
 };
-use cairn_sql_types::{Field, Oid, Type, TypeKind};
+use cairn_sql_types::{Field, Oid, StoredDefinition, Type, TypeKind};
 
 use crate::cell::{PG_CATALOG, is_index_visible};
 use crate::key_filter::KeyFilter;
@@ -36,7 +36,7 @@ pub(crate) struct RelationColumn {
     pub ty: Type,
     pub not_null: bool,
     pub has_default: bool,
-    pub default: Option<String>,
+    pub default: Option<StoredDefinition>,
     pub is_generated: bool,
     pub is_virtual: bool,
     pub identity: Option<Identity>,
@@ -115,7 +115,7 @@ impl Relation {
                 .columns
                 .iter()
                 .filter(|c| !c.hidden)
-                .map(|c| (c, c.visible_default().map(str::to_owned)))
+                .map(|c| (c, c.visible_default().cloned()))
                 .map(|(c, default)| RelationColumn {
                     name: c.name.clone(),
                     number: c.attnum,

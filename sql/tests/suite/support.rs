@@ -10,7 +10,7 @@ use cairn_sql_catalog::{
 };
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::{PlanSettings, Utility};
-use cairn_sql_types::TypeKind;
+use cairn_sql_types::{StoredDefinition, TypeKind};
 
 /// Tables by name, all in `public`.
 pub struct TestCatalog {
@@ -27,7 +27,7 @@ impl Default for TestCatalog {
 
 impl TestCatalog {
     /// Formats a stored default.
-    pub fn deparse(&self, stored: &str) -> String {
+    pub fn deparse(&self, stored: &StoredDefinition) -> String {
         let settings = PlanSettings::default();
         Binder::new(self, &settings, &[])
             .deparse_row_expression(stored, &[], false)
@@ -169,6 +169,6 @@ pub fn with_tables(statements: &[&str]) -> TestCatalog {
 }
 
 /// Returns the stored form of the constant 1, which stands for the next value of a sequence.
-fn stored_one() -> String {
+fn stored_one() -> StoredDefinition {
     Definition::of_expr(Expr::leaf(Form::Const(Constant::Text("1".into())), TypeKind::Int4)).encode()
 }

@@ -15,7 +15,7 @@ use cairn_sql_catalog::{
 use cairn_sql_expr::{EvalContext, ServiceRequest, SessionView, func};
 use cairn_sql_system::{constraint_oid, deparse};
 use cairn_sql_types::batch::Column;
-use cairn_sql_types::{Datum, TextContext, Type, TypeKind, modifier, parse_text, text_of};
+use cairn_sql_types::{Datum, StoredDefinition, TextContext, Type, TypeKind, modifier, parse_text, text_of};
 
 use crate::nodes::{Client, with_node};
 
@@ -26,7 +26,7 @@ fn column(name: &str, attnum: i16, ty: Type, default: Option<&str>) -> ColumnDes
         name: name.into(),
         ty,
         not_null: attnum == 1,
-        default: default.map(str::to_owned),
+        default: default.map(StoredDefinition::new),
         attnum,
         hidden: false,
         ..ColumnDesc::default()

@@ -8,7 +8,7 @@
 //! An expression of a domain type is not checked again when it is assigned to that domain. Code
 //! that builds a new value must therefore give it the base type, and then coerce it.
 
-use crate::{Oid, Type, TypeKind};
+use crate::{Oid, StoredDefinition, Type, TypeKind};
 
 /// The definition of a domain.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,8 +17,7 @@ pub struct Domain {
     pub base: Type,
     /// The name of the NOT NULL constraint, if there is one.
     pub not_null: Option<String>,
-    /// DEFAULT, as SQL text.
-    pub default: Option<String>,
+    pub default: Option<StoredDefinition>,
     /// CHECK constraints.
     pub checks: Vec<DomainCheck>,
 }
@@ -42,8 +41,8 @@ impl Domain {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DomainCheck {
     pub name: String,
-    /// The condition on VALUE, as SQL text.
-    pub condition: String,
+    /// The condition on VALUE.
+    pub condition: StoredDefinition,
     /// False if the constraint is marked NOT VALID.
     pub validated: bool,
 }

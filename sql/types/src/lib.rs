@@ -54,6 +54,7 @@ pub mod regexp;
 pub mod regproc;
 pub mod search_order;
 pub mod snapshot;
+mod stored_definition;
 pub mod text;
 pub mod text_search;
 pub mod text_type;
@@ -74,6 +75,7 @@ pub use name::{bare_name, format_type, type_by_name};
 pub use order::{compare, hash, hash_into, is_equal};
 pub use range::Multirange;
 pub use record::{Field, Record};
+pub use stored_definition::StoredDefinition;
 pub use text::{parse_text, text_for_message, text_of, write_text};
 
 /// A type with its type modifier (PostgreSQL's `atttypmod`). It can be a [`domain`].

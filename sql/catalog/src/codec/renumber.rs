@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_sql_types::{Datum, Oid, Record, Result, Type, TypeKind};
+use cairn_sql_types::{Datum, Oid, Record, Result, StoredDefinition, Type, TypeKind};
 use prost::Message;
 
 use super::{corrupt, decode, decode_part, encode, encode_part};
@@ -187,7 +187,8 @@ impl Renumbering {
 
     pub(super) fn map_text(&self, text: &mut String) {
         let map = |oid: &mut Oid| self.map_oid(oid);
-        *text = Definition::edit(text, |definition| definition.renumber(&map, &|kind| self.map_kind(kind)));
+        let renumber = |definition: &mut Definition| definition.renumber(&map, &|kind| self.map_kind(kind));
+        *text = Definition::edit(&StoredDefinition::new(text.as_str()), renumber).to_string();
     }
 
     pub(super) fn map_column(&self, column: &mut StoredColumn) {

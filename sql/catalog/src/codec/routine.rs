@@ -2,7 +2,7 @@
 
 use cairn_sql_expr::func::Volatility;
 use cairn_sql_parser::ast::{ArgMode, CommandEvent, TriggerState, TriggerTiming};
-use cairn_sql_types::{Result, SqlError};
+use cairn_sql_types::{Result, SqlError, StoredDefinition};
 
 use super::{Renumbering, corrupt, decode_type, encode_type};
 use crate::descriptor::event_trigger::EventTriggerDesc;
@@ -27,7 +27,7 @@ impl From<&RoutineDefinition> for StoredRoutine {
     fn from(routine: &RoutineDefinition) -> StoredRoutine {
         let arg = |arg: &ArgDesc| StoredColumn {
             name: arg.name.clone(),
-            default_text: arg.default.clone(),
+            default_text: arg.default.as_deref().map(str::to_owned),
             ..encode_type(arg.ty)
         };
         let result = &routine.result;
@@ -51,7 +51,7 @@ impl From<&RoutineDefinition> for StoredRoutine {
                 .flat_map(|(name, value)| [name.clone(), value.clone()])
                 .collect(),
             source: routine.source.clone(),
-            sql_body: routine.sql_body.clone(),
+            sql_body: routine.sql_body.as_deref().map(str::to_owned),
             aggregate: routine.aggregate.as_ref().map(StoredAggregate::from),
         }
     }
@@ -67,7 +67,7 @@ impl TryFrom<StoredRoutine> for RoutineDefinition {
                 name: arg.name.clone(),
                 mode: mode.ok_or_else(|| corrupt("unknown argument mode"))?,
                 ty: decode_type(arg)?,
-                default: arg.default_text.clone(),
+                default: arg.default_text.as_deref().map(StoredDefinition::new),
             })
         });
         let result = stored.result.as_ref().ok_or_else(|| corrupt("a routine has no result"))?;
@@ -89,7 +89,7 @@ impl TryFrom<StoredRoutine> for RoutineDefinition {
                 .map(|pair| (pair[0].clone(), pair[1].clone()))
                 .collect(),
             source: stored.source,
-            sql_body: stored.sql_body,
+            sql_body: stored.sql_body.map(StoredDefinition::new),
             aggregate: stored.aggregate.map(TryInto::try_into).transpose()?,
         })
     }
@@ -106,7 +106,7 @@ impl From<&TriggerDesc> for StoredTrigger {
             for_each_row: trigger.for_each_row,
             events: events.iter().enumerate().map(|(bit, is_on)| u32::from(*is_on) << bit).sum(),
             columns: trigger.columns.iter().map(|attnum| i32::from(*attnum)).collect(),
-            condition: trigger.condition.clone(),
+            condition: trigger.condition.as_deref().map(str::to_owned),
             arguments: trigger.arguments.clone(),
             old_table: trigger.old_table.clone(),
             new_table: trigger.new_table.clone(),
@@ -138,7 +138,7 @@ impl TryFrom<StoredTrigger> for TriggerDesc {
             enabled: TriggerState::from_letter(stored.enabled as u8)
                 .ok_or_else(|| corrupt("unknown trigger state"))?,
             name: stored.name,
-            condition: stored.condition,
+            condition: stored.condition.map(StoredDefinition::new),
             arguments: stored.arguments,
             old_table: stored.old_table,
             new_table: stored.new_table,

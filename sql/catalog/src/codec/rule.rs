@@ -1,7 +1,7 @@
 //! Encoding of rewrite rules.
 
 use cairn_sql_parser::ast::RuleEvent;
-use cairn_sql_types::SqlError;
+use cairn_sql_types::{SqlError, StoredDefinition};
 
 use super::{Renumbering, corrupt};
 use crate::RuleDesc;
@@ -14,8 +14,8 @@ impl From<&RuleDesc> for StoredRule {
             name: rule.name.clone(),
             event: rule.event.letter().into(),
             is_instead: rule.is_instead,
-            condition: rule.condition.clone(),
-            actions: rule.actions.clone(),
+            condition: rule.condition.as_deref().map(str::to_owned),
+            actions: rule.actions.iter().map(|action| action.to_string()).collect(),
         }
     }
 }
@@ -27,6 +27,8 @@ impl TryFrom<StoredRule> for RuleDesc {
         let event = u8::try_from(stored.event).ok().and_then(RuleEvent::from_letter);
         let StoredRule { id, name, is_instead, condition, actions, .. } = stored;
         let event = event.ok_or_else(|| corrupt("unknown rule event"))?;
+        let condition = condition.map(StoredDefinition::new);
+        let actions = actions.into_iter().map(StoredDefinition::new).collect();
         Ok(RuleDesc { id, name, event, is_instead, condition, actions })
     }
 }

@@ -1,7 +1,7 @@
 //! Descriptors of NOT NULL constraints, CHECK constraints and foreign keys. Primary key, unique and
 //! exclusion constraints are represented by their indexes (`IndexDesc`).
 
-use cairn_sql_types::Oid;
+use cairn_sql_types::{Oid, StoredDefinition};
 
 use crate::dependency::Part;
 use crate::{Catalog, ColumnDesc, Inherited, ReferentialAction, TableDesc};
@@ -34,7 +34,7 @@ pub struct CheckDesc {
     pub name: String,
     /// The condition as SQL text. It refers to columns as `"$n"`, where `n` is the attribute
     /// number, so that renaming a column does not affect it.
-    pub condition: String,
+    pub condition: StoredDefinition,
     /// Attribute numbers of the columns that the condition uses.
     pub columns: Vec<i16>,
     /// NO INHERIT.
@@ -82,7 +82,7 @@ pub struct ForeignKeyDesc {
 impl CheckDesc {
     /// Returns the condition with its attribute numbers mapped by `number`, for use on another
     /// table.
-    pub fn remap_condition(&self, number: &dyn Fn(i16) -> Option<i16>) -> String {
+    pub fn remap_condition(&self, number: &dyn Fn(i16) -> Option<i16>) -> StoredDefinition {
         crate::tree::remap_columns(&self.condition, number)
     }
 }

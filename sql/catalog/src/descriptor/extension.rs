@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_sql_expr::func::{function_by_oid, lookup_function, routine_by_oid};
-use cairn_sql_types::{Oid, Repr, TypeKind};
+use cairn_sql_types::{Oid, Repr, StoredDefinition, TypeKind};
 
 use crate::dependency::{ObjectRef, Part};
 use crate::object_index::ObjectKey;
@@ -392,7 +392,7 @@ impl Extension {
     }
 
     /// Returns whether a stored definition calls one of the extension's functions or uses its type.
-    fn is_used_in(&self, text: &str) -> bool {
+    fn is_used_in(&self, text: &StoredDefinition) -> bool {
         // `gen_random_uuid` is also a core function of PostgreSQL.
         let is_member = |name: &str| name != "gen_random_uuid" && matches_function(self.functions, name);
         let mut uses = |expr: &Expr| match expr.form.call().map(|call| call.function) {

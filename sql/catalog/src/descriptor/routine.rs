@@ -9,7 +9,7 @@ use cairn_sql_expr::ResolvedRoutine;
 use cairn_sql_expr::func::Volatility;
 use cairn_sql_expr::routine::RoutineDescriptor;
 use cairn_sql_parser::ast::ArgMode;
-use cairn_sql_types::{Oid, Type, TypeKind};
+use cairn_sql_types::{Oid, StoredDefinition, Type, TypeKind};
 
 use super::aggregate::AggregateDesc;
 use crate::{DescriptorKind, ObjectHeader};
@@ -51,7 +51,7 @@ pub struct RoutineDefinition {
     /// The body given after AS. Empty if `sql_body` is set.
     pub source: String,
     /// The `BEGIN ATOMIC … END` or `RETURN` body as a stored tree.
-    pub sql_body: Option<String>,
+    pub sql_body: Option<StoredDefinition>,
     /// Set if the routine is an aggregate, which has no body.
     pub aggregate: Option<AggregateDesc>,
 }
@@ -63,7 +63,7 @@ pub struct ArgDesc {
     pub mode: ArgMode,
     pub ty: Type,
     /// DEFAULT, as SQL text.
-    pub default: Option<String>,
+    pub default: Option<StoredDefinition>,
 }
 
 /// The result type of a routine.

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::deparse::deparse_typed;
 use cairn_sql_types::keyword::quote_identifier;
-use cairn_sql_types::{Datum, Oid, Type, TypeKind};
+use cairn_sql_types::{Datum, Oid, StoredDefinition, Type, TypeKind};
 
 use crate::tree::{Definition, remap_columns};
 use crate::{ColumnDesc, FIRST_USER_OID, TableDesc};
@@ -19,7 +19,7 @@ use crate::{ColumnDesc, FIRST_USER_OID, TableDesc};
 #[derive(Clone, Debug)]
 pub struct RowExpression {
     /// The stored tree.
-    pub text: String,
+    pub text: StoredDefinition,
     /// The result type.
     pub ty: Type,
     /// Attribute numbers of the columns that it uses.
@@ -50,7 +50,7 @@ impl PartialEq for RowExpression {
 
 impl RowExpression {
     /// Creates an unbound expression.
-    pub fn new(text: String, ty: Type, columns: Vec<i16>) -> RowExpression {
+    pub fn new(text: StoredDefinition, ty: Type, columns: Vec<i16>) -> RowExpression {
         RowExpression {
             text,
             ty,

@@ -2,7 +2,7 @@
 //! commands in addition to, or instead of, an INSERT, UPDATE or DELETE on it.
 
 use cairn_sql_parser::ast::RuleEvent;
-use cairn_sql_types::Oid;
+use cairn_sql_types::{Oid, StoredDefinition};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleDesc {
@@ -13,14 +13,14 @@ pub struct RuleDesc {
     /// INSTEAD rather than ALSO.
     pub is_instead: bool,
     /// The WHERE condition as a stored tree.
-    pub condition: Option<String>,
+    pub condition: Option<StoredDefinition>,
     /// The commands as stored trees.
-    pub actions: Vec<String>,
+    pub actions: Vec<StoredDefinition>,
 }
 
 impl RuleDesc {
     /// Returns the condition, if any, and then the commands.
-    pub fn definitions(&self) -> impl Iterator<Item = &String> {
+    pub fn definitions(&self) -> impl Iterator<Item = &StoredDefinition> {
         self.condition.iter().chain(&self.actions)
     }
 }

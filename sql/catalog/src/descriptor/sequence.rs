@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_sql_expr::func::{BuiltinRoutine, lookup_function};
-use cairn_sql_types::{Oid, Result, SqlError, SqlState, TypeKind};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState, StoredDefinition, TypeKind};
 use cairn_txn::sequence::{Block, MOVED, Operation, Sequence, Version};
 use cairn_txn::{Db, Txn, TxnOptions};
 use parking_lot::Mutex;
@@ -175,7 +175,7 @@ pub async fn read_positions(
 }
 
 /// Returns the stored form of a column default that calls `nextval` on the sequence.
-pub fn nextval(sequence: Oid) -> String {
+pub fn nextval(sequence: Oid) -> StoredDefinition {
     let function = lookup_function("nextval").iter().find(|function| function.args == [TypeKind::Regclass]);
     let call =
         Call::new(Function::BuiltIn(BuiltinRoutine::Scalar(function.expect("nextval is built in")).oid()));

@@ -1,7 +1,7 @@
 //! Trigger descriptors. A trigger is stored in the descriptor of its table or view.
 
 use cairn_sql_parser::ast::{TriggerState, TriggerTiming};
-use cairn_sql_types::Oid;
+use cairn_sql_types::{Oid, StoredDefinition};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct TriggerDesc {
@@ -20,7 +20,7 @@ pub struct TriggerDesc {
     /// Attribute numbers of the UPDATE OF columns. Empty means any column.
     pub columns: Vec<i16>,
     /// The WHEN condition as a stored tree.
-    pub condition: Option<String>,
+    pub condition: Option<StoredDefinition>,
     /// The values of TG_ARGV.
     pub arguments: Vec<String>,
     /// REFERENCING OLD TABLE AS.
@@ -43,11 +43,7 @@ pub struct TriggerDesc {
 impl TriggerDesc {
     /// Returns the sorted attribute numbers of the columns in the WHEN condition.
     pub fn used_columns(&self) -> Vec<i16> {
-        self.condition
-            .iter()
-            .flat_map(|condition| crate::tree::columns_in(condition))
-            .filter(|attnum| *attnum > 0)
-            .collect()
+        self.condition.iter().flat_map(crate::tree::columns_in).filter(|attnum| *attnum > 0).collect()
     }
 
     pub fn has_transition_tables(&self) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! A view's query is stored as a query tree ([`crate::tree`]), whose meaning no rename affects.
 
-use cairn_sql_types::{Result, SqlError, SqlState};
+use cairn_sql_types::{Result, SqlError, SqlState, StoredDefinition};
 
 use crate::{DescriptorKind, TableDesc};
 
@@ -10,7 +10,7 @@ use crate::{DescriptorKind, TableDesc};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ViewDesc {
     /// The stored tree of the query, or of the condition of a policy.
-    pub query: String,
+    pub query: StoredDefinition,
     /// The view's options, with their values as written. [`validate_option`] validates them.
     pub options: Vec<(String, String)>,
     /// True for a materialized view that has not been populated.

@@ -1,13 +1,13 @@
 //! Stored query trees, and the objects to which they refer.
 //!
-//! A descriptor holds each definition as a string: the JSON encoding of a [`Definition`], like
-//! PostgreSQL's `pg_node_tree`. The names of the tree's fields and variants are therefore part of
-//! the stored format.
+//! A descriptor holds each [`Definition`] as a [`StoredDefinition`], which is decoded once. It is
+//! encoded as JSON, like PostgreSQL's `pg_node_tree`. The names of the tree's fields and variants
+//! are therefore part of the stored format, which `sql/tests/scripts/definitions.jsonl` pins.
 
 use std::collections::BTreeSet;
 
 use cairn_sql_types::collation::Derivation;
-use cairn_sql_types::{Oid, Repr, Result, SqlError, SqlState, Type, TypeKind};
+use cairn_sql_types::{Oid, Repr, Result, SqlError, SqlState, StoredDefinition, Type, TypeKind};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -47,6 +47,21 @@ pub struct Definition {
     pub owners: Vec<(Oid, Oid)>,
 }
 
+/// The outcome of decoding a [`StoredDefinition`].
+struct Decoded {
+    tree: Result<Definition>,
+    encoded_bytes: usize,
+}
+
+impl Drop for Decoded {
+    // Any thread can drop the last reference to a descriptor.
+    fn drop(&mut self) {
+        if let Ok(tree) = &mut self.tree {
+            with_stack(self.encoded_bytes, || *tree = Definition::of_statements(Vec::new()));
+        }
+    }
+}
+
 impl Definition {
     pub fn of_expr(expr: Expr) -> Definition {
         Definition { expr: Some(expr), ..Definition::of_statements(Vec::new()) }
@@ -64,15 +79,21 @@ impl Definition {
     }
 
     /// Returns the stored form. Panics if the tree has a node that only exists in memory.
-    pub fn encode(&self) -> String {
-        serde_json::to_string(self).expect("a definition has only nodes that can be stored")
+    pub fn encode(&self) -> StoredDefinition {
+        StoredDefinition::new(
+            serde_json::to_string(self).expect("a definition has only nodes that can be stored"),
+        )
     }
 
-    /// Decodes a stored definition and passes it to `read`, with enough stack to walk it. Fails
-    /// with XX001 if it is not a valid tree.
-    pub fn read<T>(stored: &str, read: impl FnOnce(Definition) -> T) -> Result<T> {
-        let needed = if stored.len() > SHALLOW_BYTES { STACK_BYTES / 2 } else { 128 << 10 };
-        stacker::maybe_grow(needed, STACK_BYTES, || Definition::decode(stored).map(read))
+    /// Passes the tree of a stored definition to `read`, with enough stack to walk it. Fails with
+    /// XX001 if it is malformed, which none in a node's catalog is
+    /// ([`crate::codec::check_released`]).
+    pub fn read<T>(stored: &StoredDefinition, read: impl FnOnce(&Definition) -> T) -> Result<T> {
+        with_stack(stored.len(), || {
+            let decoded =
+                stored.decoded(|text| Decoded { tree: Definition::decode(text), encoded_bytes: text.len() });
+            decoded.tree.as_ref().map(read).map_err(SqlError::clone)
+        })
     }
 
     fn decode(stored: &str) -> Result<Definition> {
@@ -89,16 +110,17 @@ impl Definition {
     }
 
     /// Returns a stored definition as `change` leaves it. A malformed one stays as it is.
-    pub fn edit(stored: &str, change: impl FnOnce(&mut Definition)) -> String {
-        let edited = Definition::read(stored, |mut definition| {
+    pub fn edit(stored: &StoredDefinition, change: impl FnOnce(&mut Definition)) -> StoredDefinition {
+        let edited = Definition::read(stored, |definition| {
+            let mut definition = definition.clone();
             change(&mut definition);
             definition.encode()
         });
-        edited.unwrap_or_else(|_| stored.to_owned())
+        edited.ok().filter(|edited| edited != stored).unwrap_or_else(|| stored.clone())
     }
 
     /// Returns true if two stored definitions mean the same, however they were written.
-    pub fn is_same(a: &str, b: &str) -> bool {
+    pub fn is_same(a: &StoredDefinition, b: &StoredDefinition) -> bool {
         a == b || Definition::read(a, |a| Definition::read(b, |b| a == b)).flatten().unwrap_or(false)
     }
 
@@ -239,6 +261,12 @@ impl Definition {
         }
         tables
     }
+}
+
+/// Runs `walk` with enough stack for a tree whose encoding has this length.
+fn with_stack<T>(encoded_bytes: usize, walk: impl FnOnce() -> T) -> T {
+    let needed = if encoded_bytes > SHALLOW_BYTES { STACK_BYTES / 2 } else { 128 << 10 };
+    stacker::maybe_grow(needed, STACK_BYTES, walk)
 }
 
 /// Returns true if values of this type are OIDs of objects.

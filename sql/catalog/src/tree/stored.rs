@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Definition, Form, NEW_ROW, ROW};
+use cairn_sql_types::StoredDefinition;
+
+use super::{Definition, Expr, Form, NEW_ROW, Node, ROW};
 use crate::dependency::{ObjectRef, Part};
 use crate::descriptor::row_expression::RowExpression;
 use crate::{Descriptor, IndexKey, TableDesc, TypeForm};
 
 impl Descriptor {
     /// Calls `visit` with each stored definition.
-    pub(crate) fn for_each_definition(&mut self, visit: &mut dyn FnMut(&mut String)) {
+    pub(crate) fn for_each_definition(&mut self, visit: &mut dyn FnMut(&mut StoredDefinition)) {
         match self {
             Descriptor::Relation(table) => Arc::make_mut(table).for_each_definition(visit),
             Descriptor::Type(ty) => {
@@ -46,7 +48,7 @@ impl Descriptor {
 
     /// Returns the trees that can hold queries: those of a view, its rules and policies, or a
     /// routine's body. Each comes with its owning part.
-    pub(crate) fn queries(&self) -> Vec<(Part, &String)> {
+    pub(crate) fn queries(&self) -> Vec<(Part, &StoredDefinition)> {
         let mut all: Vec<_> = self
             .as_routine()
             .iter()
@@ -67,7 +69,7 @@ impl Descriptor {
 }
 
 impl TableDesc {
-    fn for_each_definition(&mut self, visit: &mut dyn FnMut(&mut String)) {
+    fn for_each_definition(&mut self, visit: &mut dyn FnMut(&mut StoredDefinition)) {
         self.expressions_mut().for_each(|expression| visit(&mut expression.text));
         self.columns.iter_mut().flat_map(|column| &mut column.default).for_each(&mut *visit);
         self.checks.iter_mut().for_each(|check| visit(&mut check.condition));
@@ -105,21 +107,28 @@ impl TableDesc {
 }
 
 /// Returns the objects, and the columns and fields of other objects, that a stored definition uses.
-pub fn objects_in(stored: &str) -> Vec<ObjectRef> {
+/// A malformed one, which only the inspection of a store can meet, has none.
+pub fn objects_in(stored: &StoredDefinition) -> Vec<ObjectRef> {
     Definition::read(stored, |definition| definition.references(None).into_iter().collect())
         .unwrap_or_default()
 }
 
 /// Returns the attribute numbers of the columns of its own row, or rows, that an expression uses.
-pub fn columns_in(stored: &str) -> BTreeSet<i16> {
-    let used = std::cell::RefCell::new(BTreeSet::new());
-    remap_columns(stored, &|attnum| used.borrow_mut().insert(attnum).then_some(attnum));
-    used.into_inner()
+pub fn columns_in(stored: &StoredDefinition) -> BTreeSet<i16> {
+    let mut used = BTreeSet::new();
+    let mut visit = |node: Node<'_>| {
+        if let Node::Expr(Expr { form: Form::Column(ROW | NEW_ROW, attnum), .. }) = node {
+            used.insert(*attnum);
+        }
+        true
+    };
+    let _ = Definition::read(stored, |tree| tree.roots().for_each(|root| root.walk(&mut visit)));
+    used
 }
 
 /// Returns a stored expression over a row with its attribute numbers mapped by `number`. Unmapped
 /// numbers are unchanged.
-pub fn remap_columns(stored: &str, number: &dyn Fn(i16) -> Option<i16>) -> String {
+pub fn remap_columns(stored: &StoredDefinition, number: &dyn Fn(i16) -> Option<i16>) -> StoredDefinition {
     Definition::edit(stored, |definition| {
         definition.for_each_expr(&mut |expr| {
             if let Form::Column(ROW | NEW_ROW, attnum) = &mut expr.form {

@@ -10,7 +10,7 @@ use cairn_sql_catalog::codec::Renumbering;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::tree::{Definition, NodeMut, Statement, objects_in};
 use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind};
-use cairn_sql_types::Oid;
+use cairn_sql_types::{Oid, StoredDefinition};
 
 /// An identifier of this many bytes may be the truncated form of a longer word.
 const MIN_TRUNCATED_BYTES: usize = 60;
@@ -69,7 +69,7 @@ impl ChangedCode {
     }
 
     /// Returns whether a stored expression may run changed code. `catalog` has the target database.
-    pub(super) fn is_reachable_from(&self, catalog: &Catalog, stored: &str) -> bool {
+    pub(super) fn is_reachable_from(&self, catalog: &Catalog, stored: &StoredDefinition) -> bool {
         let mut reached: BTreeSet<Oid> = objects_in(stored).into_iter().map(|used| used.object).collect();
         let mut words: BTreeSet<String> = BTreeSet::new();
         let (mut is_dynamic, mut writes) = (false, false);
@@ -88,7 +88,7 @@ impl ChangedCode {
                     writes |= ["insert", "update", "delete", "merge", "truncate"]
                         .iter()
                         .any(|verb| words.contains(*verb))
-                        || routine.sql_body.as_deref().is_some_and(modifies_rows);
+                        || routine.sql_body.as_ref().is_some_and(modifies_rows);
                 }
                 // Reading a table runs none of its triggers, defaults and constraints.
                 let is_used = |part: Part| {
@@ -133,10 +133,10 @@ fn words_of(text: &str) -> impl Iterator<Item = String> {
     words.filter(|word| !word.is_empty()).map(str::to_lowercase)
 }
 
-fn modifies_rows(body: &str) -> bool {
-    let modifies = Definition::read(body, |mut tree| {
+fn modifies_rows(body: &StoredDefinition) -> bool {
+    let modifies = Definition::read(body, |tree| {
         let mut found = false;
-        tree.walk(&mut |node| found |= matches!(node, NodeMut::Statement(Statement::Modify(_))));
+        tree.clone().walk(&mut |node| found |= matches!(node, NodeMut::Statement(Statement::Modify(_))));
         found
     });
     modifies.unwrap_or(true)

@@ -13,7 +13,7 @@ use cairn_sql_catalog::rowenc::row::RowLayout;
 use cairn_sql_catalog::tree::{Definition, Expr, Form};
 use cairn_sql_catalog::{Catalog, CheckDesc, TableDesc};
 use cairn_sql_expr::{CallMode, EvalContext, Program, Scalar};
-use cairn_sql_types::{Datum, Domain, Oid, Result, SqlError, SqlState, Type, TypeKind};
+use cairn_sql_types::{Datum, Domain, Oid, Result, SqlError, SqlState, StoredDefinition, Type, TypeKind};
 use cairn_txn::Txn;
 
 use super::changed_code::ChangedCode;
@@ -83,7 +83,7 @@ impl Differences<'_> {
 
     /// Returns whether a stored expression can have another result. This examines the tree, because
     /// lowering folds constants.
-    fn affect(self, catalog: &Catalog, stored: &str) -> bool {
+    fn affect(self, catalog: &Catalog, stored: &StoredDefinition) -> bool {
         let is_affected = |expr: &Expr| match &expr.form {
             // These only select a language.
             Form::Const(_) if matches!(expr.ty.kind, TypeKind::Regconfig | TypeKind::Regdictionary) => false,
@@ -93,8 +93,10 @@ impl Differences<'_> {
             }
         };
         self.changed_code.is_some_and(|code| code.is_reachable_from(catalog, stored))
-            || Definition::read(stored, |tree| tree.expr.is_none_or(|expr| expr.find(&is_affected).is_some()))
-                .unwrap_or(true)
+            || Definition::read(stored, |tree| {
+                tree.expr.as_ref().is_none_or(|expr| expr.find(&is_affected).is_some())
+            })
+            .unwrap_or(true)
     }
 }
 

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use cairn_sql_types::StoredDefinition;
+
 use super::{CallSyntax, Ident, ObjectName, OrderItem, Query, TypeName};
 
 /// An expression.
@@ -445,7 +447,7 @@ pub enum FrameExclusion {
 /// The stored tree of an expression over the row of another table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StoredExpr {
-    pub tree: String,
+    pub tree: StoredDefinition,
     /// The attribute number and name of each of its columns.
     pub columns: Vec<(i16, String)>,
     /// The name that it gives to a column of an index.

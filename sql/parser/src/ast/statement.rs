@@ -1,7 +1,7 @@
 //! The [`Statement`] enum, and the AST for DML, table and index DDL, transaction control and
 //! utility statements.
 
-use cairn_sql_types::{SqlError, SqlState};
+use cairn_sql_types::{SqlError, SqlState, StoredDefinition};
 use cairn_txn_types::LockStrength;
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,7 @@ pub enum Statement {
     Query(Box<Query>),
     /// A statement of a SQL-standard routine body, as the encoded query tree that the catalog
     /// stores. The parser never produces it.
-    Stored(std::sync::Arc<str>),
+    Stored(StoredDefinition),
     Insert(Box<Insert>),
     Update(Box<Update>),
     Delete(Box<Delete>),

@@ -4,7 +4,6 @@
 //! and it lists its anonymous record types.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::identity;
 use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::Part;
@@ -16,7 +15,9 @@ use cairn_sql_expr::func::quote_literal;
 use cairn_sql_parser::ast;
 use cairn_sql_parser::parse::parse_query;
 use cairn_sql_types::error::{SqlError, SqlState};
-use cairn_sql_types::{Field, Oid, Result, TextContext, Type, TypeKind, parse_text, text_of};
+use cairn_sql_types::{
+    Field, Oid, Result, StoredDefinition, TextContext, Type, TypeKind, parse_text, text_of,
+};
 
 use super::Binder;
 use super::expr::coerce::is_anonymous;
@@ -42,13 +43,13 @@ impl<'a> Binder<'a> {
     }
 
     /// Returns the stored form of an expression. Fails if it has parameters.
-    pub(crate) fn store_expr(&self, expr: Expr) -> Result<String> {
+    pub(crate) fn store_expr(&self, expr: Expr) -> Result<StoredDefinition> {
         reject_parameters(Node::Expr(&expr))?;
         Ok(self.store(Definition::of_expr(expr)))
     }
 
     /// Returns the stored form of a tree that has not been rewritten.
-    pub(crate) fn store(&self, mut definition: Definition) -> String {
+    pub(crate) fn store(&self, mut definition: Definition) -> StoredDefinition {
         let (context, mut owners) = (TextContext::default(), Vec::new());
         definition.for_each_expr(&mut |expr| {
             if let Form::Const(Constant::Value(value)) = &expr.form {
@@ -93,8 +94,8 @@ impl<'a> Binder<'a> {
     }
 
     /// Reverses [`Binder::store`].
-    fn load(&self, stored: &str) -> Result<Definition> {
-        let mut definition = Definition::read(stored, identity)?;
+    fn load(&self, stored: &StoredDefinition) -> Result<Definition> {
+        let mut definition = Definition::read(stored, Definition::clone)?;
         let mut modifiers: Vec<i32> = Vec::new();
         let restore = |ty: &mut Type, modifiers: &[i32]| {
             if is_anonymous(*ty)
@@ -126,7 +127,7 @@ impl<'a> Binder<'a> {
     }
 
     /// Loads the stored tree of an expression.
-    pub(crate) fn load_expr(&self, stored: &str) -> Result<Expr> {
+    pub(crate) fn load_expr(&self, stored: &StoredDefinition) -> Result<Expr> {
         self.load(stored)?.expr.ok_or_else(|| malformed("an expression"))
     }
 
@@ -145,12 +146,12 @@ impl<'a> Binder<'a> {
     }
 
     /// Loads the stored tree of one statement.
-    pub(crate) fn load_statement(&self, stored: &str) -> Result<Statement> {
+    pub(crate) fn load_statement(&self, stored: &StoredDefinition) -> Result<Statement> {
         self.load(stored)?.statements.pop().ok_or_else(|| malformed("a statement"))
     }
 
     /// Loads the statements of a routine's body, and whether it was written as RETURN.
-    pub(crate) fn load_body(&self, stored: &str) -> Result<(Vec<Statement>, bool)> {
+    pub(crate) fn load_body(&self, stored: &StoredDefinition) -> Result<(Vec<Statement>, bool)> {
         self.load(stored).map(|definition| (definition.statements, definition.is_return))
     }
 
@@ -166,13 +167,10 @@ impl<'a> Binder<'a> {
     /// their `owner`.
     pub(crate) fn versions_used<'d>(
         &self,
-        definitions: impl IntoIterator<Item = &'d String>,
+        definitions: impl IntoIterator<Item = &'d StoredDefinition>,
         owner: Option<&Arc<TableDesc>>,
     ) -> Vec<(Oid, u64)> {
-        let used = definitions
-            .into_iter()
-            .flat_map(|stored| objects_in(stored))
-            .filter(|used| used.part == Part::Whole);
+        let used = definitions.into_iter().flat_map(objects_in).filter(|used| used.part == Part::Whole);
         let relations = used.filter_map(|used| self.catalog.relation(used.object)).chain(owner.cloned());
         relations
             .map(|relation| (relation.id, relation.version))

@@ -18,7 +18,7 @@ use cairn_sql_parser::ast::{
     SequenceOptions, Statement,
 };
 use cairn_sql_types::error::{Result, SqlError, SqlState};
-use cairn_sql_types::{Category, Datum, Field, Type, TypeKind};
+use cairn_sql_types::{Category, Datum, Field, StoredDefinition, Type, TypeKind};
 
 use super::ddl::inherit::InheritedDefs;
 use super::ddl::like::CopiedDefs;
@@ -506,7 +506,12 @@ impl Binder<'_> {
 
     /// Binds a column default and returns its stored form. Returns `None` if the default is NULL,
     /// unless the column's type is a domain: there, NULL overrides the default of the domain.
-    pub fn define_default(&mut self, column: &Ident, ty: Type, expr: &Expr) -> Result<Option<String>> {
+    pub fn define_default(
+        &mut self,
+        column: &Ident,
+        ty: Type,
+        expr: &Expr,
+    ) -> Result<Option<StoredDefinition>> {
         if contains_column(expr) {
             return Err(SqlError::new(
                 SqlState::FEATURE_NOT_SUPPORTED,
@@ -526,7 +531,7 @@ impl Binder<'_> {
 
     /// Binds a default and returns it with its stored form. An unknown literal gets the type
     /// `ty`. Other values are cast each time the default is used.
-    pub(super) fn bind_default(&mut self, expr: &Expr, ty: Type) -> Result<(tree::Expr, String)> {
+    pub(super) fn bind_default(&mut self, expr: &Expr, ty: Type) -> Result<(tree::Expr, StoredDefinition)> {
         let value = self.define(|binder| {
             let value = binder.bind_standalone_expr(expr, "DEFAULT expressions")?;
             let is_unknown = value.ty.kind == TypeKind::Unknown && ty.kind.category() != Category::Pseudo;

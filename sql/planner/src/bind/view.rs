@@ -7,7 +7,7 @@ use cairn_sql_catalog::tree::{Column, Definition, Node, Query, ROW, Statement};
 use cairn_sql_catalog::{ColumnDesc, TableDesc, ViewDesc};
 use cairn_sql_parser::ast::{self, Ident, StorageOptions};
 use cairn_sql_types::error::{SqlError, SqlState};
-use cairn_sql_types::{Category, Oid, Result, TypeKind};
+use cairn_sql_types::{Category, Oid, Result, StoredDefinition, TypeKind};
 
 use super::expr::reject_parameters;
 use super::scope::{Clause, QueryLevel, Scope};
@@ -103,7 +103,7 @@ impl Binder<'_> {
     }
 
     /// Returns the stored tree of a policy's condition.
-    fn define_policy(&self, table: &Arc<TableDesc>, condition: &ast::Expr) -> Result<String> {
+    fn define_policy(&self, table: &Arc<TableDesc>, condition: &ast::Expr) -> Result<StoredDefinition> {
         let settings = PlanSettings { variables: None, ..self.settings.clone() };
         let mut binder = self.definition_binder(&settings);
         let level =

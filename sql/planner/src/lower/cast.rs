@@ -17,7 +17,7 @@ use cairn_sql_expr::{EvalContext, Program, Scalar};
 use cairn_sql_types::builtin::AnyElement;
 use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::json::too_deep;
-use cairn_sql_types::{Category, Datum, Domain, Oid, Result, Type, TypeKind};
+use cairn_sql_types::{Category, Datum, Domain, Oid, Result, StoredDefinition, Type, TypeKind};
 
 use super::collation::with_collation;
 use super::scalar::{LetBuilder, int4};
@@ -191,7 +191,7 @@ impl Planner<'_> {
     }
 
     /// Lowers the stored constraint of a domain. Column 0 of the result is the checked value.
-    pub fn domain_check(&mut self, stored: &str, domain: &Domain) -> Result<Scalar> {
+    pub fn domain_check(&mut self, stored: &StoredDefinition, domain: &Domain) -> Result<Scalar> {
         let condition = self.binder.load_expr(stored)?;
         self.over_value(&condition, domain.base)
     }

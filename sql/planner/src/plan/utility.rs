@@ -12,7 +12,7 @@ use cairn_sql_expr::{ResolvedRoutine, Scalar};
 use cairn_sql_parser::ast::{
     self, ExclusionConstraint, ForeignKey, Ident, KeyConstraint, ObjectName, OnCommit,
 };
-use cairn_sql_types::{Domain, Field, Oid, Type};
+use cairn_sql_types::{Domain, Field, Oid, StoredDefinition, Type};
 
 use super::{OutputColumn, PlannedStatement, QueryPlan, WriteConstraints};
 
@@ -179,7 +179,7 @@ pub struct NewTrigger {
     /// The statement as written.
     pub create: ast::CreateTrigger,
     /// WHEN, as in [`cairn_sql_catalog::TriggerDesc`].
-    pub condition: Option<String>,
+    pub condition: Option<StoredDefinition>,
 }
 
 /// A function or procedure to create.
@@ -287,7 +287,7 @@ pub struct NewColumn {
     /// The name of a parent's NOT NULL constraint that the column inherits.
     pub inherited_not_null: Option<String>,
     /// The default, as stored text.
-    pub default: Option<String>,
+    pub default: Option<StoredDefinition>,
     /// For SERIAL and identity columns: the options of the sequence to create. It is owned by the
     /// column and named `table_column_seq` unless a name is given. The default becomes
     /// `nextval('...'::regclass)`.
@@ -323,7 +323,7 @@ pub struct NewCheck {
     /// The name, if given.
     pub name: Option<String>,
     /// As in [`cairn_sql_catalog::CheckDesc`].
-    pub condition: String,
+    pub condition: StoredDefinition,
     /// Attribute numbers and names of the columns that it references.
     pub columns: Vec<(i16, String)>,
     /// NO INHERIT.

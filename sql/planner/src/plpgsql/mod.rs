@@ -23,7 +23,9 @@ use cairn_sql_catalog::{RoutineDefinition, TableDesc};
 use cairn_sql_expr::ResolvedRoutine;
 use cairn_sql_parser::ast::{Distinct, Expr, ExprKind, Query, QueryBody, Select, SelectItem, Statement};
 use cairn_sql_parser::parse::{PlpgsqlExpr, parse_one, parse_plpgsql_expr, redact};
-use cairn_sql_types::{Datum, Field, Result, SqlError, SqlState, TextContext, Type, TypeKind};
+use cairn_sql_types::{
+    Datum, Field, Result, SqlError, SqlState, StoredDefinition, TextContext, Type, TypeKind,
+};
 use parse::compile;
 
 use crate::bind::{Binder, without_position};
@@ -123,8 +125,8 @@ pub struct Fragment {
     pub text: Arc<str>,
     /// True for a statement, false for an expression.
     pub is_statement: bool,
-    /// True if `text` is the stored tree of a statement of a SQL-standard body.
-    pub is_stored: bool,
+    /// The tree, if this is a statement of a SQL-standard body.
+    pub stored: Option<StoredDefinition>,
     /// The type to cast its value to.
     pub target_type: Option<Type>,
     /// Index of the scope that it appears in.
@@ -446,7 +448,7 @@ impl RoutineCode {
         self.fragments.push(Fragment {
             text: text.into(),
             is_statement,
-            is_stored: false,
+            stored: None,
             target_type,
             scope,
             assignment: None,
@@ -679,8 +681,8 @@ pub(crate) fn single_statement(
 impl Fragment {
     /// Returns its statement. An expression becomes a SELECT.
     pub fn statement(&self) -> Result<Statement> {
-        if self.is_stored {
-            return Ok(Statement::Stored(self.text.clone()));
+        if let Some(stored) = &self.stored {
+            return Ok(Statement::Stored(stored.clone()));
         }
         if self.is_statement {
             let empty = || SqlError::new(SqlState::SYNTAX_ERROR, "syntax error at end of input");
@@ -695,7 +697,7 @@ impl Fragment {
     /// Attaches the fragment to an error from preparing it: as the internal query if the error has
     /// a position, otherwise as context.
     pub fn annotate_error(&self, mut error: SqlError) -> SqlError {
-        if self.is_stored {
+        if self.stored.is_some() {
             return without_position(error);
         }
         let (whole, offset) =

@@ -4,7 +4,7 @@
 use cairn_sql_catalog::tree::{self, Definition};
 use cairn_sql_parser::ast::{Distinct, Expr, QueryBody, SelectItem, Statement};
 use cairn_sql_parser::parse;
-use cairn_sql_types::{Result, SqlError, SqlState, TypeKind};
+use cairn_sql_types::{Result, SqlError, SqlState, StoredDefinition, TypeKind};
 
 use super::{CompileContext, RoutineCode, Scope, Slot, Step};
 use crate::plan::variables::VariableConflict;
@@ -47,8 +47,12 @@ pub fn compile(text: &str, context: &CompileContext<'_, '_>) -> Result<RoutineCo
 }
 
 /// Compiles the stored tree of a SQL-standard body.
-pub(super) fn compile_stored(body: &str, context: &CompileContext<'_, '_>) -> Result<RoutineCode> {
-    let (stored, has_rows) = Definition::read(body, |mut body| {
+pub(super) fn compile_stored(
+    body: &StoredDefinition,
+    context: &CompileContext<'_, '_>,
+) -> Result<RoutineCode> {
+    let (stored, has_rows) = Definition::read(body, |body| {
+        let mut body = body.clone();
         let statements = std::mem::take(&mut body.statements);
         let has_rows = statements
             .last()
@@ -60,8 +64,8 @@ pub(super) fn compile_stored(body: &str, context: &CompileContext<'_, '_>) -> Re
         (statements.into_iter().map(alone).collect::<Vec<_>>(), has_rows)
     })?;
     let mut code =
-        compile_statements(&stored.iter().map(String::as_str).collect::<Vec<_>>(), has_rows, context)?;
-    code.fragments.iter_mut().for_each(|fragment| fragment.is_stored = true);
+        compile_statements(&stored.iter().map(|tree| &**tree).collect::<Vec<_>>(), has_rows, context)?;
+    code.fragments.iter_mut().zip(stored).for_each(|(fragment, tree)| fragment.stored = Some(tree));
     Ok(code)
 }
 

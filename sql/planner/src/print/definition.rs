@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::tree::{CallStyle, Expr, Form, NEW_ROW, ROW, Statement, Syntax};
 use cairn_sql_catalog::{ColumnDesc, RoutineDesc, RuleDesc, TableDesc, ViewDesc};
-use cairn_sql_types::Result;
 use cairn_sql_types::error::{SqlError, SqlState};
+use cairn_sql_types::{Result, StoredDefinition};
 
 use super::{DisplayedExpr, Layout, Printer};
 use crate::bind::Binder;
@@ -28,7 +28,7 @@ impl Binder<'_> {
     /// Formats an expression over a row with these columns, or a default.
     pub fn deparse_row_expression(
         &self,
-        stored: &str,
+        stored: &StoredDefinition,
         columns: &[ColumnDesc],
         pretty: bool,
     ) -> Result<DisplayedExpr> {
@@ -41,7 +41,7 @@ impl Binder<'_> {
     }
 
     /// Formats the constraint of a domain.
-    pub fn deparse_domain_check(&self, stored: &str, pretty: bool) -> Result<String> {
+    pub fn deparse_domain_check(&self, stored: &StoredDefinition, pretty: bool) -> Result<String> {
         let condition = self.load_expr(stored)?;
         let mut printer = Printer { is_domain_check: true, ..Printer::new(self, Layout { pretty, wrap: 0 }) };
         printer.expr_uncast(&condition);
@@ -49,7 +49,12 @@ impl Binder<'_> {
     }
 
     /// Formats a trigger's WHEN condition.
-    pub fn deparse_trigger_condition(&self, table: &TableDesc, stored: &str, pretty: bool) -> Result<String> {
+    pub fn deparse_trigger_condition(
+        &self,
+        table: &TableDesc,
+        stored: &StoredDefinition,
+        pretty: bool,
+    ) -> Result<String> {
         let condition = self.load_expr(stored)?;
         let mut printer = Printer::new(self, Layout { pretty, wrap: 0 });
         printer.declare_rule_rows(&table.columns);

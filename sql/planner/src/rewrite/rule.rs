@@ -14,7 +14,7 @@ use cairn_sql_catalog::tree::{
 use cairn_sql_catalog::{RuleDesc, TableDesc};
 use cairn_sql_parser::ast::RuleEvent;
 use cairn_sql_types::error::{SqlError, SqlState};
-use cairn_sql_types::{Datum, Result};
+use cairn_sql_types::{Datum, Result, StoredDefinition};
 
 use super::assignments::{AssignmentList, assignment_lists};
 use super::target::{as_node, event_of, scan_commands};
@@ -159,7 +159,12 @@ impl Rewriter<'_, '_> {
         Ok(AffectedRows { new, old, from: modify.from, conditions })
     }
 
-    fn rule_condition(&mut self, stored: &str, table: &TableDesc, rows: &AffectedRows) -> Result<Expr> {
+    fn rule_condition(
+        &mut self,
+        stored: &StoredDefinition,
+        table: &TableDesc,
+        rows: &AffectedRows,
+    ) -> Result<Expr> {
         let mut condition = self.binder.load_expr(stored)?;
         let depth = self.adopt(NodeMut::Expr(&mut condition), ROW)?;
         self.in_definition(0, table.owner, depth, |rewriter| rewriter.node(NodeMut::Expr(&mut condition)))?;

@@ -16,7 +16,7 @@ use cairn_sql_catalog::{ColumnDesc, Descriptor, IndexDesc, TableDesc, TypeDesc, 
 use cairn_sql_expr::func::quote_literal;
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::PlanSettings;
-use cairn_sql_types::{Datum, Oid, Result, TextContext, format_type};
+use cairn_sql_types::{Datum, Oid, Result, StoredDefinition, TextContext, format_type};
 
 use super::objects::{StoreObjects, storage_error};
 use super::ranges::closed_timestamp;
@@ -162,9 +162,9 @@ fn relation_definition(table: &TableDesc, context: &TextContext) -> String {
 }
 
 /// Formats a stored expression. The objects that it uses may be gone, so it has no catalog.
-fn expression(stored: &str, columns: &[ColumnDesc], context: &TextContext) -> String {
+fn expression(stored: &StoredDefinition, columns: &[ColumnDesc], context: &TextContext) -> String {
     let view = CatalogView { catalog: Arc::default(), search_path: Arc::new([]) };
     let settings = PlanSettings { text: Arc::new(context.clone()), ..PlanSettings::default() };
     let shown = Binder::new(&view, &settings, &[]).deparse_row_expression(stored, columns, false);
-    shown.map_or_else(|_| stored.to_owned(), |shown| shown.text)
+    shown.map_or_else(|_| stored.to_string(), |shown| shown.text)
 }

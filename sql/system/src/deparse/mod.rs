@@ -24,7 +24,7 @@ use cairn_sql_planner::print::{DisplayedExpr, Layout};
 use cairn_sql_planner::rewrite::Updatability;
 use cairn_sql_types::domain::NOT_NULL_NUMBER;
 use cairn_sql_types::keyword::quote_identifier;
-use cairn_sql_types::{Oid, Result, TextContext};
+use cairn_sql_types::{Oid, Result, StoredDefinition, TextContext};
 
 use crate::cell::{domain_constraint_oid, index_of_constraint};
 use crate::relation::{Relation, find_by_name, find_relation, is_visible};
@@ -50,35 +50,35 @@ pub(crate) fn with_binder<T>(
 /// Deparses a stored expression over a row with these columns. Returns other text as it is.
 pub fn expression(
     source: &dyn CatalogSource,
-    stored: &str,
+    stored: &StoredDefinition,
     columns: &[ColumnDesc],
     pretty: bool,
 ) -> DisplayedExpr {
     let shown =
         with_binder(source, &source.text(), |binder| binder.deparse_row_expression(stored, columns, pretty));
-    shown.unwrap_or_else(|| DisplayedExpr { text: stored.to_owned(), is_call: false })
+    shown.unwrap_or_else(|| DisplayedExpr { text: stored.to_string(), is_call: false })
 }
 
 /// Separates the trees in a `pg_node_tree` value that lists expressions. No tree contains it.
 pub(crate) const LIST_SEPARATOR: &str = "\n";
 
 /// Deparses the CHECK condition of a domain.
-pub(crate) fn domain_condition(source: &dyn CatalogSource, text: &str, pretty: bool) -> String {
+pub(crate) fn domain_condition(source: &dyn CatalogSource, text: &StoredDefinition, pretty: bool) -> String {
     let context = source.text();
     let shown = with_binder(source, &context, |binder| binder.deparse_domain_check(text, pretty));
-    shown.unwrap_or_else(|| text.to_owned())
+    shown.unwrap_or_else(|| text.to_string())
 }
 
 /// Deparses the WHEN condition of a trigger.
 pub(crate) fn trigger_condition(
     source: &dyn CatalogSource,
     table: &TableDesc,
-    text: &str,
+    text: &StoredDefinition,
     pretty: bool,
 ) -> String {
     let context = source.text();
     let shown = with_binder(source, &context, |binder| binder.deparse_trigger_condition(table, text, pretty));
-    shown.unwrap_or_else(|| text.to_owned())
+    shown.unwrap_or_else(|| text.to_string())
 }
 
 /// Deparses a key column for use as an operand in a condition.

@@ -125,7 +125,7 @@ pub fn sql_body(source: &dyn CatalogSource, oid: Oid) -> Option<String> {
     let desc = find(source, oid)?;
     let stored = desc.definition.sql_body.as_ref()?;
     let formatted = super::with_binder(source, &source.text(), |binder| binder.deparse_body(&desc));
-    formatted.flatten().or_else(|| Some(stored.clone()))
+    formatted.flatten().or_else(|| Some(stored.to_string()))
 }
 
 fn format_definition(source: &dyn CatalogSource, desc: &RoutineDesc) -> Option<String> {

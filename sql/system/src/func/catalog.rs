@@ -17,7 +17,8 @@ use cairn_sql_types::encoding::Encoding;
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::partition_hash::partition_hash;
 use cairn_sql_types::{
-    Datum, Result, SqlError, SqlState, Type, TypeKind, bare_name, bootstrap, parse_text, text as names,
+    Datum, Result, SqlError, SqlState, StoredDefinition, Type, TypeKind, bare_name, bootstrap, parse_text,
+    text as names,
 };
 
 use crate::bootstrap_filter::SIGNATURE_TYPES;
@@ -92,8 +93,10 @@ fn pg_get_expr(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
     let columns = table.as_ref().map_or(&[][..], |table| &table.columns);
     let is_pretty = args.get(2).and_then(Datum::as_bool) == Some(true);
     let stored: Vec<&str> = text(&args[0]).split(deparse::LIST_SEPARATOR).collect();
-    let shown: Vec<String> =
-        stored.iter().map(|item| deparse::expression(&*source, item, columns, is_pretty).text).collect();
+    let shown: Vec<String> = stored
+        .iter()
+        .map(|item| deparse::expression(&*source, &StoredDefinition::new(*item), columns, is_pretty).text)
+        .collect();
     // The conditions of policies are deparsed already, and can have several lines.
     Ok(if shown[0] == stored[0] { args[0].clone() } else { Datum::text(shown.join(", ")) })
 }

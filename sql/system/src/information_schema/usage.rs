@@ -7,6 +7,7 @@ use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::tree::objects_in;
 use cairn_sql_catalog::{DescriptorKind, RoutineDesc};
+use cairn_sql_types::StoredDefinition;
 
 use super::constraints::{self, TableConstraintKind};
 use crate::cell::*;
@@ -65,7 +66,7 @@ fn columns_of_views(source: &dyn CatalogSource) -> Vec<Row> {
 
 /// Returns the schema and specific name of each routine that a stored definition calls and that the
 /// session's roles own.
-fn called_routines(source: &dyn CatalogSource, stored: &str) -> Vec<(String, String)> {
+fn called_routines(source: &dyn CatalogSource, stored: &StoredDefinition) -> Vec<(String, String)> {
     let called = objects_in(stored);
     let mut routines = source.routines();
     routines.retain(|routine| {

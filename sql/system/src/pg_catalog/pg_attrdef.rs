@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::object_index::{DEFAULT_GROUPS, ObjectKey};
 use cairn_sql_catalog::{Catalog, ColumnDesc};
+use cairn_sql_types::StoredDefinition;
 
 use crate::cell::*;
 use crate::key_filter::KeyFilter;
@@ -20,11 +21,11 @@ view! {
 /// The size of each group's range. The ranges end at [`RULE_OIDS`].
 const OIDS_PER_GROUP: u32 = (RULE_OIDS - DEFAULT_OIDS) / DEFAULT_GROUPS;
 
-/// Returns the column defaults of `tables` as (OID, table, attribute number, stored text).
+/// Returns the column defaults of `tables` as (OID, table, attribute number, definition).
 pub(crate) fn defaults(
     catalog: &Catalog,
     tables: &[Arc<TableDesc>],
-) -> Vec<(u32, Arc<TableDesc>, i16, String)> {
+) -> Vec<(u32, Arc<TableDesc>, i16, StoredDefinition)> {
     let mut all = Vec::new();
     for table in tables.iter().filter(|table| column_defaults(table).next().is_some()) {
         let group = table.id % DEFAULT_GROUPS;
@@ -33,7 +34,7 @@ pub(crate) fn defaults(
         let before: usize = earlier.map(|other| column_defaults(other).count()).sum();
         let first = DEFAULT_OIDS + group * OIDS_PER_GROUP + before as u32;
         for (id, (column, default)) in (first..).zip(column_defaults(table)) {
-            all.push((id, Arc::clone(table), column.attnum, default.to_owned()));
+            all.push((id, Arc::clone(table), column.attnum, default.clone()));
         }
     }
     all
@@ -44,7 +45,7 @@ pub(crate) fn possible_owners(catalog: &Catalog, id: u32) -> impl Iterator<Item 
     catalog.tables_with(ObjectKey::DefaultGroup(id.wrapping_sub(DEFAULT_OIDS) / OIDS_PER_GROUP))
 }
 
-fn column_defaults(table: &TableDesc) -> impl Iterator<Item = (&ColumnDesc, &str)> {
+fn column_defaults(table: &TableDesc) -> impl Iterator<Item = (&ColumnDesc, &StoredDefinition)> {
     table
         .columns
         .iter()
@@ -53,7 +54,7 @@ fn column_defaults(table: &TableDesc) -> impl Iterator<Item = (&ColumnDesc, &str
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let row = |(id, table, attnum, default): (u32, Arc<TableDesc>, i16, String)| {
+    let row = |(id, table, attnum, default): (u32, Arc<TableDesc>, i16, StoredDefinition)| {
         VIEW.row(&[
             ("oid", oid(id)),
             ("adrelid", oid(table.id)),

@@ -13,9 +13,9 @@ use cairn_sql_catalog::descriptor::extension::Extension;
 use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_catalog::tree::objects_in;
 use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind, TypeForm};
-use cairn_sql_types::Type;
 use cairn_sql_types::builtin::TYPES;
 use cairn_sql_types::domain::array_oid;
+use cairn_sql_types::{StoredDefinition, Type};
 
 use super::pg_attrdef::{defaults, possible_owners};
 use crate::cell::*;
@@ -121,7 +121,7 @@ fn holders(catalog: &Catalog, id: u32) -> BTreeSet<u32> {
 /// Builds rows for the dependencies of `object` on the objects that a stored definition uses.
 fn text_dep_rows<'a>(
     object: (u32, u32),
-    text: &str,
+    text: &StoredDefinition,
     catalog: &'a Catalog,
 ) -> impl Iterator<Item = Row> + use<'a> {
     let used: BTreeSet<u32> = objects_in(text).into_iter().map(|used| used.object).collect();

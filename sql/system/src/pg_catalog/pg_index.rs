@@ -23,7 +23,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             let collation_oid = |part: &IndexColumn| collation_of(part.declared_type(&table));
             let class = |part: &IndexColumn| operator_class::opclass_of_column(index.method, part, &table);
             let expressions: Vec<String> =
-                index.columns.iter().filter_map(|part| Some(part.expression()?.text.clone())).collect();
+                index.columns.iter().filter_map(|part| Some(part.expression()?.text.to_string())).collect();
             let expressions = if expressions.is_empty() {
                 Datum::Null
             } else {

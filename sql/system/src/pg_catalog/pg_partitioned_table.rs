@@ -25,7 +25,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         let is_hash = key.strategy == PartitionStrategy::Hash;
         let method = if is_hash { IndexMethod::Hash } else { IndexMethod::BTree };
         let class = |part: &IndexColumn| operator_class::opclass_of_column(method, part, table);
-        let expr_text = |part: &IndexColumn| Some(part.expression()?.text.clone());
+        let expr_text = |part: &IndexColumn| Some(part.expression()?.text.to_string());
         let expressions: Vec<String> = key.columns.iter().filter_map(expr_text).collect();
         let collations = key.columns.iter().map(|part| oid(collation_of(part.declared_type(table))));
         rows.push(VIEW.row(&[

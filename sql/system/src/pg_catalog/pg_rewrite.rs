@@ -51,7 +51,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
 
 /// Formats the target list of a view. A column that is computed has the origin 0.
 fn view_action(source: &dyn CatalogSource, view: &TableDesc) -> String {
-    let entries = |definition: Definition| {
+    let entries = |definition: &Definition| {
         let [Statement::Query(query)] = &definition.statements[..] else { return Vec::new() };
         let entry = |index: usize| {
             let (table, attnum) = origin(query, index).unwrap_or((0, 0));

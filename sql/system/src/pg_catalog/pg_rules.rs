@@ -34,7 +34,12 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
 
 fn deparse_rule(source: &dyn CatalogSource, table: &Arc<TableDesc>, rule: &RuleDesc, pretty: bool) -> String {
     let deparsed = with_binder(source, &source.text(), |binder| binder.deparse_rule(table, rule, pretty));
-    let (condition, actions) = deparsed.unwrap_or_else(|| (rule.condition.clone(), rule.actions.clone()));
+    let (condition, actions) = deparsed.unwrap_or_else(|| {
+        (
+            rule.condition.as_deref().map(str::to_owned),
+            rule.actions.iter().map(|action| action.to_string()).collect(),
+        )
+    });
     let short = relation_name(source, table.id).filter(|_| pretty);
     let relation = short.unwrap_or_else(|| {
         let schema = quote_identifier(&schema_name(source, table.schema));

@@ -55,9 +55,9 @@ fn row(table: &TableDesc, trigger: &TriggerDesc) -> Row {
         ("tgargs", Datum::Bytea(arguments.into())),
     ]);
     for (column, value) in [
-        ("tgqual", &trigger.condition),
-        ("tgoldtable", &trigger.old_table),
-        ("tgnewtable", &trigger.new_table),
+        ("tgqual", trigger.condition.as_deref()),
+        ("tgoldtable", trigger.old_table.as_deref()),
+        ("tgnewtable", trigger.new_table.as_deref()),
     ] {
         if let Some(value) = value {
             VIEW.set(&mut row, &[(column, text(value))]);

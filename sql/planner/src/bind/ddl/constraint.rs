@@ -3,6 +3,7 @@
 use cairn_sql_catalog::{ColumnDesc, Inherited, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::CheckConstraint;
+use cairn_sql_types::StoredDefinition;
 use cairn_sql_types::error::Result;
 
 use super::row_expression::RowExprKind;
@@ -39,7 +40,7 @@ impl Binder<'_> {
     }
 
     /// Lowers the stored condition of a CHECK constraint.
-    pub(crate) fn lower_check(&self, stored: &str, columns: &[ColumnDesc]) -> Result<Scalar> {
+    pub(crate) fn lower_check(&self, stored: &StoredDefinition, columns: &[ColumnDesc]) -> Result<Scalar> {
         self.expand_virtual(self.lower_over_row(stored, columns, RowExprKind::Check)?, columns)
     }
 }

@@ -18,7 +18,7 @@ use cairn_sql_parser::ast::{
     RoutineName, RoutineOptions, RoutineType, SettingValue,
 };
 use cairn_sql_parser::parse;
-use cairn_sql_types::{Oid, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind};
+use cairn_sql_types::{Oid, Repr, Result, SqlError, SqlState, StoredDefinition, TextContext, Type, TypeKind};
 
 use crate::bind::Binder;
 use crate::bind::expr::polymorphic::{PolymorphicTypes, resolve_polymorphic};
@@ -182,7 +182,7 @@ impl Binder<'_> {
                     "SQL function with unquoted function body cannot have polymorphic arguments",
                 ));
             }
-            Some(RoutineBody::Sql(text, position)) => (String::new(), Some(text.clone()), Some(*position)),
+            Some(RoutineBody::Sql(text, position)) => (String::new(), Some(text.as_str()), Some(*position)),
         };
         if language == Language::Sql && matches!(result.ty.kind, TypeKind::Trigger | TypeKind::EventTrigger) {
             return Err(invalid(format!("SQL functions cannot return type {}", self.format_type(result.ty))));
@@ -201,10 +201,10 @@ impl Binder<'_> {
             cost: 100.0,
             settings: Vec::new(),
             source,
-            sql_body,
+            sql_body: None,
             aggregate: None,
         };
-        let uses = self.bind_new_body(&create.name.name, &mut routine, position)?;
+        let uses = self.bind_new_body(&create.name.name, &mut routine, sql_body, position)?;
         let session = self.settings.values.as_ref().map(|values| values.session.clone());
         let unchecked = session.and_then(|session| session.setting("check_function_bodies"));
         if unchecked.as_deref() != Some("off") {
@@ -268,7 +268,7 @@ impl Binder<'_> {
         Ok(args)
     }
 
-    fn argument_default(&mut self, arg: &RoutineArg, ty: Type) -> Result<Option<String>> {
+    fn argument_default(&mut self, arg: &RoutineArg, ty: Type) -> Result<Option<StoredDefinition>> {
         let Some(expr) = &arg.default else { return Ok(None) };
         if !arg.mode.is_input() {
             return Err(invalid("only input parameters can have default values"));
@@ -358,15 +358,16 @@ impl Binder<'_> {
         self.instantiate_routine(&desc, args.collect(), element, 0)
     }
 
-    /// Replaces a SQL-standard body, which starts at byte `start` of the statement, with its stored
-    /// form. Returns the versions of the relations that it uses.
+    /// Binds the SQL-standard body `source`, which starts at byte `start` of the statement, into
+    /// `routine`. Returns the versions of the relations that it uses.
     fn bind_new_body(
         &self,
         name: &str,
         routine: &mut RoutineDefinition,
+        source: Option<&str>,
         start: Option<usize>,
     ) -> Result<Vec<(Oid, u64)>> {
-        let Some(source) = &routine.sql_body else { return Ok(Vec::new()) };
+        let Some(source) = source else { return Ok(Vec::new()) };
         let body =
             self.bind_routine_body(&self.sample_call(name, routine)?, source).map_err(|mut error| {
                 let position = &mut error.fields_mut().position;

@@ -11,8 +11,8 @@ use cairn_sql_catalog::{ColumnDesc, FIRST_USER_OID, RowExpression, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{self, CastContext, ExprKind};
 use cairn_sql_parser::parse::parse_expression;
-use cairn_sql_types::Type;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::{StoredDefinition, Type};
 
 use crate::bind::Binder;
 use crate::bind::expr::reject_parameters;
@@ -218,7 +218,7 @@ impl Binder<'_> {
     /// Lowers a stored expression over a row with these columns.
     pub(crate) fn lower_over_row(
         &self,
-        stored: &str,
+        stored: &StoredDefinition,
         columns: &[ColumnDesc],
         purpose: RowExprKind,
     ) -> Result<Scalar> {
@@ -234,7 +234,12 @@ impl Binder<'_> {
 
     /// Lowers the stored expression of the generated column at `position`, and adds the cast to the
     /// column's type.
-    fn lower_generation(&self, stored: &str, columns: &[ColumnDesc], position: usize) -> Result<Scalar> {
+    fn lower_generation(
+        &self,
+        stored: &StoredDefinition,
+        columns: &[ColumnDesc],
+        position: usize,
+    ) -> Result<Scalar> {
         let value = self.planner().binder.coerce_default(self.load_expr(stored)?, &columns[position])?;
         self.lower_stored(&value, columns, RowExprKind::Generation)
     }
@@ -263,10 +268,10 @@ impl Binder<'_> {
     /// Like PostgreSQL, it goes through the text.
     pub(crate) fn retype_over_row(
         &self,
-        stored: &str,
+        stored: &StoredDefinition,
         columns: &[ColumnDesc],
         purpose: RowExprKind,
-    ) -> Result<String> {
+    ) -> Result<StoredDefinition> {
         let written = parse_expression(&self.deparse_row_expression(stored, columns, false)?.text)?;
         let (value, _) = self.planner().binder.define_over_row(&written, "", columns, purpose)?;
         self.store_expr(value)
@@ -287,7 +292,7 @@ impl Binder<'_> {
     /// Builds a bound [`RowExpression`] from its stored form.
     pub(crate) fn stored_row_expression(
         &self,
-        text: String,
+        text: StoredDefinition,
         columns: &[ColumnDesc],
         purpose: RowExprKind,
     ) -> Result<RowExpression> {
@@ -346,7 +351,7 @@ impl Binder<'_> {
     /// Builds the expression of the generated column at `position` from its stored form.
     pub(crate) fn stored_generation(
         &mut self,
-        text: String,
+        text: StoredDefinition,
         is_virtual: bool,
         columns: &[ColumnDesc],
         position: usize,
@@ -479,7 +484,7 @@ fn uses_user_objects(message: String, kind: &str) -> SqlError {
 }
 
 /// Builds a [`RowExpression`] from its text and its bound form.
-fn make_row_expression(text: String, value: Scalar, columns: &[ColumnDesc]) -> RowExpression {
+fn make_row_expression(text: StoredDefinition, value: Scalar, columns: &[ColumnDesc]) -> RowExpression {
     let mut used = Vec::new();
     value.for_each_column(&mut |position| used.push(columns[position].attnum));
     used.sort_unstable();

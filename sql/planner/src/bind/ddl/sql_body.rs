@@ -8,8 +8,8 @@ use std::sync::Arc;
 use cairn_sql_catalog::tree::Definition;
 use cairn_sql_expr::ResolvedRoutine;
 use cairn_sql_parser::{ast, parse};
-use cairn_sql_types::Result;
 use cairn_sql_types::error::{SqlError, SqlState};
+use cairn_sql_types::{Result, StoredDefinition};
 
 use crate::bind::Binder;
 use crate::plan::{PlanSettings, with_stack};
@@ -18,7 +18,11 @@ use crate::plpgsql::sql::{is_return, statement_list};
 
 impl Binder<'_> {
     /// Binds a body and returns its stored tree. Error positions are offsets in `source`.
-    pub(crate) fn bind_routine_body(&self, called: &ResolvedRoutine, source: &str) -> Result<String> {
+    pub(crate) fn bind_routine_body(
+        &self,
+        called: &ResolvedRoutine,
+        source: &str,
+    ) -> Result<StoredDefinition> {
         let variables = Arc::new(argument_variables(self, called));
         let settings = PlanSettings { values: None, ..self.settings.clone() }.with_variables(Some(variables));
         let (text, mut statements) = (statement_list(source), Vec::new());

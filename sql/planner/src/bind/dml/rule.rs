@@ -38,16 +38,16 @@ impl Binder<'_> {
             name: written.name.name.clone(),
             event: written.event,
             is_instead: written.is_instead,
-            condition: written.condition.clone(),
+            condition: None,
             actions: Vec::new(),
         };
-        if let Some(text) = &mut rule.condition {
+        if let Some(text) = &written.condition {
             // Unlike an action, a condition may reference columns without OLD or NEW.
             let columns = scope.relations.iter().flat_map(|item| item.columns.iter().cloned()).collect();
             let level = QueryLevel::new(Scope { columns, ..scope.clone() }, Clause::Other("WHERE"));
             let condition = parse_expression(text)?;
             let condition = binder.in_level(level, |binder| binder.bind_condition(&condition, "WHERE"))?;
-            *text = binder.store_expr(condition)?;
+            rule.condition = Some(binder.store_expr(condition)?);
         }
         for text in &written.actions {
             let parsed = parse_one(text)?
