@@ -1,11 +1,10 @@
 //! Makes scans return the length of a value if the plan needs nothing else of it.
 //!
-//! `IS NULL`, `octet_length` and `count` *measure* a column: they need only its length in bytes,
-//! which is NULL for a NULL value. A stored row has that length even for an out-of-line value. If
-//! every use of a scan's column measures it, the scan returns a *length column* in its place.
+//! A stored row has the length even of an out-of-line value. If [`Need::Length`] suffices for a
+//! scan's column, the scan returns a *length column* in its place.
 //!
 //! This runs on a copy of the finished plan, so estimates and EXPLAIN see the original expressions.
-//! It adds and removes no nodes. An operator that is not listed here gets whole values.
+//! It adds and removes no nodes.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -15,10 +14,10 @@ use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::large_value::is_eligible;
 use cairn_sql_expr::Scalar;
 use cairn_sql_planner::plan::OutputColumn;
-use cairn_sql_planner::plan::aggregate::AggregateFunction;
-use cairn_sql_planner::plan::physical::{AccessPath, AggregateCall, ApplyKind, JoinKind, Node, Op, children};
+use cairn_sql_planner::plan::column_needs::{Need, Operands, measured_column};
+use cairn_sql_planner::plan::physical::{AccessPath, Node, Op};
 use cairn_sql_planner::plan::recheck::Recheck;
-use cairn_sql_types::{Repr, Type, TypeKind};
+use cairn_sql_types::{Type, TypeKind};
 
 /// Positions in a row.
 type Columns = BTreeSet<usize>;
@@ -29,7 +28,7 @@ pub(crate) fn with_length_columns(root: &Node) -> Cow<'_, Node> {
         return Cow::Borrowed(root);
     }
     let mut root = root.clone();
-    convert(&mut root, &Columns::new());
+    convert_below(&mut root);
     Cow::Owned(root)
 }
 
@@ -44,151 +43,69 @@ fn length_position(table: &TableDesc, column: usize) -> usize {
 }
 
 fn has_measures(node: &Node) -> bool {
+    let Operands { inputs, others, scalars } = node.operands(&vec![Need::Value; node.schema.len()]);
     let measures = |scalar: &Scalar| scalar.any(&mut |part| measured_column(part).is_some());
-    let is_here = match &node.op {
-        Op::TableScan { filter: condition, .. }
-        | Op::NestedLoopJoin { on: condition, .. }
-        | Op::HashJoin { residual: condition, .. }
-        | Op::LookupJoin { residual: condition, .. } => condition.iter().any(measures),
-        Op::Filter { predicate, .. } => measures(predicate),
-        Op::Project { exprs, .. } => exprs.iter().any(measures),
-        Op::Sort { keys, .. } => keys.iter().any(|key| measures(&key.expr)),
-        Op::Update { assignments, .. } => assignments.iter().any(|assignment| measures(&assignment.value)),
-        Op::Aggregate { keys, calls, .. } => {
-            keys.iter().any(measures)
-                || calls.iter().any(|call| counts_column(call) || call.scalars().any(measures))
-        }
-        _ => false,
-    };
-    is_here || children(node).into_iter().any(has_measures)
+    scalars.into_iter().any(|(_, scalar, need)| need == Need::Length || measures(scalar))
+        || inputs.into_iter().map(|(_, input)| input).chain(others).any(has_measures)
 }
 
-/// Converts the subtree. `allowed` has the output columns that may become lengths. Returns those
-/// that did, which the caller's expressions must now read as such.
-fn convert(node: &mut Node, allowed: &Columns) -> Columns {
-    let none = Columns::new();
-    let converted = match &mut node.op {
-        Op::TableScan { table, access, columns, filter, .. } => {
-            let converted = convert_scan(table, access, columns, &only_measured(allowed, &*filter));
-            use_lengths(filter, &converted);
-            converted
-        }
-        Op::Filter { input, predicate } => convert_input(input, allowed, vec![predicate]),
-        Op::Sort { input, keys, .. } => {
-            convert_input(input, allowed, keys.iter_mut().map(|key| &mut key.expr).collect())
-        }
-        Op::Limit { input, ties, .. } => convert_input(input, allowed, ties.iter_mut().collect()),
-        Op::LockRows { input, recheck: None, .. } => convert(input, allowed),
-        Op::LockRows { input, recheck: Some(recheck), .. } => {
-            let recheck = Arc::make_mut(recheck);
-            let unread = allowed.iter().copied().filter(|at| !recheck.carried.contains(&recheck.row[*at]));
-            let converted = convert(input, &unread.collect());
-            recheck.lengths.extend(&converted);
-            converted
-        }
-        Op::Apply { input, subplan, slots, kind, .. } => {
-            convert(subplan, &none);
-            let operand = if let ApplyKind::Quantified { left, .. } = kind { Some(left) } else { None };
-            let scalars = slots.iter_mut().map(|(_, value)| value).chain(operand).collect();
-            convert_input(input, &split(allowed, input.schema.len()).0, scalars)
-        }
-        Op::Project { input, exprs } => {
-            let (passed, computed): (Vec<_>, Vec<_>) =
-                exprs.iter_mut().enumerate().partition(|(output, expr)| {
-                    allowed.contains(output) && matches!(expr, Scalar::Column { .. })
-                });
-            let computed = computed.into_iter().map(|(_, expr)| expr).collect();
-            let below = convert_input(input, &(0..input.schema.len()).collect(), computed);
-            passed
-                .into_iter()
-                .filter_map(|(output, expr)| pass_length(expr, &below).then_some(output))
-                .collect()
-        }
-        Op::Aggregate { input, keys, calls, .. } => {
-            let (mut counted, mut scalars): (Vec<&mut Scalar>, Vec<&mut Scalar>) =
-                (Vec::new(), keys.iter_mut().collect());
-            for call in calls {
-                if counts_column(call) {
-                    counted.extend(&mut call.args);
-                    scalars.extend(&mut call.filter);
-                } else {
-                    scalars.extend(call.scalars_mut());
+/// Converts a subtree without changing its output.
+fn convert_below(node: &mut Node) {
+    let output = vec![Need::Value; node.schema.len()];
+    convert(node, &output);
+}
+
+/// Converts a subtree, given the need of each output column. Returns those that became lengths,
+/// which the caller's expressions must now read as such.
+fn convert(node: &mut Node, output: &[Need]) -> Columns {
+    let (mut row, mut converted) = (node.row_needs(output), Columns::new());
+    let scan_start = node.scanned_columns().map_or(0, |(start, _)| start);
+    match &mut node.op {
+        Op::TableScan { table, access, columns, .. } | Op::LookupJoin { table, access, columns, .. } => {
+            for (at, column) in (scan_start..).zip(columns) {
+                if row[at] < Need::Value && has_length(table, access, *column) {
+                    *column = length_position(table, *column);
+                    converted.insert(at);
                 }
             }
-            let below = convert_input(input, &(0..input.schema.len()).collect(), scalars);
-            for argument in counted {
-                pass_length(argument, &below);
-            }
-            none
         }
-        Op::NestedLoopJoin { kind, left, right, on } => {
-            convert_join(*kind, (left, Vec::new()), (right, Vec::new()), on, allowed)
-        }
-        Op::HashJoin { kind, left, right, left_keys, right_keys, residual } => {
-            let (left_keys, right_keys) = (left_keys.iter_mut().collect(), right_keys.iter_mut().collect());
-            convert_join(*kind, (left, left_keys), (right, right_keys), residual, allowed)
-        }
-        Op::LookupJoin { kind, left, table, access, columns, residual } => {
-            let width = left.schema.len();
-            let (of_left, own) = join_inputs(*kind, (width, columns.len()), residual, allowed);
-            let of_left = if access.conditions.is_empty() { &of_left } else { &none };
-            let mut converted = convert_input(left, of_left, access.prefix.iter_mut().collect());
-            converted.extend(convert_scan(table, access, columns, &own).iter().map(|column| width + column));
-            use_lengths(residual, &converted);
-            converted
-        }
-        Op::Append { inputs, order, .. } => {
-            // The keys of a merge are plain columns, so they keep their values.
-            convert_alike(inputs, only_measured(allowed, order.iter().map(|key| &key.expr)))
-        }
+        Op::Append { inputs, .. } => converted = convert_alike(inputs, &mut row),
         Op::Update { input, assignments, recheck, .. } => {
-            append_lengths(
-                input,
-                Arc::make_mut(recheck),
-                assignments.iter_mut().map(|assignment| &mut assignment.value).collect(),
-            );
-            none
+            let values = assignments.iter_mut().map(|assignment| &mut assignment.value);
+            append_lengths(input, Arc::make_mut(recheck), values.collect());
+            return converted;
         }
         Op::Delete { input, recheck, .. } => {
             append_lengths(input, Arc::make_mut(recheck), Vec::new());
-            none
+            return converted;
         }
-        Op::Distinct { input, .. }
-        | Op::Window { input, .. }
-        | Op::Conditional { input, .. }
-        | Op::Insert { input, .. }
-        | Op::Merge { input, .. } => convert(input, &none),
-        Op::LateralJoin { left, right, .. }
-        | Op::SetOp { left, right, .. }
-        | Op::Recursive { first: left, next: right, .. } => {
-            convert(left, &none);
-            convert(right, &none)
+        _ => {}
+    }
+    let is_append = matches!(node.op, Op::Append { .. });
+    let Operands { inputs, others, scalars } = node.operands_mut(output);
+    others.into_iter().for_each(convert_below);
+    for (start, input) in inputs.into_iter().filter(|_| !is_append) {
+        let needs = &row[start..][..input.schema.len()];
+        converted.extend(convert(input, needs).into_iter().map(|column| start + column));
+    }
+    // The expressions that are just a column, and now return its length.
+    let mut passed = Columns::new();
+    for (number, (start, scalar, _)) in scalars.into_iter().enumerate() {
+        if let Scalar::Column { index, ty } = &mut *scalar
+            && converted.contains(&(start + *index))
+        {
+            *ty = length_type();
+            passed.insert(number);
         }
-        Op::With { tables, input } => {
-            for table in tables {
-                convert(&mut table.plan, &none);
-            }
-            convert(input, allowed)
-        }
-        Op::Values { .. } | Op::SystemScan { .. } | Op::FunctionScan { .. } | Op::CteScan { .. } => none,
-    };
-    // A semi or anti join does not return the columns of its right side.
-    let converted = split(&converted, node.schema.len()).0;
+        replace_measures(scalar, &mut |column| converted.contains(&(start + column)).then_some(column));
+    }
+    match &mut node.op {
+        Op::Project { .. } => converted = passed,
+        Op::Aggregate { .. } => converted.clear(),
+        Op::LockRows { recheck: Some(recheck), .. } => Arc::make_mut(recheck).lengths.extend(&converted),
+        _ => converted.retain(|column| *column < output.len()),
+    }
     converted.iter().for_each(|column| node.schema[*column].ty = length_type());
-    converted
-}
-
-/// Converts an input and the expressions over it.
-fn convert_input(input: &mut Node, allowed: &Columns, scalars: Vec<&mut Scalar>) -> Columns {
-    let converted = convert(input, &only_measured(allowed, scalars.iter().map(|scalar| &**scalar)));
-    use_lengths(scalars, &converted);
-    converted
-}
-
-fn convert_scan(table: &TableDesc, access: &AccessPath, columns: &mut [usize], allowed: &Columns) -> Columns {
-    let outputs = allowed.iter().copied().filter(|output| has_length(table, access, columns[*output]));
-    let converted: Columns = outputs.collect();
-    converted.iter().for_each(|output| columns[*output] = length_position(table, columns[*output]));
     converted
 }
 
@@ -201,51 +118,25 @@ fn has_length(table: &TableDesc, access: &AccessPath, column: usize) -> bool {
         && !key.any(|part| part.column() == Some(column))
 }
 
-/// Converts both sides of a join, each with its hash keys.
-fn convert_join(
-    kind: JoinKind,
-    (left, left_keys): (&mut Node, Vec<&mut Scalar>),
-    (right, right_keys): (&mut Node, Vec<&mut Scalar>),
-    condition: &mut Option<Scalar>,
-    allowed: &Columns,
-) -> Columns {
-    let width = left.schema.len();
-    let (of_left, of_right) = join_inputs(kind, (width, right.schema.len()), condition, allowed);
-    let mut converted = convert_input(left, &of_left, left_keys);
-    converted.extend(convert_input(right, &of_right, right_keys).iter().map(|column| width + column));
-    use_lengths(condition, &converted);
-    converted
-}
-
-/// Returns the columns of each side of a join that may become lengths, given the sides' widths.
-fn join_inputs(
-    kind: JoinKind,
-    (left, right): (usize, usize),
-    condition: &Option<Scalar>,
-    allowed: &Columns,
-) -> (Columns, Columns) {
-    let mut allowed = allowed.clone();
-    if matches!(kind, JoinKind::Semi | JoinKind::Anti) {
-        allowed.extend(left..left + right);
-    }
-    split(&only_measured(&allowed, condition), left)
-}
-
 /// Converts the same columns in all `inputs`.
-fn convert_alike(inputs: &mut Vec<Node>, mut allowed: Columns) -> Columns {
-    while !allowed.is_empty() {
+fn convert_alike(inputs: &mut Vec<Node>, needs: &mut [Need]) -> Columns {
+    // An attempt that fails raises at least one need.
+    while needs.iter().any(|need| *need < Need::Value) {
         let mut attempt = inputs.clone();
-        let results: Vec<Columns> = attempt.iter_mut().map(|input| convert(input, &allowed)).collect();
-        allowed.retain(|column| results.iter().all(|converted| converted.contains(column)));
-        if results.iter().all(|converted| *converted == allowed) {
+        let mut results: Vec<Columns> = attempt.iter_mut().map(|input| convert(input, needs)).collect();
+        results.dedup();
+        if results.len() <= 1 {
             *inputs = attempt;
-            return allowed;
+            return results.pop().unwrap_or_default();
+        }
+        for (at, need) in needs.iter_mut().enumerate() {
+            if !results.iter().all(|converted| converted.contains(&at)) {
+                *need = Need::Value;
+            }
         }
     }
-    for input in inputs {
-        convert(input, &allowed);
-    }
-    allowed
+    inputs.iter_mut().for_each(convert_below);
+    Columns::new()
 }
 
 /// Converts the input of an UPDATE or DELETE, which must keep all columns of the table. If it is a
@@ -253,8 +144,7 @@ fn convert_alike(inputs: &mut Vec<Node>, mut allowed: Columns) -> Columns {
 /// ([`crate::dml::omitted_columns`]).
 fn append_lengths<'a>(input: &'a mut Node, recheck: &mut Recheck, mut scalars: Vec<&'a mut Scalar>) {
     if !matches!(input.op, Op::TableScan { .. }) {
-        convert(input, &Columns::new());
-        return;
+        return convert_below(input);
     }
     let Op::TableScan { table, access, columns, filter, .. } = &mut input.op else { return };
     scalars.extend(filter);
@@ -270,54 +160,6 @@ fn append_lengths<'a>(input: &'a mut Node, recheck: &mut Recheck, mut scalars: V
     }
 }
 
-/// Returns the column that the expression itself measures.
-fn measured_column(scalar: &Scalar) -> Option<usize> {
-    let operand = match scalar {
-        Scalar::IsNull(operand) => &**operand,
-        Scalar::Call { function, args, .. } => match (function.name, function.args, args.as_slice()) {
-            ("octet_length", [kind], [operand]) if matches!(kind.repr(), Repr::Text | Repr::Bytea) => operand,
-            ("length", [TypeKind::Bytea], [operand]) => operand,
-            _ => return None,
-        },
-        _ => return None,
-    };
-    eligible_column(operand)
-}
-
-fn counts_column(call: &AggregateCall) -> bool {
-    matches!(call.function, AggregateFunction::BuiltIn(function) if function.name == "count")
-        && matches!(call.args.as_slice(), [argument] if eligible_column(argument).is_some())
-        && !call.distinct
-        && call.order.is_empty()
-}
-
-fn eligible_column(scalar: &Scalar) -> Option<usize> {
-    match scalar {
-        Scalar::Column { index, ty } if is_eligible(ty.kind) => Some(*index),
-        _ => None,
-    }
-}
-
-/// Returns the `columns` of which `scalars` need at most the length.
-fn only_measured<'s>(columns: &Columns, scalars: impl IntoIterator<Item = &'s Scalar>) -> Columns {
-    let (mut columns, mut pending) = (columns.clone(), Vec::from_iter(scalars));
-    while let Some(scalar) = pending.pop() {
-        if let Scalar::Column { index, .. } = scalar {
-            columns.remove(index);
-        } else if measured_column(scalar).is_none() {
-            pending.extend(scalar.children());
-        }
-    }
-    columns
-}
-
-/// Adapts expressions to an input in which the columns in `converted` are lengths.
-fn use_lengths<'s>(scalars: impl IntoIterator<Item = &'s mut Scalar>, converted: &Columns) {
-    for scalar in scalars {
-        replace_measures(scalar, &mut |column| converted.get(&column).copied());
-    }
-}
-
 /// Rewrites each measure of a column for which `length_of` returns the position of its length.
 fn replace_measures(scalar: &mut Scalar, length_of: &mut dyn FnMut(usize) -> Option<usize>) {
     let Some(index) = measured_column(scalar).and_then(&mut *length_of) else {
@@ -325,22 +167,6 @@ fn replace_measures(scalar: &mut Scalar, length_of: &mut dyn FnMut(usize) -> Opt
     };
     let length = Scalar::Column { index, ty: length_type() };
     *scalar = if matches!(scalar, Scalar::IsNull(_)) { Scalar::IsNull(Box::new(length)) } else { length };
-}
-
-/// If `scalar` is a column in `converted`, gives it the type of a length and returns true.
-fn pass_length(scalar: &mut Scalar, converted: &Columns) -> bool {
-    match scalar {
-        Scalar::Column { index, ty } if converted.contains(index) => {
-            *ty = length_type();
-            true
-        }
-        _ => false,
-    }
-}
-
-/// Divides positions in a joined row into those below `width` and the rest, counted from `width`.
-fn split(columns: &Columns, width: usize) -> (Columns, Columns) {
-    (columns.range(..width).copied().collect(), columns.range(width..).map(|column| column - width).collect())
 }
 
 fn length_type() -> Type {

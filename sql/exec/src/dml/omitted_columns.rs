@@ -7,8 +7,8 @@
 //! An assignment that can only pass on the column's old value does not count as reading it, and
 //! neither does a trigger whose function names only other columns.
 //!
-//! Everything that can read an old or new row must be listed here. Unknown operators count as
-//! reading all columns.
+//! Everything that can read an old or new row must be listed here. [`Node::row_needs`] covers the
+//! operators below the write.
 
 use std::collections::BTreeSet;
 
@@ -19,9 +19,8 @@ use cairn_sql_expr::{Program, Scalar};
 use cairn_sql_parser::ast::TriggerTiming;
 use cairn_sql_planner::optimize::is_safe_to_speculate;
 use cairn_sql_planner::plan::WriteConstraints;
-use cairn_sql_planner::plan::physical::{
-    ApplyKind, Assignment, LazySubquery, MergeAction, MergeClause, Node, Op,
-};
+use cairn_sql_planner::plan::column_needs::Need;
+use cairn_sql_planner::plan::physical::{Assignment, LazySubquery, MergeAction, MergeClause, Node, Op};
 use cairn_sql_planner::plpgsql::TriggerRowUse;
 use cairn_sql_types::{Datum, Result, Type, TypeKind};
 
@@ -305,57 +304,25 @@ impl OmittedOutputs {
     /// Follows the `omitted` output columns of `node` down to the operators that decode them, and
     /// drops those that are read on the way.
     pub fn trace(&mut self, node: &Node, omitted: &[usize]) {
-        if omitted.is_empty() {
+        let need = |at| if omitted.contains(&at) { Need::Nothing } else { Need::Value };
+        self.add(node, &(0..node.schema.len()).map(need).collect::<Vec<_>>());
+    }
+
+    fn add(&mut self, node: &Node, output: &[Need]) {
+        if !output.contains(&Need::Nothing) {
             return;
         }
-        match &node.op {
-            Op::TableScan { filter, .. } => self.0.push((node, unread(omitted, filter))),
-            Op::Filter { input, predicate } => self.trace(input, &unread(omitted, [predicate])),
-            Op::Project { input, exprs } => {
-                let (mut passed, mut others) = (Vec::new(), Vec::new());
-                for (output, expr) in exprs.iter().enumerate() {
-                    match expr {
-                        Scalar::Column { index, .. } if omitted.contains(&output) => passed.push(*index),
-                        other => others.push(other),
-                    }
-                }
-                self.trace(input, &unread(&passed, others));
-            }
-            Op::Append { inputs, order, .. } if order.is_empty() => {
-                inputs.iter().for_each(|input| self.trace(input, omitted));
-            }
-            Op::Apply { input, slots, kind, .. } => {
-                let operand = if let ApplyKind::Quantified { left, .. } = kind { Some(left) } else { None };
-                let omitted = unread(omitted, slots.iter().map(|(_, value)| value).chain(operand));
-                self.trace(input, &split(&omitted, input).0);
-            }
-            Op::Conditional { input, subqueries, value } => {
-                self.trace(input, &split(&unread(omitted, slots_of(subqueries).chain([value])), input).0);
-            }
-            Op::NestedLoopJoin { left, right, on, .. } => {
-                let (of_left, of_right) = split(&unread(omitted, on), left);
-                self.trace(left, &of_left);
-                self.trace(right, &of_right);
-            }
-            Op::LateralJoin { left, right, slots, on, .. } => {
-                let omitted = unread(omitted, slots.iter().map(|(_, value)| value).chain(on));
-                let (of_left, of_right) = split(&omitted, left);
-                self.trace(left, &of_left);
-                self.trace(right, &of_right);
-            }
-            Op::HashJoin { left, right, left_keys, right_keys, residual, .. } => {
-                let (of_left, of_right) = split(&unread(omitted, residual), left);
-                self.trace(left, &unread(&of_left, left_keys));
-                self.trace(right, &unread(&of_right, right_keys));
-            }
-            Op::LookupJoin { left, access, residual, .. } => {
-                let (of_left, own) = split(&unread(omitted, residual), left);
-                self.0.push((node, own));
-                if access.conditions.is_empty() {
-                    self.trace(left, &unread(&of_left, &access.prefix));
-                }
-            }
-            _ => {}
+        let row = node.row_needs(output);
+        if let Op::TableScan { table, .. } | Op::LookupJoin { table, .. } = &node.op
+            && let Some((start, columns)) = node.scanned_columns()
+        {
+            let is_large =
+                |at: usize| table.columns.get(columns[at]).is_some_and(|column| is_eligible(column.ty.kind));
+            let omitted = (0..columns.len()).filter(|at| row[start + at] == Need::Nothing && is_large(*at));
+            self.0.push((node, omitted.collect()));
+        }
+        for (start, input) in node.operands(output).inputs {
+            self.add(input, &row[start..][..input.schema.len()]);
         }
     }
 }
@@ -409,22 +376,6 @@ fn selects(value: &Scalar, column: usize) -> Option<Scalar> {
 
 fn reads(scalar: &Scalar, column: usize) -> bool {
     scalar.any(&mut |part| matches!(part, Scalar::Column { index, .. } if *index == column))
-}
-
-/// Returns the `columns` that none of `scalars` reads.
-fn unread<'s>(columns: &[usize], scalars: impl IntoIterator<Item = &'s Scalar>) -> Vec<usize> {
-    let mut columns = columns.to_vec();
-    for scalar in scalars {
-        scalar.for_each_column(&mut |read| columns.retain(|column| *column != read));
-    }
-    columns
-}
-
-/// Divides positions in a joined row into positions in the output of `left` and in the rest.
-fn split(columns: &[usize], left: &Node) -> (Vec<usize>, Vec<usize>) {
-    let width = left.schema.len();
-    let of_left = columns.iter().copied().filter(|column| *column < width);
-    (of_left.collect(), columns.iter().filter_map(|column| column.checked_sub(width)).collect())
 }
 
 fn slots_of(subqueries: &[LazySubquery<Node>]) -> impl Iterator<Item = &Scalar> {

@@ -11,6 +11,7 @@ pub mod aggregate;
 pub mod assumptions;
 pub mod catalog_independent;
 pub mod choice;
+pub mod column_needs;
 mod constraints;
 pub mod logical;
 pub(crate) mod parameter_folding;
