@@ -54,6 +54,20 @@ dist-test: setup dist ## as root: install, run and remove the package in a chroo
 	target/wheel-test/bin/cairn version
 	tools/deploy/test-package.sh target/dist/*.deb
 
+# The binary that users get: the one in the tarball, unless CAIRN names another.
+PACKAGED = $(or $(CAIRN),target/packaged/bin/cairn)
+PACKAGED_FAULTS = real --cairn $(abspath $(PACKAGED)) $(if $(SEED),--seed $(SEED)) --out jepsen-out/packaged
+
+.PHONY: unpack packaged-test
+unpack: dist
+	rm -rf target/packaged && mkdir target/packaged
+	tar -xzf target/dist/$$(grep -o 'cairn-.*\.tar\.gz' target/dist/SHA256SUMS) -C target/packaged --strip-components=1
+
+packaged-test: tools $(if $(CAIRN),,unpack) ## run the SQL scripts, kills, pauses and drains on clusters of the packaged binary, or of CAIRN
+	$(MAKE) cluster-sql CAIRN=$(PACKAGED)
+	.ci/cargo build --workspace --bins
+	$(BUILT)/cairn-jepsen $(PACKAGED_FAULTS)
+
 console-test: setup build ## test the web console in Chromium; writes screenshots to target/console
 	npm install --no-save --prefix target/console playwright-core@1
 	NODE_PATH=target/console/node_modules node server/tests/console/browser.cjs $(CARGO_TARGET_DIR)/bin/cairn target/console
@@ -100,12 +114,13 @@ simulation: test ## simulate 500 single-node seeds and 152 cluster seeds
 	$(SIMULATE)
 
 # Takes over 20 minutes on 2 cores, after a release build that takes about as long.
-jepsen: setup ## run long simulations from SEED, then real clusters; for SEARCH options see cairn-jepsen preset search --help
+jepsen: setup $(if $(CAIRN),,unpack) ## run long simulations from SEED, then real clusters, also of the packaged binary or CAIRN; for SEARCH options see cairn-jepsen preset search --help
 	$(BUILD_JEPSEN)
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen preset search $(if $(SEED),--seed $(SEED)) $(SEARCH)
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen $(PACKAGED_FAULTS)
 
 jepsen-smoke: test ## run a real three-node cluster with a few kills and pauses
-	$(BUILT)/cairn-jepsen real --faults 4 --kinds kill,pause --workload bank --out $(CARGO_TARGET_DIR)/jepsen-smoke
+	$(BUILT)/cairn-jepsen real --cairn $(BUILT)/cairn --faults 4 --kinds kill,pause --workload bank --out $(CARGO_TARGET_DIR)/jepsen-smoke
 
 RELEASES = --old $(or $(OLD),$(BUILT)/cairn) --new $(or $(NEW),$(BUILT)/examples/next_version)
 

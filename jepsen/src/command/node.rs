@@ -4,15 +4,12 @@
 use std::io::{BufRead, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_jepsen::real::control::{ControlCommand, ProcessStatus};
+use cairn_jepsen::real::control::{ACKNOWLEDGEMENT, ControlCommand};
 use cairn_jepsen::real::fault::RealInjectedBug;
 use cairn_jepsen::real::injector::FaultInjector;
-use cairn_raft::Store;
-use cairn_raft::command::ReplicaRole;
-use cairn_raft::store::FIRST_SHARD;
 use cairn_server::cli::{LogLevel, log_to_stderr, run_node};
 use cairn_server::error::{Error, Result};
 use cairn_server::node::{Node, NodeConfig};
@@ -73,16 +70,11 @@ async fn serve(args: &NodeArgs) -> Result<()> {
     if let Some(injected_bug) = args.injected_bug {
         injected_bug.enable(&mut hooks);
     }
-    let store = Arc::new(OnceLock::new());
-    let (control_injector, control_store) = (Arc::clone(&injector), Arc::clone(&store));
     // Use a separate thread, because a hanging disk blocks the runtime's threads.
-    std::thread::spawn(move || run_control_loop(&control_injector, &control_store));
+    std::thread::spawn(move || run_control_loop(&injector));
     let node = Node::launch(&config, hooks).await?;
     let opened = async {
         node.wait_until_serving().await?;
-        if let Some(opened) = node.store() {
-            store.get_or_init(|| Arc::clone(opened));
-        }
         std::future::pending().await
     };
     tokio::select! {
@@ -99,14 +91,13 @@ async fn serve(args: &NodeArgs) -> Result<()> {
 
 /// Executes control commands from standard input. Exits the process when that closes, because the
 /// harness is then gone.
-fn run_control_loop(injector: &FaultInjector, store: &OnceLock<Arc<Store>>) {
+fn run_control_loop(injector: &FaultInjector) {
     for line in std::io::stdin().lock().lines().map_while(std::io::Result::ok) {
-        let response = match line.parse() {
-            Ok(ControlCommand::Status) => status(store.get()).to_string(),
+        let response = match line.parse::<ControlCommand>() {
             Ok(command) => {
                 injector.apply(command);
                 tracing::info!(%command, "obeyed");
-                "ok".into()
+                ACKNOWLEDGEMENT.to_owned()
             }
             Err(error) => error,
         };
@@ -117,14 +108,4 @@ fn run_control_loop(injector: &FaultInjector, store: &OnceLock<Arc<Store>>) {
     }
     cairn_server::monitoring::log::flush();
     std::process::exit(2);
-}
-
-fn status(store: Option<&Arc<Store>>) -> ProcessStatus {
-    let Some(store) = store else { return ProcessStatus { node: 0, has_lease: false, voters: 0 } };
-    let descriptor = store.descriptor(FIRST_SHARD);
-    let voters = descriptor.map_or(0, |descriptor| {
-        descriptor.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter).count()
-    });
-    let has_lease = store.ranges().shard_ids().iter().any(|shard| store.lease(*shard).is_some());
-    ProcessStatus { node: store.identity().store, has_lease, voters }
 }

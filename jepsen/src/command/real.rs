@@ -4,9 +4,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use cairn_jepsen::real::cluster::NodeProgram;
 use cairn_jepsen::real::fault::{FaultKind, RealInjectedBug};
 use cairn_jepsen::real::run::{self, RealConfig};
 use cairn_jepsen::workload::Workload;
+use clap::ValueEnum;
 
 #[derive(clap::Args)]
 pub struct RealArgs {
@@ -23,11 +25,11 @@ pub struct RealArgs {
     /// Number of faults, injected one at a time.
     #[arg(long, default_value_t = 20)]
     faults: usize,
-    /// Kinds of faults to choose from.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [
-        FaultKind::Kill, FaultKind::Pause, FaultKind::Partition, FaultKind::Deaf, FaultKind::Mute, FaultKind::Hang, FaultKind::Skew, FaultKind::Stray,
-        FaultKind::Flap, FaultKind::Drain,
-    ])]
+    /// Run this `cairn` binary on every node. The only faults are then kill, pause and drain.
+    #[arg(long, conflicts_with = "injected_bug")]
+    cairn: Option<PathBuf>,
+    /// Kinds of faults to choose from [default: all]
+    #[arg(long, value_enum, value_delimiter = ',')]
     kinds: Vec<FaultKind>,
     /// Workloads to run.
     #[arg(long = "workload", value_enum, value_delimiter = ',', default_values_t = [
@@ -61,14 +63,20 @@ pub struct RealArgs {
 }
 
 pub fn run(args: &RealArgs) -> ExitCode {
+    let is_possible = |kind: &FaultKind| args.cairn.is_none() || kind.is_signal();
+    if let Some(kind) = args.kinds.iter().copied().find(|kind| !is_possible(kind)) {
+        eprintln!("cairn-jepsen: the fault \"{kind}\" cannot be combined with --cairn");
+        return ExitCode::FAILURE;
+    }
+    let kinds = if args.kinds.is_empty() { FaultKind::value_variants() } else { &args.kinds };
     let plan = RealConfig {
         nodes: args.nodes,
         multi_shard: !args.single_shard && args.nodes > 1,
         distributed: args.distributed,
         faults: args.faults,
-        kinds: args.kinds.clone(),
+        kinds: kinds.iter().copied().filter(is_possible).collect(),
         workloads: if args.probe_only { Vec::new() } else { args.workloads.clone() },
-        injected_bug: args.injected_bug,
+        program: args.cairn.clone().map_or(NodeProgram::Current(args.injected_bug), NodeProgram::Binary),
         seed: args.seed,
         probe_period: Duration::from_millis(args.probe_ms),
         max_think_time: Duration::from_millis(args.think_ms),
@@ -83,7 +91,7 @@ pub fn run(args: &RealArgs) -> ExitCode {
     match result {
         Ok(report) => {
             println!("\n{}", report.text());
-            if report.is_success() == plan.injected_bug.is_none() {
+            if report.is_success() == args.injected_bug.is_none() {
                 ExitCode::SUCCESS
             } else {
                 ExitCode::FAILURE

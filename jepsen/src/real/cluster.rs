@@ -1,33 +1,30 @@
 //! Manages the processes of a real cluster: starts, kills, pauses and drains them, and sends them
 //! control commands.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
+use std::{fs, io};
 
 use cairn_kv::env::NodeId;
-use cairn_server::cluster::admin;
+use cairn_server::cli::launcher::{NodeProcess, free_port, loopback};
 use cairn_server::cluster::allocator::placement::REPLICATION_FACTOR;
+use cairn_server::cluster::{admin, status};
 use cairn_server::transport::NodeConnector;
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use rustix::process::Signal;
+use tokio::task::block_in_place;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::NoTls;
 
-use super::control::{ControlCommand, ProcessStatus};
+use super::control::{ACKNOWLEDGEMENT, ControlCommand};
 use super::fault::RealInjectedBug;
 
-/// A node that does not respond to a control command within this time is paused or dead.
+/// A node that does not respond to a request within this time is paused or dead.
 const COMMAND_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A node must serve SQL within this time after it is started.
 pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A node must exit within this time after SIGTERM.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Interval for polling the state of another process.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -44,26 +41,21 @@ pub struct NodeLocation {
 }
 
 /// What a node's process runs.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub enum NodeProgram {
-    /// This program.
-    Current,
+    /// This program, optionally with an injected bug.
+    Current(Option<RealInjectedBug>),
     /// A `cairn` binary, which takes no control commands.
     Binary(PathBuf),
 }
 
 /// The processes of a cluster. Dropping it kills them all.
 pub struct ProcessCluster {
-    nodes: Vec<ManagedNode>,
+    nodes: Vec<NodeProcess>,
+    /// The disk reserve of each node in bytes, if it is not the default.
+    disk_reserves: Vec<Option<u64>>,
     /// The program with which nodes are launched.
     pub program: NodeProgram,
-    injected_bug: Option<RealInjectedBug>,
-}
-
-struct ManagedNode {
-    location: NodeLocation,
-    process: Option<NodeProcess>,
-    disk_reserve: Option<u64>,
 }
 
 /// Returns the id of the node at `index`.
@@ -71,78 +63,25 @@ pub fn node_id(index: usize) -> NodeId {
     index as NodeId + 1
 }
 
-struct NodeProcess {
-    child: Child,
-    commands: ChildStdin,
-    /// Responses to commands. Closed when the process exits.
-    responses: mpsc::UnboundedReceiver<String>,
-    /// Number of commands without a response. A paused process responds late.
-    pending_commands: usize,
-}
-
-impl Drop for NodeProcess {
-    fn drop(&mut self) {
-        // It may already have exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 impl ProcessCluster {
-    /// Starts `count` nodes on new stores in `directory`, optionally with an injected bug. Waits
-    /// until they serve SQL, have replicas, and the full number of voters is reached.
+    /// Starts `count` nodes on new stores in `directory`. Waits until they serve SQL, and the full
+    /// number of voters is reached.
     pub async fn start(
         count: usize,
         directory: &Path,
-        injected_bug: Option<RealInjectedBug>,
-    ) -> Result<ProcessCluster, String> {
-        let mut cluster =
-            ProcessCluster::bootstrap(count, directory, injected_bug, NodeProgram::Current).await?;
-        let deadline = Instant::now() + STARTUP_TIMEOUT;
-        loop {
-            let statuses = cluster.statuses().await;
-            let is_complete = |(index, status): (usize, &Option<ProcessStatus>)| {
-                status.is_some_and(|status| {
-                    status.node == node_id(index) && status.voters == count.min(REPLICATION_FACTOR)
-                })
-            };
-            if statuses.iter().enumerate().all(is_complete) {
-                return Ok(cluster);
-            }
-            if Instant::now() > deadline {
-                return Err(format!("not all nodes joined with the expected ids and voters: {statuses:?}"));
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Like [`ProcessCluster::start`], but waits only until the nodes serve SQL.
-    pub async fn bootstrap(
-        count: usize,
-        directory: &Path,
-        injected_bug: Option<RealInjectedBug>,
         program: NodeProgram,
     ) -> Result<ProcessCluster, String> {
         let mut nodes = Vec::new();
         for number in 1..=count {
-            let free = || free_address().map_err(|error| format!("no free port: {error}"));
-            let location = NodeLocation {
-                sql: free()?,
-                rpc: free()?,
-                store: directory.join(format!("node-{number}")),
-                log: directory.join(format!("node-{number}.log")),
-            };
-            for old in [fs::remove_dir_all(&location.store), fs::remove_file(&location.log)] {
-                match old {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                        return Err(format!("cannot remove an old {}: {error}", location.store.display()));
-                    }
-                    _ => {}
+            let node = NodeProcess::new(&directory.join(format!("node-{number}")), free_port(), free_port());
+            for old in [fs::remove_dir_all(&node.store), fs::remove_file(&node.log_file)] {
+                if let Some(error) = old.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+                    return Err(format!("cannot remove an old {}: {error}", node.store.display()));
                 }
             }
-            nodes.push(ManagedNode { location, process: None, disk_reserve: None });
+            nodes.push(node);
         }
-        let mut cluster = ProcessCluster { nodes, program, injected_bug };
+        let mut cluster = ProcessCluster { nodes, disk_reserves: vec![None; count], program };
         // Start the nodes sequentially, so that node ids follow their indexes.
         for index in 0..count {
             cluster.launch(index)?;
@@ -151,12 +90,25 @@ impl ProcessCluster {
             }
             cluster.wait_until_serving(index).await?;
         }
-        Ok(cluster)
+        let (host, deadline) = (cluster.nodes[0].rpc_address(), Instant::now() + STARTUP_TIMEOUT);
+        loop {
+            let nodes = admin::cluster_status(&NodeConnector::default(), &host).await.unwrap_or_default();
+            let replicas = nodes.iter().flat_map(|node| &node.replicas);
+            if replicas.filter(|replica| replica.role == status::VOTER).count()
+                >= count.min(REPLICATION_FACTOR)
+            {
+                return Ok(cluster);
+            }
+            if Instant::now() > deadline {
+                return Err(format!("too few nodes became voters: {nodes:?}"));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Bootstraps the cluster on the first node.
     async fn init(&self) -> Result<(), String> {
-        let address = self.nodes[0].location.rpc.to_string();
+        let address = self.nodes[0].rpc_address();
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         loop {
             match admin::init(&NodeConnector::default(), &address).await {
@@ -170,7 +122,13 @@ impl ProcessCluster {
     }
 
     pub fn locations(&self) -> Vec<NodeLocation> {
-        self.nodes.iter().map(|node| node.location.clone()).collect()
+        let location = |node: &NodeProcess| NodeLocation {
+            sql: loopback(node.sql_port),
+            rpc: loopback(node.rpc_port),
+            store: node.store.clone(),
+            log: node.log_file.clone(),
+        };
+        self.nodes.iter().map(location).collect()
     }
 
     /// Starts a node's process.
@@ -182,53 +140,27 @@ impl ProcessCluster {
 
     /// Starts a node's process with the first `join_count` nodes in its `--join` list.
     pub fn launch_joining(&mut self, index: usize, join_count: usize) -> Result<(), String> {
-        let is_cluster = self.nodes.len() > 1;
-        let join_addresses: Vec<String> =
-            self.nodes[..join_count].iter().map(|node| node.location.rpc.to_string()).collect();
-        let node = &mut self.nodes[index];
-        let failed = |error: io::Error| format!("cannot start node {}: {error}", index + 1);
-        let log = OpenOptions::new().create(true).append(true).open(&node.location.log).map_err(failed)?;
-        let mut command = match &self.program {
-            NodeProgram::Binary(path) => Command::new(path),
-            NodeProgram::Current => Command::new(std::env::current_exe().map_err(failed)?),
-        };
-        match self.program {
-            NodeProgram::Current => command.arg("node"),
-            NodeProgram::Binary(_) => command.args(["start", "--http-addr", "none"]),
-        };
-        command.arg("--store").arg(&node.location.store);
-        command.args([
-            "--sql-addr",
-            &node.location.sql.to_string(),
-            "--rpc-addr",
-            &node.location.rpc.to_string(),
-        ]);
-        if is_cluster {
-            command.args(["--join", &join_addresses.join(",")]);
-        }
-        if let Some(injected_bug) = self.injected_bug {
-            command.args(["--fault", &injected_bug.to_string()]);
-        }
-        command.args(node.disk_reserve.map(|bytes| format!("--disk-reserve={bytes}")));
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);
-        let mut child = command.spawn().map_err(failed)?;
-        let commands = child.stdin.take().expect("it is piped");
-        let lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
-        let (response, responses) = mpsc::unbounded_channel();
-        std::thread::spawn(move || {
-            for line in lines.map_while(io::Result::ok) {
-                if response.send(line).is_err() {
-                    break;
-                }
+        let peers = if self.nodes.len() > 1 { &self.nodes[..join_count] } else { &[] };
+        let join: Vec<u16> = peers.iter().map(|node| node.rpc_port).collect();
+        let mut command;
+        match &self.program {
+            NodeProgram::Binary(path) => {
+                command = Command::new(path);
+                command.arg("start");
             }
-        });
-        node.process = Some(NodeProcess { child, commands, responses, pending_commands: 0 });
-        Ok(())
+            NodeProgram::Current(injected_bug) => {
+                command =
+                    Command::new(std::env::current_exe().map_err(|error| self.describe(index, &error))?);
+                command.arg("node").args(injected_bug.map(|bug| format!("--fault={bug}")));
+            }
+        }
+        command.args(self.disk_reserves[index].map(|bytes| format!("--disk-reserve={bytes}")));
+        self.nodes[index].spawn(command, &join).map_err(|error| self.describe(index, &error))
     }
 
     /// Waits until a node responds to a query.
     pub async fn wait_until_serving(&mut self, index: usize) -> Result<(), String> {
-        let address = self.nodes[index].location.sql;
+        let address = loopback(self.nodes[index].sql_port);
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         loop {
             let outcome = timeout(Duration::from_secs(1), select_one(address)).await;
@@ -248,115 +180,75 @@ impl ProcessCluster {
     }
 
     /// Sends a control command to a node and waits until it has been executed.
-    pub async fn send_command(&mut self, index: usize, command: ControlCommand) -> Result<(), String> {
-        match self.request(index, command).await {
-            Some(response) if response == "ok" => Ok(()),
-            response => Err(format!("node {} responded {response:?} to \"{command}\"", index + 1)),
-        }
-    }
-
-    /// Returns each node's own status, or `None` for a paused or dead node.
-    pub async fn statuses(&mut self) -> Vec<Option<ProcessStatus>> {
-        let mut statuses = Vec::new();
-        for index in 0..self.nodes.len() {
-            statuses.push(
-                self.request(index, ControlCommand::Status).await.and_then(|response| response.parse().ok()),
-            );
-        }
-        statuses
+    pub fn send_command(&self, index: usize, command: ControlCommand) -> Result<(), String> {
+        let node = &self.nodes[index];
+        let sent = node.write_line(&command.to_string());
+        let response =
+            sent.and_then(|()| block_in_place(|| node.read_until(ACKNOWLEDGEMENT, COMMAND_TIMEOUT)));
+        response.map(drop).map_err(|error| format!("\"{command}\" at {}", self.describe(index, &error)))
     }
 
     /// Returns the indexes of the nodes that report holding a lease.
-    pub async fn leaseholders(&mut self) -> Vec<usize> {
-        let statuses = self.statuses().await;
-        (0..statuses.len()).filter(|node| statuses[*node].is_some_and(|status| status.has_lease)).collect()
-    }
-
-    async fn request(&mut self, index: usize, command: ControlCommand) -> Option<String> {
-        let process = self.nodes[index].process.as_mut()?;
-        writeln!(process.commands, "{command}").ok()?;
-        process.pending_commands += 1;
-        let deadline = Instant::now() + COMMAND_TIMEOUT;
-        loop {
-            let response = timeout_at(deadline, process.responses.recv()).await.ok().flatten()?;
-            process.pending_commands -= 1;
-            if process.pending_commands == 0 {
-                return Some(response);
-            }
+    pub async fn leaseholders(&self) -> Vec<usize> {
+        let (links, mut found) = (NodeConnector::default(), Vec::new());
+        for (index, node) in self.nodes.iter().enumerate() {
+            let status = timeout(COMMAND_TIMEOUT, admin::node_status(&links, &node.rpc_address())).await;
+            found.extend(matches!(status, Ok(Ok(status)) if status.has_lease).then_some(index));
         }
+        found
     }
 
     /// Sends SIGKILL.
     pub fn kill(&mut self, index: usize) {
-        self.nodes[index].process = None;
+        self.nodes[index].kill();
     }
 
     /// Kills a node and deletes its store.
     pub fn wipe(&mut self, index: usize) -> Result<(), String> {
         self.kill(index);
-        let store = &self.nodes[index].location.store;
+        let store = &self.nodes[index].store;
         fs::remove_dir_all(store).map_err(|error| format!("cannot remove {}: {error}", store.display()))
     }
 
     /// Kills a node and assigns it new addresses.
-    pub fn change_addresses(&mut self, index: usize) -> Result<(), String> {
+    pub fn change_addresses(&mut self, index: usize) {
         self.kill(index);
-        let location = &mut self.nodes[index].location;
-        for address in [&mut location.sql, &mut location.rpc] {
-            *address = free_address().map_err(|error| format!("no free port: {error}"))?;
-        }
-        Ok(())
+        (self.nodes[index].sql_port, self.nodes[index].rpc_port) = (free_port(), free_port());
     }
 
     /// Sets the disk reserve in bytes for a node's next start.
     pub fn set_disk_reserve(&mut self, index: usize, bytes: u64) {
-        self.nodes[index].disk_reserve = Some(bytes);
+        self.disk_reserves[index] = Some(bytes);
     }
 
     /// Sends SIGSTOP.
     pub fn pause(&self, index: usize) -> Result<(), String> {
-        self.signal(index, Signal::STOP)
+        self.nodes[index].signal(Signal::STOP).map_err(|error| self.describe(index, &error))
     }
 
     /// Sends SIGCONT.
     pub fn resume(&self, index: usize) -> Result<(), String> {
-        self.signal(index, Signal::CONT)
+        self.nodes[index].signal(Signal::CONT).map_err(|error| self.describe(index, &error))
     }
 
     /// Sends SIGTERM and waits for the process to exit successfully.
-    pub async fn drain(&mut self, index: usize) -> Result<(), String> {
-        self.signal(index, Signal::TERM)?;
-        let deadline = Instant::now() + EXIT_TIMEOUT;
-        let status = loop {
-            if let Some(status) = self.exited(index) {
-                break status;
-            }
-            if Instant::now() > deadline {
-                return Err(format!("node {} did not exit within {EXIT_TIMEOUT:?} of SIGTERM", index + 1));
-            }
-            sleep(POLL_INTERVAL).await;
-        };
-        self.nodes[index].process = None;
-        if status.success() {
-            return Ok(());
-        }
-        Err(format!("node {} ended with {status} after SIGTERM: {}", index + 1, self.log_tail(index)))
+    pub fn drain(&mut self, index: usize) -> Result<(), String> {
+        block_in_place(|| self.nodes[index].terminate()).map_err(|error| self.describe(index, &error))
     }
 
     /// Returns the exit status of a node's process, if it has exited on its own.
     pub fn exited(&mut self, index: usize) -> Option<ExitStatus> {
-        let process = self.nodes[index].process.as_mut()?;
-        process.child.try_wait().expect("it is our child")
+        self.nodes[index].exit_status()
     }
 
     /// Returns true if a node's process was started and has not been killed.
     pub fn is_running(&self, index: usize) -> bool {
-        self.nodes[index].process.is_some()
+        self.nodes[index].pid().is_some()
     }
 
     /// Returns a node's log, including what its earlier processes wrote.
     pub fn log(&self, index: usize) -> String {
-        fs::read_to_string(&self.nodes[index].location.log).unwrap_or_default()
+        self.nodes[index].log()
     }
 
     /// Returns the last 5 lines of a node's log.
@@ -366,12 +258,8 @@ impl ProcessCluster {
         lines[lines.len().saturating_sub(5)..].join("\n")
     }
 
-    fn signal(&self, index: usize, signal: Signal) -> Result<(), String> {
-        let Some(process) = &self.nodes[index].process else {
-            return Err(format!("node {} is not running", index + 1));
-        };
-        let id = Pid::from_child(&process.child);
-        kill_process(id, signal).map_err(|error| format!("cannot signal node {}: {error}", index + 1))
+    fn describe(&self, index: usize, error: &io::Error) -> String {
+        format!("node {}: {error}\n{}", index + 1, self.log_tail(index))
     }
 }
 
@@ -395,20 +283,4 @@ pub async fn connect(
     // The checkers assume SERIALIZABLE unless a workload requests another level.
     config.options("-c default_transaction_isolation=serializable");
     config.connect(NoTls).await
-}
-
-/// Finds an address that stays free while its node is down. The port is below the ephemeral range,
-/// and is reserved by the same convention as in the server's tests: the process that binds the UDP
-/// port owns the TCP port.
-fn free_address() -> io::Result<SocketAddr> {
-    for port in 10_000..16_000 {
-        let address = SocketAddr::from(([127, 0, 0, 1], port));
-        if let Ok(claim) = UdpSocket::bind(address)
-            && TcpListener::bind(address).is_ok()
-        {
-            std::mem::forget(claim);
-            return Ok(address);
-        }
-    }
-    Err(io::ErrorKind::AddrInUse.into())
 }

@@ -6,6 +6,9 @@ use std::str::FromStr;
 
 use cairn_kv::env::NodeId;
 
+/// The response of a node that has executed a command.
+pub const ACKNOWLEDGEMENT: &str = "executed";
+
 /// The direction in which a node drops frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
@@ -40,8 +43,6 @@ pub enum ControlCommand {
     Cut(NodeId, Direction),
     /// Restores all links.
     Heal,
-    /// Requests the [`ProcessStatus`].
-    Status,
 }
 
 impl fmt::Display for ControlCommand {
@@ -54,7 +55,6 @@ impl fmt::Display for ControlCommand {
             ControlCommand::Cut(node, Direction::Out) => write!(f, "cut {node} out"),
             ControlCommand::Cut(node, Direction::Both) => write!(f, "cut {node} both"),
             ControlCommand::Heal => f.write_str("heal"),
-            ControlCommand::Status => f.write_str("status"),
         }
     }
 }
@@ -78,46 +78,9 @@ impl FromStr for ControlCommand {
                 direction.zip(node.parse().ok()).map(|(direction, node)| ControlCommand::Cut(node, direction))
             }
             ["heal"] => Some(ControlCommand::Heal),
-            ["status"] => Some(ControlCommand::Status),
             _ => None,
         };
         command.ok_or_else(|| format!("invalid control command: {line:?}"))
-    }
-}
-
-/// A node's response to a status command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProcessStatus {
-    /// The node id, or 0 if none is assigned yet.
-    pub node: NodeId,
-    /// Whether the node holds the lease of any shard.
-    pub has_lease: bool,
-    /// Number of voters of the first shard known to the node; 0 if it has no descriptor.
-    pub voters: usize,
-}
-
-impl fmt::Display for ProcessStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {}", self.node, self.has_lease, self.voters)
-    }
-}
-
-impl FromStr for ProcessStatus {
-    type Err = String;
-
-    fn from_str(line: &str) -> Result<ProcessStatus, String> {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let status = match words[..] {
-            [node, has_lease, voters] => (|| {
-                Some(ProcessStatus {
-                    node: node.parse().ok()?,
-                    has_lease: has_lease.parse().ok()?,
-                    voters: voters.parse().ok()?,
-                })
-            })(),
-            _ => None,
-        };
-        status.ok_or_else(|| format!("not a status: {line:?}"))
     }
 }
 
@@ -126,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_and_status_round_trip() {
+    fn commands_round_trip() {
         let commands = [
             ControlCommand::Skew(-80_000),
             ControlCommand::Hang,
@@ -135,13 +98,10 @@ mod tests {
             ControlCommand::Cut(1, Direction::Out),
             ControlCommand::Cut(2, Direction::Both),
             ControlCommand::Heal,
-            ControlCommand::Status,
         ];
         for command in commands {
             assert_eq!(command.to_string().parse(), Ok(command));
         }
-        let status = ProcessStatus { node: 2, has_lease: true, voters: 3 };
-        assert_eq!(status.to_string().parse(), Ok(status));
         for line in ["", "skew", "skew much", "cut 2", "cut 2 up", "cut x in", "hang now"] {
             assert!(line.parse::<ControlCommand>().is_err(), "{line:?}");
         }

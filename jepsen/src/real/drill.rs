@@ -21,7 +21,7 @@ use cairn_server::transport::NodeConnector;
 use tokio::time::{Instant, sleep};
 
 use super::clients::{Clients, WorkloadRun};
-use super::cluster::{ProcessCluster, node_id};
+use super::cluster::{NodeProgram, ProcessCluster, node_id};
 use super::run::connect;
 use super::timeline::Timeline;
 use super::upgrade::{self, Releases};
@@ -70,7 +70,7 @@ pub async fn run(
         .map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
     let mut cluster = match runbook {
         Runbook::Upgrade => upgrade::start(directory, releases).await?,
-        _ => ProcessCluster::start(NODES, directory, None).await?,
+        _ => ProcessCluster::start(NODES, directory, NodeProgram::Current(None)).await?,
     };
     let mut connection = connect(&[cluster.locations()[0].sql]).await?;
     workload::set_up(&mut connection, &[Workload::Bank], true).await.map_err(|error| error.to_string())?;
@@ -123,7 +123,7 @@ pub async fn run(
 }
 
 async fn change_addresses(cluster: &mut ProcessCluster) -> Result<(), String> {
-    (0..NODES).try_for_each(|index| cluster.change_addresses(index))?;
+    (0..NODES).for_each(|index| cluster.change_addresses(index));
     (0..NODES).try_for_each(|index| cluster.launch_joining(index, NODES))?;
     wait_until_replicated(cluster).await
 }
@@ -142,7 +142,7 @@ async fn replace_lost_store(cluster: &mut ProcessCluster) -> Result<(), String> 
 
 async fn restart_each_node(cluster: &mut ProcessCluster) -> Result<(), String> {
     for index in 0..NODES {
-        cluster.drain(index).await?;
+        cluster.drain(index)?;
         cluster.launch_joining(index, NODES)?;
         wait_until_replicated(cluster).await?;
     }

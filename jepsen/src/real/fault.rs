@@ -33,6 +33,13 @@ pub enum FaultKind {
     Drain,
 }
 
+impl FaultKind {
+    /// Returns true if the fault needs no control command, and so works with any binary.
+    pub fn is_signal(self) -> bool {
+        matches!(self, FaultKind::Kill | FaultKind::Pause | FaultKind::Drain)
+    }
+}
+
 impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.to_possible_value().expect("no variant is skipped").get_name())

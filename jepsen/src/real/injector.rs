@@ -23,7 +23,7 @@ pub struct FaultInjector {
 }
 
 impl FaultInjector {
-    /// Applies a control command. A status request has no effect here.
+    /// Applies a control command.
     pub fn apply(&self, command: ControlCommand) {
         match command {
             ControlCommand::Skew(micros) => self.skew_micros.store(micros, Ordering::SeqCst),
@@ -36,7 +36,6 @@ impl FaultInjector {
                 self.cuts.lock().insert(node, direction);
             }
             ControlCommand::Heal => self.cuts.lock().clear(),
-            ControlCommand::Status => {}
         }
     }
 

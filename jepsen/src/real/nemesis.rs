@@ -98,7 +98,7 @@ impl Nemesis<'_> {
                 self.cluster.launch(victim)
             }
             FaultKind::Drain => {
-                self.cluster.drain(victim).await?;
+                self.cluster.drain(victim)?;
                 sleep(self.random_duration(100, 1_000)).await;
                 self.cluster.launch(victim)
             }
@@ -111,23 +111,23 @@ impl Nemesis<'_> {
             FaultKind::Deaf => self.cut(victim, Direction::In).await,
             FaultKind::Mute => self.cut(victim, Direction::Out).await,
             FaultKind::Hang => {
-                self.cluster.send_command(victim, ControlCommand::Hang).await?;
+                self.cluster.send_command(victim, ControlCommand::Hang)?;
                 sleep(self.random_duration(1_000, 4_000)).await;
                 // The node may have stopped itself because of the stalled disk.
                 if self.relaunch_if_exited(victim)? {
                     return Ok(());
                 }
-                self.cluster.send_command(victim, ControlCommand::Unhang).await
+                self.cluster.send_command(victim, ControlCommand::Unhang)
             }
             FaultKind::Skew => {
                 for node in 0..self.cluster.locations().len() {
                     let micros = self.rng.below(2 * MAX_SKEW_MICROS) as i64 - MAX_SKEW_MICROS as i64;
                     self.timeline.note(&format!("the clock of node {} is off by {micros} µs", node + 1));
-                    self.cluster.send_command(node, ControlCommand::Skew(micros)).await?;
+                    self.cluster.send_command(node, ControlCommand::Skew(micros))?;
                 }
                 sleep(self.random_duration(1_000, 4_000)).await;
                 for node in 0..self.cluster.locations().len() {
-                    self.cluster.send_command(node, ControlCommand::Skew(0)).await?;
+                    self.cluster.send_command(node, ControlCommand::Skew(0))?;
                 }
                 Ok(())
             }
@@ -138,10 +138,10 @@ impl Nemesis<'_> {
 
     async fn cut(&mut self, victim: usize, direction: Direction) -> Result<(), String> {
         for peer in self.peers(victim) {
-            self.cluster.send_command(victim, ControlCommand::Cut(node_id(peer), direction)).await?;
+            self.cluster.send_command(victim, ControlCommand::Cut(node_id(peer), direction))?;
         }
         sleep(self.random_duration(1_000, 4_000)).await;
-        self.cluster.send_command(victim, ControlCommand::Heal).await
+        self.cluster.send_command(victim, ControlCommand::Heal)
     }
 
     /// Skews a clock beyond the maximum offset until its node stops itself, then restarts the node
@@ -153,7 +153,7 @@ impl Nemesis<'_> {
         // Sessions log their errors after the report, so it need not be among the last lines.
         let reports = |log: String| log.matches("this node's clock is off by at least").count();
         let earlier_reports = reports(self.cluster.log(victim));
-        self.cluster.send_command(victim, ControlCommand::Skew(micros)).await?;
+        self.cluster.send_command(victim, ControlCommand::Skew(micros))?;
         let deadline = Instant::now() + SELF_STOP_TIMEOUT;
         let status = loop {
             match self.cluster.exited(victim) {
@@ -185,9 +185,9 @@ impl Nemesis<'_> {
         let peer = node_id(*self.rng.choose(&peers));
         let end = Instant::now() + self.random_duration(2_000, 4_000);
         while Instant::now() < end {
-            self.cluster.send_command(victim, ControlCommand::Cut(peer, Direction::Both)).await?;
+            self.cluster.send_command(victim, ControlCommand::Cut(peer, Direction::Both))?;
             sleep(self.random_duration(10, 400)).await;
-            self.cluster.send_command(victim, ControlCommand::Heal).await?;
+            self.cluster.send_command(victim, ControlCommand::Heal)?;
             sleep(self.random_duration(10, 400)).await;
         }
         Ok(())
@@ -208,9 +208,10 @@ impl Nemesis<'_> {
                     return Err(format!("node {} exited ({status}):\n{log_tail}", node + 1));
                 }
                 if Instant::now() > deadline {
-                    let statuses = self.cluster.statuses().await;
+                    let holders: Vec<_> =
+                        self.cluster.leaseholders().await.into_iter().map(node_id).collect();
                     return Err(format!(
-                        "not every probe lane got a response through node {} within {STARTUP_TIMEOUT:?}: {statuses:?}",
+                        "not every probe lane got a response through node {} within {STARTUP_TIMEOUT:?}; leaseholders: {holders:?}",
                         node + 1
                     ));
                 }

@@ -16,9 +16,9 @@ use crate::history::RealTimeOrder;
 use crate::workload::{self, SplitPoint, Workload};
 
 use super::clients::{Clients, WorkloadRun};
-use super::cluster::{ProcessCluster, STARTUP_TIMEOUT};
+use super::cluster::{NodeProgram, ProcessCluster, STARTUP_TIMEOUT};
 use super::connection::SocketClient;
-use super::fault::{FaultKind, FaultRecord, RealInjectedBug};
+use super::fault::{FaultKind, FaultRecord};
 use super::nemesis::Nemesis;
 use super::probe::{Lane, Probe, ResponseTimes};
 use super::ranges::Splitter;
@@ -38,8 +38,7 @@ pub struct RealConfig {
     pub kinds: Vec<FaultKind>,
     /// If empty, only the probe runs.
     pub workloads: Vec<Workload>,
-    /// A bug to inject into every node.
-    pub injected_bug: Option<RealInjectedBug>,
+    pub program: NodeProgram,
     /// Determines the harness's random choices. The run itself is not deterministic.
     pub seed: u64,
     /// Interval between the probe's statements on one node.
@@ -84,7 +83,7 @@ pub async fn run(config: &RealConfig) -> Result<RealReport, String> {
     let rng = SimRng::stream(config.seed, "real");
     let runtime: Arc<dyn Runtime> = TokioRuntime::current();
     let timeline = Arc::new(Timeline::start());
-    let mut cluster = ProcessCluster::start(config.nodes, &config.out, config.injected_bug).await?;
+    let mut cluster = ProcessCluster::start(config.nodes, &config.out, config.program.clone()).await?;
     timeline.note("all nodes are serving");
     let nodes: Vec<SocketAddr> = cluster.locations().iter().map(|location| location.sql).collect();
     let lanes = lanes(config);

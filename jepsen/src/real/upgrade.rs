@@ -36,7 +36,7 @@ pub(super) async fn start(directory: &Path, releases: &Releases) -> Result<Proce
     if to != from + 1 {
         return Err(format!("--old has cluster version {from}, so --new needs {}, not {to}", from + 1));
     }
-    let cluster = ProcessCluster::bootstrap(NODES, directory, None, NodeProgram::Binary(old.into())).await?;
+    let cluster = ProcessCluster::start(NODES, directory, NodeProgram::Binary(old.into())).await?;
     wait_until_replicated(&cluster).await?;
     Ok(cluster)
 }
@@ -64,7 +64,7 @@ pub(super) async fn perform(
                 // After a crash, the old release must also replay the log that the new one wrote.
                 cluster.kill(index);
             } else {
-                cluster.drain(index).await?;
+                cluster.drain(index)?;
             }
             launch(cluster, index, program).await?;
             wait_for_commits(bank).await?;
@@ -79,7 +79,7 @@ pub(super) async fn perform(
     wait_for_version(cluster, to).await?;
     wait_for_commits(bank).await?;
 
-    cluster.drain(1).await?;
+    cluster.drain(1)?;
     match launch(cluster, 1, old).await {
         Err(error) if error.contains("use a newer cairn") => launch(cluster, 1, new).await,
         outcome => Err(format!("the old binary was not refused after finalization: {outcome:?}")),

@@ -7,6 +7,7 @@ mod check;
 pub mod config;
 pub mod demo;
 mod generate;
+pub mod launcher;
 mod migrate;
 mod node;
 mod recover;

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 
 use process::{Cluster, Node, connect, free_port, run, run_command};
+use rustix::process::Signal;
 
 async fn count(node: &Node, table: &str) -> i64 {
     node.connect().await.query_one(&format!("SELECT count(*) FROM {table}"), &[]).await.unwrap().get(0)
@@ -533,11 +534,11 @@ fn cli_command_waits_for_a_paused_node() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::launch(&root.path().join("n0"), free_port(), free_port(), &[]);
     node.wait_until_serving();
-    node.signal("-STOP");
+    node.signal(Signal::STOP).unwrap();
     let rpc = node.rpc_port;
     let command = std::thread::spawn(move || run_command(rpc, None, &["node", "status"]));
     std::thread::sleep(Duration::from_millis(800));
-    node.signal("-CONT");
+    node.signal(Signal::CONT).unwrap();
     assert_eq!(command.join().unwrap().unwrap().lines().count(), 2);
 }
 

@@ -1,33 +1,24 @@
 //! Test harness for a cluster of `cairn` child processes.
 
-#[path = "../node/port.rs"]
-mod port;
-
 #[path = "../node/settings.rs"]
 mod settings;
 
-use std::io::{BufRead, BufReader, Read};
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use cairn_server::cli::launcher::NodeProcess;
+pub use cairn_server::cli::launcher::free_port;
 use tokio_postgres::{Client, NoTls};
-
-pub use self::port::free_port;
 
 /// A node in a child process, which is killed on drop.
 pub struct Node {
-    child: Option<Child>,
-    pub store: PathBuf,
-    pub sql_port: u16,
-    pub rpc_port: u16,
+    process: NodeProcess,
     /// The certificate directory, if the node uses TLS.
     pub certs: Option<PathBuf>,
     /// Additional command-line arguments.
     options: Vec<&'static str>,
-    /// Lines of the node's stdout.
-    lines: mpsc::Receiver<String>,
 }
 
 /// The nodes of one test cluster.
@@ -78,16 +69,8 @@ impl Node {
         join: &[u16],
         certs: Option<PathBuf>,
     ) -> Node {
-        let lines = mpsc::channel().1;
-        let mut node = Node {
-            child: None,
-            store: store.to_owned(),
-            sql_port,
-            rpc_port,
-            certs,
-            options: Vec::new(),
-            lines,
-        };
+        let mut node =
+            Node { process: NodeProcess::new(store, sql_port, rpc_port), certs, options: Vec::new() };
         node.relaunch(join);
         node
     }
@@ -112,88 +95,32 @@ impl Node {
         join: &[u16],
         options: &[&'static str],
     ) -> Node {
-        let (options, lines) = (options.to_vec(), mpsc::channel().1);
-        let mut node =
-            Node { child: None, store: store.to_owned(), sql_port, rpc_port, certs: None, options, lines };
+        let process = NodeProcess::new(store, sql_port, rpc_port);
+        let mut node = Node { process, certs: None, options: options.to_vec() };
         node.relaunch(join);
         node
     }
 
     /// Starts the node's process, on the same addresses as before.
     pub fn relaunch(&mut self, join: &[u16]) {
-        let mut command = cairn(&["start", "--store"]);
-        // A variable, so that a test's own option takes precedence.
-        command.arg(&self.store).env("CAIRN_HTTP_ADDR", "none");
-        command.args(["--sql-addr", &format!("127.0.0.1:{}", self.sql_port)]);
-        command.args(["--rpc-addr", &self.rpc_address()]);
-        command.args(["--dead-node-timeout", "2s"]);
+        let mut command = cairn(&["start", "--dead-node-timeout", "2s"]);
         if let Some(certs) = &self.certs {
             // The tests' SQL clients have no credentials. Nodes still verify each other.
             command.arg("--insecure").arg("--certs-dir").arg(certs);
         }
         command.args(settings::TEST_SETTINGS.iter().flat_map(|setting| ["--bootstrap-setting", setting]));
         command.args(&self.options);
-        if !join.is_empty() {
-            let addresses: Vec<String> = join.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-            command.args(["--join", &addresses.join(",")]);
-        }
-        // Keep the log in a file, so that a failed test can be investigated.
-        let log = std::fs::File::options().create(true).append(true).open(self.log_file()).unwrap();
-        let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
-        let stdout = BufReader::new(child.stdout.take().unwrap());
-        let (output, lines) = mpsc::channel();
-        std::thread::spawn(move || {
-            for line in stdout.lines().map_while(Result::ok) {
-                let _ = output.send(line);
-            }
-        });
-        (self.child, self.lines) = (Some(child), lines);
-    }
-
-    fn log_file(&self) -> PathBuf {
-        self.store.with_extension("log")
-    }
-
-    /// Returns the contents of the node's log.
-    pub fn log(&self) -> String {
-        let mut text = String::new();
-        std::fs::File::open(self.log_file()).unwrap().read_to_string(&mut text).unwrap();
-        text
-    }
-
-    pub fn rpc_address(&self) -> String {
-        format!("127.0.0.1:{}", self.rpc_port)
+        self.process.spawn(command, join).unwrap();
     }
 
     /// Waits up to 20 s for a line of stdout that contains `text`, and returns it.
     pub fn wait_for_output(&self, text: &str) -> String {
-        let start = Instant::now();
-        let mut output = String::new();
-        loop {
-            let timeout = Duration::from_secs(20).saturating_sub(start.elapsed());
-            match self.lines.recv_timeout(timeout) {
-                Ok(line) if line.contains(text) => return line,
-                Ok(line) => output += &format!("{line}\n"),
-                Err(_) => panic!("node did not print \"{text}\"; its output was:\n{output}\n{}", self.log()),
-            }
-        }
+        self.read_until(text, Duration::from_secs(20)).unwrap().lines().last().unwrap().to_owned()
     }
 
     /// Waits until the node accepts SQL connections.
     pub fn wait_until_serving(&self) {
         self.wait_for_output("connect ");
-    }
-
-    pub fn signal(&self, name: &str) {
-        let id = self.child.as_ref().expect("node is running").id().to_string();
-        assert!(Command::new("kill").args([name, &id]).status().unwrap().success());
-    }
-
-    /// Kills the node with SIGKILL.
-    pub fn kill(&mut self) {
-        let mut child = self.child.take().expect("node is running");
-        child.kill().unwrap();
-        child.wait().unwrap();
     }
 
     /// Runs a CLI command against this node. Returns stdout on success and stderr on failure.
@@ -203,24 +130,12 @@ impl Node {
 
     /// Sends SIGTERM and checks that the node exits cleanly.
     pub fn stop(&mut self) {
-        self.signal("-TERM");
-        assert!(self.wait_for_exit(), "{}", self.log());
+        self.terminate().unwrap();
     }
 
     /// Waits for the process to exit, and returns whether it exited successfully.
     pub fn wait_for_exit(&mut self) -> bool {
-        let mut child = self.child.take().expect("node is running");
-        let start = Instant::now();
-        loop {
-            match child.try_wait().unwrap() {
-                Some(status) => return status.success(),
-                None if start.elapsed() > Duration::from_secs(20) => {
-                    let _ = child.kill();
-                    panic!("node did not exit:\n{}", self.log());
-                }
-                None => std::thread::sleep(Duration::from_millis(5)),
-            }
-        }
+        self.wait().unwrap().success()
     }
 
     pub async fn connect(&self) -> Client {
@@ -228,15 +143,17 @@ impl Node {
     }
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-        if std::thread::panicking() {
-            eprintln!("--- {}\n{}", self.store.display(), self.log());
-        }
+impl Deref for Node {
+    type Target = NodeProcess;
+
+    fn deref(&self) -> &NodeProcess {
+        &self.process
+    }
+}
+
+impl DerefMut for Node {
+    fn deref_mut(&mut self) -> &mut NodeProcess {
+        &mut self.process
     }
 }
 
@@ -283,7 +200,7 @@ impl Cluster {
 
     /// Runs `cairn node status` against the first running node.
     pub fn status(&self) -> Vec<NodeStatus> {
-        let node = self.nodes.iter().find(|node| node.child.is_some()).expect("at least one node is running");
+        let node = self.nodes.iter().find(|node| node.pid().is_some()).expect("at least one node is running");
         let mut command = cairn(&["node", "status", "--host", &node.rpc_address()]);
         let output =
             command.envs(node.certs.iter().map(|certs| ("CAIRN_CERTS_DIR", certs))).output().unwrap();

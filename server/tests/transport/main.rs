@@ -1,8 +1,6 @@
 //! Tests the contract of `Transport` on both the simulated network and TCP, and the connection
 //! handling of the TCP transport.
 
-#[path = "../node/port.rs"]
-mod port;
 mod revocation;
 
 use std::pin::Pin;
@@ -209,7 +207,7 @@ async fn tls_meets_the_contract_and_accepts_only_nodes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_connection_is_reopened() {
-    let address = format!("127.0.0.1:{}", port::free_port());
+    let address = format!("127.0.0.1:{}", cairn_server::cli::launcher::free_port());
     let one = start(identity(1), listener().await.0);
     let two = start(identity(2), TcpListener::bind(&address).await.unwrap());
     one.connect(2, &address);

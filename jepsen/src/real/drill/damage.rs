@@ -32,7 +32,7 @@ const FILLER_BYTES: u64 = 2 << 30;
 /// Flips a byte in an SST file of a running leaseholder, and starts a consistency check.
 pub(super) async fn corrupt_a_file(cluster: &mut ProcessCluster, bank: &WorkloadRun) -> Result<(), String> {
     // A clean stop flushes the data to SST files.
-    cluster.drain(0).await?;
+    cluster.drain(0)?;
     cluster.launch_joining(0, NODES)?;
     wait_until_replicated(cluster).await?;
     let victim = cluster.locations().remove(0);
@@ -134,7 +134,7 @@ pub(super) async fn fill_disks(cluster: &mut ProcessCluster, bank: &WorkloadRun)
 /// The nodes share a file system, so the nodes of earlier calls become full again too.
 async fn fill_disk_of(cluster: &mut ProcessCluster, node: usize) -> Result<File, String> {
     let store = cluster.locations().remove(node).store;
-    cluster.drain(node).await?;
+    cluster.drain(node)?;
     let available = DiskSpace::measure(&store, None).map_err(|error| error.to_string())?.available;
     cluster.set_disk_reserve(node, available.saturating_sub(FILLER_BYTES / 2));
     cluster.launch_joining(node, NODES)?;

@@ -16,7 +16,7 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
 use super::{NODES, sql_addresses, wait_for_commits, wait_until_replicated};
 use crate::real::clients::WorkloadRun;
-use crate::real::cluster::ProcessCluster;
+use crate::real::cluster::{NodeProgram, ProcessCluster};
 
 /// The recovery point objective.
 const MAX_LOST_SECONDS: f64 = 5.0;
@@ -99,14 +99,14 @@ impl DestroyedCluster {
         let (directory, url) = (directory.join("restored"), &self.url);
         fs::create_dir_all(&directory).map_err(|error| error.to_string())?;
         for (time, expected) in &self.points {
-            let cluster = ProcessCluster::start(1, &directory, None).await?;
+            let cluster = ProcessCluster::start(1, &directory, NodeProgram::Current(None)).await?;
             let client = connect(&cluster, 0).await?;
             query(&client, &format!("RESTORE FROM '{url}' AS OF SYSTEM TIME '{time}'")).await?;
             expect(&client, CONTENTS, expected).await.map_err(|error| format!("at {time}: {error}"))?;
             query(&client, "INSERT INTO copied (v) VALUES (0)").await?;
         }
 
-        let mut cluster = ProcessCluster::start(NODES + 1, &directory, None).await?;
+        let mut cluster = ProcessCluster::start(NODES + 1, &directory, NodeProgram::Current(None)).await?;
         let time = query(&connect(&cluster, 0).await?, &format!("RESTORE FROM '{url}'")).await?.remove(2);
         let client = connect(&cluster, NODES).await?;
         expect(&client, "SELECT sum(v) FROM accounts", &self.total_balance).await?;

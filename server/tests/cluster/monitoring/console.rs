@@ -59,7 +59,7 @@ async fn history_needs_no_quorum_and_survives_a_crash() {
     .await;
     let first_time = console.first_sample_time(0).unwrap();
 
-    cluster.nodes[1..].iter_mut().for_each(Node::kill);
+    cluster.nodes[1..].iter_mut().for_each(|node| node.kill());
     wait_until("the loss is an event", async || console.count_events("no+quorum") > 0).await;
     assert_eq!(console.get("history?seconds=60")["missing"], json!([2, 3]));
     assert_eq!(console.get("unreachable"), json!([2, 3]));

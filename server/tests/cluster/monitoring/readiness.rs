@@ -22,7 +22,7 @@ async fn node_without_a_quorum_is_live_but_not_ready() {
     let (success, nodes) = status(&cluster.nodes[0]);
     assert!(success && nodes[0]["ready"] == true && nodes[2]["node"] == 3, "{nodes}");
 
-    cluster.nodes[1..].iter_mut().for_each(Node::kill);
+    cluster.nodes[1..].iter_mut().for_each(|node| node.kill());
     wait_until("the node is unready", async || get(http, "/ready").0 == 503).await;
     assert_eq!(get(http, "/ready").1, "no quorum for the catalog\n");
     assert_eq!(get(http, "/health").0, 200);

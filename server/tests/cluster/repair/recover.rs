@@ -38,7 +38,7 @@ async fn shards_go_back_to_one_time_in_a_cluster_that_excludes_the_old_one() {
     let change =
         "UPDATE t SET b = 'new' WHERE a = 1; DELETE FROM t WHERE a = 2; INSERT INTO t VALUES (4, 'd')";
     execute(&client, &[change]).await;
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
     let [survivor, second, lost] = &mut cluster.nodes[..] else { unreachable!() };
     let contents = || ["", "log", "data"].map(|name| read_files(&survivor.store.join(name)));
     let (before, rows) = (contents(), "SELECT string_agg(a || b, ' ' ORDER BY a) FROM t");
