@@ -6,6 +6,7 @@
 
 mod cross_shard_commit;
 mod handover;
+mod partial_change;
 mod read_lease;
 mod replica_copy;
 mod resolved_timestamp;
