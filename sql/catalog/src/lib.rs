@@ -141,7 +141,7 @@ pub struct ColumnDesc {
     pub not_null: bool,
     /// The NOT NULL constraint. Without `not_null` it is NOT VALID, and applies to new rows only.
     pub not_null_constraint: Option<NotNullDesc>,
-    /// The DEFAULT expression as SQL text. It is bound again whenever a statement is planned.
+    /// The DEFAULT expression, without the cast to the type of the column.
     pub default: Option<StoredDefinition>,
     /// Attribute number, from 1; never reused. It identifies the column in stored rows.
     pub attnum: i16,

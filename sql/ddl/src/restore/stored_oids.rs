@@ -1,8 +1,9 @@
 //! Renumbers the stored values of `regclass` and the other OID alias types in restored tables.
 //!
 //! Such a value can be part of any key, so the bulk load, which relies on the order of the backup,
-//! cannot change it. Instead, the transaction that publishes a table rewrites its rows and index
-//! entries. No other transaction knows the table yet, and a failed attempt leaves it as loaded.
+//! cannot change it. Instead, the transaction that publishes a table deletes its entries, and
+//! inserts its rows again through [`TableWriter`]. No other transaction knows the table yet, and a
+//! failed attempt leaves it as loaded.
 //!
 //! Partition bounds are renumbered too, and a row moves to the partition of its new key. Ranges and
 //! range partitions depend on the order of the OIDs, so the restore fails if it invalidates one.
@@ -17,23 +18,21 @@ use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::codec::Renumbering;
 use cairn_sql_catalog::inheritance_tree::{InheritanceTree, TreeMember, spans_of};
 use cairn_sql_catalog::rowenc::bucket::continue_scan;
-use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::large_value::decode_row;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
-use cairn_sql_catalog::rowenc::row::xid_of;
 use cairn_sql_catalog::{
     Catalog, Descriptor, DescriptorKind, FIRST_USER_OID, IndexDesc, PartitionBound, RangeBoundDatum,
     RowExpression, TableDesc, TypeForm,
 };
 use cairn_sql_exec::ExecEnv;
+use cairn_sql_exec::dml::writer::{TableWriter, WriteState};
 use cairn_sql_expr::EvalContext;
 use cairn_sql_parser::ast::ExclusionOp;
 use cairn_sql_planner::bind::Binder;
-use cairn_sql_planner::plan::{PlanSettings, with_limits};
+use cairn_sql_planner::plan::{PlanSettings, WriteConstraints, with_limits};
 use cairn_sql_types::range::{self, Range};
 use cairn_sql_types::{
-    Datum, Field, Multirange, Oid, Record, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind,
-    compare,
+    Datum, Field, Multirange, Oid, Record, Repr, Result, SqlError, TextContext, Type, TypeKind, compare,
 };
 use cairn_txn::{Scan, Txn};
 
@@ -49,8 +48,8 @@ pub struct OidRewriter {
     /// The roles that the values so far name, by their OIDs in the backup.
     pub named_roles: BTreeSet<Oid>,
     pub warnings: Vec<String>,
-    /// The tables whose loaded entries have been deleted, each with its exclusion constraints.
-    cleared: BTreeMap<Oid, Vec<ConflictDetector>>,
+    /// The tables whose loaded entries have been deleted, with their exclusion constraints.
+    cleared: BTreeMap<Oid, (TableWriter, Vec<ConflictDetector>)>,
     has_new_oids: bool,
     /// `None` if no function or view differs from the backup.
     changed_code: Option<ChangedCode>,
@@ -191,7 +190,7 @@ impl OidRewriter {
     /// [`RestorePlan::tables_with_oids`].
     ///
     /// Fails with 0A000 if a range or a partition bound becomes invalid, or if a row cannot move,
-    /// and with 23505 or 23P01 if the new values violate a unique or exclusion constraint.
+    /// and with 23502, 23505 or 23P01 if the new values violate a constraint.
     #[boxed]
     pub async fn rewrite(
         &mut self,
@@ -229,8 +228,8 @@ impl OidRewriter {
         }
         if self.changed > 0 {
             self.clear(txn, catalog, table).await?;
-            // The layouts of the other partitions that have received rows, by member index.
-            let mut destinations: BTreeMap<usize, TableLayout> = BTreeMap::new();
+            // The other partitions that have received rows, by member index.
+            let mut destinations = BTreeSet::new();
             rest = Some(table.row_storage().scan_rows());
             while rest.is_some() {
                 for (key, value) in next_entries(txn, &mut rest).await? {
@@ -247,24 +246,22 @@ impl OidRewriter {
                             .route_row(&root_row, &eval, &|_| false)
                             .map_err(|_| order_changed(&table.name))?;
                         let member = &tree.members[to];
-                        if let Entry::Vacant(entry) = destinations.entry(to) {
+                        if destinations.insert(to) {
                             check_move(catalog, tree, table, member)?;
-                            entry.insert(TableLayout::new(&member.table));
                         }
                         self.clear(txn, catalog, &member.table).await?;
-                        let (layout, mut moved) = (&destinations[&to], member.to_member_row(root_row));
+                        let mut moved = member.to_member_row(root_row);
                         // The destination may use the same row id, if one table is a restored copy.
                         let hidden = member.table.columns.iter().position(|column| column.hidden);
                         if let Some(hidden) = hidden {
                             let number = node.new_row_ids(1).await?;
-                            let id = layout.new_row_id(number, |at| moved[at].clone());
+                            let (writer, _) = &self.cleared[&member.table.id];
+                            let id = writer.layout.new_row_id(number, |at| moved[at].clone());
                             moved[hidden] = Datum::Int8(id);
                         }
-                        self.check_exclusions(&member.table, &moved, &eval)?;
-                        write_row(txn, &member.table, layout, &moved, xid_of(&value), text).await?;
+                        self.insert(txn, &member.table, &moved, &eval).await?;
                     } else {
-                        self.check_exclusions(table, &row, &eval)?;
-                        write_row(txn, table, &layout, &row, xid_of(&value), text).await?;
+                        self.insert(txn, table, &row, &eval).await?;
                     }
                 }
             }
@@ -283,7 +280,16 @@ impl OidRewriter {
     /// it can still read the old rows afterwards.
     async fn clear(&mut self, txn: &mut Txn, catalog: &Arc<Catalog>, table: &TableDesc) -> Result<()> {
         if let Entry::Vacant(entry) = self.cleared.entry(table.id) {
-            entry.insert(exclusions_on_oids(catalog, table)?);
+            check_foreign_keys(catalog, table)?;
+            let mut target = table.clone();
+            // All entries are written again, so an index that awaits REINDEX is no obstacle.
+            target.indexes.iter_mut().for_each(IndexDesc::refresh_collation_version);
+            // A constraint that is NOT VALID does not apply to existing rows.
+            for column in target.columns.iter_mut().filter(|column| !column.not_null) {
+                column.not_null_constraint = None;
+            }
+            let detectors = exclusions_on_oids(catalog, &target)?;
+            entry.insert((TableWriter::new(Arc::new(target), &WriteConstraints::default())?, detectors));
             for index in &table.indexes {
                 let mut rest = Some(table.storage_of(index).scan_entries());
                 while rest.is_some() {
@@ -296,11 +302,21 @@ impl OidRewriter {
         Ok(())
     }
 
-    fn check_exclusions(&mut self, table: &TableDesc, row: &[Datum], eval: &EvalContext) -> Result<()> {
-        let detectors = self.cleared.get_mut(&table.id).expect("a table is cleared before it is written");
-        detectors.iter_mut().try_for_each(|detector| detector.add(row.to_vec(), eval)).map_err(|error| {
+    /// Inserts a row into a table that has been cleared.
+    async fn insert(
+        &mut self,
+        txn: &mut Txn,
+        table: &TableDesc,
+        row: &[Datum],
+        eval: &EvalContext,
+    ) -> Result<()> {
+        let (writer, detectors) =
+            self.cleared.get_mut(&table.id).expect("a table is cleared before it is written");
+        let with_hint = |error: SqlError| {
             error.hint(format!("Restore table \"{}\" into a new cluster, which keeps the OIDs.", table.name))
-        })
+        };
+        detectors.iter_mut().try_for_each(|detector| detector.add(row.to_vec(), eval)).map_err(with_hint)?;
+        writer.insert(txn, &mut WriteState::new(true), row, eval).await.map_err(with_hint)
     }
 
     fn map_bound(&mut self, bound: &mut PartitionBound) {
@@ -409,13 +425,40 @@ fn exclusions_on_oids(catalog: &Catalog, table: &TableDesc) -> Result<Vec<Confli
             .iter()
             .any(|part| part.exclusion_op != ExclusionOp::Equal && has_aliases(catalog, part.ty(table).kind));
         if compares_oids || index.expressions().any(|key| uses_oids(catalog, table, key)) {
-            // No index is read, so one that awaits REINDEX is no obstacle.
-            let mut table = table.clone();
-            table.indexes.iter_mut().for_each(IndexDesc::refresh_collation_version);
-            detectors.push(ConflictDetector::new(&table, position)?);
+            detectors.push(ConflictDetector::new(table, position)?);
         }
     }
     Ok(detectors)
+}
+
+/// Fails with 0A000 if a valid foreign key pairs an OID alias column of `table` with a column of
+/// another type, whose values are not renumbered alike.
+fn check_foreign_keys(catalog: &Catalog, table: &TableDesc) -> Result<()> {
+    let mut own: BTreeSet<Oid> = catalog.ancestors(table).into_iter().collect();
+    own.insert(table.id);
+    let kind_of = |id: Oid, attnum: i16| {
+        let table = catalog.table(id)?;
+        Some(table.columns[table.position_of(attnum)?].ty.kind)
+    };
+    for child in catalog.tables() {
+        for key in child.foreign_keys.iter().filter(|key| key.validated) {
+            let is_mixed = |(from, to): (&i16, &i16)| {
+                let ends = [(child.id, kind_of(child.id, *from)), (key.table, kind_of(key.table, *to))];
+                ends[0].1 != ends[1].1
+                    && ends
+                        .iter()
+                        .any(|(id, kind)| own.contains(id) && kind.is_some_and(TypeKind::is_oid_alias))
+            };
+            if key.columns.iter().zip(&key.referenced).any(is_mixed) {
+                return Err(SqlError::unsupported(format!(
+                    "restoring foreign key \"{}\" under new OIDs",
+                    key.name
+                ))
+                .hint("Restore into a new cluster, which keeps the OIDs."));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Fails with 0A000 if the bounds of a table's partitions are reversed or overlap.
@@ -580,38 +623,4 @@ pub(super) async fn next_entries(txn: &mut Txn, rest: &mut Option<Scan>) -> Resu
         *rest = continue_scan(scan, resume);
     }
     Ok(entries)
-}
-
-/// Writes a row, its large values and its index entries into a table that has been cleared.
-async fn write_row(
-    txn: &mut Txn,
-    table: &TableDesc,
-    layout: &TableLayout,
-    row: &[Datum],
-    xid: u32,
-    text: &TextContext,
-) -> Result<()> {
-    let (mut key, mut value, mut entries) = (Vec::new(), Vec::new(), Vec::<(Bytes, Bytes)>::new());
-    layout.row_key(row, &mut key)?;
-    for large in layout.large_row_value(row, &[], xid, &mut value)? {
-        entries.extend(large.reference.chunk_keys(&key).enumerate().map(|(n, key)| (key, large.chunk(n))));
-    }
-    // Distinct values stay distinct, but an expression or a predicate can have another result.
-    let may_collide = table.row_expressions().next().is_some();
-    for index in &layout.indexes[1..] {
-        for entry in index.entries(row, &key[PREFIX_LEN..], text)? {
-            if may_collide && index.unique && txn.get_newest(&entry.0).await?.is_some() {
-                let message = format!("the new OIDs violate a unique index of table \"{}\"", table.name);
-                return Err(
-                    SqlError::new(SqlState::UNIQUE_VIOLATION, message).hint("Restore into a new cluster.")
-                );
-            }
-            entries.push(entry);
-        }
-    }
-    entries.push((key.into(), value.into()));
-    for (key, value) in entries {
-        txn.put(key, value).await?;
-    }
-    Ok(())
 }

@@ -601,8 +601,8 @@ impl TableWriter {
         Ok(None)
     }
 
-    /// Inserts a row. Its hidden row ID, if any, must already be set.
-    pub(super) async fn insert(
+    /// Inserts a row. Its hidden row ID, if any, must already be set. Fires no triggers.
+    pub async fn insert(
         &self,
         txn: &mut Txn,
         state: &mut WriteState,

@@ -308,6 +308,7 @@ fn new_oids_that_violate_a_check_or_exclusion_constraint_fail_the_restore() {
         ("r regclass CHECK (is_early(r))", "('{}')", "23514"),
         ("r regclass CHECK (r < to_regclass('z'))", "('{}')", "23514"),
         ("r early", "('{}')", "23514"),
+        ("r regclass, v bool NOT NULL GENERATED ALWAYS AS (r < 'z'::regclass OR NULL)", "('{}')", "23502"),
         ("r early[]", "(ARRAY['{}'::early]), (NULL)", "23514"),
         ("r link[]", "(ARRAY[ROW(1, '{}')::link])", "23514"),
         ("r regrange, EXCLUDE USING gist (r WITH &&)", "('[a,{}]'), ('[z,z]')", "23P01"),
@@ -331,6 +332,22 @@ fn new_oids_that_violate_a_check_or_exclusion_constraint_fail_the_restore() {
                 .await;
         });
     }
+}
+
+#[test]
+fn a_foreign_key_that_is_renumbered_on_one_side_fails_the_restore() {
+    with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
+        let script =
+            "CREATE TABLE p (r regclass UNIQUE, o oid UNIQUE); CREATE TABLE c (r regclass REFERENCES p (r))
+            INSERT INTO p VALUES ('p', 'p'::regclass); INSERT INTO c VALUES ('p'), (NULL)
+            ALTER TABLE c ADD NOT NULL r NOT VALID
+            BACKUP INTO 'alike'
+            ALTER TABLE c ADD FOREIGN KEY (r) REFERENCES p (o)
+            BACKUP INTO 'mixed'
+            RESTORE DATABASE postgres FROM 'alike' WITH (new_name = 'copy')
+            RESTORE DATABASE postgres FROM 'mixed' WITH (new_name = 'refused') => 0A000";
+        admin.script(script).await;
+    });
 }
 
 #[test]
