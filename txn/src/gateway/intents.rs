@@ -48,6 +48,9 @@ const COMMAND_MARGIN: usize = 16 << 10;
 /// The number of buffered keys from which flushing them costs more than the bulk write itself.
 const MIN_COSTLY_FLUSH_KEYS: usize = 256;
 
+/// Fewer rows of one bucket get individual intents, which can share a command with other buckets.
+const MIN_BUCKET_BLOCK_ROWS: usize = 512;
+
 /// The precondition for the keys that are written as intents.
 #[derive(Clone, Copy, PartialEq)]
 enum Precondition {
@@ -349,16 +352,33 @@ impl Txn {
         // Rows that cannot go into blocks get individual intents.
         let (mut rest, mut single) = (rows, Vec::new());
         while !rest.is_empty() {
-            let fitting = block::count_packable(self.prefix_with_same_exemption(rest));
-            let (part, remaining) = rest.split_at(fitting.max(1));
+            let (count, is_packed) = self.next_bulk_run(self.prefix_with_same_exemption(rest));
+            let (part, remaining) = rest.split_at(count);
             rest = remaining;
-            if fitting == 0 || !self.write_blocks(handle, part, condition).await? {
+            if !is_packed || !self.write_blocks(handle, part, condition).await? {
                 single.extend(part.iter().map(|row| self.entry(row)));
             }
         }
         self.flush_entries(handle, &single, condition).await.map_err(|(_, error)| error)?;
         self.report_writes(rows, true);
         Ok(())
+    }
+
+    /// Returns how many leading `rows` to write together, at least one, and whether in blocks.
+    ///
+    /// A command has the blocks of only one index in one bucket. Rows that are spread thinly over
+    /// the buckets would thus need a command for every few.
+    fn next_bulk_run(&self, rows: &[Row]) -> (usize, bool) {
+        let is_sparse = |run: &&[Row]| {
+            run.len() < MIN_BUCKET_BLOCK_ROWS.min(rows.len())
+                && run[0].0.first().is_some_and(|first| self.db.config.buckets.contains(first))
+        };
+        let len = block::COMMON_PREFIX_LEN;
+        let runs = rows.chunk_by(|a, b| a.0.get(..len) == b.0.get(..len));
+        match (runs.take_while(is_sparse).map(<[Row]>::len).sum::<usize>(), block::count_packable(rows)) {
+            (0, packable) => (packable.max(1), packable > 0),
+            (sparse, _) => (sparse, false),
+        }
     }
 
     fn entry(&self, (key, value): &Row) -> (Bytes, BufferEntry) {

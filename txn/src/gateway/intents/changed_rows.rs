@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
-use cairn_kv::mvcc::block::{self, Row};
+use cairn_kv::mvcc::block::Row;
 
 use super::Precondition;
 use crate::gateway::moves::following_moves;
@@ -72,8 +72,8 @@ impl Txn {
 
     /// Sends one command for the leading rows.
     async fn try_update(&mut self, rows: &[Row]) -> Result<Outcome, TxnError> {
-        let packable = block::count_packable(rows);
-        let (handle, part) = self.route_next_batch(&rows[..packable.max(1)]).await?;
+        let (count, _) = self.next_bulk_run(rows);
+        let (handle, part) = self.route_next_batch(&rows[..count]).await?;
         // A locked row is validated against the version seen under the lock, not the snapshot.
         let (read_ts, locks) = (self.snapshot.read_ts, &self.participants[handle].locks);
         let was_seen_later = |(key, _): &Row| {
