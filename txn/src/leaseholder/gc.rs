@@ -34,6 +34,13 @@ use crate::{CancelToken, DbConfig, TxnError, UnavailableCause, unless_canceled};
 /// SST files at both ends of the span in full, up to 64 MiB each.
 const MIN_COMPACTION_BYTES: u64 = 1 << 20;
 
+/// The parts of a distributed table are compacted together if less than this lies between them,
+/// because they then probably share an SST file.
+const MAX_BUCKET_GAP_BYTES: u64 = 32 << 20;
+
+/// Limit on such a compaction, which cannot be canceled and needs as much free space.
+const MAX_BUCKET_GROUP_BYTES: u64 = 256 << 20;
+
 /// VACUUM rewrites at most this many keys for each deleted one.
 const KEYS_PER_DEAD_KEY: u64 = 20;
 
@@ -162,17 +169,30 @@ pub async fn collect(
     if !found.is_empty() {
         unless_canceled(cancel, flush(leaseholder)).await??;
     }
-    for GarbageStats { start, end, mut dead_end, history } in found {
-        let work = move |engine: &dyn Engine| {
+    let buckets = leaseholder.node.config.buckets.clone();
+    let plan = move |engine: &dyn Engine| {
+        let (mut data, mut expired) = (Vec::new(), Vec::new());
+        for GarbageStats { start, end, mut dead_end, history } in found {
             // Check again: overwritten values count towards the SST size only after the flush.
             if dead_end.is_none() {
                 dead_end = find_dead_data(engine, &start, &end, (!is_full).then_some(history))?;
             }
-            if let Some(dead_end) = dead_end {
-                engine.compact(Cf::Data, &start, &dead_end)?;
-            }
-            if history.has_expired { engine.compact(Cf::History, &start, &end) } else { Ok(()) }
-        };
+            data.extend(dead_end.map(|dead_end| (start.clone(), dead_end)));
+            expired.extend(history.has_expired.then_some((start, end)));
+        }
+        let mut compactions = Vec::new();
+        for (cf, spans) in [(Cf::Data, data), (Cf::History, expired)] {
+            let size = |start: &[u8], end: &[u8]| engine.approximate_size(cf, start, end);
+            compactions.extend(
+                group_bucket_parts(spans, &buckets, is_full, size)?.into_iter().map(|span| (cf, span)),
+            );
+        }
+        Ok(compactions)
+    };
+    for (cf, (start, end)) in
+        unless_canceled(cancel, with_engine(leaseholder, "garbage scan", plan)).await??
+    {
+        let work = move |engine: &dyn Engine| engine.compact(cf, &start, &end);
         unless_canceled(cancel, with_engine(leaseholder, "vacuum", work)).await??;
     }
     // If an open snapshot held the threshold back, the spans are not clean yet.
@@ -180,6 +200,40 @@ pub async fn collect(
         leaseholder.compactions.lock().mark_clean(&spans, upto);
     }
     Ok(())
+}
+
+/// Returns the spans to compact for the disjoint `spans`. `size` returns the SST bytes of a span.
+///
+/// A compaction rewrites whole files, and a distributed table has a part in every bucket. Nearby
+/// parts are therefore joined. Unless `is_full` is set, a table that is scattered thinly over many
+/// files is left to the regular compactions.
+fn group_bucket_parts(
+    mut spans: Vec<(Bytes, Bytes)>,
+    buckets: &std::ops::Range<u8>,
+    is_full: bool,
+    size: impl Fn(&[u8], &[u8]) -> cairn_kv::Result<u64>,
+) -> cairn_kv::Result<Vec<(Bytes, Bytes)>> {
+    let is_part = |key: &Bytes| key.len() >= INDEX_PREFIX_LEN && buckets.contains(&key[0]);
+    let mut parts: Vec<_> = spans.extract_if(.., |(start, end)| is_part(start) && is_part(end)).collect();
+    parts.sort_unstable();
+    // The bounds of each group, and the bytes of its parts.
+    let mut groups: Vec<(Bytes, Bytes, u64)> = Vec::new();
+    for (start, end) in parts {
+        let bytes = size(&start, &end)?;
+        if let Some(last) = groups.last_mut()
+            && (last.1 >= start || size(&last.1, &start)? <= MAX_BUCKET_GAP_BYTES)
+            && size(&last.0, &end)? <= MAX_BUCKET_GROUP_BYTES
+        {
+            (last.1, last.2) = (end, last.2 + bytes);
+        } else {
+            groups.push((start, end, bytes));
+        }
+    }
+    if !is_full && groups.len() > 1 {
+        groups.retain(|(_, _, bytes)| *bytes >= MIN_COMPACTION_BYTES);
+    }
+    spans.extend(groups.into_iter().map(|(start, end, _)| (start, end)));
+    Ok(spans)
 }
 
 /// The kinds of garbage that VACUUM found in a span.
@@ -314,12 +368,19 @@ pub async fn clear(
     let lease = leaseholder.lease()?;
     leaseholder.propose(lease, effects, None, &no_cancel).await?;
     leaseholder.slots.record_span_write();
-    for (start, end) in &clears {
-        let size = |cf| engine.approximate_size(cf, start, end);
+    let size = |start: &[u8], end: &[u8]| -> cairn_kv::Result<u64> {
+        Ok(engine.approximate_size(Cf::Data, start, end)?
+            + engine.approximate_size(Cf::History, start, end)?)
+    };
+    let mut large = Vec::new();
+    for (start, end) in clears {
         // Leave small spans to the next regular compaction.
-        if size(Cf::Data)? + size(Cf::History)? >= MIN_COMPACTION_BYTES {
-            compact(leaseholder, start, end).await?;
+        if size(&start, &end)? >= MIN_COMPACTION_BYTES {
+            large.push((start, end));
         }
+    }
+    for (start, end) in group_bucket_parts(large, &leaseholder.node.config.buckets, true, size)? {
+        compact(leaseholder, &start, &end).await?;
     }
     Ok(())
 }
@@ -469,4 +530,22 @@ async fn with_engine<T: Send + 'static>(
     let engine = Arc::clone(leaseholder.store.engine());
     let runtime = &*leaseholder.store.env().runtime;
     Ok(env::blocking(runtime, name, move || work(&*engine)).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compactions_of_a_small_distributed_table_do_not_grow_with_its_buckets() {
+        let compactions = |bucket_bytes: u64, is_full: bool| {
+            let part =
+                |first: u8| (Bytes::from(vec![first, 0, 0, 0, 1]), Bytes::from(vec![first, 0, 0, 0, 2]));
+            let size = |start: &[u8], end: &[u8]| Ok(1_000 + u64::from(end[0] - start[0]) * bucket_bytes);
+            group_bucket_parts((0x40..0xc0).map(part).collect(), &(0x40..0xc0), is_full, size).unwrap().len()
+        };
+        assert_eq!(compactions(20_000, false), 1);
+        assert_eq!(compactions(1 << 30, false), 0);
+        assert_eq!(compactions(1 << 30, true), 128);
+    }
 }
