@@ -20,6 +20,9 @@ use crate::{CancelToken, TxnError, UnavailableCause, unless_canceled};
 /// [`Router::wait_for_balance`] fails if no replica has been copied for this long.
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// It fails after this long if a node is down, because that node cannot take its share.
+const DOWN_NODE_TIMEOUT: Duration = Duration::from_secs(10);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The allocator's latest report. Each part is absent until it has first been set.
@@ -78,9 +81,9 @@ impl Router {
     /// Returns at once on a single node.
     ///
     /// Fails with [`TxnError::Unsupported`] if lease rebalancing is off, and with
-    /// [`TxnError::Unavailable`] after 5 minutes in which no replica was copied. Leases do not
-    /// leave a node while one of its transactions holds a strong table lock, so the caller should
-    /// hold none.
+    /// [`TxnError::Unavailable`] if a node stays down for 10 s, or after 5 minutes in which no
+    /// replica was copied. Leases do not leave a node while one of its transactions holds a strong
+    /// table lock, so the caller should hold none.
     #[boxed]
     pub async fn wait_for_balance(&self, cancel: &CancelToken) -> Result<(), TxnError> {
         if self.store().is_alone() {
@@ -91,9 +94,24 @@ impl Router {
         }
         let env = self.store().env();
         let (mut copied, mut progress_at) = (0, env.clock.monotonic_nanos());
+        let mut all_live_at = progress_at;
         loop {
+            let peers = self.first_shard.client.peers();
+            let down =
+                peers.into_iter().find(|node| *node != self.node && self.store().is_unresponsive(*node));
+            match down {
+                None => all_live_at = env.clock.monotonic_nanos(),
+                Some(node)
+                    if env.clock.monotonic_nanos() - all_live_at > DOWN_NODE_TIMEOUT.as_nanos() as u64 =>
+                {
+                    return Err(TxnError::Unavailable(UnavailableCause::Store(format!(
+                        "the shards cannot be balanced while node {node} is down: start or decommission it"
+                    ))));
+                }
+                Some(_) => {}
+            }
             self.spread_buckets(cancel).await?;
-            if self.is_balanced().await {
+            if down.is_none() && self.is_balanced().await {
                 return Ok(());
             }
             let (sent, now) = (self.snapshot_bytes_sent().await, env.clock.monotonic_nanos());
