@@ -81,6 +81,8 @@ async fn run(node: &Arc<ExecEnv>, work: FragmentWork) -> Option<FragmentResponse
     // The rows of a join can be wide or many, so its first bucket shows how many more will fit.
     let is_unbounded = fragment.first_stage.is_none() && !matches!(fragment.root.op, Op::Sort { .. });
     let mut buckets = if is_unbounded { fragment.buckets_per_pass.min(1) } else { fragment.buckets_per_pass };
+    // A request that ended after that bucket would make the next one begin in the same way.
+    let mut is_probe = buckets < fragment.buckets_per_pass;
     loop {
         let pass = spans[..pass_len(&spans, buckets)].to_vec();
         let (count, bytes_before) = (pass.len(), bytes);
@@ -92,7 +94,8 @@ async fn run(node: &Arc<ExecEnv>, work: FragmentWork) -> Option<FragmentResponse
         response.rows = compiled.slice.counter.rows();
         node_rows = compiled.state.node_stats().iter().map(|stats| stats.rows).collect();
         spans.splice(..count, std::mem::take(&mut *compiled.slice.unread.lock()));
-        if spans.is_empty() || bytes >= TARGET_BYTES || clock.monotonic_nanos() >= deadline {
+        let is_late = !std::mem::take(&mut is_probe) && clock.monotonic_nanos() >= deadline;
+        if spans.is_empty() || bytes >= TARGET_BYTES || is_late {
             break;
         }
         buckets =
