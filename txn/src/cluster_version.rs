@@ -21,6 +21,11 @@ pub const BINARY_VERSIONS: VersionRange = VersionRange { min: 3, max: 4 };
 /// Before, a statement cannot tell such a row from a deleted one.
 pub const ROW_FORWARDING: ClusterVersion = 4;
 
+/// From this version on, a distributed table can have a primary key without its distribution
+/// column, inverted indexes in its buckets and row ids that follow that column, and a schema can be
+/// distributed.
+pub const BUCKET_LAYOUTS: ClusterVersion = 4;
+
 /// An inclusive range of cluster versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionRange {

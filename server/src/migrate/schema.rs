@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use cairn_kv::boxed;
-use cairn_sql_catalog::descriptor::distribution::{DISTRIBUTION_COLUMN, REFERENCE_TABLE};
+use cairn_sql_catalog::descriptor::distribution::{DISTRIBUTION_COLUMN, REFERENCE_TABLE, SCHEMA_BUCKET};
 use cairn_sql_expr::func::quote_literal;
 use cairn_sql_parser::parse::lex;
 use ring::digest::{SHA256, digest};
@@ -152,8 +152,9 @@ fn without_distribution(sql: &str) -> Option<String> {
     let with = words[..close].iter().rposition(|word| *word == "(")?.checked_sub(1)?;
     let ["WITH", "(", list @ .., ")"] = &words[with..=close] else { return None };
     let parameters = list.split(|word| *word == ",");
-    let kept = parameters
-        .filter(|parameter| !matches!(parameter.first(), Some(&(DISTRIBUTION_COLUMN | REFERENCE_TABLE))));
+    let kept = parameters.filter(|parameter| {
+        !matches!(parameter.first(), Some(&(DISTRIBUTION_COLUMN | REFERENCE_TABLE | SCHEMA_BUCKET)))
+    });
     let kept: Vec<String> = kept.map(|parameter| parameter.concat()).collect();
     let clause = if kept.is_empty() { String::new() } else { format!("\nWITH ({})", kept.join(", ")) };
     Some(format!("{}{clause}{}", sql[..tokens[with].start].trim_end(), &sql[tokens[close].end..]))

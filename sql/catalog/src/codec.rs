@@ -70,7 +70,8 @@ use crate::{
 /// - 11: publications and role settings in rows of their own
 /// - 12: domains in operators, casts and the states of aggregates; NOT NULL constraints that are
 ///   NOT VALID or NO INHERIT
-pub const FORMAT: u32 = 12;
+/// - 13: distributed schemas, and tables that were distributed from cluster version 4 on
+pub const FORMAT: u32 = 13;
 
 /// Set for a deferrable unique constraint or an exclusion constraint.
 const FLAG_DEFERRED_KEY: u32 = 1;
@@ -157,6 +158,7 @@ pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
         Descriptor::Extension(_) => common,
         Descriptor::Schema(schema) => StoredTable {
             next_attnum: (schema.id >= FIRST_USER_OID && !schema.is_initial).into(),
+            bucket: schema.bucket.map(u32::from),
             default_privileges: encode_default_privileges(&schema.default_privileges),
             ..common
         },
@@ -274,6 +276,7 @@ fn encode_relation(table: &TableDesc, common: StoredTable) -> Result<StoredTable
             .collect(),
         detach_pending: table.detach_pending,
         unlogged: table.unlogged,
+        buckets_inverted_indexes: table.buckets_inverted_indexes,
         parents: table.parents.clone(),
         partition_key: table.partition_key.as_ref().map(|key| encode_key(key, table)),
         bound: table.bound.as_ref().map(encode_bound).transpose()?,
@@ -484,6 +487,7 @@ fn decode_inherited(stored: u32) -> Inherited {
 /// Returns the oldest format that can represent the descriptor.
 fn required_format(object: &Descriptor) -> u32 {
     match object {
+        _ if object.needs_bucket_layouts() => 13,
         _ if define::has_domains(object) => 12,
         Descriptor::Relation(table)
             if table.not_null_constraints().any(|(column, own)| own.no_inherit || !column.not_null) =>
@@ -905,7 +909,11 @@ pub fn decode_unregistered(bytes: &[u8]) -> Result<Descriptor> {
         DescriptorKind::Extension => ExtensionDesc { header }.into(),
         DescriptorKind::Schema => {
             let default_privileges = decode_default_privileges(stored.default_privileges)?;
-            SchemaDesc { header, default_privileges, is_initial: stored.next_attnum == 0 }.into()
+            if stored.bucket.is_some_and(|bucket| bucket >= u32::from(crate::rowenc::bucket::BUCKETS)) {
+                return Err(corrupt("the bucket of a schema is out of range"));
+            }
+            let bucket = stored.bucket.map(|bucket| bucket as u8);
+            SchemaDesc { header, default_privileges, bucket, is_initial: stored.next_attnum == 0 }.into()
         }
         DescriptorKind::Database => decode_database(header, stored)?.into(),
         DescriptorKind::Publication => {
@@ -1050,6 +1058,7 @@ fn decode_relation(header: ObjectHeader, stored: StoredTable) -> Result<TableDes
             .collect(),
         detach_pending: stored.detach_pending,
         unlogged: stored.unlogged,
+        buckets_inverted_indexes: stored.buckets_inverted_indexes,
         parents: stored.parents,
         partition_key,
         bound: stored.bound.map(PartitionBound::try_from).transpose()?,

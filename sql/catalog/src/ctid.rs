@@ -265,7 +265,7 @@ impl<'a> CtidExpr<'a> {
 /// partitions. Another table with a parent may have the same keys as the rest of its tree, so it
 /// gets a scope of its own.
 pub fn ctid_key(table: &TableDesc) -> (i64, Vec<usize>) {
-    let primary = &table.indexes[0];
+    let primary = table.identity_index();
     let positions: Vec<usize> = primary.positions().collect();
     let has_own_scope = !table.parents.is_empty() && !table.is_partitioned() && primary.parent.is_none();
     let kind = |position: usize| table.columns[position].ty.kind;

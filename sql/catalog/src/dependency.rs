@@ -396,8 +396,9 @@ impl Catalog {
         for (dependent, stored) in object.queries() {
             let keys = Definition::read(stored, |definition| {
                 let grouped = definition.grouped_tables().into_iter();
-                let mut keys: Vec<_> =
-                    grouped.filter_map(|id| Some((id, self.table(id)?.indexes.first()?.id))).collect();
+                let mut keys: Vec<_> = grouped
+                    .filter_map(|id| Some((id, self.table(id)?.immediate_primary_key()?.id)))
+                    .collect();
                 definition.clone().for_each_constraint(&mut |id, name| {
                     let index = self
                         .table(id)

@@ -14,7 +14,7 @@
 pub mod activity;
 pub mod cache;
 pub mod change_log;
-mod citus;
+pub mod citus;
 pub mod codec;
 pub mod counter;
 pub mod ctid;
@@ -305,6 +305,9 @@ pub struct TableDesc {
     pub options: Vec<String>,
     /// UNLOGGED. It shows in the catalog and restricts foreign keys; the data stays durable.
     pub unlogged: bool,
+    /// Whether the entries of inverted and vector indexes are in the buckets of their rows. Set for
+    /// a table with a distribution column, unless it was last rewritten at cluster version 3.
+    pub buckets_inverted_indexes: bool,
     /// REPLICA IDENTITY.
     pub replica_identity: ReplicaIdentity,
     /// Dropped columns. Stored rows still contain their values, so the decoder needs their types.
@@ -417,6 +420,7 @@ impl TableDesc {
         let covers_columns = |index: &IndexDesc| {
             index.unique
                 && !index.is_incomplete
+                && !index.name.is_empty()
                 && index.is_plain()
                 && index.columns.iter().all(|part| part.has_column_equality(self))
                 && index.columns.len() == columns.len()

@@ -126,6 +126,14 @@ fn table_is_well_formed(_: &Catalog, object: &Descriptor) -> Verdict {
         require!(names.insert(name), "two constraints are named \"{name}\"");
     }
     require!(table.indexes.first().is_some_and(|index| index.unique), "the primary index is missing");
+    require!(
+        table.distribution_column().is_none() || table.row_storage().is_bucketed,
+        "the rows are not in buckets"
+    );
+    require!(
+        !table.has_prefixed_key() || table.identity_index().primary_key,
+        "nothing keeps the row keys unique"
+    );
     for position in table.indexes.iter().filter(|index| index.primary_key).flat_map(|key| key.positions()) {
         let column = &table.columns[position];
         require!(column.not_null, "primary key column \"{}\" is nullable", column.name);

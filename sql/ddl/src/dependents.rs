@@ -382,6 +382,9 @@ impl Ddl<'_> {
             self.rewrite(old, new, &RewriteValues::default()).await?;
             return Ok(());
         }
+        if new.has_prefixed_key() && new.immediate_primary_key().is_none() {
+            return self.rewrite(old, new, &RewriteValues::default()).await.map(drop);
+        }
         for index in &dropped {
             self.drop_index_data(old.storage_of(index)).await?;
         }

@@ -200,7 +200,7 @@ async fn remove(node: &Arc<ExecEnv>, collectable: &[(Oid, Bytes)]) -> Result<Vec
         } else {
             spans.extend(IndexStorage::plain(*index).spans());
             if owner.is_none() && *reason != (GarbageReason::Dropped { is_bucketed: false }).encode() {
-                spans.extend(IndexStorage { id: *index, is_bucketed: true }.spans());
+                spans.extend(IndexStorage::in_all_buckets(*index).spans());
             }
             cleared.push((*index, owner.is_some()));
         }

@@ -27,6 +27,7 @@ pub mod restore;
 mod routine;
 mod rule;
 mod schema;
+mod schema_distribution;
 mod security;
 mod sequence;
 mod statistics;
@@ -331,6 +332,8 @@ pub struct Ddl<'a> {
     pub strength: LockStrength,
     /// The tables that the statement must not change, because queries of the session read them.
     pub tables_in_use: Vec<Oid>,
+    /// All tables that queries of the session read. No statement may move them to other buckets.
+    pub queried_tables: Vec<Oid>,
     /// Notices to send to the client.
     pub notices: Vec<SqlError>,
     /// The session that runs user-defined functions. The mutex is never contended: it only makes

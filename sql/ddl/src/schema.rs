@@ -6,7 +6,9 @@ use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::privilege::{AclItem, Privileges, grant};
 use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, SchemaDesc};
-use cairn_sql_parser::ast::{AlterSchema, CreateSchema, Drop, Ident, NamespaceChange, ObjectName, RoleName};
+use cairn_sql_parser::ast::{
+    AlterSchema, CreateSchema, Drop, Ident, NamespaceChange, ObjectName, RoleName, SchemaAction,
+};
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
@@ -34,7 +36,8 @@ impl Ddl<'_> {
             return Err(SqlError::new(SqlState(*b"42P06"), message));
         }
         let id = self.node.new_oid().await?;
-        self.put_object(SchemaDesc::new(id, database, &name, owner.id)).await
+        self.put_object(SchemaDesc::new(id, database, &name, owner.id)).await?;
+        self.distribute_new_schema(id, &name).await
     }
 
     /// Executes ALTER SCHEMA.
@@ -45,7 +48,8 @@ impl Ddl<'_> {
         let schema = self.lock_owned_object(found).await?.ok_or_else(missing)?;
         let mut changed = schema.clone();
         match &alter.change {
-            NamespaceChange::RenameTo(to) => {
+            SchemaAction::SetOptions(options) => return self.set_schema_options(schema.id, options).await,
+            SchemaAction::Namespace(NamespaceChange::RenameTo(to)) => {
                 self.check_privilege(schema.schema, Privileges::CREATE)?;
                 check_schema_name(&to.name)?;
                 if !self.lock_name(schema.schema, &to.name).await? {
@@ -54,7 +58,9 @@ impl Ddl<'_> {
                 }
                 changed.header_mut().name = to.name.clone();
             }
-            NamespaceChange::OwnerTo(role) => changed = self.with_new_owner(&schema, role)?,
+            SchemaAction::Namespace(NamespaceChange::OwnerTo(role)) => {
+                changed = self.with_new_owner(&schema, role)?
+            }
         }
         self.put_object(changed).await
     }
@@ -129,6 +135,7 @@ impl Ddl<'_> {
             self.rewrite_sequence_dependents(object.id).await?;
         }
         self.move_to_schema(&object, schema).await?;
+        self.follow_schema(object.id).await?;
         for owned in self.owned_sequences(object.id) {
             self.rewrite_sequence_dependents(owned).await?;
             if let Some(owned) = self.lock_object(owned).await? {

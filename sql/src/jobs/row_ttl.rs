@@ -247,7 +247,7 @@ impl Deleter {
         let only = if table.is_partitioned() { "" } else { "ONLY " };
         let rows = format!("FROM {only}{RELATIONS_BY_OID}.\"{}\" WHERE {is_expired}", table.id);
         let (mut outputs, mut delete) = (Vec::new(), format!("DELETE {rows}"));
-        let key = table.indexes[0].positions().map(|position| &table.columns[position]);
+        let key = table.lookup_index().positions().map(|position| &table.columns[position]);
         for column in key.filter(|column| !column.hidden) {
             let name = quote_identifier(&column.name);
             outputs.push(format!("pg_catalog.concat({name})"));

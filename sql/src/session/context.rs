@@ -308,7 +308,12 @@ impl SessionContext {
                 "rebalance_table_shards cannot run in a transaction that has changed or locked a table";
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint("Commit first."));
         }
-        if self.node.catalog().tables().any(|table| table.distribution_column().is_some()) {
+        if self
+            .node
+            .catalog()
+            .tables()
+            .any(|table| table.distribution_column().is_some() || table.schema_bucket().is_some())
+        {
             db.wait_for_balance(&self.cancel).await?;
         }
         Ok(())

@@ -18,7 +18,7 @@ use crate::nodes::{Client, config, with_node};
 use crate::world::SeededRng;
 
 /// Has an index of each rule: with the distribution column first or later, without it, and global.
-/// `log` has no primary key.
+/// `log` has no primary key, and that of `doc` lacks the distribution column.
 const SCHEMA: &str = "
     CREATE TABLE owner (t int, id int, name text, code int UNIQUE, PRIMARY KEY (t, id));
     CREATE INDEX ON owner (name DESC);
@@ -30,6 +30,11 @@ const SCHEMA: &str = "
     CREATE INDEX ON item USING gin (tags);
     CREATE TABLE log (t int, n int, note text);
     CREATE INDEX ON log (n);
+    CREATE TABLE doc (id int PRIMARY KEY, t int, up int REFERENCES doc ON DELETE SET NULL, n int, e vector(2));
+    CREATE INDEX ON doc (n);
+    CREATE INDEX ON doc (up);
+    CREATE INDEX ON doc USING hnsw (e vector_l2_ops);
+    INSERT INTO doc SELECT g, nullif(g % 20, 3), g / 2, g % 9, ARRAY[g, 0] FROM generate_series(0, 79) g;
     CREATE TABLE part (t int, n int, PRIMARY KEY (t, n)) PARTITION BY RANGE (n);
     CREATE TABLE low PARTITION OF part FOR VALUES FROM (MINVALUE) TO (10);
     CREATE TABLE high (n int NOT NULL, t int NOT NULL);
@@ -39,7 +44,7 @@ const SCHEMA: &str = "
     INSERT INTO log SELECT nullif(g % 20, 3), g % 9 FROM generate_series(0, 99) g;
     INSERT INTO high SELECT 10 + g, g % 20 FROM generate_series(0, 49) g";
 
-const TABLES: [&str; 4] = ["owner", "item", "log", "part"];
+const TABLES: [&str; 5] = ["doc", "owner", "item", "log", "part"];
 
 /// Each `?` is a random number below 20. Results are sorted unless the statement orders them.
 const STATEMENTS: &[&str] = &[
@@ -79,6 +84,28 @@ const STATEMENTS: &[&str] = &[
     "DELETE FROM log WHERE ctid IN (SELECT ctid FROM log WHERE t = ?) RETURNING *",
     "MERGE INTO log l USING owner o ON l.t = o.t AND l.n = o.id AND o.t = ?
         WHEN MATCHED THEN UPDATE SET note = o.name WHEN NOT MATCHED AND o.t = ? THEN INSERT VALUES (o.t, o.id)",
+    "SELECT * FROM log WHERE t = ? AND n >= 0",
+    "SELECT count(*) FROM generate_series(0, 19) g, LATERAL (SELECT FROM log WHERE t = g OFFSET 0) l",
+    "SELECT id, v FROM item WHERE t IN (?, ?.0, 2.5, NULL) AND v > ? ORDER BY v DESC, id LIMIT 9",
+    "SELECT id FROM item WHERE t = ? AND tags && ARRAY[1, ? % 7] ORDER BY id",
+    "SELECT id, t FROM item WHERE tags @> ARRAY[1, 2] ORDER BY id, t",
+    "SELECT * FROM (SELECT t, n FROM log WHERE t IN (?, ?)) l FULL JOIN owner USING (t)",
+    "SELECT * FROM doc WHERE t IS NULL AND n < ? ORDER BY n, id",
+    "SELECT * FROM doc WHERE n = 3 OR up = ?",
+    "SELECT id, t, count(*) FROM doc WHERE ctid IN (SELECT ctid FROM doc WHERE id < ?) GROUP BY id",
+    "SELECT id FROM doc WHERE t = ? AND id < 80 AND e IS NOT NULL ORDER BY e <-> '[?.1,0]' LIMIT 2",
+    "SELECT id FROM doc WHERE e IS NOT NULL ORDER BY e <-> '[?.1,0]' LIMIT 3",
+    "INSERT INTO doc VALUES (70 + ?, ?, 5 * ?)",
+    "INSERT INTO doc SELECT id, t FROM doc WHERE id = ?",
+    "INSERT INTO doc VALUES (70 + ?, ?) ON CONFLICT (id) DO UPDATE SET t = excluded.t RETURNING *",
+    "INSERT INTO doc VALUES (70 + ?, ?) ON CONFLICT DO NOTHING RETURNING *",
+    "INSERT INTO doc VALUES (1, 1) ON CONFLICT (t, id) DO NOTHING",
+    "UPDATE doc SET t = nullif(?, 5) WHERE n = ? % 9 RETURNING *",
+    "UPDATE doc SET id = id + 20 WHERE id = 50 + ?",
+    "DELETE FROM doc WHERE id = ? RETURNING *",
+    "CREATE TABLE child (t int, id int, FOREIGN KEY (t, id) REFERENCES doc (t, id))",
+    "ALTER TABLE doc DROP CONSTRAINT doc_pkey CASCADE, ADD PRIMARY KEY (id);
+        ALTER TABLE doc ADD FOREIGN KEY (up) REFERENCES doc ON DELETE SET NULL",
     "CREATE UNIQUE INDEX once ON item (v, id)",
     "CREATE INDEX CONCURRENTLY once ON log (n, t)",
     "DROP INDEX once",
@@ -112,25 +139,32 @@ pub async fn outcome(client: &mut Client, statement: &str) -> Result<Vec<String>
 #[test]
 #[ignore = "long"]
 fn distributed_tables_behave_like_others() {
-    let seeds = std::env::var("CAIRN_SEEDS").map_or(2, |seeds| seeds.parse().expect("a number"));
+    let seeds = std::env::var("CAIRN_SEEDS").map_or(3, |seeds| seeds.parse().expect("a number"));
     for seed in 0..seeds {
         let (cluster, rng) = (cluster(seed), SeededRng::new(seed));
         cluster.run(async {
             let node = (cluster.start_all().await + seed as usize) % NODES;
-            let (mut plain, mut distributed) =
-                (connect(&cluster, node, 1).await, connect(&cluster, node, 2).await);
+            let mut plain = connect(&cluster, node, 1).await;
+            plain.sql("CREATE EXTENSION vector").await;
+            let mut distributed = connect(&cluster, node, 2).await;
             let level = ["read committed", "serializable", "repeatable read"][seed as usize % 3];
             for (client, schema) in [(&mut plain, "plain"), (&mut distributed, "distributed")] {
-                client.sql(&format!("CREATE SCHEMA {schema}; SET search_path = {schema}; {SCHEMA}")).await;
+                client
+                    .sql(&format!("CREATE SCHEMA {schema}; SET search_path = {schema}, public; {SCHEMA}"))
+                    .await;
                 client.sql(&format!("SET default_transaction_isolation = '{level}'")).await;
             }
-            for table in TABLES {
+            let is_by_schema = seed % 4 == 2;
+            if is_by_schema {
+                distributed.sql("SELECT citus_schema_distribute('distributed')").await;
+            }
+            for table in TABLES.iter().filter(|_| !is_by_schema) {
                 distributed.sql(&format!("SELECT create_distributed_table('{table}', 't')")).await;
             }
             for client in [&mut plain, &mut distributed] {
                 client.sql("ALTER TABLE part ATTACH PARTITION high FOR VALUES FROM (10) TO (MAXVALUE)").await;
             }
-            let random = (0..100).map(|_| STATEMENTS[rng.below(STATEMENTS.len() as u64) as usize]);
+            let random = (0..60).map(|_| STATEMENTS[rng.below(STATEMENTS.len() as u64) as usize]);
             let contents = TABLES.map(|table| format!("SELECT * FROM {table}"));
             let all: Vec<&str> = STATEMENTS.iter().copied().chain(random).collect();
             for template in all.into_iter().chain(contents.iter().map(String::as_str)) {
@@ -140,8 +174,13 @@ fn distributed_tables_behave_like_others() {
                 assert!(expected.is_ok() || !statement.starts_with("SELECT"), "{statement}: {expected:?}");
                 assert_eq!(outcome(&mut distributed, &statement).await, expected, "seed {seed}: {statement}");
             }
+            if is_by_schema {
+                distributed.sql("SELECT citus_schema_undistribute('distributed')").await;
+            }
             for (table, query) in TABLES.iter().zip(&contents) {
-                distributed.sql(&format!("SELECT undistribute_table('{table}')")).await;
+                if !is_by_schema {
+                    distributed.sql(&format!("SELECT undistribute_table('{table}')")).await;
+                }
                 assert_eq!(outcome(&mut distributed, query).await, outcome(&mut plain, query).await);
             }
         });
@@ -250,7 +289,7 @@ fn declarations_are_checked_and_follow_their_table() {
             .sql(
                 "CREATE TABLE t (a int, b numeric, j json, PRIMARY KEY (b, a)); CREATE TABLE u (a text);
                  CREATE TABLE p (a int) PARTITION BY LIST (a); CREATE TABLE p1 PARTITION OF p DEFAULT;
-                 CREATE TEMP TABLE tmp (a int); CREATE TABLE k (id int PRIMARY KEY, a int); CREATE ROLE guest;
+                 CREATE TEMP TABLE tmp (a int); CREATE ROLE guest;
                  INSERT INTO t VALUES (1, 1.0); SELECT create_distributed_table('t', 'b')",
             )
             .await;
@@ -260,7 +299,6 @@ fn declarations_are_checked_and_follow_their_table() {
             ("SELECT create_distributed_table('u', 'a', 'range')", SqlState::FEATURE_NOT_SUPPORTED),
             ("SELECT create_distributed_table('u', 'a', shard_count => 4)", SqlState::FEATURE_NOT_SUPPORTED),
             ("SELECT create_distributed_table('u', 'a', colocate_with => 't')", SqlState::DATATYPE_MISMATCH),
-            ("SELECT create_distributed_table('k', 'a')", SqlState::FEATURE_NOT_SUPPORTED),
             ("SELECT create_distributed_table('tmp', 'a')", SqlState::FEATURE_NOT_SUPPORTED),
             ("SELECT create_distributed_table('p1', 'a')", SqlState::INVALID_TABLE_DEFINITION),
             ("SET ROLE guest; SELECT create_distributed_table('u', 'a')", SqlState::INSUFFICIENT_PRIVILEGE),
@@ -269,7 +307,6 @@ fn declarations_are_checked_and_follow_their_table() {
             ("ALTER TABLE t SET (distribution_column = j)", SqlState::FEATURE_NOT_SUPPORTED),
             ("ALTER TABLE t SET (reference_table = true)", SqlState::INVALID_TABLE_DEFINITION),
             ("ALTER TABLE t DROP COLUMN b", SqlState::DEPENDENT_OBJECTS),
-            ("ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (a)", SqlState::FEATURE_NOT_SUPPORTED),
         ] {
             assert_eq!(client.run(statement).await.map_err(|error| error.state()), Err(state), "{statement}");
         }
@@ -361,8 +398,8 @@ fn citus_settings_for_missing_features_are_refused() {
         let mut client = Client::new(&node, 1);
         client.sql("CREATE FUNCTION f() RETURNS int RETURN 1; SET citus.shard_count = 4").await;
         for (name, refused, default) in [
-            ("citus.enable_schema_based_sharding", "on", "off"),
-            ("Citus.Enable_Schema_Based_Sharding", "1", "false"),
+            ("citus.use_citus_managed_tables", "on", "off"),
+            ("Citus.Use_Citus_Managed_Tables", "1", "false"),
             ("citus.enable_ddl_propagation", "off", "on"),
             ("citus.shard_replication_factor", "2", "1"),
         ] {

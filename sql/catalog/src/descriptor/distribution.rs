@@ -1,14 +1,16 @@
-//! Declared placement: the storage parameters `distribution_column` and `reference_table`.
+//! Declared placement: the storage parameters `distribution_column`, `reference_table` and
+//! `schema_bucket`.
 //!
 //! The rows of a *distributed table* are placed by a hash of one column
 //! ([`crate::rowenc::bucket`]). A *reference table* is one that all nodes are expected to read, and
 //! so to keep copies of. Placement never affects results. The declarations are parameters so that
-//! dumps keep them.
+//! dumps keep them. All tables of a *distributed schema* are stored whole in one bucket.
 
 use cairn_sql_types::{Repr, Result, SqlError, SqlState};
 
+use crate::rowenc::bucket::BUCKETS;
 use crate::settings::parse_bool;
-use crate::{DescriptorKind, IndexMethod, TableDesc, operator_class};
+use crate::{Descriptor, DescriptorKind, IndexDesc, IndexMethod, TableDesc, operator_class};
 
 /// The parameter that names the distribution column.
 pub const DISTRIBUTION_COLUMN: &str = "distribution_column";
@@ -16,7 +18,72 @@ pub const DISTRIBUTION_COLUMN: &str = "distribution_column";
 /// The parameter that marks a reference table.
 pub const REFERENCE_TABLE: &str = "reference_table";
 
+/// The parameter that holds the bucket of a table in a distributed schema.
+pub const SCHEMA_BUCKET: &str = "schema_bucket";
+
+impl Descriptor {
+    /// Returns whether the object may be stored only from
+    /// [`cairn_txn::cluster_version::BUCKET_LAYOUTS`] on.
+    pub fn needs_bucket_layouts(&self) -> bool {
+        match self {
+            Descriptor::Relation(table) => table.buckets_inverted_indexes || table.schema_bucket().is_some(),
+            Descriptor::Schema(schema) => schema.bucket.is_some(),
+            _ => false,
+        }
+    }
+}
+
 impl TableDesc {
+    /// Returns the bucket that has the whole table, if it is in a distributed schema.
+    pub fn schema_bucket(&self) -> Option<u8> {
+        self.option(SCHEMA_BUCKET)?.parse().ok().filter(|bucket| *bucket < BUCKETS)
+    }
+
+    /// Sets [`TableDesc::schema_bucket`]. Stored rows must then be rewritten.
+    pub fn set_schema_bucket(&mut self, bucket: Option<u8>) {
+        match bucket {
+            Some(bucket) => self.set_option(SCHEMA_BUCKET, &bucket.to_string()),
+            None => self.reset_option(SCHEMA_BUCKET),
+        }
+    }
+
+    /// Returns the index of the primary key, unless that is deferrable.
+    pub fn immediate_primary_key(&self) -> Option<&IndexDesc> {
+        self.indexes.iter().find(|index| index.primary_key && index.unique)
+    }
+
+    /// Returns whether the rows are stored under a *prefixed key*: the distribution column, which
+    /// may be NULL, followed by a primary key that lacks it. The primary index then has no name and
+    /// enforces nothing, and the primary key is a global index.
+    pub fn has_prefixed_key(&self) -> bool {
+        self.indexes
+            .first()
+            .is_some_and(|rows| rows.name.is_empty() && !rows.primary_key && rows.columns.len() > 1)
+            && self.buckets_inverted_indexes
+    }
+
+    /// Returns the position of the index whose constraint a duplicate key in the index at
+    /// `position` violates.
+    pub fn enforcing_index(&self, position: usize) -> usize {
+        let primary_key = self.indexes.iter().position(|index| index.primary_key);
+        primary_key.filter(|_| position == 0 && self.has_prefixed_key()).unwrap_or(position)
+    }
+
+    /// Returns the index that identifies a row: that of the primary key or of the hidden row id.
+    pub fn identity_index(&self) -> &IndexDesc {
+        &self.indexes[self.enforcing_index(0)]
+    }
+
+    /// Returns the cheapest index in which equality on all columns finds any row.
+    pub fn lookup_index(&self) -> &IndexDesc {
+        let rows = &self.indexes[0];
+        if rows.positions().all(|position| self.columns[position].not_null) {
+            rows
+        } else {
+            self.identity_index()
+        }
+    }
+
     /// Returns the position of the distribution column, or `None` if the table is not distributed.
     pub fn distribution_column(&self) -> Option<usize> {
         let name = self.option(DISTRIBUTION_COLUMN)?;
@@ -31,11 +98,17 @@ impl TableDesc {
     /// rows or stores a descriptor.
     pub fn check_distribution(&self) -> Result<()> {
         let name = self.option(DISTRIBUTION_COLUMN);
-        if name.is_none() && !self.is_reference_table() {
+        let is_declared = name.is_some() || self.is_reference_table();
+        if !is_declared && self.schema_bucket().is_none() {
             return Ok(());
         }
         if self.kind != DescriptorKind::Table || self.is_temporary() {
             return Err(SqlError::unsupported("distributing a temporary table or a materialized view"));
+        }
+        if is_declared && self.schema_bucket().is_some() {
+            let message =
+                format!("table \"{}\" cannot be distributed on its own in a distributed schema", self.name);
+            return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
         }
         let (Some(name), table) = (name, &self.name) else { return Ok(()) };
         if self.is_reference_table() {
@@ -57,11 +130,6 @@ impl TableDesc {
                 "distributing a table by a column of type {}",
                 kind.name()
             )));
-        }
-        if self.indexes.first().is_some_and(|rows| self.bucket_rule(rows).is_none()) {
-            return Err(SqlError::unsupported("a primary key without the distribution column")
-                .detail(format!("Table \"{table}\" is distributed by column \"{name}\"."))
-                .hint("Add the column to the primary key. A unique constraint can omit it."));
         }
         Ok(())
     }

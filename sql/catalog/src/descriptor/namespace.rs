@@ -25,6 +25,8 @@ pub struct SchemaDesc {
     /// True for the `public` schema of an initial database, and for its copies in other databases.
     /// It affects only the stored form.
     pub is_initial: bool,
+    /// The bucket in which a distributed schema stores its tables.
+    pub bucket: Option<u8>,
 }
 
 /// The descriptor of a database, like a row of `pg_database`.
@@ -57,7 +59,7 @@ impl SchemaDesc {
     /// Creates the descriptor of a schema in `database`.
     pub fn new(id: Oid, database: Oid, name: &str, owner: Oid) -> SchemaDesc {
         let header = ObjectHeader::new(DescriptorKind::Schema, id, database, name).owned_by(owner);
-        SchemaDesc { header, default_privileges: Vec::new(), is_initial: false }
+        SchemaDesc { header, default_privileges: Vec::new(), is_initial: false, bucket: None }
     }
 }
 

@@ -53,6 +53,7 @@ const TABLE_OPTIONS: &[(&str, OptionType)] = &[
     ("log_autovacuum_min_duration", OptionType::Integer(-1, INT_MAX)),
     ("parallel_workers", OptionType::Integer(0, 1024)),
     ("reference_table", OptionType::Bool),
+    ("schema_bucket", OptionType::Integer(0, crate::rowenc::bucket::BUCKETS as i64 - 1)),
     ("toast_tuple_target", OptionType::Integer(128, 8160)),
     ("ttl_column", OptionType::Text),
     ("ttl_expire_after", OptionType::Text),

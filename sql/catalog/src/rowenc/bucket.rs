@@ -18,8 +18,8 @@ use cairn_sql_types::Oid;
 use cairn_txn::Scan;
 
 use super::DATA;
-use super::key::{PREFIX_LEN, index_end, index_prefix, rows_end};
-use crate::{IndexDesc, TableDesc};
+use super::key::{IndexPrefix, PREFIX_LEN, index_end, index_prefix, rows_end};
+use crate::{IndexColumn, IndexDesc, TableDesc};
 
 /// The number of buckets. Part of the stored format.
 pub const BUCKETS: u8 = 128;
@@ -36,37 +36,58 @@ pub enum BucketRule {
     RowId,
     /// The key lacks the distribution column, and is in the bucket of the row that it ends with.
     Row,
+    /// All keys are in this bucket, which is that of the table's schema.
+    Fixed(u8),
 }
+
+/// A set of buckets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BucketSet(u128);
 
 /// Identifies all keys of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexStorage {
     pub id: Oid,
-    /// Whether it has a part in each bucket, instead of one span under [`DATA`].
+    /// Whether its keys start with a bucket instead of [`DATA`].
     pub is_bucketed: bool,
+    /// Set if it has a part in only this bucket, and not in each.
+    pub only_bucket: Option<u8>,
 }
 
 impl TableDesc {
     /// Returns the rule of one of the table's indexes, or `None` if it is not bucketed.
     ///
     /// An index that enforces a constraint is bucketed only if conflicting rows agree in the
-    /// distribution column. Inverted indexes are not, because each term would have a list per
-    /// bucket.
+    /// distribution column.
     pub fn bucket_rule(&self, index: &IndexDesc) -> Option<BucketRule> {
-        let column = self.distribution_column()?;
+        let Some(column) = self.distribution_column() else {
+            return self.schema_bucket().map(BucketRule::Fixed);
+        };
         let is_primary = index.id == self.indexes[0].id;
         let mut equal = index.columns.iter().take_while(|part| part.exclusion_op == ExclusionOp::Equal);
         match equal.position(|part| part.column() == Some(column)) {
-            _ if index.is_inverted() => None,
+            _ if index.is_inverted() => self.buckets_inverted_indexes.then_some(BucketRule::Row),
             Some(position) => Some(BucketRule::Element(position)),
             None if is_primary => (!index.primary_key).then_some(BucketRule::RowId),
             None => (!index.unique && index.deferred_key.is_none()).then_some(BucketRule::Row),
         }
     }
 
+    /// Returns the distribution column as it is hashed for the entries of an index. Returns `None`
+    /// unless the column's present value determines their bucket.
+    pub fn bucket_column(&self, index: &IndexDesc) -> Option<IndexColumn> {
+        match self.bucket_rule(index)? {
+            BucketRule::Element(position) => Some(index.columns[position].clone()),
+            BucketRule::Row => self.bucket_column(&self.indexes[0]),
+            // The index includes the column if row ids follow its changes.
+            BucketRule::RowId => index.included.first().copied().map(IndexColumn::new),
+            BucketRule::Fixed(_) => None,
+        }
+    }
+
     /// Returns the storage of one of the table's indexes.
     pub fn storage_of(&self, index: &IndexDesc) -> IndexStorage {
-        IndexStorage { id: index.id, is_bucketed: self.bucket_rule(index).is_some() }
+        IndexStorage::new(index.id, self.bucket_rule(index))
     }
 
     /// Returns the storage of each index, starting with the primary index.
@@ -77,6 +98,25 @@ impl TableDesc {
     /// Returns the storage of the primary index, which must exist.
     pub fn row_storage(&self) -> IndexStorage {
         self.storage_of(&self.indexes[0])
+    }
+}
+
+impl BucketSet {
+    pub const ALL: BucketSet = BucketSet(u128::MAX);
+
+    pub fn count(self) -> usize {
+        self.0.count_ones() as usize
+    }
+
+    /// Returns the first key byte of each bucket, in ascending order.
+    pub fn first_bytes(self) -> impl Iterator<Item = u8> {
+        BUCKET_BYTES.filter(move |first| (self.0 >> (first - BUCKET_BYTES.start)) & 1 == 1)
+    }
+}
+
+impl FromIterator<u8> for BucketSet {
+    fn from_iter<I: IntoIterator<Item = u8>>(buckets: I) -> BucketSet {
+        BucketSet(buckets.into_iter().fold(0, |set, bucket| set | (1_u128 << bucket)))
     }
 }
 
@@ -94,6 +134,7 @@ impl BucketRule {
             }
             BucketRule::RowId => encoding::take_i64(&mut rest).ok()??.rem_euclid(BUCKETS.into()) as u8,
             BucketRule::Row => return None,
+            BucketRule::Fixed(bucket) => bucket,
         };
         Some((bucket, elements.len() - rest.len()))
     }
@@ -148,14 +189,35 @@ pub fn continue_scan(scan: Scan, resume: Option<Bytes>) -> Option<Scan> {
 }
 
 impl IndexStorage {
+    /// Describes an index with the given rule, or one that is not bucketed for `None`.
+    pub fn new(id: Oid, rule: Option<BucketRule>) -> IndexStorage {
+        let only_bucket = if let Some(BucketRule::Fixed(bucket)) = rule { Some(bucket) } else { None };
+        IndexStorage { id, is_bucketed: rule.is_some(), only_bucket }
+    }
+
+    /// Describes an index with a part in each bucket.
+    pub fn in_all_buckets(id: Oid) -> IndexStorage {
+        IndexStorage::new(id, Some(BucketRule::Row))
+    }
+
     /// Describes an index that is not bucketed.
     pub fn plain(id: Oid) -> IndexStorage {
-        IndexStorage { id, is_bucketed: false }
+        IndexStorage::new(id, None)
     }
 
     /// Returns the first bytes of the index's keys.
     pub fn first_bytes(self) -> Range<u8> {
-        if self.is_bucketed { BUCKET_BYTES } else { DATA..DATA + 1 }
+        match self.only_bucket.map(|bucket| BUCKET_BYTES.start + bucket) {
+            Some(first) => first..first + 1,
+            None if self.is_bucketed => BUCKET_BYTES,
+            None => DATA..DATA + 1,
+        }
+    }
+
+    /// Returns the prefix of the keys that start with the byte `first`.
+    pub fn prefix(self, first: u8) -> IndexPrefix {
+        let [_, a, b, c, d] = index_prefix(self.id);
+        [first, a, b, c, d]
     }
 
     /// Returns the spans of all keys, in ascending order.
@@ -240,7 +302,7 @@ mod tests {
 
     #[test]
     fn scan_visits_each_bucket_once() {
-        for storage in [IndexStorage::plain(0x40ff), IndexStorage { id: 0x40ff, is_bucketed: true }] {
+        for storage in [IndexStorage::plain(0x40ff), IndexStorage::in_all_buckets(0x40ff)] {
             let next = |scan: &Scan| continue_scan(scan.clone(), None);
             let scans = std::iter::successors(Some(storage.scan_entries()), next);
             assert!(scans.map(|scan| (scan.start, scan.end)).eq(storage.spans()));

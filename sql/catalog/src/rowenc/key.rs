@@ -13,6 +13,9 @@ use super::bucket::BUCKET_BYTES;
 /// Length of an index prefix in bytes.
 pub const PREFIX_LEN: usize = 5;
 
+/// The bytes with which all keys of an index begin, or all of those in one bucket.
+pub type IndexPrefix = [u8; PREFIX_LEN];
+
 /// Returns the prefix of all keys of an index that is not bucketed. For any index of a table, use
 /// [`super::bucket::IndexStorage`].
 pub fn index_prefix(index: Oid) -> [u8; PREFIX_LEN] {

@@ -11,13 +11,13 @@ use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, TypeKind, interrupt};
 use smallvec::SmallVec;
 
-use super::bucket::{BUCKET_BYTES, BucketRule, IndexStorage, bucket_of_element, row_id_in_bucket};
+use super::bucket::{BUCKET_BYTES, BUCKETS, BucketRule, IndexStorage, bucket_of_element, row_id_in_bucket};
 use super::inverted::{TermKind, extract_terms, for_each_term};
-use super::key::{self, PREFIX_LEN};
+use super::key::{self, IndexPrefix, PREFIX_LEN};
 use super::row::{KeyColumn, RowLayout};
 use super::value::min_encoded_size;
 use super::vector::{VectorKey, fingerprint};
-use super::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
+use super::{DATA, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use crate::{IndexColumn, IndexDesc, RowExpression, TableDesc};
 
 /// The storage layout of a table. Derived from its descriptor once per plan.
@@ -41,6 +41,8 @@ pub struct IndexLayout {
     bucket_rule: Option<BucketRule>,
     /// The rule of the table's primary index.
     row_rule: Option<BucketRule>,
+    /// See [`TableDesc::bucket_column`].
+    pub bucket_key: Option<KeyColumn>,
     pub unique: bool,
     /// The leading elements of each key: the key columns and the INCLUDE columns that are stored in
     /// the key. The keys of a unique index have nothing else, unless they contain a NULL.
@@ -130,6 +132,7 @@ impl TableLayout {
                 id: index.id,
                 bucket_rule: table.bucket_rule(index),
                 row_rule,
+                bucket_key: table.bucket_column(index).map(|part| KeyColumn::new(&part, table)),
                 unique: index.unique,
                 columns,
                 equality_columns: index
@@ -173,10 +176,24 @@ impl TableLayout {
     }
 
     /// Returns the hidden row id for a new row. `number` is unique to the row. In a distributed
-    /// table, the id places the row by its present value, and it stays there if that changes.
+    /// table, the id places the row by its present value.
     pub fn new_row_id(&self, number: u64, value_at: impl FnOnce(usize) -> Datum) -> i64 {
         let Some(column) = &self.distribution else { return number as i64 };
         row_id_in_bucket(number, bucket_of_key(column, &value_at(column.position()))) as i64
+    }
+
+    /// Moves the hidden row id of a new or changed row to the bucket of its distribution column, if
+    /// the table's ids follow that column (invariant `bucket-follows-key`).
+    #[inline]
+    pub fn update_row_id(&self, row: &mut [Datum]) {
+        if let Some(rows) = self.indexes.first().filter(|rows| rows.bucket_rule == Some(BucketRule::RowId))
+            && let Some(column) = &rows.bucket_key
+        {
+            let bucket = bucket_of_key(column, &row[column.position()]);
+            if let Datum::Int8(id) = &mut row[rows.columns[0].position()] {
+                *id = row_id_in_bucket(*id as u64 / u64::from(BUCKETS), bucket) as i64;
+            }
+        }
     }
 
     /// Appends the row's encoded value, with all values inline. `xid` identifies the writing
@@ -197,6 +214,9 @@ pub fn bucket_of_value(table: &TableDesc, position: usize, value: &Datum) -> u8 
 
 /// Returns the column as the table's indexes encode it, which for text depends on its collation.
 fn distribution_key(table: &TableDesc, position: usize) -> KeyColumn {
+    if let Some(part) = table.indexes.first().and_then(|rows| table.bucket_column(rows)) {
+        return KeyColumn::new(&part, table);
+    }
     let mut parts = table.indexes.iter().flat_map(|index| &index.columns);
     KeyColumn::new(
         parts.find(|part| part.column() == Some(position)).unwrap_or(&IndexColumn::new(position)),
@@ -266,7 +286,13 @@ impl IndexPrograms {
 
 impl IndexLayout {
     pub fn storage(&self) -> IndexStorage {
-        IndexStorage { id: self.id, is_bucketed: self.bucket_rule.is_some() }
+        IndexStorage::new(self.id, self.bucket_rule)
+    }
+
+    /// Returns the prefix of a row's entries in an inverted or vector index.
+    pub fn prefix_for_row(&self, primary_key: &[u8]) -> IndexPrefix {
+        let found = self.bucket_rule.and(self.row_rule).and_then(|rule| rule.bucket(primary_key));
+        self.storage().prefix(found.map_or(DATA, |(bucket, _)| BUCKET_BYTES.start + bucket))
     }
 
     /// Appends the prefix of a key, and returns its offset. Once the key columns follow it, the
@@ -379,13 +405,13 @@ impl IndexLayout {
         if !has_entry(programs, row)? {
             return Ok(Some(Vec::new()));
         }
+        let prefix = self.prefix_for_row(primary_key);
         // A row can have thousands of keys, so they share one allocation.
         let (mut keys, mut bounds) = (Vec::new(), Vec::new());
         for (n, part) in parts.iter().enumerate() {
             let value = part.value(programs, n, row)?;
             if self.is_vector {
-                let key =
-                    VectorKey::Pending { fingerprint: fingerprint(&value), primary_key }.encode(self.id);
+                let key = VectorKey::Pending { fingerprint: fingerprint(&value), primary_key }.encode(prefix);
                 return check_key(&key).map(|()| Some(vec![key]));
             }
             // No search matches a NULL.
@@ -394,7 +420,7 @@ impl IndexLayout {
             }
             for term in interrupt::catch(|| Ok(extract_terms(&value, part.term_kind)))? {
                 let start = keys.len();
-                keys.extend_from_slice(&key::index_prefix(self.id));
+                keys.extend_from_slice(&prefix);
                 put_term(&mut keys, n, &term);
                 keys.extend_from_slice(primary_key);
                 check_key(&keys[start..])?;
@@ -410,6 +436,7 @@ impl IndexLayout {
     pub(super) fn for_each_term_prefix(
         &self,
         row: &[Datum],
+        primary_key: &[u8],
         text: &TextContext,
         found: &mut dyn FnMut(&[u8]),
     ) -> Result<()> {
@@ -419,7 +446,7 @@ impl IndexLayout {
             return Ok(());
         }
         let mut prefix = Vec::with_capacity(64);
-        prefix.extend_from_slice(&key::index_prefix(self.id));
+        prefix.extend_from_slice(&self.prefix_for_row(primary_key));
         for (n, part) in self.inverted.iter().flatten().enumerate() {
             let value = part.value(programs, n, row)?;
             if value.is_null() {

@@ -67,7 +67,7 @@ impl PostingBatch {
         keys.ends.push(keys.items.len());
         let (primary_key, mut outcome) = (keys.get(number as usize), Ok(()));
         for position in positions {
-            layout.indexes[*position].for_each_term_prefix(row, text, &mut |prefix| {
+            layout.indexes[*position].for_each_term_prefix(row, primary_key, text, &mut |prefix| {
                 if prefix.len() + primary_key.len() > MAX_KEY_BYTES && outcome.is_ok() {
                     outcome = check_key(&[prefix, primary_key].concat());
                 }

@@ -1,7 +1,7 @@
 //! The keys of a vector index (`docs/design/vector-index.md`).
 //!
 //! They have the form of an inverted index's keys. The first byte of the term selects one of three
-//! areas. Statements write only pending entries.
+//! areas. Statements write only pending entries. A bucketed index has all areas in each bucket.
 //!
 //! | Area | Rest of the term | After the term | Value |
 //! |---|---|---|---|
@@ -11,10 +11,10 @@
 
 use bytes::Bytes;
 use cairn_kv::encoding;
-use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState};
 use cairn_txn::Scan;
 
-use super::key::{PREFIX_LEN, corrupt, index_prefix};
+use super::key::{IndexPrefix, PREFIX_LEN, corrupt};
 use super::layout::put_term;
 
 const PENDING: u8 = 0;
@@ -39,8 +39,8 @@ pub enum VectorKey<'a> {
 }
 
 impl<'a> VectorKey<'a> {
-    pub fn encode(self, index: Oid) -> Bytes {
-        let mut key = index_prefix(index).to_vec();
+    pub fn encode(self, prefix: IndexPrefix) -> Bytes {
+        let mut key = prefix.to_vec();
         match self {
             VectorKey::Pending { fingerprint, primary_key } => {
                 put_term(&mut key, PENDING.into(), &[]);
@@ -79,18 +79,18 @@ impl<'a> VectorKey<'a> {
 }
 
 /// Returns the span of the pending entries.
-pub fn pending_span(index: Oid) -> Scan {
-    area_span(index, PENDING)
+pub fn pending_span(prefix: IndexPrefix) -> Scan {
+    area_span(prefix, PENDING)
 }
 
 /// Returns the span of the segment headers.
-pub fn header_span(index: Oid) -> Scan {
-    area_span(index, HEADER)
+pub fn header_span(prefix: IndexPrefix) -> Scan {
+    area_span(prefix, HEADER)
 }
 
-fn area_span(index: Oid, area: u8) -> Scan {
+fn area_span(prefix: IndexPrefix, area: u8) -> Scan {
     let [start, end] = [area, area + 1].map(|area| {
-        let mut key = index_prefix(index).to_vec();
+        let mut key = prefix.to_vec();
         put_term(&mut key, area.into(), &[]);
         Bytes::from(key)
     });

@@ -653,10 +653,10 @@ fn check_custom_value(name: &str, value: &str) -> Result<()> {
         "plpgsql.extra_errors" | "plpgsql.extra_warnings" => value.eq_ignore_ascii_case("none"),
         "plpgsql.print_strict_params" => parse_bool(value) == Some(false),
         "plpgsql.variable_conflict" => value.eq_ignore_ascii_case("error"),
-        "citus.enable_schema_based_sharding"
-        | "citus.use_citus_managed_tables"
-        | "citus.log_remote_commands"
-        | "citus.log_local_commands" => parse_bool(value) == Some(false),
+        "citus.enable_schema_based_sharding" => parse_bool(value).is_some(),
+        "citus.use_citus_managed_tables" | "citus.log_remote_commands" | "citus.log_local_commands" => {
+            parse_bool(value) == Some(false)
+        }
         "citus.enable_ddl_propagation"
         | "citus.enable_create_role_propagation"
         | "citus.enable_alter_role_propagation"

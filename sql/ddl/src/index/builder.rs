@@ -173,7 +173,7 @@ impl<'a> IndexBuilder<'a> {
     ) -> IndexBuilder<'a> {
         let (vectors, positions): (Vec<usize>, Vec<usize>) =
             positions.iter().partition(|position| table.indexes[**position].method.is_vector());
-        let vector_index = |position: usize| (position, SegmentBuilder::new(table, &table.indexes[position]));
+        let vector_index = |position: usize| (position, SegmentBuilder::new(table, position));
         let unique = positions.iter().any(|position| table.indexes[*position].unique);
         let (inverted, positions): (Vec<usize>, Vec<usize>) =
             positions.iter().partition(|position| table.indexes[**position].is_inverted());
@@ -445,7 +445,8 @@ impl<'a> IndexBuilder<'a> {
     }
 
     fn duplicate_key_error(&self, entry: &BatchEntry, run: &SortedRun) -> SqlError {
-        let index = &self.table.indexes[entry.index()];
+        let position = self.table.enforcing_index(entry.index());
+        let index = &self.table.indexes[position];
         let excludes = index.deferred_key.is_some_and(|deferred_key| deferred_key.exclusion);
         let mut error = match excludes {
             true => SqlError::new(
@@ -458,7 +459,7 @@ impl<'a> IndexBuilder<'a> {
             ),
         };
         if let Some(row) = self.row(entry, run) {
-            let key = describe_key(self.table, &self.encoder.layout, entry.index(), &row, &self.text);
+            let key = describe_key(self.table, &self.encoder.layout, position, &row, &self.text);
             let problem =
                 if excludes { format!("conflicts with key {key}") } else { "is duplicated".to_owned() };
             error = error.detail(format!("Key {key} {problem}."));

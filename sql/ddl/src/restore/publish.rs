@@ -15,6 +15,7 @@ use cairn_txn::{LockStrength, Txn, TxnError};
 
 use super::{ReservedOids, RestorePlan, RestoreScope, is_name_taken};
 use crate::dependents::roles_in;
+use crate::table::distribution::require_bucket_layouts;
 use crate::{SchemaChanges, name_lock};
 
 /// Maximum length of an identifier in bytes.
@@ -40,6 +41,9 @@ impl RestorePlan {
         let is_cluster = matches!(selection.scope, RestoreScope::Cluster);
         let mut warnings = selection.warnings.clone();
         let objects = self.copy_objects(&node.catalog(), &mut warnings)?;
+        if objects.values().any(Descriptor::needs_bucket_layouts) {
+            require_bucket_layouts(node, "restoring these distributed tables")?;
+        }
         let target = self.lock(node, txn, &objects).await?;
         if RestorePlan::new(selection, reserved, &target)?.renumbering.0 != self.renumbering.0 {
             return Err(TxnError::StaleCatalog.into());

@@ -261,6 +261,7 @@ impl OidRewriter {
                         }
                         self.insert(txn, &member.table, &moved, &eval).await?;
                     } else {
+                        layout.update_row_id(&mut row);
                         self.insert(txn, table, &row, &eval).await?;
                     }
                 }

@@ -81,8 +81,8 @@ impl Ddl<'_> {
                 self.lock(partition).await?;
             }
         }
-        if new.referenced.is_empty() && parent.indexes[0].primary_key {
-            for position in parent.indexes[0].positions() {
+        if let Some(key) = parent.immediate_primary_key().filter(|_| new.referenced.is_empty()) {
+            for position in key.positions() {
                 required.add_column(0, (parent.id, parent.columns[position].attnum), Privileges::REFERENCES);
             }
         }
@@ -194,8 +194,8 @@ impl Ddl<'_> {
     ) -> Result<ForeignKeyDesc> {
         let referenced = if !new.referenced.is_empty() {
             attnums(parent, &new.referenced)?
-        } else if parent.indexes[0].primary_key {
-            parent.indexes[0].positions().map(|position| parent.columns[position].attnum).collect()
+        } else if let Some(key) = parent.immediate_primary_key() {
+            key.positions().map(|position| parent.columns[position].attnum).collect()
         } else if parent.indexes.iter().any(|index| index.primary_key) {
             return Err(deferrable_key_error("primary key", parent));
         } else {

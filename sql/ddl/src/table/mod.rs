@@ -3,7 +3,7 @@
 pub(crate) mod alter;
 pub(crate) mod column;
 pub(crate) mod constraint;
-mod distribution;
+pub(crate) mod distribution;
 pub(crate) mod foreign_key;
 pub(crate) mod generated;
 pub(crate) mod identity;
@@ -159,7 +159,10 @@ impl Ddl<'_> {
             self.push_declared_not_null(&mut table, position, column).await?;
         }
         self.distribute_new_table(&mut table).await?;
-        let mut table = self.put(table).await?;
+        self.put(table).await?;
+        // The schema is locked only now, and may have been distributed meanwhile.
+        self.follow_schema(id).await?;
+        let mut table = self.locked(id);
         for key in &new.foreign_keys {
             self.add_foreign_key(&table, key).await?;
             table = self.catalog().table(table.id).expect("the table was just stored").clone();

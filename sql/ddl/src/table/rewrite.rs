@@ -175,6 +175,7 @@ impl Ddl<'_> {
         mut new: TableDesc,
         values: &RewriteValues,
     ) -> Result<Arc<TableDesc>> {
+        self.choose_row_key(&mut new).await?;
         if !new.is_partitioned() {
             for position in 0..new.indexes.len() {
                 self.assign_new_index_id(&mut new, position).await?;

@@ -181,7 +181,7 @@ async fn insert_buffered(
     sorted: &SortedEntries,
 ) -> std::result::Result<(), TxnError> {
     let is_unique = |entry: &BatchEntry| match entry.index() {
-        0 => writer.row_id_column.is_none(),
+        0 => writer.checks_row_keys(),
         index => writer.layout.indexes[index].unique,
     };
     let writes = sorted.writes();

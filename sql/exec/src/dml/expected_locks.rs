@@ -171,7 +171,7 @@ impl TableWriter {
     /// Returns the keys that a row has in the unique indexes, except for a hidden row ID.
     pub(crate) fn unique_keys(&self, row: &[Datum], text: &cairn_sql_types::TextContext) -> UniqueKeys {
         let (mut keys, mut row_key) = (Vec::new(), Vec::new());
-        if self.row_id_column.is_none() && self.layout.row_key(row, &mut row_key).is_ok() {
+        if self.checks_row_keys() && self.layout.row_key(row, &mut row_key).is_ok() {
             keys.push((0, row_key.into()));
         }
         for (position, index) in

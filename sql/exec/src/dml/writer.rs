@@ -323,6 +323,7 @@ impl TableWriter {
         for (position, value) in &self.generated {
             row[*position] = value.eval_row(eval, row)?;
         }
+        self.layout.update_row_id(row);
         Ok(())
     }
 
@@ -475,6 +476,7 @@ impl WriteTarget<'_> {
                 row[*position] = value.eval_row(eval, row)?;
             }
         }
+        self.writer.layout.update_row_id(row);
         Ok(())
     }
 
@@ -577,7 +579,7 @@ impl TableWriter {
         self.layout.row_key(row, &mut key)?;
         let primary_key = Bytes::copy_from_slice(&key[PREFIX_LEN..]);
         let taken = is_arbiter(0)
-            && self.row_id_column.is_none()
+            && self.checks_row_keys()
             && read_unique_key(txn, &key, will_update).await?.is_some();
         state.key = key;
         if taken {
@@ -627,8 +629,7 @@ impl TableWriter {
     ) -> Result<()> {
         self.assert_storable(row);
         self.layout.row_key(row, key)?;
-        // A hidden row ID is always unique, so it needs no check.
-        if self.row_id_column.is_none() && txn.is_duplicate_key(key).await? {
+        if self.checks_row_keys() && txn.is_duplicate_key(key).await? {
             return Err(self.unique_violation(0, row, &eval.text));
         }
         let key = Bytes::copy_from_slice(key);
@@ -674,6 +675,13 @@ impl TableWriter {
             txn.advance_command();
         }
         Ok(())
+    }
+
+    /// Returns whether an insertion must lock and check its row key. A hidden row ID is always
+    /// unique, and a prefixed key is unique if its primary key is. Locking both of those could
+    /// deadlock with ON CONFLICT, which begins with the primary key.
+    pub(super) fn checks_row_keys(&self) -> bool {
+        self.row_id_column.is_none() && !self.table.has_prefixed_key()
     }
 
     /// Returns true if a new row can violate a unique key. A hidden row ID cannot conflict.
@@ -965,7 +973,7 @@ impl TableWriter {
 
     /// Returns the error for a duplicate key in the index at `position`.
     pub fn unique_violation(&self, position: usize, row: &[Datum], text: &TextContext) -> SqlError {
-        self.key_violation(position, row, row, text)
+        self.key_violation(self.table.enforcing_index(position), row, row, text)
     }
 
     /// Returns true if two rows whose index keys share a prefix conflict. For an exclusion

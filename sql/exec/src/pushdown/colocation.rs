@@ -66,13 +66,18 @@ impl Colocation {
             }
             Op::LookupJoin { kind, left, table, access, columns, .. } => {
                 let mut all = self.visit(left, number + 1)?;
-                let Some(rule) = table.bucket_rule(&table.indexes[access.index]) else {
+                let index = &table.indexes[access.index];
+                let Some(rule) =
+                    table.bucket_rule(index).filter(|rule| !matches!(rule, BucketRule::Fixed(_)))
+                else {
                     self.remote_tables.push(table.clone());
                     return Some(all);
                 };
-                let BucketRule::Element(element) = rule else { return None };
-                let key_type = table.indexes[access.index].columns[element].key_type(table);
-                find(&all, access.prefix.get(element)?).filter(|own| hash_alike(own.key_type, key_type))?;
+                let in_key =
+                    if let BucketRule::Element(element) = rule { access.prefix.get(element) } else { None };
+                let key_type = table.bucket_column(index)?.key_type(table);
+                find(&all, in_key.or(access.bucket_value())?)
+                    .filter(|own| hash_alike(own.key_type, key_type))?;
                 if returns_right_side(*kind) {
                     all.extend(bucket_column(table, access, columns, left.schema.len()));
                 }
@@ -118,12 +123,9 @@ fn bucket_column(
     columns: &[usize],
     offset: usize,
 ) -> Option<BucketColumn> {
-    let own = &table.indexes[access.index];
-    let index = if table.bucket_rule(own)? == BucketRule::Row { &table.indexes[0] } else { own };
-    // A row with a hidden id stays in its bucket when its distribution column changes.
-    let BucketRule::Element(element) = table.bucket_rule(index)? else { return None };
+    let part = table.bucket_column(&table.indexes[access.index])?;
     let position = columns.iter().position(|column| Some(*column) == table.distribution_column())?;
-    let (key_type, kind) = (index.columns[element].key_type(table), table.columns[columns[position]].ty.kind);
+    let (key_type, kind) = (part.key_type(table), table.columns[columns[position]].ty.kind);
     // Under a nondeterministic collation, a join compares through a conversion, which `find`
     // rejects.
     Some(BucketColumn { position: offset + position, key_type })

@@ -234,7 +234,7 @@ impl GatherPlan {
         let Ok(mut cursor) = IndexCursor::open(&access, &TableLayout::new(&self.table), cx.eval, &[]) else {
             return Ok(None);
         };
-        let is_in_all_buckets = cursor.entries_in_buckets().is_some();
+        let is_in_all_buckets = cursor.reads_all_buckets();
         let is_shared = self.colocation.is_some();
         let Some(spans) = cursor.take_for_fragments().filter(|_| is_in_all_buckets || !is_shared) else {
             return Ok(None);

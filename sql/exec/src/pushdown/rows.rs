@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_expr::{EvalContext, Scalar};
-use cairn_sql_planner::plan::physical::Op;
+use cairn_sql_planner::plan::physical::{AccessPath, Op};
 use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{Datum, Result, Type, TypeKind};
 
 use super::client::{ClientStep, FragmentClient, RequestMode};
 use super::fragment::{Fragment, new_node};
-use super::wire_plan::whole_index;
 use crate::Context;
 use crate::proto::WireExpr;
 use crate::scan::decode::scan_column_kind;
@@ -79,7 +78,7 @@ impl RowPushdownPlan {
             outputs.map(|(index, (kind, _))| Scalar::Column { index, ty: Type::new(*kind) }).collect();
         let scan = new_node(Op::TableScan {
             table: self.table.clone(),
-            access: whole_index(self.index),
+            access: AccessPath::whole_index(self.index),
             columns: self.columns.clone(),
             filter: (sent > 0).then_some(Scalar::And(conditions)),
             limit: None,

@@ -26,19 +26,6 @@ const JOIN_KINDS: [JoinKind; 6] =
 const COMPARISONS: [Comparison; 6] =
     [Comparison::Eq, Comparison::Ne, Comparison::Lt, Comparison::Le, Comparison::Gt, Comparison::Ge];
 
-/// Returns the access path to all entries of an index.
-pub(super) fn whole_index(index: usize) -> AccessPath {
-    AccessPath {
-        index,
-        prefix: Vec::new(),
-        conditions: Vec::new(),
-        may_widen: false,
-        reverse: false,
-        unique: false,
-        is_unordered: true,
-    }
-}
-
 impl Fragment {
     /// Returns `None` if the fragment needs the session or is too large.
     pub(super) fn encode(&self, eval: &EvalContext) -> Option<Bytes> {
@@ -99,7 +86,7 @@ impl WireNode {
         let (op, condition) = match &node.op {
             Op::TableScan { table, access, columns, filter, .. } => {
                 // The request has the spans of the driving scan.
-                let access = if has_driving_scan { &whole_index(access.index) } else { access };
+                let access = if has_driving_scan { &AccessPath::whole_index(access.index) } else { access };
                 wire.access = Some(WireTableAccess::new(table, access, columns, eval)?);
                 (NodeOp::Scan, filter.as_ref())
             }
@@ -205,6 +192,7 @@ impl WireTableAccess {
             dropped: table.dropped.clone(),
             next_attnum: table.next_attnum,
             options: table.options.clone(),
+            buckets_inverted_indexes: table.buckets_inverted_indexes,
             indexes: indexes.map(|index| table.indexes[index].clone()).collect(),
             ..TableDesc::default()
         };
@@ -242,6 +230,7 @@ impl WireTableAccess {
             conditions: access.conditions.iter().map(condition).collect::<Option<_>>()?,
             may_widen: access.may_widen,
             is_unique: access.unique,
+            buckets: access.buckets.as_deref().and_then(condition),
         })
     }
 
@@ -264,7 +253,8 @@ impl WireTableAccess {
             conditions: self.conditions.iter().map(condition).collect::<Option<_>>()?,
             may_widen: self.may_widen,
             unique: self.is_unique,
-            ..whole_index(table.indexes.len().checked_sub(1)?)
+            buckets: self.buckets.as_ref().and_then(condition).map(Box::new),
+            ..AccessPath::whole_index(table.indexes.len().checked_sub(1)?)
         };
         Some((table, access, self.columns.iter().map(|column| *column as usize).collect()))
     }

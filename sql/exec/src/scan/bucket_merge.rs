@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::{BinaryHeap, VecDeque};
 
 use bytes::Bytes;
-use cairn_sql_catalog::rowenc::bucket::{BUCKET_BYTES, BUCKETS, with_first_byte};
+use cairn_sql_catalog::rowenc::bucket::{BucketSet, with_first_byte};
 use cairn_sql_planner::plan::access::Span;
 use cairn_sql_types::Result;
 use cairn_txn::Scan;
@@ -48,15 +48,15 @@ struct Head {
 }
 
 impl BucketMerge {
-    pub(super) fn new(span: &Span, reverse: bool) -> BucketMerge {
+    pub(super) fn new(span: &Span, buckets: BucketSet, reverse: bool) -> BucketMerge {
         let part = |first: u8| {
             let (start, end) = (with_first_byte(&span.start, first), with_first_byte(&span.end, first));
             Part { rest: Some(Scan { start, end, reverse }), entries: VecDeque::new(), read_ahead: 0 }
         };
         BucketMerge {
-            parts: BUCKET_BYTES.map(part).collect(),
+            parts: buckets.first_bytes().map(part).collect(),
             heads: BinaryHeap::new(),
-            unread: (0..BUCKETS.into()).rev().collect(),
+            unread: (0..buckets.count()).rev().collect(),
             prefetched: 0,
             reverse,
         }
@@ -74,7 +74,7 @@ impl BucketMerge {
         expected: u32,
         row: &mut (dyn FnMut(&[u8], &[u8]) -> bool + Send),
     ) -> Result<()> {
-        let initial = MIN_READ_AHEAD + expected / u32::from(BUCKETS);
+        let initial = MIN_READ_AHEAD + expected / self.parts.len() as u32;
         loop {
             if !self.unread.is_empty() {
                 self.read_parts(cx, initial).await?;
@@ -94,7 +94,7 @@ impl BucketMerge {
             if self.prefetched == 0 && self.unread.len() > 1 && cx.txn.should_prefetch() {
                 let rests = self.unread.iter().rev().filter_map(|part| self.parts[*part].rest.clone());
                 let scans: Vec<(Scan, u32)> = rests.map(|scan| (scan, initial)).collect();
-                self.prefetched = cx.txn.prefetch_scans(&scans, initial * u32::from(BUCKETS)).await?;
+                self.prefetched = cx.txn.prefetch_scans(&scans, initial * self.parts.len() as u32).await?;
             }
             self.parts[position].read(cx, initial).await?;
             self.unread.pop();

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use cairn_kv::encoding;
-use cairn_sql_catalog::rowenc::bucket::BUCKET_BYTES;
+use cairn_sql_catalog::rowenc::bucket::BucketSet;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::EvalContext;
@@ -49,6 +49,8 @@ struct FanOut {
     /// In scan order, each with whether it is in all buckets.
     pending: VecDeque<(Span, bool)>,
     is_ordered: bool,
+    /// The buckets in which such a span has parts.
+    buckets: BucketSet,
     /// The span that precedes `pending`, if it is being merged.
     merge: Option<BucketMerge>,
     /// The number of entries read so far.
@@ -64,15 +66,27 @@ impl IndexCursor {
         row: &[Datum],
     ) -> Result<IndexCursor> {
         let index = &layout.indexes[access.index];
-        let (mut spans, mut fan_out) = (access.spans(layout, eval, row)?, None);
+        IndexCursor::open_spans(access.spans(layout, eval, row)?, (access, index), eval, row)
+    }
+
+    /// Like [`IndexCursor::open`], for some spans of the access path. The entries of a term in an
+    /// inverted index are always in order.
+    pub fn open_spans(
+        mut spans: Vec<Span>,
+        (access, index): (&AccessPlan, &IndexLayout),
+        eval: &EvalContext,
+        row: &[Datum],
+    ) -> Result<IndexCursor> {
+        let mut fan_out = None;
         if spans.iter().any(|span| span.is_in_all_buckets(index)) {
             if access.reverse {
                 spans.reverse();
             }
             let marked = |span: Span| (span.clone(), span.is_in_all_buckets(index));
             let pending = spans.drain(..).map(marked).collect();
-            fan_out =
-                Some(Box::new(FanOut { pending, is_ordered: !access.is_unordered, merge: None, entries: 0 }));
+            let buckets = access.buckets(index, eval, row)?;
+            let is_ordered = (!access.is_unordered || access.search().is_some()) && buckets.count() > 1;
+            fan_out = Some(Box::new(FanOut { pending, is_ordered, buckets, merge: None, entries: 0 }));
         }
         let mut cursor = IndexCursor {
             read_ahead: SpanPrefix::default(),
@@ -218,8 +232,10 @@ impl IndexCursor {
                 |span| if self.reverse { self.spans.push_front(span) } else { self.spans.push_back(span) };
             match is_in_all {
                 false => push(span),
-                true if fan_out.is_ordered => fan_out.merge = Some(BucketMerge::new(&span, self.reverse)),
-                true => BUCKET_BYTES.for_each(|first| push(span.in_bucket(first))),
+                true if fan_out.is_ordered => {
+                    fan_out.merge = Some(BucketMerge::new(&span, fan_out.buckets, self.reverse))
+                }
+                true => fan_out.buckets.first_bytes().for_each(|first| push(span.in_bucket(first))),
             }
         }
     }
@@ -228,6 +244,11 @@ impl IndexCursor {
     /// `None`.
     pub fn entries_in_buckets(&self) -> Option<usize> {
         self.fan_out.as_ref().map(|fan_out| fan_out.entries)
+    }
+
+    /// Returns whether the cursor has a span in every bucket.
+    pub fn reads_all_buckets(&self) -> bool {
+        self.fan_out.as_ref().is_some_and(|fan_out| fan_out.buckets == BucketSet::ALL)
     }
 
     /// Hints that the caller will read up to `entries` entries, so that requests to other nodes

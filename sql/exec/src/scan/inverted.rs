@@ -94,8 +94,9 @@ impl InvertedIndexScan {
         if self.terms.is_none() {
             plan.counter.add(cx.node, 1, 0);
             let (search, spans) = plan.access.term_spans(&plan.layout, cx.eval)?;
-            let open = |span| IndexCursor::over(vec![span], &plan.layout.indexes[plan.access.index]);
-            self.terms = Some(spans.into_iter().map(open).map(PostingCursor::new).collect());
+            let (source, eval) = ((&plan.access, &plan.layout.indexes[plan.access.index]), &*cx.eval);
+            let open = |span| IndexCursor::open_spans(vec![span], source, eval, &[]).map(PostingCursor::new);
+            self.terms = Some(spans.into_iter().map(open).collect::<Result<_>>()?);
             (self.needs_all, self.is_exact) = (search.needs_all, search.is_exact);
         }
         let terms = self.terms.as_mut().expect("the cursors were opened above");

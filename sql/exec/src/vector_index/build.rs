@@ -1,10 +1,14 @@
 //! Builds a segment in memory, for CREATE INDEX and for merges.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use cairn_kv::env::Env;
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::rowenc::key::IndexPrefix;
+use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout};
 use cairn_sql_catalog::rowenc::vector::{VectorKey, fingerprint};
-use cairn_sql_catalog::{IndexDesc, TableDesc};
-use cairn_sql_types::{Datum, Oid, Result, memory};
+use cairn_sql_types::{Datum, Result, memory};
 use cairn_txn::CancelToken;
 use prost::Message;
 
@@ -24,11 +28,14 @@ const MAX_BLOCK_BYTES: usize = 64 << 10;
 /// The fingerprint and encoded primary key of a row.
 type Posting = (u32, Box<[u8]>);
 
-/// Collects the rows of one segment after another.
+/// Collects the rows of one segment after another. Rows of different buckets get separate segments.
 pub struct SegmentBuilder {
-    index: Oid,
+    index: IndexLayout,
     space: Space,
-    rows: SegmentRows,
+    parts: BTreeMap<IndexPrefix, SegmentRows>,
+    /// The totals of `parts`.
+    rows: usize,
+    key_bytes: usize,
 }
 
 #[derive(Default)]
@@ -37,25 +44,30 @@ struct SegmentRows {
     /// The point of each of `postings`.
     points: Vec<f32>,
     without_point: Vec<Posting>,
-    key_bytes: usize,
 }
 
 impl SegmentBuilder {
-    /// Panics unless `index` is a vector index.
-    pub fn new(table: &TableDesc, index: &IndexDesc) -> SegmentBuilder {
-        SegmentBuilder { index: index.id, space: Space::new(table, index), rows: SegmentRows::default() }
+    /// Panics unless the index at `position` is a vector index.
+    pub fn new(table: &TableDesc, position: usize) -> SegmentBuilder {
+        let (index, space) = (
+            TableLayout::new(table).indexes.swap_remove(position),
+            Space::new(table, &table.indexes[position]),
+        );
+        SegmentBuilder { index, space, parts: BTreeMap::new(), rows: 0, key_bytes: 0 }
     }
 
     /// Adds a row by its encoded primary key, without the index prefix, and its indexed value.
     pub fn add(&mut self, primary_key: &[u8], value: &Datum) {
         let posting = (fingerprint(value), primary_key.into());
-        self.rows.key_bytes += primary_key.len();
+        self.rows += 1;
+        self.key_bytes += primary_key.len();
+        let rows = self.parts.entry(self.index.prefix_for_row(primary_key)).or_default();
         match self.space.point(value) {
             Some(point) => {
-                self.rows.postings.push(posting);
-                self.rows.points.extend(point);
+                rows.postings.push(posting);
+                rows.points.extend(point);
             }
-            None => self.rows.without_point.push(posting),
+            None => rows.without_point.push(posting),
         }
     }
 
@@ -65,20 +77,26 @@ impl SegmentBuilder {
 
     /// Returns true if the caller must call [`SegmentBuilder::finish`] before it adds more rows.
     pub fn is_full(&self) -> bool {
-        self.rows.count() >= self.max_rows() || self.rows.key_bytes >= MAX_KEY_BYTES
+        self.rows >= self.max_rows() || self.key_bytes >= MAX_KEY_BYTES
     }
 
-    /// Turns the added rows into a segment, and returns its keys and values in ascending order.
+    /// Turns the added rows into segments, and returns their keys and values in ascending order.
     /// Returns nothing if there are no rows. Takes up to about 1 s on a blocking thread.
     pub async fn finish(&mut self, env: &Env) -> Result<Vec<(Bytes, Bytes)>> {
-        let (rows, index, space) = (std::mem::take(&mut self.rows), self.index, self.space);
-        if rows.count() == 0 {
+        let (parts, space) = (std::mem::take(&mut self.parts), self.space);
+        (self.rows, self.key_bytes) = (0, 0);
+        if parts.is_empty() {
             return Ok(Vec::new());
         }
         // Caches identify a segment by its ID, so not even an aborted transaction may share one.
         let segment = env.rng.next_u64();
         // The size of a segment bounds this work.
-        let encode = move || Ok(rows.encode(space, index, segment));
+        let encode = move || {
+            Ok(parts
+                .into_iter()
+                .flat_map(|(part, rows)| rows.encode(space, part, segment))
+                .collect::<Vec<_>>())
+        };
         compute(&*env.runtime, "vector index", CancelToken::default(), encode).await
     }
 }
@@ -88,7 +106,7 @@ impl SegmentRows {
         self.postings.len() + self.without_point.len()
     }
 
-    fn encode(mut self, space: Space, index: Oid, segment: u64) -> Vec<(Bytes, Bytes)> {
+    fn encode(mut self, space: Space, part: IndexPrefix, segment: u64) -> Vec<(Bytes, Bytes)> {
         let (centroids, mut clusters) = kmeans::cluster(&self.points, space.width);
         clusters.push((self.postings.len()..self.count()).collect());
         self.postings.append(&mut self.without_point);
@@ -122,6 +140,6 @@ impl SegmentRows {
         let header = SegmentHeader { rows: self.count() as u32, blocks, bytes };
         let blocks = (0..).map(|number| VectorKey::Block { segment, number }).zip(values);
         let all = std::iter::once((VectorKey::Header { segment }, header.encode_to_vec())).chain(blocks);
-        all.map(|(key, value)| (key.encode(index), value.into())).collect()
+        all.map(|(key, value)| (key.encode(part), value.into())).collect()
     }
 }

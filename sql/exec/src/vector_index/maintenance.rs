@@ -17,7 +17,8 @@ use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
 use cairn_kv::tunable;
 use cairn_sql_catalog::TableDesc;
-use cairn_sql_catalog::rowenc::key::{PREFIX_LEN, index_prefix};
+use cairn_sql_catalog::rowenc::bucket::BucketSet;
+use cairn_sql_catalog::rowenc::key::{IndexPrefix, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::object_lock;
 use cairn_sql_catalog::rowenc::vector::{VectorKey, fingerprint};
 use cairn_sql_planner::check::bind_expressions;
@@ -76,7 +77,7 @@ pub fn maintain<'a>(
             if !index.method.is_vector() {
                 continue;
             }
-            let (reader, builder) = (IndexReader::new(table, position), SegmentBuilder::new(table, index));
+            let (reader, builder) = (IndexReader::new(table, position), SegmentBuilder::new(table, position));
             let mut merger = Merger { node, table: table.id, reader, builder, options, cancel, text };
             // VACUUM must go on when the disk is full, because it frees space.
             let transient = [SqlState::DISK_FULL, SqlState::LOCK_NOT_AVAILABLE, SqlState::COMPLETION_UNKNOWN];
@@ -109,13 +110,47 @@ struct Merger<'a> {
 
 impl Merger<'_> {
     async fn run(&mut self) -> Result<()> {
+        let mut parts = self.reader.parts(BucketSet::ALL);
+        if parts.len() > 1 {
+            let mut txn = self.begin(Isolation::ReadCommitted).await?;
+            let outcome = self.due_parts(&mut txn, &parts).await;
+            parts = end(txn, outcome).await?;
+        }
+        // A busy bucket must not keep the others from being merged.
+        let mut outcome = Ok(());
+        for part in parts {
+            match self.run_part(part).await {
+                Err(error) if error.fields().retryable || error.state() == SqlState::LOCK_NOT_AVAILABLE => {
+                    outcome = Err(error)
+                }
+                other => other?,
+            }
+        }
+        outcome
+    }
+
+    /// Returns the parts in which a merge may find work.
+    async fn due_parts(&self, txn: &mut Txn, parts: &[IndexPrefix]) -> Result<Vec<IndexPrefix>> {
+        IndexReader::prefetch(txn, parts).await?;
+        let mut due = Vec::new();
+        for part in parts {
+            if self.reader.pending(txn, *part, MIN_PENDING).await?.0.len() >= tunable!(MIN_PENDING)
+                || self.options.checks_segments && !self.reader.headers(txn, *part).await?.is_empty()
+            {
+                due.push(*part);
+            }
+        }
+        Ok(due)
+    }
+
+    async fn run_part(&mut self, part: IndexPrefix) -> Result<()> {
         loop {
             let mut txn = self.begin(Isolation::ReadCommitted).await?;
-            let outcome = self.merge(&mut txn).await;
+            let outcome = self.merge(&mut txn, part).await;
             let (stale, has_more) = end(txn, outcome).await?;
             for entries in stale.chunks(LOOKUP_ROWS) {
                 let mut txn = self.begin(Isolation::RepeatableRead).await?;
-                let outcome = self.delete_stale(&mut txn, entries).await;
+                let outcome = self.delete_stale(&mut txn, part, entries).await;
                 end(txn, outcome).await?;
             }
             if !has_more {
@@ -134,17 +169,17 @@ impl Merger<'_> {
 
     /// Does one merge, if any is due. Returns the stale pending entries that it has found, and
     /// whether another merge may be due.
-    async fn merge(&mut self, txn: &mut Txn) -> Result<(Vec<Entry>, bool)> {
+    async fn merge(&mut self, txn: &mut Txn, part: IndexPrefix) -> Result<(Vec<Entry>, bool)> {
         // This lock only avoids duplicate work. No entry has this key.
         let timeout = txn.set_lock_timeout((!self.options.waits).then_some(Duration::ZERO));
-        txn.lock_row(&index_prefix(self.reader.index), LockStrength::Exclusive).await?;
+        txn.lock_row(&part, LockStrength::Exclusive).await?;
         txn.set_lock_timeout(timeout);
         txn.begin_statement().await?;
-        let (mut pending, is_complete) = self.reader.pending(txn, self.builder.max_rows()).await?;
+        let (mut pending, is_complete) = self.reader.pending(txn, part, self.builder.max_rows()).await?;
         if pending.len() < tunable!(MIN_PENDING) {
             pending.clear();
         }
-        let (segments, has_more) = self.choose_segments(txn, pending.len()).await?;
+        let (segments, has_more) = self.choose_segments(txn, part, pending.len()).await?;
         if pending.is_empty() && segments.is_empty() {
             return Ok((Vec::new(), false));
         }
@@ -165,7 +200,7 @@ impl Merger<'_> {
                     stale.extend(is_pending.then(|| entry.clone()));
                     continue;
                 };
-                deleted.extend(is_pending.then(|| self.pending_key(entry)));
+                deleted.extend(is_pending.then(|| pending_key(part, entry)));
                 self.builder.add(&entry.row_key[PREFIX_LEN..], &value);
                 if self.builder.is_full() {
                     written.extend(unless_canceled(self.cancel, self.builder.finish(env)).await??);
@@ -187,8 +222,13 @@ impl Merger<'_> {
 
     /// Chooses the segments to merge with `rows` pending entries. Also returns whether it has left
     /// out a stale segment for lack of room.
-    async fn choose_segments(&self, txn: &mut Txn, mut rows: usize) -> Result<(Vec<Segment>, bool)> {
-        let mut headers = self.reader.headers(txn).await?;
+    async fn choose_segments(
+        &self,
+        txn: &mut Txn,
+        part: IndexPrefix,
+        mut rows: usize,
+    ) -> Result<(Vec<Segment>, bool)> {
+        let mut headers = self.reader.headers(txn, part).await?;
         headers.sort_by_key(|(_, header)| header.rows);
         let (mut chosen, mut bytes) = (Vec::new(), 0);
         for (id, header) in headers {
@@ -199,7 +239,7 @@ impl Merger<'_> {
             if !is_small && !self.options.checks_segments {
                 break;
             }
-            let segment = Segment::open(txn, &self.reader, id, header).await?;
+            let segment = Segment::open(txn, &self.reader, part, id, header).await?;
             if is_small || self.has_many_stale_postings(txn, &segment).await? {
                 if !fits {
                     return Ok((chosen, true));
@@ -247,11 +287,11 @@ impl Merger<'_> {
             .collect())
     }
 
-    async fn delete_stale(&self, txn: &mut Txn, entries: &[Entry]) -> Result<()> {
+    async fn delete_stale(&self, txn: &mut Txn, part: IndexPrefix, entries: &[Entry]) -> Result<()> {
         self.lock_table(txn).await?;
         for (entry, value) in entries.iter().zip(self.current_values(txn, entries).await?) {
             if value.is_none() {
-                txn.delete(self.pending_key(entry)).await?;
+                txn.delete(pending_key(part, entry)).await?;
             }
         }
         Ok(())
@@ -268,11 +308,10 @@ impl Merger<'_> {
             _ => Err(SqlError::new(SqlState::LOCK_NOT_AVAILABLE, "the index was dropped concurrently")),
         }
     }
+}
 
-    fn pending_key(&self, Entry { row_key, fingerprint }: &Entry) -> Bytes {
-        VectorKey::Pending { fingerprint: *fingerprint, primary_key: &row_key[PREFIX_LEN..] }
-            .encode(self.reader.index)
-    }
+fn pending_key(part: IndexPrefix, Entry { row_key, fingerprint }: &Entry) -> Bytes {
+    VectorKey::Pending { fingerprint: *fingerprint, primary_key: &row_key[PREFIX_LEN..] }.encode(part)
 }
 
 async fn end<T>(mut txn: Txn, outcome: Result<T>) -> Result<T> {

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::rowenc::bucket::BucketSet;
+use cairn_sql_catalog::rowenc::key::IndexPrefix;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::vector::{VectorKey, header_span, pending_span};
 use cairn_sql_types::batch::{BATCH_BYTES, Batch};
@@ -17,6 +19,9 @@ use super::segment::corrupt;
 use super::space::Space;
 use crate::proto::SegmentHeader;
 use crate::scan::decode::BatchDecoder;
+
+/// The number of headers, and of pending entries, that are prefetched for each part.
+const PREFETCHED_ENTRIES: u32 = 64;
 
 /// A pending entry or a posting. It is *stale* if its row is gone or has another fingerprint.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,8 +54,28 @@ impl IndexReader {
         self.layout.key_of_row(primary_key)
     }
 
-    /// Returns the ID and header of each segment, in order of ID.
-    pub async fn headers(&self, txn: &mut Txn) -> Result<Vec<(u64, SegmentHeader)>> {
+    /// Returns the prefixes of the index's parts in `buckets`, or of its only part. Each part has
+    /// its own pending entries and segments.
+    pub fn parts(&self, buckets: BucketSet) -> Vec<IndexPrefix> {
+        let storage = self.layout.indexes[self.position].storage();
+        match storage.first_bytes().len() {
+            1 => vec![storage.prefix(storage.first_bytes().start)],
+            _ => buckets.first_bytes().map(|first| storage.prefix(first)).collect(),
+        }
+    }
+
+    /// Fetches the first headers and pending entries of several parts, with one request per shard.
+    pub async fn prefetch(txn: &mut Txn, parts: &[IndexPrefix]) -> Result<()> {
+        if parts.len() > 1 {
+            let spans = parts.iter().flat_map(|part| [pending_span(*part), header_span(*part)]);
+            let scans: Vec<(Scan, u32)> = spans.map(|span| (span, PREFETCHED_ENTRIES)).collect();
+            txn.prefetch_scans(&scans, PREFETCHED_ENTRIES * scans.len() as u32).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the ID and header of each segment of a part, in order of ID.
+    pub async fn headers(&self, txn: &mut Txn, part: IndexPrefix) -> Result<Vec<(u64, SegmentHeader)>> {
         let mut headers = Vec::new();
         let take = |key: &[u8], value: &[u8]| {
             headers.push(match (VectorKey::decode(key), SegmentHeader::decode(value)) {
@@ -59,12 +84,12 @@ impl IndexReader {
             });
             true
         };
-        visit(txn, header_span(self.index), take).await?;
+        visit(txn, header_span(part), take).await?;
         headers.into_iter().collect()
     }
 
     /// Returns up to `max` pending entries, and whether those are certainly all.
-    pub async fn pending(&self, txn: &mut Txn, max: usize) -> Result<(Vec<Entry>, bool)> {
+    pub async fn pending(&self, txn: &mut Txn, part: IndexPrefix, max: usize) -> Result<(Vec<Entry>, bool)> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         let take = |key: &[u8], _: &[u8]| {
             entries.push(match VectorKey::decode(key) {
@@ -76,7 +101,7 @@ impl IndexReader {
             bytes += key.len();
             entries.len() < max && bytes < MAX_KEY_BYTES
         };
-        let is_complete = visit(txn, pending_span(self.index), take).await?;
+        let is_complete = visit(txn, pending_span(part), take).await?;
         Ok((entries.into_iter().collect::<Result<_>>()?, is_complete))
     }
 

@@ -50,6 +50,7 @@ pub(crate) struct VectorScanPlan {
     position: usize,
     reader: IndexReader,
     query: Program,
+    access: AccessPlan,
     decoder: BatchDecoder,
     filter: ScanFilter,
     /// The number of rows that the parent probably needs.
@@ -80,13 +81,19 @@ impl VectorScanPlan {
             });
         }
         sequential_columns.push(table.columns.len());
-        let all_rows = AccessPlan::new(&AccessPath { index: 0, conditions: Vec::new(), ..access.clone() })?;
+        let all_rows = AccessPlan::new(&AccessPath {
+            index: 0,
+            conditions: Vec::new(),
+            is_unordered: true,
+            ..access.clone()
+        })?;
         let sequential_filter = ScanFilter::new(sequential_filter.as_ref())?;
         let sequential =
             ScanPlan::new(table, all_rows, (&sequential_columns, &[], &[]), sequential_filter, None, None);
         Ok(VectorScanPlan {
             table: table.clone(),
             position: access.index,
+            access: AccessPlan::new(access)?,
             query: Program::compile(access.nearest_to().expect("the access path is a vector search"))?,
             decoder: BatchDecoder::for_rows(table, &reader.layout, columns),
             reader,
@@ -182,13 +189,26 @@ impl Search {
             returned: 0,
         };
         if let Some((effort, point)) = plan.effort(cx.eval).zip(reader.space.point(&search.query)) {
-            let segments = cx.node.vector_segments.segments(cx.txn, reader).await?;
+            let parts =
+                reader.parts(plan.access.buckets(&reader.layout.indexes[plan.position], cx.eval, &[])?);
+            IndexReader::prefetch(cx.txn, &parts).await?;
+            let mut segments = Vec::new();
+            for part in &parts {
+                segments.extend(cx.node.vector_segments.segments(cx.txn, reader, *part).await?);
+            }
             let mut rows: usize = segments.iter().map(|segment| segment.header.rows as usize).sum();
             if plan.table.indexes[plan.position].predicate.is_some() {
                 rows = rows.max(cx.node.statistics.activity(&plan.table).live.max(0) as usize);
             }
             (search.effort, search.max_lookups) = (effort, MIN_LOOKUPS + rows / LOOKUP_COST);
-            let (pending, is_complete) = reader.pending(cx.txn, search.max_lookups).await?;
+            let (mut pending, mut is_complete) = (Vec::new(), true);
+            for part in parts {
+                if is_complete {
+                    let found = reader.pending(cx.txn, part, search.max_lookups - pending.len()).await?;
+                    pending.extend(found.0);
+                    is_complete = found.1;
+                }
+            }
             if is_complete {
                 let margin = DEFAULT_MARGIN * (effort as f32 / DEFAULT_EFFORT as f32).powf(0.25);
                 search.candidates =

@@ -6,6 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use cairn_sql_catalog::rowenc::key::IndexPrefix;
 use cairn_sql_catalog::rowenc::vector::VectorKey;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState, memory};
 use cairn_txn::Txn;
@@ -22,6 +23,7 @@ const BUDGET_DIVISOR: usize = 8;
 /// A segment's directory, and the blocks that have been read so far.
 pub(super) struct Segment {
     index: Oid,
+    part: IndexPrefix,
     id: u64,
     width: usize,
     pub header: SegmentHeader,
@@ -29,8 +31,8 @@ pub(super) struct Segment {
     blocks: Vec<OnceLock<PostingBlock>>,
 }
 
-/// The segments that the last search of each index has seen.
-pub(crate) struct SegmentCache(Mutex<LruCache<Oid, Vec<Arc<Segment>>>>);
+/// The segments that the last search of each part of an index has seen.
+pub(crate) struct SegmentCache(Mutex<LruCache<IndexPrefix, Vec<Arc<Segment>>>>);
 
 impl Default for SegmentCache {
     fn default() -> SegmentCache {
@@ -40,24 +42,29 @@ impl Default for SegmentCache {
 
 impl SegmentCache {
     /// Returns the segments that a transaction sees.
-    pub(super) async fn segments(&self, txn: &mut Txn, reader: &IndexReader) -> Result<Vec<Arc<Segment>>> {
-        let cached = self.0.lock().get(&reader.index).cloned().unwrap_or_default();
+    pub(super) async fn segments(
+        &self,
+        txn: &mut Txn,
+        reader: &IndexReader,
+        part: IndexPrefix,
+    ) -> Result<Vec<Arc<Segment>>> {
+        let cached = self.0.lock().get(&part).cloned().unwrap_or_default();
         let mut segments = Vec::new();
-        for (id, header) in reader.headers(txn).await? {
+        for (id, header) in reader.headers(txn, part).await? {
             segments.push(match cached.binary_search_by_key(&id, |segment| segment.id) {
                 Ok(position) => cached[position].clone(),
-                Err(_) => Arc::new(Segment::open(txn, reader, id, header).await?),
+                Err(_) => Arc::new(Segment::open(txn, reader, part, id, header).await?),
             });
         }
         if !segments.iter().map(|segment| segment.id).eq(cached.iter().map(|segment| segment.id)) {
-            self.replace(reader.index, segments.clone());
+            self.replace(part, segments.clone());
         }
         Ok(segments)
     }
 
-    fn replace(&self, index: Oid, segments: Vec<Arc<Segment>>) {
+    fn replace(&self, part: IndexPrefix, segments: Vec<Arc<Segment>>) {
         let mut cache = self.0.lock();
-        cache.put(index, segments);
+        cache.put(part, segments);
         // The most recently used indexes come first. One that is too large is cached in part.
         let (mut bytes, max_bytes) = (0_u64, (memory::budget() / BUDGET_DIVISOR) as u64);
         for (_, segments) in cache.iter_mut() {
@@ -76,18 +83,19 @@ impl Segment {
     pub async fn open(
         txn: &mut Txn,
         reader: &IndexReader,
+        part: IndexPrefix,
         id: u64,
         header: SegmentHeader,
     ) -> Result<Segment> {
         let (index, width) = (reader.index, reader.space.width);
-        let value = txn.get(&VectorKey::Block { segment: id, number: header.blocks }.encode(index)).await?;
+        let value = txn.get(&VectorKey::Block { segment: id, number: header.blocks }.encode(part)).await?;
         let directory = value.and_then(|value| SegmentDirectory::decode(value).ok()).filter(|directory| {
             [directory.block_centroids.len(), directory.block_rows.len()] == [header.blocks as usize; 2]
                 && header.blocks > 0
         });
         let directory = directory.ok_or_else(|| corrupt(index))?;
         let blocks = (0..header.blocks).map(|_| OnceLock::new()).collect();
-        Ok(Segment { index, id, width, header, directory, blocks })
+        Ok(Segment { index, part, id, width, header, directory, blocks })
     }
 
     /// Returns the centroid of a block, or `None` if its rows have no points.
@@ -129,12 +137,12 @@ impl Segment {
 
     /// Returns the keys of the header, the blocks and the directory.
     pub fn keys(&self) -> Vec<Bytes> {
-        let header = VectorKey::Header { segment: self.id }.encode(self.index);
+        let header = VectorKey::Header { segment: self.id }.encode(self.part);
         std::iter::once(header).chain((0..=self.header.blocks).map(|block| self.block_key(block))).collect()
     }
 
     fn block_key(&self, number: u32) -> Bytes {
-        VectorKey::Block { segment: self.id, number }.encode(self.index)
+        VectorKey::Block { segment: self.id, number }.encode(self.part)
     }
 
     fn is_well_formed(&self, number: u32, block: &PostingBlock) -> bool {

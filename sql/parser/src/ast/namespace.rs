@@ -18,7 +18,16 @@ pub struct CreateSchema {
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlterSchema {
     pub name: Ident,
-    pub change: NamespaceChange,
+    pub change: SchemaAction,
+}
+
+/// The action of ALTER SCHEMA.
+#[derive(Clone, Debug, PartialEq)]
+pub enum SchemaAction {
+    /// RENAME TO or OWNER TO.
+    Namespace(NamespaceChange),
+    /// `SET (name = value, …)`, which PostgreSQL does not have.
+    SetOptions(super::StorageOptions),
 }
 
 /// An action that ALTER SCHEMA and ALTER DATABASE have in common.

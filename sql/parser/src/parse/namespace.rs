@@ -6,7 +6,7 @@ use super::Parser;
 use super::lex::{self, TokenKind};
 use crate::ast::{
     AlterDatabase, AlterLargeObject, AlterSchema, CreateDatabase, CreateSchema, DatabaseChange,
-    DatabaseOptions, DropDatabase, LocaleOptions, NamespaceChange, SettingDefault, Statement,
+    DatabaseOptions, DropDatabase, LocaleOptions, NamespaceChange, SchemaAction, SettingDefault, Statement,
 };
 
 impl Parser<'_> {
@@ -51,7 +51,12 @@ impl Parser<'_> {
     /// Parses the rest of ALTER SCHEMA.
     pub(super) fn alter_schema(&mut self) -> Result<Statement> {
         let name = self.ident()?;
-        let change = self.namespace_change()?.ok_or_else(|| self.unexpected())?;
+        let change = if self.is_word("set") && self.peek_is(1, "(")? {
+            self.advance()?;
+            SchemaAction::SetOptions(self.storage_parameters()?)
+        } else {
+            SchemaAction::Namespace(self.namespace_change()?.ok_or_else(|| self.unexpected())?)
+        };
         Ok(Statement::AlterSchema(AlterSchema { name, change }))
     }
 

@@ -234,7 +234,8 @@ impl Planner<'_> {
         let changes = changes.with_triggers(table, is_replica);
         let mut outgoing_keys = Vec::new();
         // Deferred checks are queued by row key, so a primary key change must queue them again.
-        let moves = table.indexes[0].positions().any(|position| changes.updates.contains(&position));
+        let moves = (0..table.columns.len())
+            .any(|at| changes.updates.contains(&at) && table.indexes[0].uses(table, at));
         for key in table
             .foreign_keys
             .iter()
@@ -287,15 +288,7 @@ impl Planner<'_> {
             let value = self.reference_value(own, &table.columns[own], referenced)?;
             prefix.push(value.ok_or_else(|| SqlError::unsupported("a foreign key between these types"))?);
         }
-        let access = AccessPath {
-            index,
-            prefix,
-            conditions: Vec::new(),
-            may_widen: false,
-            reverse: false,
-            unique: true,
-            is_unordered: true,
-        };
+        let access = AccessPath { prefix, unique: true, ..AccessPath::whole_index(index) };
         let tree = if parent.is_partitioned() { self.load_inheritance_tree(&parent)? } else { None };
         Ok(OutgoingForeignKey { key: key.clone(), parent, access, tree })
     }

@@ -324,6 +324,7 @@ impl Planner<'_> {
                 index.columns.iter().any(|part| part.declared_type(table).collation_oid() == *oid)
             };
             index.is_declared_unique()
+                && !index.name.is_empty()
                 && !index.is_incomplete
                 && collations.iter().all(has_collation)
                 && index.positions().all(|position| columns.contains(&position))
@@ -359,7 +360,7 @@ impl Planner<'_> {
         if !table.is_partitioned() && !self.catalog.children(table.id).is_empty() {
             return (0, vec![(table.columns.len(), TypeKind::Bytea.into())]);
         }
-        let index = &table.indexes[0];
+        let index = table.identity_index();
         (index.id, index.positions().map(|position| (position, table.columns[position].ty)).collect())
     }
 

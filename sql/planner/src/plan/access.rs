@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use cairn_kv::encoding;
-use cairn_sql_catalog::rowenc::bucket::with_first_byte;
+use cairn_sql_catalog::rowenc::bucket::{BucketSet, bucket_of_element, with_first_byte};
 use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermSearch};
 use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout, put_term};
 use cairn_sql_catalog::rowenc::row::KeyColumn;
@@ -41,6 +41,8 @@ pub struct AccessPlan {
     pub unique: bool,
     /// Whether the entries may be read in any order.
     pub is_unordered: bool,
+    /// See [`AccessPath::buckets`].
+    buckets: Option<Box<CompiledKeyCondition>>,
 }
 
 /// A compiled [`KeyCondition`].
@@ -95,7 +97,9 @@ impl AccessPlan {
             may_widen: access.may_widen,
             reverse: access.reverse,
             unique: access.unique,
-            is_unordered: access.is_unordered,
+            // The optimizer relies on the order within one bucket.
+            is_unordered: access.is_unordered && access.bucket_value().is_none(),
+            buckets: access.buckets.as_deref().map(CompiledKeyCondition::new).transpose()?.map(Box::new),
         })
     }
 
@@ -121,7 +125,9 @@ impl AccessPlan {
         };
         let value = program.eval_row_ref(eval, &[])?;
         let search = interrupt::catch(|| Ok(TermSearch::new(&value, program.ty().kind, *strategy)))?;
-        let ranges = term_ranges(&key::index_prefix(layout.indexes[self.index].id), *column, &search);
+        let index = &layout.indexes[self.index];
+        let mut ranges = term_ranges(&key::index_prefix(index.id), *column, &search);
+        self.move_to_buckets(&mut ranges, index, eval, &[])?;
         let spans = ranges.into_iter().map(|(start, end)| Span { start: start.into(), end: end.into() });
         Ok((search, spans.collect()))
     }
@@ -205,7 +211,7 @@ impl AccessPlan {
     /// that nothing can match.
     ///
     /// In a bucketed index, a span that is not confined to one bucket starts with [`DATA`], and
-    /// stands for its parts in all of them ([`Span::is_in_all_buckets`]).
+    /// stands for its parts in all of [`AccessPlan::buckets`] ([`Span::is_in_all_buckets`]).
     pub fn spans(&self, layout: &TableLayout, eval: &EvalContext, row: &[Datum]) -> Result<Vec<Span>> {
         let index = &layout.indexes[self.index];
         let mut ranges = self.separate_spans(&key::index_prefix(index.id), &index.columns, eval, row)?;
@@ -216,17 +222,47 @@ impl AccessPlan {
         {
             *end = key::rows_end(index.id).to_vec();
         }
-        if index.storage().is_bucketed {
-            for (start, end) in &mut ranges {
-                let Some(len) = index.set_bucket(start) else { continue };
-                end[0] = start[0];
-                if *end > encoding::prefix_end(&start[..len]) {
-                    (start[0], end[0]) = (DATA, DATA);
-                }
-            }
-        }
+        self.move_to_buckets(&mut ranges, index, eval, row)?;
         spans::join_adjacent(&mut ranges);
         Ok(ranges.into_iter().map(|(start, end)| Span { start: start.into(), end: end.into() }).collect())
+    }
+
+    /// Returns the buckets of `index` that can have matching rows.
+    pub fn buckets(&self, index: &IndexLayout, eval: &EvalContext, row: &[Datum]) -> Result<BucketSet> {
+        let (Some(condition), Some(column)) = (&self.buckets, index.bucket_key) else {
+            return Ok(BucketSet::ALL);
+        };
+        Ok(match interrupt::catch(|| condition.evaluate(&[column], eval, row))? {
+            RangeCondition::Column(_, values)
+                if values.iter().all(|(start, end)| spans::is_single_value(start, end)) =>
+            {
+                values.iter().map(|(element, _)| bucket_of_element(element)).collect()
+            }
+            _ => BucketSet::ALL,
+        })
+    }
+
+    /// Sets the first byte of each range that is confined to one bucket.
+    fn move_to_buckets(
+        &self,
+        ranges: &mut KeyRanges,
+        index: &IndexLayout,
+        eval: &EvalContext,
+        row: &[Datum],
+    ) -> Result<()> {
+        if !index.storage().is_bucketed {
+            return Ok(());
+        }
+        let buckets = self.buckets(index, eval, row)?;
+        let otherwise = buckets.first_bytes().next().filter(|_| buckets.count() == 1).unwrap_or(DATA);
+        for (start, end) in ranges {
+            let len = index.set_bucket(start);
+            end[0] = start[0];
+            if len.is_none_or(|len| *end > encoding::prefix_end(&start[..len])) {
+                (start[0], end[0]) = (otherwise, otherwise);
+            }
+        }
+        Ok(())
     }
 
     /// Like [`AccessPlan::spans`], for keys that consist of `prefix` followed by `columns`.

@@ -53,13 +53,36 @@ pub struct AccessPath {
     pub unique: bool,
     /// The rows may come in any order, so the buckets of a distributed table need no merge.
     pub is_unordered: bool,
+    /// Lists the values of the distribution column, as column 0. Only their buckets are read. The
+    /// access can still return rows with other values, so a filter repeats the condition.
+    pub buckets: Option<Box<KeyCondition>>,
 }
 
 impl AccessPath {
-    /// Returns whether the equality prefix leaves the bucket of a distributed table open.
+    /// Returns the path to all entries of an index, in any order.
+    pub fn whole_index(index: usize) -> AccessPath {
+        AccessPath {
+            index,
+            prefix: Vec::new(),
+            conditions: Vec::new(),
+            may_widen: false,
+            reverse: false,
+            unique: false,
+            is_unordered: true,
+            buckets: None,
+        }
+    }
+
+    /// Returns the value of the distribution column, if `buckets` has only one.
+    pub fn bucket_value(&self) -> Option<&Scalar> {
+        if let KeyCondition::Compare { value, .. } = self.buckets.as_deref()? { Some(value) } else { None }
+    }
+
+    /// Returns whether the access may read several buckets of a distributed table.
     pub fn spans_buckets(&self, table: &TableDesc) -> bool {
         match table.bucket_rule(&table.indexes[self.index]) {
-            None => false,
+            None | Some(BucketRule::Fixed(_)) => false,
+            _ if self.bucket_value().is_some() => false,
             Some(BucketRule::Element(position)) => self.prefix.len() <= position,
             Some(BucketRule::RowId) => self.prefix.is_empty(),
             Some(BucketRule::Row) => true,

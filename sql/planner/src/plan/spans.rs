@@ -168,7 +168,7 @@ pub fn join_adjacent(spans: &mut KeyRanges) {
 }
 
 /// Returns true if the interval contains exactly one key element.
-fn is_single_value(start: &[u8], end: &[u8]) -> bool {
+pub fn is_single_value(start: &[u8], end: &[u8]) -> bool {
     let mut rest = start;
     encoding::skip(&mut rest).is_ok() && rest.is_empty() && encoding::prefix_end(start) == end
 }

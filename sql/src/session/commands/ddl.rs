@@ -80,6 +80,7 @@ impl DdlEnvironment {
     ) -> Ddl<'a> {
         Ddl {
             tables_in_use: Vec::new(),
+            queried_tables: Vec::new(),
             node: node.env(),
             sessions: &**node,
             isolation,
@@ -299,8 +300,9 @@ async fn try_schema_change(
     let before_event = catalog_for_event_triggers(session, utility);
     let (text, before) = (session.derived().text.clone(), session.catalog_view().catalog);
     let ddl_env = DdlEnvironment::new(session);
+    let queried_tables = session.tables_in_use();
     let tables_in_use =
-        if conflicts_with_open_queries(utility) { session.tables_in_use() } else { Vec::new() };
+        if conflicts_with_open_queries(utility) { queried_tables.clone() } else { Vec::new() };
     let txn = session.txn.as_deref_mut().expect("the caller opened one");
     let (saved, isolation) = (txn.changes.clone(), txn.options.isolation);
     txn.txn.begin_substatement();
@@ -312,7 +314,7 @@ async fn try_schema_change(
     let mut ddl = ddl_env.ddl_in(&node, &mut borrowed_txn, &mut changes, isolation, ddl_command_tag(utility));
     ddl.session = Some(Mutex::new(&mut *session));
     ddl.strength = ddl_lock_strength(utility);
-    ddl.tables_in_use = tables_in_use;
+    (ddl.tables_in_use, ddl.queried_tables) = (tables_in_use, queried_tables);
     let (mut created, mut refreshed) = (None, None);
     let outcome = match utility {
         Utility::CreateTable(new) => ddl.create_table(new).await.map(|table| {

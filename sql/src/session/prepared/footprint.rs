@@ -13,7 +13,7 @@ use cairn_raft::{Ranges, ShardId};
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::key;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
-use cairn_sql_expr::func::Volatility;
+use cairn_sql_expr::func::{Comparison, Volatility};
 use cairn_sql_expr::{EvalContext, Scalar};
 use cairn_sql_planner::plan::access::AccessPlan;
 use cairn_sql_planner::plan::physical::{AccessPath, KeyCondition, Node, Op, children};
@@ -112,7 +112,13 @@ impl FootprintPlan {
                 };
                 let columns = table.indexes[0].columns.iter();
                 let prefix: Vec<_> = columns.map_while(|column| value_of(column.column()?)).collect();
-                if prefix.is_empty() || !self.add_keyed(table, &prefix_access(0, prefix)) {
+                let equality =
+                    |value| Box::new(KeyCondition::Compare { column: 0, comparison: Comparison::Eq, value });
+                let column = table.bucket_column(&table.indexes[0]).and_then(|part| part.column());
+                let buckets = column.and_then(value_of).map(equality);
+                if prefix.is_empty() && buckets.is_none()
+                    || !self.add_keyed(table, &AccessPath { prefix, buckets, ..AccessPath::whole_index(0) })
+                {
                     self.appended = Some(index_span(table, 0));
                 }
             }
@@ -126,13 +132,17 @@ impl FootprintPlan {
         let prefix: Vec<Scalar> = access.prefix.iter().take_while(|value| is_known(value)).cloned().collect();
         let is_complete =
             prefix.len() == access.prefix.len() && access.conditions.iter().all(has_known_operands);
-        if prefix.is_empty() && !is_complete
-            || table.indexes[access.index].is_inverted()
+        let buckets = access.buckets.clone();
+        if !buckets.as_deref().map_or(is_complete || !prefix.is_empty(), has_known_operands)
             || self.keyed.len() == MAX_KEYED_ACCESSES
         {
             return false;
         }
-        let known = if is_complete { access.clone() } else { prefix_access(access.index, prefix) };
+        let known = if is_complete {
+            access.clone()
+        } else {
+            AccessPath { prefix, buckets, ..AccessPath::whole_index(access.index) }
+        };
         let Ok(known) = AccessPlan::new(&known) else { return false };
         self.keyed.push((TableLayout::new(table), known, index_span(table, access.index)));
         true
@@ -233,18 +243,6 @@ fn index_span(table: &TableDesc, position: usize) -> Span {
     table.storage_of(&table.indexes[position]).bounds()
 }
 
-fn prefix_access(index: usize, prefix: Vec<Scalar>) -> AccessPath {
-    AccessPath {
-        index,
-        prefix,
-        conditions: Vec::new(),
-        may_widen: true,
-        reverse: false,
-        unique: false,
-        is_unordered: true,
-    }
-}
-
 /// Replaces the columns in a chain of casts with their values in `row`.
 fn substitute(value: &mut Scalar, row: &[Scalar]) {
     match value {
@@ -260,7 +258,9 @@ fn is_known(value: &Scalar) -> bool {
     match value {
         Scalar::Const { .. } | Scalar::Param { .. } => true,
         Scalar::Call { function, args, .. } => {
-            function.volatility == Volatility::Immutable && args.iter().all(is_known)
+            // Row security policies usually take the tenant from a setting.
+            (function.volatility == Volatility::Immutable || function.name == "current_setting")
+                && args.iter().all(is_known)
         }
         Scalar::Array { items, .. } => items.iter().all(is_known),
         _ => false,

@@ -164,7 +164,7 @@ impl Binder<'_> {
                 key.is_some_and(|key| sets.iter().all(|set| set.contains(&key)))
             };
             if let Some(table) = &relation.table
-                && let Some(primary) = table.indexes.first().filter(|index| index.primary_key)
+                && let Some(primary) = table.immediate_primary_key()
                 && primary.positions().all(|position| is_always_grouped(table.columns[position].attnum))
             {
                 tables.push(table.id);

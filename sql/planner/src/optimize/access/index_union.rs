@@ -64,10 +64,16 @@ impl PhysicalPlanner<'_> {
         n: usize,
     ) -> Option<Node> {
         let Scalar::Or(branches) = &predicates[n] else { return None };
-        let key: Vec<usize> = table.indexes[0].positions().collect();
+        let key: Vec<usize> = table.lookup_index().positions().collect();
+        // Each branch needs the condition that selects the buckets.
+        let (row, is_bound) = (super::TableColumns { table, columns, offset: 0 }, &super::is_scan_constant);
+        let tenant = super::buckets::find_condition(&row, 0, predicates, is_bound, self.cx.settings)
+            .map(|found| &predicates[found.predicate])
+            .filter(|predicate| !matches!(predicate, Scalar::Or(_)));
         let mut inputs = Vec::with_capacity(branches.len());
         for branch in branches {
-            let branch_scan = self.primary_key_scan(table, columns, &key, branch)?;
+            let branch = Scalar::And(tenant.into_iter().chain([branch]).cloned().collect());
+            let branch_scan = self.primary_key_scan(table, columns, &key, &branch)?;
             if !avoids_full_scan(&branch_scan) {
                 return None;
             }

@@ -3,13 +3,13 @@
 //! Each index is matched against the predicates and costed. The cost includes the sort that would
 //! be needed if the index does not provide the required order, and is discounted under a LIMIT.
 
+pub(crate) mod buckets;
 pub(crate) mod implication;
 pub(crate) mod index_conditions;
 pub(crate) mod index_union;
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::rowenc::bucket::BUCKETS;
 use cairn_sql_catalog::{IndexColumn, IndexDesc, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::Comparison;
@@ -153,6 +153,37 @@ pub fn match_index(
     is_bound: &dyn Fn(&Scalar) -> bool,
     settings: &PlanSettings,
 ) -> Option<IndexMatch> {
+    let (table, mut m) = (columns.table, match_key(columns, index, predicates, is_bound, settings)?);
+    if m.access.spans_buckets(table)
+        && !table.indexes[index].has_stale_collation()
+        && let Some(found) = buckets::find_condition(columns, index, predicates, is_bound, settings)
+    {
+        let is_counted = m.used.contains(&found.predicate)
+            || m.access
+                .conditions
+                .iter()
+                .any(|condition| buckets::selects_buckets(table, &m.access, condition));
+        if !is_counted {
+            m.fraction *= found.fraction;
+        }
+        m.access.buckets = Some(found.condition);
+    }
+    Some(m)
+}
+
+/// Returns whether an expression has one value throughout a table scan.
+pub fn is_scan_constant(value: &Scalar) -> bool {
+    value.is_row_independent() && !value.is_volatile()
+}
+
+/// Implements [`match_index`], except for bucket pruning.
+fn match_key(
+    columns: &TableColumns<'_>,
+    index: usize,
+    predicates: &[Scalar],
+    is_bound: &dyn Fn(&Scalar) -> bool,
+    settings: &PlanSettings,
+) -> Option<IndexMatch> {
     let table = columns.table;
     let values = settings.values.as_deref();
     let estimator = Estimator { row: Some(columns), values };
@@ -173,15 +204,7 @@ pub fn match_index(
         };
         let found = (0..predicates.len()).filter_map(|n| Some((n, finder.find_terms(&predicates[n])?)));
         let (best, condition) = found.min_by(|(a, _), (b, _)| selectivity(*a).total_cmp(&selectivity(*b)))?;
-        let access = AccessPath {
-            index,
-            prefix: Vec::new(),
-            conditions: vec![condition],
-            may_widen: false,
-            reverse: false,
-            unique: false,
-            is_unordered: true,
-        };
+        let access = AccessPath { conditions: vec![condition], ..AccessPath::whole_index(index) };
         return Some(IndexMatch {
             access,
             used,
@@ -191,15 +214,7 @@ pub fn match_index(
     }
     let kind = |column: usize| finder.kind(column);
     let mut found: Vec<Option<IndexQual>> = predicates.iter().map(|p| finder.find(p)).collect();
-    let mut access = AccessPath {
-        index,
-        prefix: Vec::new(),
-        conditions: Vec::new(),
-        may_widen: false,
-        reverse: false,
-        unique: false,
-        is_unordered: true,
-    };
+    let mut access = AccessPath::whole_index(index);
     let mut equalities = Vec::new();
     for n in 0..desc.columns.len() {
         let mut equal = (0..found.len()).filter(|p| match &found[*p] {
@@ -326,9 +341,6 @@ pub fn covers(table: &TableDesc, index: &IndexDesc, columns: &[usize]) -> bool {
         })
 }
 
-/// The cost of opening a span in every bucket of a distributed table.
-pub const BUCKET_SEARCH_COST: f64 = 0.3 * BUCKETS as f64;
-
 /// Returns the cheapest scan of a table. The predicates refer to the scan's output columns.
 pub fn best_scan(
     table: &Arc<TableDesc>,
@@ -339,7 +351,6 @@ pub fn best_scan(
     settings: &PlanSettings,
 ) -> OrderedNode {
     settings.assume_selectivities(table, columns, &predicates);
-    let is_bound = |s: &Scalar| s.is_row_independent() && !s.is_volatile();
     let rows = table_rows(table);
     let row = TableColumns { table, columns, offset: 0 };
     let total = Estimator { row: Some(&row), values: settings.values.as_deref() }
@@ -350,7 +361,7 @@ pub fn best_scan(
     let is_automatic = usable_stats(table).is_some_and(|stats| stats.is_automatic);
     let full_scan_factor = if is_automatic { (DEFAULT_ROWS / rows).max(1.0) } else { 1.0 };
     let matches = (0..table.indexes.len())
-        .filter_map(|index| match_index(&row, index, &predicates, &is_bound, settings));
+        .filter_map(|index| match_index(&row, index, &predicates, &is_scan_constant, settings));
     for m in prefer_longest(table, matches.collect()) {
         let (index, desc) = (m.access.index, &table.indexes[m.access.index]);
         let is_keyed = m.access.is_keyed();
@@ -360,7 +371,19 @@ pub fn best_scan(
         let usable =
             full.iter().take_while(|part| settings.text.has_ordered_keys(part.key.ty().kind)).count();
         full.truncate(usable);
-        let fixed = constant_columns(desc, m.access.prefix.len(), columns);
+        let mut fixed = constant_columns(desc, m.access.prefix.len(), columns);
+        // The filter leaves one value of the distribution column, wherever that is in the key.
+        let tenant = m
+            .access
+            .bucket_value()
+            .and_then(|_| table.bucket_column(desc))
+            .filter(|part| part.collator.is_bytewise());
+        if let Some(output) =
+            tenant.and_then(|part| columns.iter().position(|column| Some(*column) == part.column()))
+        {
+            full.retain(|part| !matches!(part.key, Scalar::Column { index, .. } if index == output));
+            fixed.push(output);
+        }
         let ordered =
             !required.order.is_empty() && satisfies_order(&full, &fixed, &required.order, m.access.unique);
         let reversed = !required.order.is_empty()
@@ -368,8 +391,10 @@ pub fn best_scan(
             && !desc.is_inverted()
             && satisfies_order(&reverse(&full), &fixed, &required.order, m.access.unique);
         if index > 0 && !is_keyed && !ordered && !reversed {
-            // A full scan of a partial or covering index may still be the cheapest plan.
-            if desc.predicate.is_none() && !covers(table, desc, columns) {
+            // A full scan of a partial or covering index may still be the cheapest plan. One of a
+            // global index would keep the nodes from sharing the work and from joining by bucket.
+            if desc.predicate.is_none() && (!covers(table, desc, columns) || buckets::is_global(table, index))
+            {
                 continue;
             }
         }
@@ -390,9 +415,8 @@ pub fn best_scan(
             cost += 0.3;
         }
         let spans_buckets = m.access.spans_buckets(table);
-        if spans_buckets {
-            cost += BUCKET_SEARCH_COST;
-        }
+        let startup = buckets::startup_cost(table, &m.access);
+        cost += buckets::search_cost(table, &m.access);
         if !covering {
             // Rows are fetched in full batches, whose waits for memory overlap.
             cost += visited * (ROW_FETCH_COST + cache_miss_cost(rows) / 2.0);
@@ -415,7 +439,7 @@ pub fn best_scan(
         let effective_cost = if sorted {
             match required.limit {
                 Some(limit) if out > limit => {
-                    let expected = cost * (limit / out).max(1.0 / visited);
+                    let expected = startup + (cost - startup) * (limit / out).max(1.0 / visited);
                     if residual.is_empty() { expected } else { hedged_cost(expected, cost) }
                 }
                 _ => cost,

@@ -4,6 +4,7 @@
 use cairn_sql_expr::Scalar;
 use cairn_sql_types::TypeKind;
 
+use crate::optimize::access::buckets;
 use crate::plan::physical::{Node, Op, children};
 
 /// Cost of processing one row (PostgreSQL's `cpu_tuple_cost`).
@@ -117,7 +118,9 @@ pub fn startup_cost(node: &Node) -> f64 {
     let cost = match &node.op {
         Op::Sort { .. } | Op::Aggregate { is_sorted: false, .. } | Op::SetOp { .. } => node.cost,
         Op::TableScan { .. } if node.cost >= DISABLED_COST => DISABLED_COST,
-        Op::TableScan { access, .. } if access.is_keyed() => 0.3,
+        Op::TableScan { table, access, .. } => {
+            buckets::startup_cost(table, access) + if access.is_keyed() { 0.3 } else { 0.0 }
+        }
         Op::HashJoin { left, right, .. } | Op::NestedLoopJoin { left, right, .. } => {
             startup_cost(left) + right.cost + right.rows * CPU_TUPLE_COST
         }

@@ -143,13 +143,14 @@ fn describe_parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<NodeD
             } else if index.positions().any(|position| table.columns[position].hidden) {
                 format!("Seq Scan{backward} on {}", table.name)
             } else {
-                format!("Index Scan{backward} using {} on {}", index.name, table.name)
+                format!("Index Scan{backward} using {} on {}", index_name(table, access), table.name)
             };
             let mut details = Vec::new();
             if let Some(condition) = index_condition(access, table, &[]) {
                 let label = if access.nearest_to().is_some() { "Order By" } else { "Index Cond" };
                 details.push(NodeDetail::one(label, condition));
             }
+            details.extend(bucket_condition(access, table, &[]));
             details.extend(filter("Filter", &node.schema, f));
             (name, Vec::new(), details)
         }
@@ -195,11 +196,11 @@ fn describe_parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<NodeD
             (format!("Hash{} Join", join_word(*kind)), vec![("", &**left), ("", &**right)], details)
         }
         Op::LookupJoin { kind, left, table, access, columns, residual } => {
-            let index = &table.indexes[access.index];
             let mut details = Vec::new();
             if let Some(condition) = index_condition(access, table, &left.schema) {
                 details.push(NodeDetail::one("Index Cond", condition));
             }
+            details.extend(bucket_condition(access, table, &left.schema));
             let right: Vec<OutputColumn> = columns
                 .iter()
                 .map(|c| OutputColumn {
@@ -209,7 +210,12 @@ fn describe_parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<NodeD
                 })
                 .collect();
             details.extend(filter("Join Filter", &both(left, &right), residual));
-            let title = format!("Lookup{} Join using {} on {}", join_word(*kind), index.name, table.name);
+            let title = format!(
+                "Lookup{} Join using {} on {}",
+                join_word(*kind),
+                index_name(table, access),
+                table.name
+            );
             (title, vec![("", &**left)], details)
         }
         Op::Apply { input, subplan, kind, .. } => {
@@ -337,6 +343,20 @@ fn index_condition(
     let parts: Vec<String> =
         equal.chain(access.conditions.iter().map(|c| key_condition(c, &name, &text))).collect();
     (!parts.is_empty()).then(|| joined_by_and(parts))
+}
+
+fn index_name<'a>(table: &'a cairn_sql_catalog::TableDesc, access: &AccessPath) -> &'a str {
+    if access.index == 0 && table.has_prefixed_key() { "row key" } else { &table.indexes[access.index].name }
+}
+
+fn bucket_condition(
+    access: &AccessPath,
+    table: &cairn_sql_catalog::TableDesc,
+    outer: &[OutputColumn],
+) -> Option<NodeDetail> {
+    let (condition, column) = (access.buckets.as_deref()?, &table.columns[table.distribution_column()?]);
+    let text = |s: &Scalar| deparse(s, &|i| column_name(outer, i));
+    Some(NodeDetail::one("Bucket Cond", key_condition(condition, &|_| column.name.clone(), &text)))
 }
 
 fn key_condition(

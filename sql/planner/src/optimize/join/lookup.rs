@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::optimize::access::BUCKET_SEARCH_COST;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_expr::Scalar;
 
 use super::appended_columns;
 use crate::optimize::access::{
-    ROW_FETCH_COST, TableColumns, conjunction, conjuncts, covers, match_index, prefer_longest,
+    ROW_FETCH_COST, TableColumns, buckets, conjunction, conjuncts, covers, match_index, prefer_longest,
 };
 use crate::optimize::columns::{ColumnId, IdPlan, all_to_positions, as_column, columns_of};
 use crate::optimize::cost::operators::{
@@ -53,8 +52,7 @@ impl Lookup {
                 !m.access.prefix.iter().all(Scalar::is_row_independent)
                     || !m.access.conditions.iter().all(|c| c.all_operands(&Scalar::is_row_independent))
             });
-        let bucket_cost =
-            |access: &AccessPath| if access.spans_buckets(table) { BUCKET_SEARCH_COST } else { 0.0 };
+        let bucket_cost = |access: &AccessPath| buckets::search_cost(table, access);
         let m = prefer_longest(table, matches.collect()).into_iter().min_by(|a, b| {
             let [a, b] = [a, b]
                 .map(|m| m.fraction + bucket_cost(&m.access) / ROW_FETCH_COST / table_rows(table).max(1.0));

@@ -44,13 +44,9 @@ fn partition_key_conditions(
         .map(|quals| quals.condition)
         .collect();
     out.push((!conditions.is_empty()).then_some(AccessPath {
-        index: 0,
-        prefix: Vec::new(),
         conditions,
         may_widen: true,
-        reverse: false,
-        unique: false,
-        is_unordered: true,
+        ..AccessPath::whole_index(0)
     }));
     for part in &partitions.parts {
         if let PartitionNode::Partitions(subpartitions) = part {

@@ -55,7 +55,7 @@ impl PhysicalPlanner<'_> {
         }
         let (mut lookup_columns, mut lookup_schema, mut pairs) =
             (columns.clone(), input.schema.clone(), Vec::new());
-        for position in table.indexes[0].positions() {
+        for position in table.lookup_index().positions() {
             let column_desc = &table.columns[position];
             let output = OutputColumn { name: column_desc.name.clone(), ty: column_desc.ty, source: (0, 0) };
             let position_of = |read: &mut Vec<usize>, schema: &mut Vec<OutputColumn>| {

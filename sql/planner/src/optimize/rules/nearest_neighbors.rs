@@ -16,8 +16,8 @@ use cairn_sql_expr::func::{Body, Builtin};
 use cairn_sql_types::{Datum, TypeKind};
 
 use crate::optimize::access::{
-    RequiredProperties, TableColumns, conjunction, index_order, is_same_sort_key, satisfies_order,
-    usable_rows,
+    RequiredProperties, TableColumns, buckets, conjunction, index_order, is_same_sort_key, is_scan_constant,
+    satisfies_order, usable_rows,
 };
 use crate::optimize::columns::{
     ColumnId, IdPlan, all_to_positions, reads_any, reads_only, replace, substitute, to_positions,
@@ -111,15 +111,11 @@ impl PhysicalPlanner<'_> {
         let candidates = table.indexes.iter().enumerate().filter_map(usable);
         let (index, metric, fraction) = candidates.min_by(|a, b| a.2.total_cmp(&b.2))?;
         let conditions = vec![KeyCondition::Nearest { value: value.clone(), metric }];
-        let access = AccessPath {
-            index,
-            prefix: Vec::new(),
-            conditions,
-            may_widen: false,
-            reverse: false,
-            unique: false,
-            is_unordered: false,
-        };
+        let found = buckets::find_condition(&row, index, &predicates, &is_scan_constant, self.cx.settings);
+        let fraction = fraction * found.as_ref().map_or(1.0, |found| found.fraction);
+        let buckets = found.map(|found| found.condition);
+        let access =
+            AccessPath { conditions, is_unordered: false, buckets, ..AccessPath::whole_index(index) };
         let (filter, limit) = (conjunction(predicates), required.limit.map(|rows| rows.ceil() as u64));
         let op = Op::TableScan { table: table.clone(), access, columns: columns.to_vec(), filter, limit };
         let cost = table_rows(table) * fraction * NEIGHBOR_COST;

@@ -1,0 +1,127 @@
+//! Distributed schemas, each of which keeps all its tables in one bucket.
+//!
+//! The schema records the bucket for new tables. The keys of a table depend only on its own
+//! parameter `schema_bucket`, so a table that disagrees with its schema still has correct results.
+
+use cairn_kv::boxed;
+use cairn_sql_catalog::object_index::ObjectKey;
+use cairn_sql_catalog::rowenc::bucket::BUCKETS;
+use cairn_sql_catalog::settings::parse_bool;
+use cairn_sql_catalog::{DescriptorKind, SchemaDesc, TableDesc};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState};
+
+use crate::Ddl;
+use crate::table::distribution::require_bucket_layouts;
+use crate::table::rewrite::RewriteValues;
+
+impl Ddl<'_> {
+    /// Executes ALTER SCHEMA … SET on a locked schema.
+    #[boxed]
+    pub(crate) async fn set_schema_options(&mut self, id: Oid, options: &[(String, String)]) -> Result<()> {
+        let invalid = |message: String| SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message);
+        for (name, value) in options {
+            if name != "distributed" {
+                return Err(invalid(format!("unrecognized parameter \"{name}\"")));
+            }
+            let is_distributed = parse_bool(value)
+                .ok_or_else(|| invalid(format!("invalid value for boolean option \"{name}\": {value}")))?;
+            let bucket =
+                is_distributed.then(|| self.bucket_of_schema(id).unwrap_or_else(|| self.least_used_bucket()));
+            self.set_schema_bucket(id, bucket).await?;
+        }
+        Ok(())
+    }
+
+    /// Distributes a new schema if `citus.enable_schema_based_sharding` is on.
+    pub(crate) async fn distribute_new_schema(&mut self, id: Oid, name: &str) -> Result<()> {
+        let setting = self.eval.session.setting("citus.enable_schema_based_sharding");
+        if name != "public" && setting.is_some_and(|value| parse_bool(&value) == Some(true)) {
+            let bucket = self.least_used_bucket();
+            self.set_schema_bucket(id, Some(bucket)).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives a new table the bucket of its schema. A dump has no trace of a distributed schema but
+    /// the parameter of its tables, so the first table of a schema can also distribute it.
+    pub(crate) async fn place_in_schema(&mut self, table: &mut TableDesc) -> Result<()> {
+        if table.kind != DescriptorKind::Table || table.is_temporary() {
+            return Ok(());
+        }
+        let (schema, declared) = (table.schema, table.schema_bucket());
+        let is_unplaced =
+            |ddl: &Self| ddl.bucket_of_schema(schema).is_none() && ddl.tables_of(schema).is_empty();
+        if declared.is_some()
+            && is_unplaced(self)
+            && self.catalog().schema_name(schema) != "public"
+            && self.lock_owned_object(schema).await?.is_some()
+            && is_unplaced(self)
+        {
+            self.set_schema_bucket(schema, declared).await?;
+        }
+        table.set_schema_bucket(self.bucket_of_schema(schema));
+        if declared.is_some() && declared != table.schema_bucket() {
+            let message =
+                format!("table \"{}\" is placed like its schema, ignoring schema_bucket", table.name);
+            self.notice(SqlState::SUCCESS, message);
+        }
+        Ok(())
+    }
+
+    /// Rewrites a locked object if it is a table that is not placed like its schema.
+    #[boxed]
+    pub(crate) async fn follow_schema(&mut self, id: Oid) -> Result<()> {
+        let Some(old) = self.catalog().table(id).cloned() else { return Ok(()) };
+        let bucket = self.bucket_of_schema(old.schema);
+        if old.kind != DescriptorKind::Table || old.schema_bucket() == bucket {
+            return Ok(());
+        }
+        self.check_can_move(&old)?;
+        let mut new = (*old).clone();
+        new.set_schema_bucket(bucket);
+        self.rewrite(&old, new, &RewriteValues::default()).await.map(drop)
+    }
+
+    /// Moves a locked schema and its tables into a bucket, or out of the buckets.
+    #[boxed]
+    async fn set_schema_bucket(&mut self, id: Oid, bucket: Option<u8>) -> Result<()> {
+        let schema = self.catalog().get(id).and_then(|found| found.as_schema()).cloned();
+        let schema = schema.expect("the schema is locked");
+        if bucket.is_some() {
+            if schema.name == "public" {
+                return Err(SqlError::unsupported("distributing the schema \"public\""));
+            }
+            require_bucket_layouts(self.node, "a distributed schema")?;
+            self.node.db().spread_buckets(&self.txn.cancel_token().clone()).await?;
+        }
+        self.put_object(SchemaDesc { bucket, ..(*schema).clone() }).await?;
+        for table in self.tables_of(id) {
+            if self.lock_owned_object(table).await?.is_some() {
+                self.follow_schema(table).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn bucket_of_schema(&self, id: Oid) -> Option<u8> {
+        self.catalog().get(id)?.as_schema()?.bucket
+    }
+
+    fn tables_of(&self, schema: Oid) -> Vec<Oid> {
+        let catalog = self.catalog();
+        let relations = catalog.tables_with(ObjectKey::Container(schema));
+        relations.filter(|table| table.kind == DescriptorKind::Table).map(|table| table.id).collect()
+    }
+
+    /// Returns a bucket with the fewest schemas of this database. A shard has adjacent buckets, so
+    /// consecutive choices are far apart: the step is near 128 divided by the golden ratio.
+    fn least_used_bucket(&self) -> u8 {
+        let mut counts = [0_usize; BUCKETS as usize];
+        self.catalog()
+            .schemas()
+            .filter_map(|schema| schema.bucket)
+            .for_each(|bucket| counts[usize::from(bucket)] += 1);
+        let order = (0..counts.len()).map(|n| (n + self.database as usize) * 79 % counts.len());
+        order.min_by_key(|bucket| counts[*bucket]).expect("there are buckets") as u8
+    }
+}

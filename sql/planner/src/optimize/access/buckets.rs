@@ -1,0 +1,119 @@
+//! Bucket pruning, and the cost of reading a distributed table.
+//!
+//! A condition that lists the values of the distribution column selects buckets in every bucketed
+//! index, whether or not its key has that column.
+
+use cairn_sql_catalog::rowenc::bucket::{BUCKETS, BucketRule};
+use cairn_sql_catalog::{IndexDesc, TableDesc};
+use cairn_sql_expr::Scalar;
+
+use super::TableColumns;
+use super::index_conditions::{IndexQualMatcher, comparison_column};
+use crate::optimize::cost::Estimator;
+use crate::plan::PlanSettings;
+use crate::plan::physical::{AccessPath, KeyCondition};
+
+/// The cost of one span in a batched request to another shard.
+const PART_COST: f64 = 0.3;
+
+/// Assumed length of an array that is not known at planning time, as in PostgreSQL.
+const ARRAY_LENGTH: f64 = 10.0;
+
+/// A predicate that selects buckets.
+pub struct BucketCondition {
+    /// Its position among the predicates.
+    pub predicate: usize,
+    /// See [`AccessPath::buckets`].
+    pub condition: Box<KeyCondition>,
+    /// The estimated fraction of the table that is in those buckets.
+    pub fraction: f64,
+}
+
+/// Finds the predicate that selects the fewest buckets of an index. `is_bound` tells whether an
+/// expression is constant for the duration of the scan.
+pub fn find_condition(
+    columns: &TableColumns<'_>,
+    index: usize,
+    predicates: &[Scalar],
+    is_bound: &dyn Fn(&Scalar) -> bool,
+    settings: &PlanSettings,
+) -> Option<BucketCondition> {
+    let part = columns.table.bucket_column(&columns.table.indexes[index])?;
+    let key = IndexDesc { columns: vec![part], ..IndexDesc::default() };
+    // Later passes rewrite expressions over the left row of a join only in its filter.
+    let is_operand = |value: &Scalar| {
+        is_bound(value) && (value.is_row_independent() || comparison_column(value).is_some())
+    };
+    let matcher = IndexQualMatcher::new(columns, &key, &is_operand, &settings.text);
+    let lists = predicates.iter().enumerate().filter_map(|(position, predicate)| {
+        let condition = matcher.find(predicate)?.condition;
+        condition.point_count(&|n| matcher.kind(n))?;
+        Some((position, condition))
+    });
+    let (predicate, condition) = lists.min_by(|a, b| value_count(&a.1).total_cmp(&value_count(&b.1)))?;
+    let own = Estimator { row: Some(columns), values: settings.values.as_deref() }
+        .selectivity(&predicates[predicate]);
+    let fraction = (own + value_count(&condition) / f64::from(BUCKETS)).min(1.0);
+    Some(BucketCondition { predicate, condition: Box::new(condition), fraction })
+}
+
+/// Returns whether an index of a distributed table is stored apart from the rows.
+pub fn is_global(table: &TableDesc, index: usize) -> bool {
+    table.distribution_column().is_some() && table.bucket_rule(&table.indexes[index]).is_none()
+}
+
+/// Returns what distribution adds to the cost of the first row of an access.
+pub fn startup_cost(table: &TableDesc, access: &AccessPath) -> f64 {
+    if !access.spans_buckets(table) {
+        return if is_global(table, access.index) { PART_COST } else { 0.0 };
+    }
+    PART_COST * access.buckets.as_deref().map_or(f64::MAX, value_count).min(f64::from(BUCKETS))
+}
+
+/// Returns what distribution adds to the cost of a whole access. Each value of a list is searched
+/// in each bucket.
+pub fn search_cost(table: &TableDesc, access: &AccessPath) -> f64 {
+    let mut cost = startup_cost(table, access);
+    if access.spans_buckets(table) {
+        for condition in &access.conditions {
+            match selects_buckets(table, access, condition) {
+                true => cost = cost.min(PART_COST * value_count(condition)),
+                false => cost *= value_count(condition),
+            }
+        }
+    }
+    cost
+}
+
+/// Returns whether each span of a key condition has one value of the element that is hashed.
+pub fn selects_buckets(table: &TableDesc, access: &AccessPath, condition: &KeyCondition) -> bool {
+    let index = &table.indexes[access.index];
+    let element = match table.bucket_rule(index) {
+        Some(BucketRule::Element(element)) => element,
+        Some(BucketRule::RowId) => 0,
+        _ => return false,
+    };
+    match condition {
+        KeyCondition::Any(items) => items.iter().all(|item| selects_buckets(table, access, item)),
+        KeyCondition::All(items) => items.iter().any(|item| selects_buckets(table, access, item)),
+        one => {
+            one.column_range().0 == element && one.point_count(&|n| index.columns[n].ty(table).kind).is_some()
+        }
+    }
+}
+
+/// Estimates the number of values or ranges in a condition, at least 1.
+fn value_count(condition: &KeyCondition) -> f64 {
+    let count = match condition {
+        KeyCondition::OneOf { values, .. } => values.len() as f64,
+        KeyCondition::OneOfArray { array, .. } => match array {
+            Scalar::Const { value: cairn_sql_types::Datum::Array(array), .. } => array.items.len() as f64,
+            Scalar::Array { items, .. } => items.len() as f64,
+            _ => ARRAY_LENGTH,
+        },
+        KeyCondition::Any(items) => items.iter().map(value_count).sum::<f64>(),
+        KeyCondition::All(items) => items.iter().map(value_count).product::<f64>(),
+        _ => 1.0,
+    };
+    count.max(1.0)
+}
