@@ -257,6 +257,21 @@ impl NodeState {
         self.peers.lock().clone()
     }
 
+    /// Describes this node and its peers for the system views.
+    pub fn sql_members(&self) -> Vec<cairn_sql_catalog::system::NodeEntry> {
+        let cluster_id =
+            self.stage().identity().map(|own| format_cluster_id(own.cluster)).unwrap_or_default();
+        let entry = |peer: Peer| cairn_sql_catalog::system::NodeEntry {
+            id: peer.node,
+            cluster_id: cluster_id.clone(),
+            sql_address: peer.sql_address,
+            locality: peer.locality,
+            is_leaving: peer.is_leaving,
+        };
+        let own = Peer { is_leaving: self.is_decommissioning(), ..self.peer() };
+        std::iter::once(own).chain(self.peers()).map(entry).collect()
+    }
+
     /// Returns true if this node has learned that it is being decommissioned.
     pub fn is_decommissioning(&self) -> bool {
         self.is_decommissioning.load(Ordering::Relaxed)

@@ -210,11 +210,9 @@ impl NodeStartup {
         let _ = sql.max_connections.set(state.sessions.limit());
         let _ = sql.reserved_connections.set(state.sessions.reserved());
         let cluster = Arc::downgrade(&state);
-        let _ = sql.sql_address.set(Box::new(move |node| {
-            let state = cluster.upgrade()?;
-            let mut peers = state.peers().into_iter().chain([state.peer()]);
-            peers.find(|peer| peer.node == node).map(|peer| peer.sql_address)
-        }));
+        let _ = sql
+            .members
+            .set(Box::new(move || cluster.upgrade().map_or_else(Vec::new, |state| state.sql_members())));
         let handshake = self.handshake.clone();
         sql.on_reload(Box::new(move || handshake.reload()));
         cairn_sql::jobs::start(&sql, crate::env::jobs::SystemJobEnv::current());

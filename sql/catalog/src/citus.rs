@@ -1,4 +1,4 @@
-//! The functions of the `citus` extension that are written in SQL or PL/pgSQL.
+//! The functions of the `citus` extension that are written in PL/pgSQL, and `yb_servers`.
 //!
 //! They follow Citus's documented interface, so that libraries for multi-tenant applications work
 //! unchanged. Each only issues ordinary statements with the privileges of its caller. They are
@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 
 use cairn_sql_expr::func::Volatility;
 use cairn_sql_parser::ast::ArgMode;
-use cairn_sql_types::builtin::{Bool, Int4, Regclass, Text, Void};
+use cairn_sql_types::builtin::{Bool, Int4, Int8, Regclass, Text, Void};
 use cairn_sql_types::{Oid, TypeKind};
 
 use crate::descriptor::routine::{ArgDesc, Language, ResultDesc};
@@ -21,8 +21,9 @@ const FIRST_OID: Oid = 13_960;
 /// The name, type and default of an argument.
 type Argument = (&'static str, TypeKind, Option<Constant>);
 
-static ROUTINES: LazyLock<[Arc<RoutineDesc>; 4]> = LazyLock::new(|| {
+static ROUTINES: LazyLock<[Arc<RoutineDesc>; 8]> = LazyLock::new(|| {
     const TABLE: Argument = ("table_name", Regclass, None);
+    const SCHEMA: Argument = ("schemaname", TypeKind::Regnamespace, None);
     let default = |text: &str| Some(Constant::Text(text.to_owned()));
     let distribute = [
         TABLE,
@@ -38,8 +39,23 @@ static ROUTINES: LazyLock<[Arc<RoutineDesc>; 4]> = LazyLock::new(|| {
         routine(1, "create_reference_table", &[TABLE], Void, CREATE_REFERENCE_TABLE),
         routine(2, "undistribute_table", &undistribute, Void, UNDISTRIBUTE_TABLE),
         routine(3, "column_to_column_name", &column, Text, COLUMN_TO_COLUMN_NAME),
+        routine(
+            4,
+            "truncate_local_data_after_distributing_table",
+            &[("function_name", Regclass, None)],
+            Void,
+            TRUNCATE_LOCAL_DATA,
+        ),
+        routine(5, "citus_schema_distribute", &[SCHEMA], Void, SCHEMA_DISTRIBUTE),
+        routine(6, "citus_schema_undistribute", &[SCHEMA], Void, SCHEMA_UNDISTRIBUTE),
+        yb_servers(7),
     ]
 });
+
+/// Returns all functions, in OID order.
+pub fn routines() -> &'static [Arc<RoutineDesc>] {
+    &*ROUTINES
+}
 
 /// Returns the functions with this name.
 pub(crate) fn routines_named(name: &str) -> impl Iterator<Item = &'static Arc<RoutineDesc>> {
@@ -49,6 +65,30 @@ pub(crate) fn routines_named(name: &str) -> impl Iterator<Item = &'static Arc<Ro
 /// Finds a function by OID.
 pub(crate) fn routine_by_oid(id: Oid) -> Option<&'static Arc<RoutineDesc>> {
     ROUTINES.get(id.checked_sub(FIRST_OID)? as usize)
+}
+
+/// Defines the function from which YugabyteDB's drivers learn the nodes. Some of them read its
+/// columns by position.
+fn yb_servers(number: Oid) -> Arc<RoutineDesc> {
+    let names = [
+        "host",
+        "port",
+        "num_connections",
+        "node_type",
+        "cloud",
+        "region",
+        "zone",
+        "public_ip",
+        "uuid",
+        "universe_uuid",
+    ];
+    let columns =
+        names.map(|name| (name, if matches!(name, "port" | "num_connections") { Int8 } else { Text }, None));
+    let mut desc = routine(number, "yb_servers", &columns, TypeKind::Record, YB_SERVERS);
+    let definition = &mut Arc::make_mut(&mut desc).definition;
+    definition.args.iter_mut().for_each(|arg| arg.mode = ArgMode::Out);
+    (definition.result.is_set, definition.rows) = (true, 10.0);
+    desc
 }
 
 fn routine(number: Oid, name: &str, args: &[Argument], result: TypeKind, source: &str) -> Arc<RoutineDesc> {
@@ -154,6 +194,10 @@ BEGIN
                    WHERE logicalrelid::pg_catalog.oid = table_name::pg_catalog.oid) THEN
         RAISE invalid_table_definition USING
             MESSAGE = pg_catalog.format('table \"%s\" is not distributed', table_name);
+    ELSIF EXISTS (SELECT FROM pg_catalog.pg_dist_partition
+                  WHERE logicalrelid::pg_catalog.oid = table_name::pg_catalog.oid AND partkey IS NULL AND repmodel = 's') THEN
+        RAISE invalid_table_definition USING HINT = 'Use citus_schema_undistribute.',
+            MESSAGE = pg_catalog.format('table \"%s\" is distributed with its schema', table_name);
     END IF;
     FOR member IN
         WITH RECURSIVE linked (id) AS (
@@ -173,4 +217,41 @@ const COLUMN_TO_COLUMN_NAME: &str = "
 BEGIN
     RETURN (SELECT attname FROM pg_catalog.pg_attribute WHERE attrelid = table_name::pg_catalog.oid
         AND attnum = pg_catalog.substring(column_var_text, ':varattno ([0-9]+)')::pg_catalog.int2);
+END";
+
+// Distributing a table has already discarded its former storage.
+const TRUNCATE_LOCAL_DATA: &str = "
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_catalog.pg_dist_partition
+                   WHERE logicalrelid::pg_catalog.oid = function_name::pg_catalog.oid) THEN
+        RAISE invalid_table_definition USING
+            MESSAGE = pg_catalog.format('table \"%s\" is not distributed', function_name);
+    END IF;
+END";
+
+const SCHEMA_DISTRIBUTE: &str = "
+BEGIN
+    IF schemaname IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'the schema must not be null';
+    END IF;
+    EXECUTE pg_catalog.format('ALTER SCHEMA %s SET (distributed = true)', schemaname);
+END";
+
+const SCHEMA_UNDISTRIBUTE: &str = "
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_catalog.pg_dist_schema WHERE schemaid = schemaname::pg_catalog.oid) THEN
+        RAISE invalid_parameter_value USING
+            MESSAGE = pg_catalog.format('schema %s is not distributed', schemaname);
+    END IF;
+    EXECUTE pg_catalog.format('ALTER SCHEMA %s SET (distributed = false)', schemaname);
+END";
+
+const YB_SERVERS: &str = "
+BEGIN
+    RETURN QUERY SELECT n.host, n.port::pg_catalog.int8, 0::pg_catalog.int8, 'primary'::pg_catalog.text,
+        COALESCE(pg_catalog.substring(n.locality, '(?:^|,)cloud=([^,]*)'), 'default'),
+        COALESCE(pg_catalog.substring(n.locality, '(?:^|,)region=([^,]*)'), 'default'),
+        COALESCE(pg_catalog.substring(n.locality, '(?:^|,)zone=([^,]*)'), 'default'),
+        n.host, pg_catalog.md5(pg_catalog.concat(n.cluster_id, n.node_id)), n.cluster_id
+    FROM cairn_internal.live_nodes n ORDER BY n.node_id;
 END";

@@ -51,10 +51,13 @@ impl Ddl<'_> {
             return Err(permission_denied(format!("permission denied to create extension \"{name}\""))
                 .hint("Must have CREATE privilege on current database to create this extension."));
         }
-        let schema = match &create.schema {
-            Some(schema) => self.resolve_target_schema(&schema.name)?,
-            None => self.creation_schema(&ObjectName { name: name.clone(), ..ObjectName::default() })?,
-        };
+        // Citus requires `pg_catalog`, where its functions are in any case. Only a schema with a
+        // descriptor can record an extension.
+        let schema =
+            match create.schema.as_ref().filter(|schema| name != "citus" || schema.name != "pg_catalog") {
+                Some(schema) => self.resolve_target_schema(&schema.name)?,
+                None => self.creation_schema(&ObjectName { name: name.clone(), ..ObjectName::default() })?,
+            };
         if is_built_in(schema) {
             let name = self.catalog().schema_name(schema).to_owned();
             return Err(SqlError::unsupported(format!("an extension in schema {name}")));

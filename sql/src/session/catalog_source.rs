@@ -474,6 +474,10 @@ impl CatalogSource for SessionCatalogSource {
         size::span_size(self.depend_on(DependencyLevel::Volatile).node.db(), start, end).ok()
     }
 
+    fn live_nodes(&self) -> Vec<cairn_sql_catalog::system::NodeEntry> {
+        self.depend_on(DependencyLevel::Volatile).node.live_nodes()
+    }
+
     fn leaseholder_address(&self, key: &[u8]) -> Option<String> {
         self.depend_on(DependencyLevel::Volatile).node.leaseholder_address(key)
     }

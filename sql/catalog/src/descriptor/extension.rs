@@ -100,14 +100,17 @@ pub static AVAILABLE: [Extension; 16] = [
         version: "13.0-1",
         comment: "functions that declare how tables are distributed",
         functions: &[
+            "citus_schema_distribute",
+            "citus_schema_undistribute",
             "column_to_column_name",
             "create_distributed_table",
             "create_reference_table",
             "get_shard_id_for_distribution_column",
             "rebalance_table_shards",
+            "truncate_local_data_after_distributing_table",
             "undistribute_table",
         ],
-        views: &["citus_shards", "pg_dist_partition"],
+        views: &["citus_schemas", "citus_shards", "citus_tables", "pg_dist_partition", "pg_dist_schema"],
     },
     Extension {
         name: "cube",

@@ -159,6 +159,8 @@ impl SystemView {
             "pg_authid" | "pg_largeobject" => "table",
             // It shows nothing that `pg_replication_slots` hides.
             "replication_slots" => return Ok(()),
+            // Drivers read it, with the role of their application.
+            "live_nodes" => return Ok(()),
             _ if self.schema == inspect::SCHEMA => "table",
             "pg_shadow" => "view",
             _ => return Ok(()),
@@ -231,6 +233,19 @@ pub struct SessionEntry {
     pub state_change: Option<i64>,
     /// The wait event type and name, for waits other than those in the lock tables.
     pub wait_event: Option<(&'static str, &'static str)>,
+}
+
+/// A member of the cluster.
+#[derive(Clone, Debug)]
+pub struct NodeEntry {
+    pub id: u64,
+    pub cluster_id: String,
+    /// The address at which it accepts SQL connections, as `HOST:PORT`.
+    pub sql_address: String,
+    /// Locality tiers, such as `region=eu,zone=a`. May be empty.
+    pub locality: String,
+    /// Whether it is being decommissioned.
+    pub is_leaving: bool,
 }
 
 /// A sequence's parameters and state.
@@ -508,6 +523,10 @@ pub trait CatalogSource: Send + Sync {
     /// Returns the SQL address of the leaseholder of a key, as `HOST:PORT`, if this node knows it.
     fn leaseholder_address(&self, _key: &[u8]) -> Option<String> {
         None
+    }
+    /// Returns the nodes that respond to this one and are not being decommissioned.
+    fn live_nodes(&self) -> Vec<NodeEntry> {
+        Vec::new()
     }
     /// Returns the bytes that the latest versions of an index's entries occupy in on-disk files.
     /// This is available without a scan.

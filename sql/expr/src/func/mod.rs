@@ -80,7 +80,7 @@ pub use registry::{
 pub use sample::TABLESAMPLE;
 pub use search::{SEARCH_SORT_KEY, TSVECTOR_UPDATE_TRIGGER, search_token_type, tsvector_update_trigger};
 pub use sequence::IDENTITY_NEXTVAL;
-pub use string::{like_prefix, quote_literal};
+pub use string::{like_prefix, quote_literal, size_pretty};
 pub use subscript::{ASSIGN_ELEMENT, ASSIGN_FIELD, ASSIGN_GEOMETRY, ASSIGN_SLICE, GEOMETRY_SUBSCRIPT};
 pub use system_columns::{CATALOG_XID, COMMIT_TIMESTAMP, CURRENT_XID, commit_timestamp_key};
 pub use table::TableFunction;

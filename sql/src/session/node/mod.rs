@@ -15,10 +15,10 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use cairn_kv::env::NodeId;
 use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
 use cairn_sql_catalog::rowenc::{OBJECT_LOCK, ids};
+use cairn_sql_catalog::system::NodeEntry;
 use cairn_sql_catalog::system::inspect::InspectedStore;
 use cairn_sql_catalog::{Catalog, store};
 use cairn_sql_ddl::SchemaChanges;
@@ -50,8 +50,8 @@ pub struct SqlNode {
     pub statement_stats: StatementStats,
     /// Set if the node serves a stopped store read-only: the notice that sessions send at startup.
     offline_notice: Option<SqlError>,
-    /// Looks up the address at which a node accepts SQL connections, as `HOST:PORT`.
-    pub sql_address: OnceLock<Box<dyn Fn(NodeId) -> Option<String> + Send + Sync>>,
+    /// Lists the members of the cluster, starting with this node.
+    pub members: OnceLock<Box<dyn Fn() -> Vec<NodeEntry> + Send + Sync>>,
     /// Callback that reloads the configuration.
     reload: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// The connection limit, if the server enforces one.
@@ -160,7 +160,7 @@ impl SqlNode {
             metrics,
             statement_stats: StatementStats::default(),
             offline_notice,
-            sql_address: OnceLock::new(),
+            members: OnceLock::new(),
             reload: OnceLock::new(),
             max_connections: OnceLock::new(),
             reserved_connections: OnceLock::new(),
@@ -222,7 +222,19 @@ impl SqlNode {
     pub(crate) fn leaseholder_address(&self, key: &[u8]) -> Option<String> {
         let store = self.db().store();
         let node = store.leaseholder_hint(store.cached_ranges().find(key)?.shard)?;
-        self.sql_address.get()?(node)
+        self.members.get()?().into_iter().find(|member| member.id == node).map(|member| member.sql_address)
+    }
+
+    /// Returns the members that respond to this node and are not being decommissioned.
+    pub(crate) fn live_nodes(&self) -> Vec<NodeEntry> {
+        let mut members = self.members.get().map_or_else(Vec::new, |list| list());
+        let own = members.first().map(|member| member.id);
+        members.retain(|member| {
+            !member.is_leaving && (Some(member.id) == own || !self.db().store().is_unresponsive(member.id))
+        });
+        members.sort_by_key(|member| member.id);
+        members.dedup_by_key(|member| member.id);
+        members
     }
 
     /// Returns the first lock table key used for object locks.

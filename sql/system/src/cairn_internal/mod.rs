@@ -33,6 +33,7 @@ macro_rules! table {
 mod commit_markers;
 mod descriptors;
 mod json;
+mod live_nodes;
 mod locks;
 mod log_entries;
 mod log_writes;
@@ -63,6 +64,7 @@ static TABLES: &[(&SystemView, &str)] = &[
         &crate::pg_catalog::pg_replication_slots::LAGS,
         "Replication slots of the cluster, with their lag and the history that each retains.",
     ),
+    (&live_nodes::VIEW, "Nodes that respond to this one, with their SQL addresses and localities."),
     (&tables::VIEW, "The views in this schema."),
 ];
 

@@ -16,9 +16,13 @@ use cairn_sql_types::{Oid, Result, SqlError, SqlState, TextContext};
 use super::{expression, trigger_condition};
 use crate::{CatalogSource, schema_name};
 
-/// Finds a user-defined routine by OID.
+/// Finds a routine with a descriptor by OID.
 fn find(source: &dyn CatalogSource, oid: Oid) -> Option<Arc<RoutineDesc>> {
-    source.routines().into_iter().find(|desc| desc.id == oid)
+    source
+        .routines()
+        .into_iter()
+        .chain(cairn_sql_catalog::citus::routines().iter().cloned())
+        .find(|desc| desc.id == oid)
 }
 
 fn argument(arg: &ArgDesc, is_procedure: bool, context: &TextContext) -> String {

@@ -20,6 +20,9 @@ fn shard_id(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Dat
     if table.as_ref().is_some_and(|table| table.is_reference_table()) {
         return Ok(Datum::Int8(REFERENCE_SHARD));
     }
+    if let Some(bucket) = table.as_ref().and_then(|table| table.schema_bucket()) {
+        return Ok(Datum::Int8(bucket.into()));
+    }
     let Some((table, position)) = table.and_then(|table| Some((table.clone(), table.distribution_column()?)))
     else {
         return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, "relation is not distributed"));

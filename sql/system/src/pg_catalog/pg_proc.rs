@@ -71,6 +71,7 @@ fn cairn_rows() -> impl Iterator<Item = Row> {
         .filter(|(_, routine)| needs_own_row(*routine))
         .map(|(id, routine)| builtin_row(id, routine))
         .chain([handler.row(PLPGSQL_HANDLER)])
+        .chain(cairn_sql_catalog::citus::routines().iter().map(|desc| routine_row(desc)))
 }
 
 /// Builds the row for a built-in routine that PostgreSQL's bootstrap data lacks.

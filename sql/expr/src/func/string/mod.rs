@@ -760,7 +760,7 @@ fn size_pretty_numeric(size: &Numeric) -> Result<Datum> {
 }
 
 /// `pg_size_pretty`: formats a size in the smallest unit in which it is below 10,240.
-fn size_pretty(size: i64) -> String {
+pub fn size_pretty(size: i64) -> String {
     let mut value = size;
     let mut last = "bytes";
     for (i, unit) in ["bytes", "kB", "MB", "GB", "TB", "PB"].into_iter().enumerate() {
