@@ -207,7 +207,7 @@ const SHOP: &str = "
 
 /// Runs a transaction, and returns the number of entries that it adds to the logs of the bucket
 /// shards. A two-phase commit adds at least two. The first shard also logs background work.
-async fn log_entries(cluster: &Cluster, client: &mut Client, statements: &[String]) -> u64 {
+pub async fn log_entries(cluster: &Cluster, client: &mut Client, statements: &[String]) -> u64 {
     let db = cluster.db(0).expect("node is running");
     let store = db.store();
     let entries = || -> u64 {

@@ -4,6 +4,7 @@
 mod aggregates;
 mod auto_analyze;
 mod batching;
+mod buckets;
 mod bulk_operations;
 mod catalog_freshness;
 mod catalog_scale;

@@ -460,3 +460,27 @@ fn partial_index_is_rebuilt_if_only_the_oid_in_its_predicate_changes() {
             .await;
     });
 }
+
+#[test]
+fn each_bucket_layout_is_restored() {
+    with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
+        admin.script(
+            "CREATE EXTENSION vector; CREATE SCHEMA s; SELECT citus_schema_distribute('s')
+             CREATE TABLE keyed (id int PRIMARY KEY, org int, tags int[], e vector(1)) WITH (distribution_column = org)
+             CREATE TABLE heap (LIKE keyed) WITH (distribution_column = org); CREATE TABLE s.whole (LIKE keyed)",
+        ).await;
+        for (schema, table) in [("public", "keyed"), ("public", "heap"), ("s", "whole")] {
+            admin.script(&format!(
+                "SET search_path = {schema}, public; SET enable_seqscan = off
+                 INSERT INTO {table} SELECT g, g % 5, ARRAY[g], ARRAY[g] FROM generate_series(1, 20) g
+                 CREATE INDEX ON {table} USING gin (tags); CREATE INDEX ON {table} USING hnsw (e vector_l2_ops)
+                 BACKUP INTO '{table}'
+                 RESTORE TABLE {schema}.{table} FROM '{table}' WITH (new_name = '{table}2')
+                 SELECT count(*) FROM {table}2 WHERE org = 2 => 4
+                 SELECT id FROM {table}2 WHERE tags && '{{7,8}}' ORDER BY id => 7,8
+                 SELECT id FROM {table}2 ORDER BY e <-> '[9.1]' LIMIT 2 => 9,10"
+            )).await;
+        }
+        admin.script("INSERT INTO keyed2 VALUES (1, 4) => 23505").await;
+    });
+}

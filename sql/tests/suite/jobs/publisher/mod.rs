@@ -142,7 +142,10 @@ fn a_rewrite_is_not_a_change() {
          ALTER TABLE t DROP CONSTRAINT t_pkey, ADD k serial PRIMARY KEY
          REINDEX TABLE t
          ALTER TABLE t SET (distribution_column = k); UPDATE t SET v = 'y' WHERE k = 1 => update t 2|y|1
+         ALTER TABLE t SET (distribution_column = id); UPDATE t SET id = 7 WHERE k = 1 => update t 7|y|1
          DELETE FROM t WHERE k = 2 => delete t NULL|NULL|2
+         SELECT undistribute_table('t'); CREATE SCHEMA s; SELECT citus_schema_distribute('s')
+         ALTER TABLE t SET SCHEMA s; UPDATE s.t SET id = 8; ALTER TABLE s.t SET SCHEMA public => update t 8|y|1
          TRUNCATE t; INSERT INTO t VALUES (4, 'x') => truncate t; insert t 4|x|3
          CREATE TYPE e AS ENUM ('old'); ALTER TABLE t DROP v, ADD e e DEFAULT 'old', ADD g int GENERATED ALWAYS AS (1) STORED
          ALTER TYPE e RENAME VALUE 'old' TO 'new'; ALTER TABLE t RENAME TO u

@@ -1,0 +1,199 @@
+//! What statements on distributed tables and schemas cost, in requests and log entries, and the
+//! declarations that lead to each layout.
+
+use cairn_sql::session::SqlNode;
+use cairn_sql_catalog::rowenc::bucket::BUCKET_BYTES;
+use cairn_txn::DbConfig;
+use cairn_txn::cluster_version::BUCKET_LAYOUTS;
+
+use crate::cluster::{Cluster, NODES};
+use crate::distribution::{cluster, connect, log_entries};
+use crate::nodes::{Client, config, with_node};
+use crate::world::World;
+
+/// No index begins with the tenant. Tenant 1 is in the second of the 3 bucket shards.
+const BLOG: &str = "
+    CREATE EXTENSION vector; CREATE ROLE app;
+    CREATE TABLE post (id int, org int, topic int, at int, tags int[], e vector(2), PRIMARY KEY (id, org))
+        WITH (distribution_column = org);
+    CREATE INDEX ON post (topic); CREATE INDEX ON post (at); CREATE INDEX ON post USING gin (tags);
+    CREATE TABLE reply (id int PRIMARY KEY, org int, post int) WITH (distribution_column = org);
+    CREATE INDEX ON reply (post);
+    CREATE TABLE visit (org int, post int) WITH (distribution_column = org);
+    INSERT INTO post SELECT g, g % 20, g % 100, g, ARRAY[g % 50], ARRAY[g, 0] FROM generate_series(1, 600) g;
+    CREATE INDEX ON post USING hnsw (e vector_l2_ops);
+    INSERT INTO reply SELECT id, org, id FROM post;
+    INSERT INTO visit SELECT org, id FROM post;
+    GRANT SELECT ON post TO app; ALTER TABLE post ENABLE ROW LEVEL SECURITY;
+    CREATE POLICY own ON post USING (org = current_setting('app.org')::int)";
+
+/// Runs `schema`, and then a test at node 0. Node 1 leads only the second bucket shard, and node 2
+/// all other shards.
+fn with_gateway(schema: &str, test: impl AsyncFnOnce(&Cluster, Client)) {
+    let cluster = cluster(0);
+    cluster.run(async {
+        cluster.start_all().await;
+        let mut client = connect(&cluster, 0, 1).await;
+        client.sql("SET default_transaction_isolation = 'read committed'").await;
+        client.sql(schema).await;
+        client.sql("ANALYZE").await;
+        let (first, last) = (BUCKET_BYTES.start, BUCKET_BYTES.end - 1);
+        for (byte, node) in [(0, 2), (first, 2), (first.midpoint(last), 1), (last, 2)] {
+            cluster.transfer_lease_of(&[byte, 1], node).await;
+        }
+        cluster.sleep_ms(1_000).await;
+        test(&cluster, client).await;
+    });
+}
+
+/// Returns the requests to each node. It takes the least of 3 runs, because one may include
+/// heartbeats.
+async fn requests(cluster: &Cluster, client: &mut Client, sql: &str) -> [u64; NODES] {
+    let mut least = [u64::MAX; NODES];
+    for _ in 0..3 {
+        let before = [0, 1, 2].map(|node| cluster.frames(0, node));
+        client.script(sql).await;
+        least = [0, 1, 2].map(|node| least[node].min(cluster.frames(0, node) - before[node]));
+    }
+    least
+}
+
+#[test]
+fn a_statement_for_one_tenant_uses_one_shard() {
+    with_gateway(BLOG, async |cluster, mut client| {
+        let mut spread = Vec::new();
+        for sql in [
+            "SELECT count(*) FROM post WHERE org = 1 AND topic IN (1, 21, 22) => 12",
+            "SELECT id FROM post WHERE org = 1 ORDER BY at DESC LIMIT 2 => 581,561",
+            "SELECT id FROM post WHERE org = 1 AND id > 100 ORDER BY id LIMIT 1 => 101",
+            "SELECT count(*) FROM post WHERE org = 1 AND (topic = 1 OR at = 21) => 7",
+            "SELECT count(*) FROM visit WHERE org = 1 => 30",
+            "SELECT post FROM reply WHERE org = 1 AND id = 21 => 21",
+            "SELECT r.id FROM post p LEFT JOIN reply r ON (r.org, r.post) = (p.org, p.id) WHERE p.org = 1 AND at = 41 => 41",
+            "UPDATE reply SET post = post WHERE org = 1 AND id = 21",
+            "SET enable_seqscan = off",
+            "SELECT count(*) FROM post WHERE org = 1 AND tags @> '{1}' => 6",
+            "SELECT id FROM post WHERE org = 1 ORDER BY e <-> '[45,0]' LIMIT 2 => 41,61",
+            "UPDATE post SET tags = tags || cardinality(tags), e = e + e WHERE org = 1 AND at = 1",
+            "SET ROLE app; SET app.org = 1",
+            "SELECT count(*) FROM post WHERE topic = 1 => 6",
+        ] {
+            let sent = requests(cluster, &mut client, sql).await;
+            spread.extend((sent[2] > 0 && !sql.starts_with("SET")).then_some((sql, sent)));
+        }
+        assert!(spread.is_empty(), "{spread:?}");
+        let insert = "RESET ROLE; INSERT INTO post VALUES (0, 1, 0, 0, '{1,2}', '[1,1]')";
+        assert_eq!(log_entries(cluster, &mut client, &[insert.to_owned()]).await, 1);
+    });
+}
+
+#[test]
+fn a_load_does_not_write_a_log_entry_for_each_bucket() {
+    let schema = "CREATE TABLE t (org int, n int, v int, PRIMARY KEY (org, n)) PARTITION BY HASH (n)
+            WITH (distribution_column = org);
+        CREATE TABLE t0 PARTITION OF t FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+        CREATE TABLE t1 PARTITION OF t FOR VALUES WITH (MODULUS 2, REMAINDER 1)";
+    with_gateway(schema, async |cluster, mut client| {
+        for sql in ["INSERT INTO t SELECT g % 300, g FROM generate_series(1, 5000) g", "UPDATE t0 SET v = 1"]
+        {
+            let entries = log_entries(cluster, &mut client, &[sql.to_owned()]).await;
+            assert!(entries <= 30, "{sql}: {entries} entries");
+        }
+        client.script("SELECT count(*), count(v) = (SELECT count(*) FROM t0) FROM t => 5000|t").await;
+    });
+}
+
+#[test]
+fn a_transaction_in_a_distributed_schema_writes_one_log_entry() {
+    let tenant = |n: u32| {
+        format!(
+            "CREATE SCHEMA t{n}; CREATE TABLE t{n}.users (id serial PRIMARY KEY, mail text UNIQUE);
+             CREATE TABLE t{n}.notes (author int REFERENCES t{n}.users, tags int[]);
+             CREATE INDEX ON t{n}.notes USING gin (tags);"
+        )
+    };
+    let schema = format!("SET citus.enable_schema_based_sharding = on; {}", [0, 1, 2].map(tenant).concat());
+    with_gateway(&schema, async |cluster, mut client| {
+        client.script("SELECT count(DISTINCT shardid), count(*) FROM citus_shards => 3|6").await;
+        for n in 0..3 {
+            let statements = [format!(
+                "INSERT INTO t{n}.users (mail) VALUES ('a'); INSERT INTO t{n}.notes VALUES (1, '{{1}}')"
+            )];
+            assert_eq!(log_entries(cluster, &mut client, &statements).await, 1);
+        }
+    });
+}
+
+#[test]
+fn tables_follow_their_schema() {
+    with_node(0, |_, node| async move {
+        Client::new(&node, 1).script(
+            "CREATE SCHEMA a; CREATE SCHEMA b; CREATE ROLE guest; CREATE TABLE a.t (id int PRIMARY KEY); INSERT INTO a.t VALUES (1)
+             CREATE VIEW placed AS SELECT table_name::text, citus_table_type FROM citus_tables ORDER BY 1
+             SET ROLE guest; SELECT citus_schema_distribute('a') => 42501
+             SELECT citus_schema_undistribute('a') => 22023
+             SELECT citus_schema_distribute('a'), citus_schema_distribute('b')
+             CREATE TABLE b.u AS TABLE a.t; ALTER TABLE b.u ADD FOREIGN KEY (id) REFERENCES a.t
+             TABLE placed => a.t|schema,b.u|schema
+             DELETE FROM a.t => 23503
+             SELECT undistribute_table('a.t') => 42P16
+             ALTER TABLE a.t SET (distribution_column = id) => 42P16
+             ALTER TABLE a.t RESET (schema_bucket) => 42P16
+             DECLARE c CURSOR FOR TABLE b.u; ALTER TABLE b.u SET SCHEMA a => 55006
+             ALTER TABLE b.u SET SCHEMA a; SELECT count(DISTINCT shardid) FROM citus_shards => 1
+             ALTER TABLE a.t SET SCHEMA public; TABLE placed => a.u|schema
+             SELECT * FROM t JOIN a.u USING (id) => 1
+             CREATE SCHEMA dumped; CREATE TABLE dumped.t () WITH (schema_bucket = 5); CREATE TABLE dumped.u ()
+             SELECT shardid FROM citus_shards WHERE table_name = 'dumped.u'::regclass => 5
+             SELECT citus_schema_undistribute('a')
+             SELECT schema_name::text FROM citus_schemas ORDER BY 1 => b,dumped",
+        ).await;
+    });
+}
+
+#[test]
+fn a_primary_key_can_lack_the_distribution_column() {
+    with_node(0, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.script(
+            "CREATE EXTENSION citus WITH SCHEMA pg_catalog
+             SELECT count(*) FROM pg_proc WHERE proname = 'create_distributed_table' => 1
+             CREATE TABLE t (id int PRIMARY KEY, org int) PARTITION BY HASH (id); CREATE TABLE r (id int REFERENCES t)
+             CREATE TABLE t0 PARTITION OF t FOR VALUES WITH (MODULUS 2, REMAINDER 0)
+             SELECT create_distributed_table('t', 'org'), truncate_local_data_after_distributing_table('t')
+             CREATE TABLE t1 PARTITION OF t FOR VALUES WITH (MODULUS 2, REMAINDER 1)
+             INSERT INTO t VALUES (1, NULL), (2, 2), (3, 3); INSERT INTO r VALUES (1), (3)
+             INSERT INTO t VALUES (2, 5) => 23505
+             INSERT INTO t VALUES (3, 5) ON CONFLICT (id) DO UPDATE SET org = 6 RETURNING * => 3|6
+             DELETE FROM t WHERE org = 6 => 23503
+             DECLARE c CURSOR FOR SELECT FROM t WHERE id = 1 FOR UPDATE; MOVE c; UPDATE t SET org = 7 WHERE CURRENT OF c
+             SELECT id FROM t WHERE org = 7 => 1
+             SELECT indexname FROM pg_indexes WHERE schemaname = 'public' ORDER BY 1 => t0_pkey,t1_pkey,t_pkey
+             ALTER TABLE t ALTER org TYPE text; ALTER TABLE t DROP CONSTRAINT t_pkey CASCADE; INSERT INTO t VALUES (2, 2)",
+        ).await;
+        let error = client.run("ALTER TABLE t ADD PRIMARY KEY (id)").await.unwrap_err();
+        assert_eq!(error.fields().detail.as_deref(), Some("Key (id)=(2) is duplicated."));
+    });
+}
+
+#[test]
+fn new_layouts_wait_for_the_cluster_version() {
+    let world = World::new(0);
+    let db = world.open(DbConfig { cluster_version: BUCKET_LAYOUTS - 1, ..config() });
+    world.executor.run(async move {
+        let node = SqlNode::open(db).await.expect("opens");
+        let mut client = Client::new(&node, 1);
+        client.script(
+            "CREATE TABLE k (id int PRIMARY KEY, org int) WITH (distribution_column = org) => 0A000
+             CREATE SCHEMA s; SELECT citus_schema_distribute('s') => 0A000
+             CREATE TABLE t (org int, tags int[]) WITH (distribution_column = org); CREATE INDEX ON t USING gin (tags)
+             INSERT INTO t VALUES (1, '{1}'); UPDATE t SET org = 2; SET enable_seqscan = off",
+        ).await;
+        node.db().activate_cluster_version(BUCKET_LAYOUTS);
+        for (sql, is_new) in [("REINDEX TABLE t", false), ("ALTER TABLE t ALTER org TYPE bigint", true)] {
+            client.sql(sql).await;
+            assert_eq!(node.catalog().all().any(|object| object.needs_bucket_layouts()), is_new);
+            client.script("SELECT org FROM t WHERE org = 2 => 2\nSELECT org FROM t WHERE org = 2 AND tags @> '{1}' => 2").await;
+        }
+    });
+}
