@@ -5,10 +5,11 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use crate::container_text::{Quoting, TextSink};
 use crate::context::TextContext;
 use crate::interrupt::{self, Interruptible};
 use crate::text::BLANKS;
-use crate::{Array, Datum, Result, SqlError, SqlState, Type, TypeKind, parse_text, write_text};
+use crate::{Array, Datum, Result, SqlError, SqlState, Type, TypeKind, parse_text};
 
 /// Maximum number of array dimensions (PostgreSQL's `MAXDIM`).
 pub const MAX_DIMENSIONS: usize = 6;
@@ -146,23 +147,25 @@ pub fn check_dimensions(count: usize) -> Result<()> {
 
 /// Appends the text form of an array. int2vector and oidvector are written space-separated, without
 /// braces.
-pub fn write(array: &Array, kind: TypeKind, context: &TextContext, out: &mut Vec<u8>) {
-    let element = Type::new(kind.element().unwrap_or(TypeKind::Text));
-    if matches!(kind, TypeKind::Int2Vector | TypeKind::OidVector) {
+pub(crate) fn write(array: &Array, kind: TypeKind, context: &TextContext, out: &mut impl TextSink) {
+    // A polymorphic result type may not match the array, so prefer the array's own element type.
+    let is_own_type = kind.element() == Some(array.element);
+    let element = if is_own_type || array.element.array().is_some() { array.element } else { TypeKind::Text };
+    if is_own_type && matches!(kind, TypeKind::Int2Vector | TypeKind::OidVector) {
         for (i, item) in array.items.iter().enumerate() {
             if i > 0 {
-                out.push(b' ');
+                out.syntax(b" ");
             }
-            write_text(item, element, context, out);
+            out.item(item, element, Quoting::Array { delimiter: b' ' }, context);
         }
         return;
     }
     let shape = array.shape.as_deref().unwrap_or_default();
     if shape.iter().any(|dimension| dimension.lower != 1) {
         for dimension in shape {
-            out.extend_from_slice(format!("[{}:{}]", dimension.lower, dimension.upper()).as_bytes());
+            out.syntax(format!("[{}:{}]", dimension.lower, dimension.upper()).as_bytes());
         }
-        out.push(b'=');
+        out.syntax(b"=");
     }
     write_level(&array.items, shape.get(1..).unwrap_or_default(), element, context, out);
 }
@@ -171,58 +174,30 @@ pub fn write(array: &Array, kind: TypeKind, context: &TextContext, out: &mut Vec
 fn write_level(
     items: &[Datum],
     inner: &[Dimension],
-    element: Type,
+    element: TypeKind,
     context: &TextContext,
-    out: &mut Vec<u8>,
+    out: &mut impl TextSink,
 ) {
-    let separator = delimiter(element.kind);
-    out.push(b'{');
-    if let Some((_, below)) = inner.split_first() {
-        let size: usize = inner.iter().map(|dimension| dimension.length as usize).product();
-        for (i, part) in items.chunks(size.max(1)).enumerate() {
-            out.extend((i > 0).then_some(separator));
-            write_level(part, below, element, context, out);
+    let delimiter = delimiter(element);
+    let size: usize = inner.iter().map(|dimension| dimension.length as usize).product();
+    out.syntax(b"{");
+    for (i, part) in items.chunks(size.max(1)).enumerate() {
+        if i > 0 {
+            out.syntax(&[delimiter]);
         }
-        return out.push(b'}');
-    }
-    for (i, item) in items.iter().enumerate() {
-        out.extend((i > 0).then_some(separator));
-        if item.is_null() {
-            out.extend_from_slice(b"NULL");
-            continue;
+        match inner.split_first() {
+            Some((_, below)) => write_level(part, below, element, context, out),
+            None if part[0].is_null() => out.syntax(b"NULL"),
+            None => out.item(&part[0], element, Quoting::Array { delimiter }, context),
         }
-        let start = out.len();
-        write_text(item, element, context, out);
-        quote_if_needed(start, separator, out);
     }
-    out.push(b'}');
+    out.syntax(b"}");
 }
 
 /// Returns the element delimiter (`typdelim`). `box` uses a semicolon because its text contains
 /// commas.
 pub fn delimiter(element: TypeKind) -> u8 {
     if element == TypeKind::Box { b';' } else { b',' }
-}
-
-/// Quotes and escapes the element in `out[start..]` if array syntax requires it.
-fn quote_if_needed(start: usize, separator: u8, out: &mut Vec<u8>) {
-    let text = &out[start..];
-    let special = |b: &u8| {
-        matches!(b, b'"' | b'\\' | b'{' | b'}') || *b == separator || BLANKS.contains(&char::from(*b))
-    };
-    if !text.is_empty() && !text.eq_ignore_ascii_case(b"null") && !text.iter().any(special) {
-        return;
-    }
-    let text = out.split_off(start);
-    out.push(b'"');
-    for b in text {
-        interrupt::checkpoint();
-        if matches!(b, b'"' | b'\\') {
-            out.push(b'\\');
-        }
-        out.push(b);
-    }
-    out.push(b'"');
 }
 
 fn check_input_dimensions(count: usize) -> Result<()> {

@@ -19,6 +19,7 @@ pub mod builtin;
 pub mod case_mapping;
 mod citext;
 pub mod collation;
+mod container_text;
 pub mod context;
 pub mod cube;
 pub mod datetime;

@@ -7,25 +7,24 @@
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
-use crate::array::{Dimension, delimiter};
+use crate::container_text::{Quoting, TextSink};
 use crate::jsonb::{JsonbRef, JsonbValue};
 use crate::range::Range;
-use crate::text::BLANKS;
-use crate::{Datum, Result, TextContext, Type, TypeKind, interrupt, json, write_text};
+use crate::{Datum, Result, TextContext, Type, TypeKind, array, interrupt, json, range, record, write_text};
 
 /// Up to this [`estimate`], a value is printed in memory.
 pub const MAX_SHORT_BYTES: usize = 16 << 20;
 
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Takes a piece, and for each enclosing pair of quotes, outermost first, the character that
-/// escapes a quote within it.
-type Visitor<'a> = dyn FnMut(&str, &[char]) -> ControlFlow<()> + 'a;
+/// Takes a piece, and the rules of each enclosing pair of quotes, outermost first.
+type Visitor<'a> = dyn FnMut(&str, &[Quoting]) -> ControlFlow<()> + 'a;
 
 struct Traversal<'a> {
-    context: &'a TextContext,
-    levels: Vec<char>,
+    levels: Vec<Quoting>,
     visit: &'a mut Visitor<'a>,
+    /// Set once the visitor has asked to stop. The remaining items are then skipped.
+    is_stopped: bool,
 }
 
 /// Returns an upper bound in bytes on the text of a value, even as the contents of a JSON string.
@@ -62,7 +61,7 @@ pub fn measure(
     limit: usize,
 ) -> usize {
     let mut total = 0_usize;
-    let mut visit = |piece: &str, levels: &[char]| {
+    let mut visit = |piece: &str, levels: &[Quoting]| {
         let copies = 2_usize.saturating_pow(levels.len() as u32);
         for byte in piece.bytes() {
             let copies = if matches!(byte, b'"' | b'\\') { copies } else { 1 };
@@ -70,7 +69,7 @@ pub fn measure(
         }
         if total > limit { Break(()) } else { Continue(()) }
     };
-    let _ = Traversal { context, levels: Vec::new(), visit: &mut visit }.value(value, ty);
+    traverse(value, ty, context, &mut visit);
     total
 }
 
@@ -82,11 +81,11 @@ pub fn print(
     sink: &mut dyn FnMut(&str) -> Result<()>,
 ) -> Result<()> {
     let mut outcome = Ok(());
-    let mut visit = |piece: &str, levels: &[char]| {
+    let mut visit = |piece: &str, levels: &[Quoting]| {
         outcome = escape(piece, levels, sink);
         if outcome.is_ok() { Continue(()) } else { Break(()) }
     };
-    let _ = Traversal { context, levels: Vec::new(), visit: &mut visit }.value(value, ty);
+    traverse(value, ty, context, &mut visit);
     outcome
 }
 
@@ -107,144 +106,114 @@ pub fn escape_json(text: &str) -> String {
     utf8(&quoted[1..quoted.len() - 1]).to_owned()
 }
 
-fn escape(piece: &str, levels: &[char], sink: &mut dyn FnMut(&str) -> Result<()>) -> Result<()> {
-    let Some((before_quote, outer)) = levels.split_last() else { return sink(piece) };
-    let mut escaped = String::with_capacity(2 * piece.len());
-    for c in piece.chars() {
-        match c {
-            '"' => escaped.push(*before_quote),
-            '\\' => escaped.push(c),
-            _ => {}
-        }
-        escaped.push(c);
-    }
-    pieces(&escaped).try_for_each(|piece| escape(piece, outer, sink))
+fn escape(piece: &str, levels: &[Quoting], sink: &mut dyn FnMut(&str) -> Result<()>) -> Result<()> {
+    let Some((quoting, outer)) = levels.split_last() else { return sink(piece) };
+    let mut escaped = Vec::with_capacity(2 * piece.len());
+    quoting.escape(piece.as_bytes(), &mut escaped);
+    pieces(utf8(&escaped)).try_for_each(|piece| escape(piece, outer, sink))
 }
 
 fn utf8(text: &[u8]) -> &str {
     std::str::from_utf8(text).expect("text forms are UTF-8")
 }
 
+fn traverse<'a>(value: &Datum, ty: Type, context: &TextContext, visit: &'a mut Visitor<'a>) {
+    Traversal { levels: Vec::new(), visit, is_stopped: false }.value(value, ty, context);
+}
+
+impl TextSink for Traversal<'_> {
+    fn syntax(&mut self, text: &[u8]) {
+        self.put(utf8(text));
+    }
+
+    fn item(&mut self, value: &Datum, kind: TypeKind, quoting: Quoting, context: &TextContext) {
+        if self.is_stopped {
+            return;
+        }
+        let (ty, mut is_first, mut needs_quotes) = (Type::new(kind), true, quoting.reserves(b""));
+        let mut search = |piece: &str, _: &[Quoting]| {
+            let has_special = quoting.has_special(piece.as_bytes());
+            needs_quotes = std::mem::take(&mut is_first) && quoting.reserves(piece.as_bytes()) || has_special;
+            if has_special { Break(()) } else { Continue(()) }
+        };
+        traverse(value, ty, context, &mut search);
+        if !needs_quotes {
+            return self.value(value, ty, context);
+        }
+        self.put("\"");
+        self.levels.push(quoting);
+        self.value(value, ty, context);
+        self.levels.pop();
+        self.put("\"");
+    }
+}
+
 impl Traversal<'_> {
-    fn value(&mut self, value: &Datum, ty: Type) -> ControlFlow<()> {
+    fn value(&mut self, value: &Datum, ty: Type, context: &TextContext) {
         match value {
             Datum::Text(text) => self.put(text),
-            _ if estimate(value) <= MAX_SHORT_BYTES => self.whole(value, ty, 0),
-            Datum::Bytea(bytes) => bytes.chunks(PIECE_BYTES).enumerate().try_for_each(|(i, chunk)| {
-                let prefix = if i > 0 && !self.context.bytea_escape { "\\x".len() } else { 0 };
-                self.whole(&Datum::Bytea(chunk.into()), ty, prefix)
-            }),
-            Datum::Bits(bits) => bits.iter().try_for_each(|bit| self.put(if bit { "1" } else { "0" })),
-            Datum::Jsonb(json) => self.json(json.root()),
-            Datum::Record(record) => self.list(["(", ",", ")"], &record.fields, |this, (kind, field)| {
-                this.item(field, *kind, "(,)", '"')
-            }),
-            Datum::Range(range) => self.range(range),
-            Datum::Multirange(multirange) => self.list(["{", ",", "}"], &multirange.ranges, Self::range),
-            Datum::Array(array) if !matches!(ty.kind, TypeKind::Int2Vector | TypeKind::OidVector) => {
-                let shape = array.shape.as_deref().unwrap_or_default();
-                if shape.iter().any(|dimension| dimension.lower != 1) {
-                    self.list(["[", "][", "]="], shape, |this, dimension| {
-                        this.put(&format!("{}:{}", dimension.lower, dimension.upper()))
-                    })?;
+            _ if estimate(value) <= MAX_SHORT_BYTES => self.whole(value, ty, context, 0),
+            Datum::Bytea(bytes) => {
+                for (i, chunk) in bytes.chunks(PIECE_BYTES).enumerate() {
+                    let prefix = if i > 0 && !context.bytea_escape { "\\x".len() } else { 0 };
+                    self.whole(&Datum::Bytea(chunk.into()), ty, context, prefix);
                 }
-                self.subarray(&array.items, shape.get(1..).unwrap_or_default(), array.element)
             }
-            _ => self.whole(value, ty, 0),
+            Datum::Bits(bits) => bits.iter().for_each(|bit| self.put(if bit { "1" } else { "0" })),
+            Datum::Jsonb(json) => self.json(json.root()),
+            Datum::Record(value) => record::write(value, context, self),
+            Datum::Range(value) => range::write(value, context, self),
+            Datum::Multirange(value) => range::write_multirange(&value.ranges, context, self),
+            Datum::Array(value) => array::write(value, ty.kind, context, self),
+            _ => self.whole(value, ty, context, 0),
         }
     }
 
     /// Prints a value in memory, and yields all but the first `skipped` bytes.
-    fn whole(&mut self, value: &Datum, ty: Type, skipped: usize) -> ControlFlow<()> {
-        let mut text = Vec::new();
-        write_text(value, ty, self.context, &mut text);
-        self.put(utf8(&text[skipped..]))
-    }
-
-    fn subarray(&mut self, items: &[Datum], inner: &[Dimension], element: TypeKind) -> ControlFlow<()> {
-        let syntax = [b'{', delimiter(element), b'}'];
-        let marks = ["{", utf8(&syntax[1..2]), "}"];
-        if let Some((_, below)) = inner.split_first() {
-            let size: usize = inner.iter().map(|dimension| dimension.length as usize).product();
-            return self
-                .list(marks, items.chunks(size.max(1)), |this, part| this.subarray(part, below, element));
+    fn whole(&mut self, value: &Datum, ty: Type, context: &TextContext, skipped: usize) {
+        if !self.is_stopped {
+            let mut text = Vec::new();
+            write_text(value, ty, context, &mut text);
+            self.put(utf8(&text[skipped..]));
         }
-        self.list(marks, items, |this, item| match item {
-            Datum::Null => this.put("NULL"),
-            _ => this.item(item, element, utf8(&syntax), '\\'),
-        })
     }
 
-    fn range(&mut self, range: &Range) -> ControlFlow<()> {
-        let Some((lower, upper)) = &range.bounds else { return self.put("empty") };
-        let marks =
-            [if lower.is_inclusive { "[" } else { "(" }, ",", if upper.is_inclusive { "]" } else { ")" }];
-        self.list(marks, [lower, upper], |this, bound| {
-            this.item(bound.value.as_ref().unwrap_or(&Datum::Null), range.subtype, "([,])", '"')
-        })
-    }
-
-    /// Yields an item of a container whose own characters are `syntax`, in quotes if it needs them.
-    fn item(&mut self, value: &Datum, kind: TypeKind, syntax: &str, before_quote: char) -> ControlFlow<()> {
-        if value.is_null() {
-            return Continue(());
-        }
-        // Only an array, which escapes with a backslash, reserves the word NULL.
-        let (ty, mut count, mut is_reserved) = (Type::new(kind), 0_usize, false);
-        let mut visit = |piece: &str, _: &[char]| {
-            count += 1;
-            is_reserved = count == 1 && before_quote == '\\' && piece.eq_ignore_ascii_case("null");
-            let mut special = syntax.chars().chain(['"', '\\']).chain(BLANKS);
-            if special.any(|c| piece.contains(c)) { Break(()) } else { Continue(()) }
-        };
-        let search =
-            Traversal { context: self.context, levels: Vec::new(), visit: &mut visit }.value(value, ty);
-        if search.is_continue() && count > 0 && !is_reserved {
-            return self.value(value, ty);
-        }
-        self.put("\"")?;
-        self.levels.push(before_quote);
-        self.value(value, ty)?;
-        self.levels.pop();
-        self.put("\"")
-    }
-
-    fn json(&mut self, json: JsonbRef<'_>) -> ControlFlow<()> {
+    fn json(&mut self, json: JsonbRef<'_>) {
         match json.value() {
             JsonbValue::String(text) => self.json_string(text),
             JsonbValue::Array(array) => self.list(["[", ", ", "]"], array.iter(), Self::json),
             JsonbValue::Object(object) => self.list(["{", ", ", "}"], object.iter(), |this, (key, value)| {
-                this.json_string(key)?;
-                this.put(": ")?;
-                this.json(value)
+                this.json_string(key);
+                this.put(": ");
+                this.json(value);
             }),
-            _ => {
-                let mut text = Vec::new();
-                json.write(&mut text);
-                self.put(utf8(&text))
-            }
+            _ => self.put(&json.to_text()),
         }
     }
 
-    fn json_string(&mut self, text: &str) -> ControlFlow<()> {
-        self.list(["\"", "", "\""], pieces(text), |this, piece| this.put(&escape_json(piece)))
+    fn json_string(&mut self, text: &str) {
+        self.list(["\"", "", "\""], pieces(text), |this, piece| this.put(&escape_json(piece)));
     }
 
     fn list<T>(
         &mut self,
         [open, separator, close]: [&str; 3],
         items: impl IntoIterator<Item = T>,
-        each: impl Fn(&mut Self, T) -> ControlFlow<()>,
-    ) -> ControlFlow<()> {
-        self.put(open)?;
+        each: impl Fn(&mut Self, T),
+    ) {
+        self.put(open);
         for (i, item) in items.into_iter().enumerate() {
-            self.put(if i > 0 { separator } else { "" })?;
-            each(self, item)?;
+            if self.is_stopped {
+                return;
+            }
+            self.put(if i > 0 { separator } else { "" });
+            each(self, item);
         }
-        self.put(close)
+        self.put(close);
     }
 
-    fn put(&mut self, text: &str) -> ControlFlow<()> {
-        pieces(text).try_for_each(|piece| (self.visit)(piece, &self.levels))
+    fn put(&mut self, text: &str) {
+        self.is_stopped =
+            self.is_stopped || pieces(text).any(|piece| (self.visit)(piece, &self.levels).is_break());
     }
 }

@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use cairn_kv::encoding::Direction;
 use parking_lot::RwLock;
 
+use crate::container_text::{Quoting, TextSink};
 use crate::key::put_key;
-use crate::record::{quote_if_needed, take_field};
+use crate::record::take_field;
 use crate::text::BLANKS;
 use crate::{
     Datum, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind, builtin, compare, interrupt,
-    parse_text, write_text,
+    parse_text,
 };
 
 /// PostgreSQL's `data_exception` condition.
@@ -355,20 +356,15 @@ fn successor(value: &Datum, subtype: TypeKind) -> Result<Option<Datum>> {
 }
 
 /// Appends the text form: `[1,5)`.
-pub fn write(range: &Range, context: &TextContext, out: &mut Vec<u8>) {
-    let Some((lower, upper)) = &range.bounds else { return out.extend_from_slice(b"empty") };
-    let value = |bound: &Bound, out: &mut Vec<u8>| {
+pub(crate) fn write(range: &Range, context: &TextContext, out: &mut impl TextSink) {
+    let Some((lower, upper)) = &range.bounds else { return out.syntax(b"empty") };
+    for (before, bound) in [(if lower.is_inclusive { b"[" } else { b"(" }, lower), (b",", upper)] {
+        out.syntax(before);
         if let Some(value) = &bound.value {
-            let start = out.len();
-            write_text(value, Type::new(range.subtype), context, out);
-            quote_if_needed(start, out, b"()[]");
+            out.item(value, range.subtype, Quoting::Range, context);
         }
-    };
-    out.push(if lower.is_inclusive { b'[' } else { b'(' });
-    value(lower, out);
-    out.push(b',');
-    value(upper, out);
-    out.push(if upper.is_inclusive { b']' } else { b')' });
+    }
+    out.syntax(if upper.is_inclusive { b"]" } else { b")" });
 }
 
 /// Parses a range literal.
@@ -433,14 +429,16 @@ pub fn normalize(mut ranges: Vec<Range>) -> Vec<Range> {
 }
 
 /// Appends the text form of a multirange: `{[1,5),[7,8)}`.
-pub fn write_multirange(ranges: &[Range], context: &TextContext, out: &mut Vec<u8>) {
-    out.push(b'{');
+pub(crate) fn write_multirange(ranges: &[Range], context: &TextContext, out: &mut impl TextSink) {
+    out.syntax(b"{");
     for (i, range) in ranges.iter().enumerate() {
         interrupt::checkpoint();
-        out.extend((i > 0).then_some(b','));
+        if i > 0 {
+            out.syntax(b",");
+        }
         write(range, context, out);
     }
-    out.push(b'}');
+    out.syntax(b"}");
 }
 
 /// Bits of the flags byte in the binary form, as in PostgreSQL's `rangetypes.h`.

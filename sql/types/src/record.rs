@@ -12,11 +12,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::container_text::{Quoting, TextSink};
 use crate::context::TextContext;
 use crate::text::BLANKS;
-use crate::{
-    Array, Datum, Repr, Result, SqlError, SqlState, Type, TypeKind, interrupt, parse_text, write_text,
-};
+use crate::{Array, Datum, Repr, Result, SqlError, SqlState, Type, TypeKind, interrupt, parse_text};
 
 /// A composite value. Each field carries its type, so the value can be processed without looking up
 /// the composite type.
@@ -218,41 +217,17 @@ impl RecordTypes {
 }
 
 /// Appends the text form.
-pub fn write(record: &Record, context: &TextContext, out: &mut Vec<u8>) {
-    out.push(b'(');
+pub(crate) fn write(record: &Record, context: &TextContext, out: &mut impl TextSink) {
+    out.syntax(b"(");
     for (i, (kind, value)) in record.fields.iter().enumerate() {
         if i > 0 {
-            out.push(b',');
+            out.syntax(b",");
         }
-        if value.is_null() {
-            continue;
+        if !value.is_null() {
+            out.item(value, *kind, Quoting::Record, context);
         }
-        let start = out.len();
-        write_text(value, Type::new(*kind), context, out);
-        quote_if_needed(start, out, b"()");
     }
-    out.push(b')');
-}
-
-/// Quotes and escapes the record field or range bound in `out[start..]` if needed. `brackets` lists
-/// the enclosing characters, which also force quoting.
-pub fn quote_if_needed(start: usize, out: &mut Vec<u8>, brackets: &[u8]) {
-    let special = |b: &u8| {
-        matches!(b, b'"' | b'\\' | b',') || brackets.contains(b) || b.is_ascii_whitespace() || *b == 0x0b
-    };
-    if out.len() > start && !out[start..].iter().any(special) {
-        return;
-    }
-    let text = out.split_off(start);
-    out.push(b'"');
-    for b in text {
-        interrupt::checkpoint();
-        if matches!(b, b'"' | b'\\') {
-            out.push(b);
-        }
-        out.push(b);
-    }
-    out.push(b'"');
+    out.syntax(b")");
 }
 
 /// Parses a value of a composite type.

@@ -54,16 +54,7 @@ pub fn write_text(value: &Datum, ty: Type, context: &TextContext, out: &mut Vec<
         Datum::Vector(v) => v.write_text(out),
         Datum::Range(v) => range::write(v, context, out),
         Datum::Multirange(v) => range::write_multirange(&v.ranges, context, out),
-        Datum::Array(a) => {
-            // A polymorphic result type may not match the array, so prefer the array's own element
-            // type.
-            let kind = if ty.kind.element() == Some(a.element) {
-                ty.kind
-            } else {
-                a.element.array().unwrap_or(TypeKind::TextArray)
-            };
-            array::write(a, kind, context, out);
-        }
+        Datum::Array(v) => array::write(v, ty.kind, context, out),
     }
 }
 
