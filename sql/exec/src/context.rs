@@ -1,5 +1,6 @@
 //! The execution context that is passed to every operator call, and the statement's memory account.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -37,17 +38,25 @@ pub trait RoutineInvoker: Send {
         args: Vec<Datum>,
     ) -> BoxFuture<'_, Result<Datum>>;
 
-    /// Calls a function and returns its rows. If `expands` is set, each field of a composite result
-    /// becomes a column.
-    fn call_for_rows(
-        &mut self,
-        called: Arc<ResolvedRoutine>,
-        args: Vec<Datum>,
-        expands: bool,
-    ) -> BoxFuture<'_, Result<RowBuffer>>;
+    /// Starts or resumes a call, and returns its next rows. There is at least one if the call is
+    /// suspended afterwards.
+    fn call_for_rows<'a>(&'a mut self, call: &'a mut RowsCall) -> BoxFuture<'a, Result<RowBuffer>>;
 
     /// Runs a trigger function and returns its row, or NULL.
     fn fire<'a>(&'a mut self, firing: TriggerCall<'a>) -> BoxFuture<'a, Result<Datum>>;
+}
+
+/// A call of a function in FROM, or of a set-returning function.
+pub struct RowsCall {
+    pub called: Arc<ResolvedRoutine>,
+    /// The start of the call takes these.
+    pub args: Vec<Datum>,
+    /// Whether the call is in FROM, where each field of a composite result becomes a column.
+    pub expands: bool,
+    /// See [`crate::Operator::set_demand`].
+    pub demand: usize,
+    /// The session's state of a function that has met the demand and may have more rows.
+    pub suspended: Option<Box<dyn Any + Send>>,
 }
 
 /// A position in the stack of roles that [`RoutineInvoker::push_role`] has saved.
@@ -145,15 +154,9 @@ impl Context<'_> {
         value
     }
 
-    /// Calls a function in FROM and returns its rows. If `expands` is true, each field of the
-    /// result becomes a separate column.
-    pub async fn call_for_rows(
-        &mut self,
-        called: Arc<ResolvedRoutine>,
-        args: Vec<Datum>,
-        expands: bool,
-    ) -> Result<RowBuffer> {
-        let rows = self.lend_txn()?.call_for_rows(called, args, expands).await;
+    /// See [`RoutineInvoker::call_for_rows`].
+    pub async fn call_for_rows(&mut self, call: &mut RowsCall) -> Result<RowBuffer> {
+        let rows = self.lend_txn()?.call_for_rows(call).await;
         self.reclaim_txn();
         rows
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_ddl::{DdlRoutineInvoker, SchemaChanges};
 use cairn_sql_exec::RoutineInvoker;
-use cairn_sql_exec::context::RoleMark;
+use cairn_sql_exec::context::{RoleMark, RowsCall};
 use cairn_sql_exec::dml::triggers::TriggerCall;
 use cairn_sql_exec::spill::RowBuffer;
 use cairn_sql_expr::ResolvedRoutine;
@@ -45,13 +45,8 @@ impl RoutineInvoker for Session {
         Session::call_function(self, called, args)
     }
 
-    fn call_for_rows(
-        &mut self,
-        called: Arc<ResolvedRoutine>,
-        args: Vec<Datum>,
-        expands: bool,
-    ) -> BoxFuture<'_, Result<RowBuffer>> {
-        Session::call_for_rows(self, called, args, expands)
+    fn call_for_rows<'a>(&'a mut self, call: &'a mut RowsCall) -> BoxFuture<'a, Result<RowBuffer>> {
+        Session::call_for_rows(self, call)
     }
 
     fn fire<'a>(&'a mut self, firing: TriggerCall<'a>) -> BoxFuture<'a, Result<Datum>> {

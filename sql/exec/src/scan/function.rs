@@ -10,11 +10,12 @@ use cairn_sql_expr::{Program, ResolvedRoutine};
 use cairn_sql_types::batch::{BATCH_BYTES, BATCH_ROWS, Batch, Column};
 use cairn_sql_types::{Datum, Result, TypeKind, interrupt};
 
+use crate::context::RowsCall;
 use crate::large_object::call_lo_function;
 use crate::logical_message::emit_message;
 use crate::snapshot::export_snapshot;
 use crate::spill::RowBuffer;
-use crate::{Context, ExecState, Operator, Plan};
+use crate::{ALL_ROWS, Context, ExecState, Operator, Plan};
 
 /// Returns the rows of several functions side by side, as in ROWS FROM. Shorter results are padded
 /// with NULLs.
@@ -45,22 +46,39 @@ struct FunctionScan {
     rows: Option<Vec<(Rows, usize)>>,
     /// Number of rows returned so far.
     count: i64,
+    suspended: Vec<SuspendedSource>,
+    demand: usize,
+}
+
+/// A user-defined function that has returned only some of its rows.
+struct SuspendedSource {
+    /// The position among the sources.
+    position: usize,
+    call: RowsCall,
+    /// The number of its returned rows that the scan has not read.
+    unread: usize,
 }
 
 impl Plan for Arc<FunctionScanPlan> {
     fn open(&self, _: &ExecState) -> Box<dyn Operator> {
-        Box::new(FunctionScan { plan: self.clone(), rows: None, count: 0 })
+        Box::new(FunctionScan {
+            plan: self.clone(),
+            rows: None,
+            count: 0,
+            suspended: Vec::new(),
+            demand: ALL_ROWS,
+        })
     }
 }
 
-impl FunctionScanPlan {
+impl FunctionScan {
     /// Calls each source and returns an iterator over its rows, with its column count.
-    async fn start_sources(&self, cx: &mut Context<'_>) -> Result<Vec<(Rows, usize)>> {
+    async fn start_sources(&mut self, cx: &mut Context<'_>) -> Result<Vec<(Rows, usize)>> {
         let values = |programs: &[Program], cx: &Context<'_>| -> Result<Vec<Datum>> {
             programs.iter().map(|p| p.eval_row(cx.eval, &[])).collect()
         };
-        let mut started = Vec::with_capacity(self.sources.len());
-        for source in &self.sources {
+        let mut started = Vec::with_capacity(self.plan.sources.len());
+        for source in &self.plan.sources {
             let value = match source {
                 FunctionSource::Call(function, args) => {
                     let args = values(args, cx)?;
@@ -106,7 +124,21 @@ impl FunctionScanPlan {
                 }
                 FunctionSource::Routine(called, args, expands) => {
                     let args = values(args, cx)?;
-                    let rows = cx.call_for_rows(called.clone(), args, *expands).await?;
+                    let mut call = RowsCall {
+                        called: called.clone(),
+                        args,
+                        expands: *expands,
+                        demand: self.demand,
+                        suspended: None,
+                    };
+                    let rows = cx.call_for_rows(&mut call).await?;
+                    if call.suspended.is_some() {
+                        self.suspended.push(SuspendedSource {
+                            position: started.len(),
+                            call,
+                            unread: rows.rows() as usize,
+                        });
+                    }
                     let width = if *expands { called.columns.len() } else { 1 };
                     started.push((buffer_rows(rows), width));
                     continue;
@@ -195,16 +227,24 @@ impl Operator for FunctionScan {
         Box::pin(async move {
             cx.yield_now().await?;
             if self.rows.is_none() {
-                self.rows = Some(self.plan.start_sources(cx).await?);
+                self.rows = Some(self.start_sources(cx).await?);
             }
             let sources = self.rows.as_mut().expect("the sources were started above");
+            for source in &mut self.suspended {
+                if source.unread == 0 {
+                    source.call.demand = self.demand;
+                    let rows = cx.call_for_rows(&mut source.call).await?;
+                    source.unread = rows.rows() as usize;
+                    sources[source.position].0 = buffer_rows(rows);
+                }
+            }
+            self.suspended.retain(|source| source.call.suspended.is_some());
+            let max_rows = self.suspended.iter().map(|source| source.unread).fold(BATCH_ROWS, usize::min);
             let mut columns: Vec<Column> = self.plan.kinds.iter().map(|k| Column::new(*k, 64)).collect();
             let (mut rows, mut bytes, mut row) = (0, 0, Vec::new());
             // Limit the batch by size too: an array can share one large value among many elements,
             // and each row copies it.
-            while rows < BATCH_ROWS
-                && bytes < BATCH_BYTES
-                && interrupt::catch(|| next_row(sources, &mut row))?
+            while rows < max_rows && bytes < BATCH_BYTES && interrupt::catch(|| next_row(sources, &mut row))?
             {
                 bytes += row.iter().map(Datum::heap_size).sum::<usize>();
                 cairn_sql_types::memory::check_copy(bytes)?;
@@ -215,7 +255,12 @@ impl Operator for FunctionScan {
                 columns.iter_mut().zip(&row).for_each(|(column, value)| column.push(value));
                 rows += 1;
             }
+            self.suspended.iter_mut().for_each(|source| source.unread -= rows);
             Ok((rows > 0).then(|| Batch::new(columns.into_iter().map(Arc::new).collect(), rows)))
         })
+    }
+
+    fn set_demand(&mut self, rows: usize) {
+        self.demand = rows;
     }
 }

@@ -9,6 +9,7 @@ use cairn_sql_catalog::descriptor::routine::CalledRoutine;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{RoutineDefinition, RoutineDesc};
 use cairn_sql_ddl::SchemaChanges;
+use cairn_sql_exec::context::RowsCall;
 use cairn_sql_exec::dml::triggers::TriggerCall;
 use cairn_sql_exec::spill::RowBuffer;
 use cairn_sql_expr::func::{TSVECTOR_UPDATE_TRIGGER, tsvector_update_trigger};
@@ -285,15 +286,13 @@ impl Session {
         })
     }
 
-    /// Calls a function in FROM or a set-returning function, and returns its rows. With `expands`,
-    /// a composite result is expanded into columns.
-    pub(crate) fn call_for_rows(
-        &mut self,
-        called: Arc<ResolvedRoutine>,
-        args: Vec<Datum>,
-        expands: bool,
-    ) -> BoxFuture<'_, Result<RowBuffer>> {
+    /// Starts or resumes a function in FROM or a set-returning function, and returns its next rows.
+    pub(crate) fn call_for_rows<'a>(
+        &'a mut self,
+        call: &'a mut RowsCall,
+    ) -> BoxFuture<'a, Result<RowBuffer>> {
         Box::pin(async move {
+            let (called, args, expands) = (call.called.clone(), std::mem::take(&mut call.args), call.expands);
             let kinds: Arc<[TypeKind]> = called.columns.iter().map(|field| field.ty.kind).collect();
             let is_row = called.returns_row();
             if called.routine().strict && args.iter().any(Datum::is_null) {
@@ -317,17 +316,29 @@ impl Session {
                 buffer.push_in_memory(one_row(&kinds, row));
                 return Ok(buffer);
             }
-            let routine = self.compiled_routine(&called)?;
-            if called.columns.is_empty() && (expands || !routine.code.is_sql) {
+            let mut frame = match call.suspended.take() {
+                Some(frame) => *frame.downcast::<Frame>().expect("a suspended call has a frame"),
+                None => {
+                    let routine = self.compiled_routine(&called)?;
+                    self.new_frame(routine, args, true)
+                }
+            };
+            if called.columns.is_empty() && (expands || !frame.routine.code.is_sql) {
                 let message = "function returning record called in context that cannot accept type record";
                 return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
             }
-            let mut frame = self.new_frame(routine, args, true);
+            // As in PostgreSQL, a function in FROM runs to completion.
+            if !expands {
+                frame.demand = call.demand;
+            }
             self.run_nested(&mut frame).await?;
             let buffer = match frame.output.take() {
                 Some(output) => self.finish_output(output)?,
                 None => RowBuffer::new(kinds),
             };
+            if frame.suspended_result.is_some() {
+                call.suspended = Some(Box::new(frame));
+            }
             let has_domain = is_row && called.result.domain().is_some();
             if !is_row || called.columns.is_empty() || expands && !has_domain {
                 return Ok(buffer);

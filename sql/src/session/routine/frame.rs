@@ -57,6 +57,10 @@ pub struct Frame {
     /// Transition tables with their rows.
     pub tables: TransitionTables,
     pub output: Option<Box<ResultBuffer>>,
+    /// The number of result rows after which a set-returning SQL function may be suspended.
+    pub demand: usize,
+    /// The last statement of such a function, while it is suspended.
+    pub suspended_result: Option<Box<NestedRows>>,
     pub returned: Datum,
     /// The type of `returned`, if RETURN supplied one.
     pub returned_as: Option<RuntimeType>,
@@ -104,6 +108,8 @@ impl Frame {
             part_assignments: BTreeMap::new(),
             tables: Vec::new(),
             output: None,
+            demand: cairn_sql_exec::ALL_ROWS,
+            suspended_result: None,
             returned: Datum::Null,
             returned_as: None,
             row_count: 0,

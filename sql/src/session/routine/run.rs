@@ -628,8 +628,13 @@ impl Session {
     /// Runs the last statement of a SQL function and stores its result.
     async fn run_result_statement(&mut self, frame: &mut Frame, statement: usize) -> Result<()> {
         let routine = frame.routine.clone();
-        let (mut rows, _) =
-            self.run_fragment(frame, statement, if routine.is_set { ALL_ROWS } else { 1 }).await?;
+        let mut rows = match frame.suspended_result.take() {
+            Some(rows) => *rows,
+            None => self.run_fragment(frame, statement, if routine.is_set { ALL_ROWS } else { 1 }).await?.0,
+        };
+        if routine.is_set {
+            rows.set_demand(frame.demand);
+        }
         let (actual, expected) = (rows.columns.clone(), routine.columns.clone());
         // A row returned as a single record value is used as it is.
         let is_record_value = match (&*actual, &*expected) {
@@ -670,6 +675,11 @@ impl Session {
             if routine.is_set {
                 let row = if expected.is_empty() { vec![pack(row)?] } else { row };
                 self.add_row(frame, &row)?;
+                if frame.demand != ALL_ROWS && rows.ready.is_empty() && rows.running.is_some() {
+                    self.routines.register_loop(&mut rows, frame.pc..frame.pc + 1);
+                    frame.suspended_result = Some(Box::new(rows));
+                    return self.apply_effects().await;
+                }
                 continue;
             }
             frame.returned = match routine.returns_row() {
