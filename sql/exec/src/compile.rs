@@ -32,6 +32,7 @@ use crate::dml::recheck::RecheckPlan;
 use crate::dml::triggers::TriggerOp;
 use crate::dml::writer::{TableWriter, WriteOperation};
 use crate::join::hash::HashJoinPlan;
+use crate::join::incremental_semi::IncrementalSemiJoinPlan;
 use crate::join::lookup::LookupJoinPlan;
 use crate::join::nested_loop::{LateralJoinPlan, NestedLoopPlan};
 use crate::length_columns::with_length_columns;
@@ -366,6 +367,7 @@ impl Compiler<'_> {
         Ok(Subquery {
             subplan: self.compile_node(subplan)?,
             lookups: IndexLookup::find_in(subplan, false)?,
+            locks_rows: self.locks_rows(subplan),
             slots: compile_slots(s)?,
             kind: match kind {
                 ApplyKind::Scalar => SubplanKind::Scalar,
@@ -491,7 +493,7 @@ impl Compiler<'_> {
                 Arc::new(RowByRowPlan::new(input, Some(predicate))?)
             }
             Op::Filter { input, predicate } => Arc::new(FilterPlan {
-                input: self.compile_node(input)?,
+                input: window::with_run_conditions(self.compile_node(input)?, input, predicate)?,
                 predicate: Arc::new(Program::compile(predicate)?),
             }),
             Op::Project { input, exprs } => {
@@ -510,9 +512,12 @@ impl Compiler<'_> {
                     sequences: sequences.into(),
                 })
             }
-            Op::NestedLoopJoin { kind: kind @ (JoinKind::Inner | JoinKind::Left), left, right, on }
-                if self.locks_rows(right) =>
-            {
+            Op::NestedLoopJoin {
+                kind: kind @ (JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti),
+                left,
+                right,
+                on,
+            } if self.locks_rows(right) => {
                 Arc::new(Arc::new(LateralJoinPlan {
                     kind: *kind,
                     left: self.compile_node(left)?,
@@ -531,7 +536,7 @@ impl Compiler<'_> {
                 on: compile_optional(on)?,
             })),
             Op::HashJoin { kind, left, right, left_keys, right_keys, residual } => {
-                Arc::new(Arc::new(HashJoinPlan {
+                let plan = Arc::new(HashJoinPlan {
                     filters_build_side: filters_build_side(
                         *kind,
                         (left.rows, left.cost),
@@ -544,7 +549,11 @@ impl Compiler<'_> {
                     left_keys: Program::compile_all(left_keys)?,
                     right_keys: Program::compile_all(right_keys)?,
                     residual: compile_optional(residual)?,
-                }))
+                });
+                if *kind == JoinKind::Semi && residual.is_none() && self.locks_rows(right) {
+                    return Ok(Arc::new(IncrementalSemiJoinPlan(plan)));
+                }
+                Arc::new(plan)
             }
             Op::LookupJoin { kind, left, table, access, columns, residual } => {
                 let left = self.compile_node(left)?;

@@ -2,6 +2,7 @@
 
 pub(crate) mod hash;
 mod hash_table;
+pub(crate) mod incremental_semi;
 mod key_chains;
 pub(crate) mod lookup;
 pub(crate) mod nested_loop;

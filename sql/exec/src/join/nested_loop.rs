@@ -374,7 +374,7 @@ fn finish_left_row(kind: JoinKind, found: bool, mut row: Batch, right: &PlanRef)
 }
 
 pub struct LateralJoinPlan {
-    /// `Inner` or `Left`.
+    /// Neither `Right` nor `Full`.
     pub kind: JoinKind,
     pub left: PlanRef,
     /// Runs once per left row, unless there is a `rescan`.
@@ -486,14 +486,18 @@ impl Operator for LateralJoin {
                     }
                 };
                 let row = crate::operator::limit::slice(batch.clone(), *i, *i + 1).compact();
-                right.operator.set_demand(self.demand);
-                match right.operator.next(cx).await? {
+                let needs_one_match = matches!(plan.kind, JoinKind::Semi | JoinKind::Anti);
+                right.operator.set_demand(if needs_one_match { 1 } else { self.demand });
+                let next =
+                    if needs_one_match && right.found { None } else { right.operator.next(cx).await? };
+                match next {
                     Some(right_batch) => {
                         self.has_right_rows = true;
                         let right_batch = right_batch.compact();
                         let matches = find_matches(&row, &right_batch, plan.on.as_ref(), cx)?;
                         right.found |= !matches.is_empty();
-                        self.pairs = Some(RowMatches { row, right: right_batch, matches });
+                        self.pairs =
+                            (!needs_one_match).then_some(RowMatches { row, right: right_batch, matches });
                     }
                     None if plan.rescan.is_some() && plan.kind == JoinKind::Inner && !self.has_right_rows => {
                         return Ok(None);

@@ -12,6 +12,7 @@ use cairn_sql_expr::{Program, fold_truth, truth, truth_datum};
 use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, Type, TypeKind, hash, interrupt, is_equal};
 use hashbrown::HashTable;
+use parking_lot::Mutex;
 
 use crate::join::nested_loop::set_slots;
 use crate::row_hash::has_anonymous_records;
@@ -44,6 +45,8 @@ pub struct Subquery {
     /// the input row.
     pub slots: Vec<(usize, Program)>,
     pub kind: SubplanKind,
+    /// Whether reading from the subplan may lock rows.
+    pub locks_rows: bool,
     /// The index lookups with which the subplan starts.
     pub(crate) lookups: Vec<IndexLookup>,
 }
@@ -52,10 +55,14 @@ pub struct Subquery {
 pub type CachedSubqueryResult = Option<SubqueryResult>;
 
 /// The values of the first column of a subquery.
+#[derive(Default)]
 pub struct SubqueryResult {
     values: Vec<Datum>,
     /// Hash index over `values`, which avoids a linear search for `= ANY` and `<> ALL`.
     hash_index: Option<ValueHashIndex>,
+    /// The subplan, if it may have more values. The mutex is never contended; it only makes the
+    /// result `Sync`.
+    rest: Option<Mutex<Box<dyn Operator>>>,
 }
 
 struct ValueHashIndex {
@@ -92,15 +99,53 @@ impl Subquery {
         exec_state: &ExecState,
         cx: &mut Context<'_>,
     ) -> Result<Datum> {
+        if let SubplanKind::Quantified { all, .. } = self.kind
+            && self.locks_rows
+            && (!self.slots.is_empty() || self.hashed_type().is_none())
+        {
+            set_slots(&self.slots, cx, row)?;
+            cached.take_if(|_| !self.slots.is_empty());
+            let open = || SubqueryResult {
+                rest: Some(Mutex::new(self.subplan.open(exec_state))),
+                ..Default::default()
+            };
+            return self.read_until_decided(cached.get_or_insert_with(open), left, all, cx).await;
+        }
         if !self.slots.is_empty() {
             set_slots(&self.slots, cx, row)?;
-            let result = SubqueryResult { values: self.run(exec_state, cx).await?, hash_index: None };
+            let result = SubqueryResult { values: self.run(exec_state, cx).await?, ..Default::default() };
             return self.combine(&result, left, cx);
         }
         if cached.is_none() {
             *cached = Some(self.index_result(self.run(exec_state, cx).await?)?);
         }
         self.combine(cached.as_ref().expect("the result was cached above"), left, cx)
+    }
+
+    /// Evaluates ANY or ALL, and reads no row after the one that decides the result.
+    #[cairn_kv::boxed]
+    async fn read_until_decided(
+        &self,
+        found: &mut SubqueryResult,
+        left: Option<Datum>,
+        all: bool,
+        cx: &mut Context<'_>,
+    ) -> Result<Datum> {
+        let mut result = truth(&self.combine(found, left.clone(), cx)?);
+        while result != Some(!all)
+            && let Some(rest) = &mut found.rest
+        {
+            rest.get_mut().set_demand(1);
+            let Some(batch) = rest.get_mut().next(cx).await? else {
+                found.rest = None;
+                break;
+            };
+            let values = (0..batch.len()).map(|i| batch.columns[0].get(batch.physical(i))).collect();
+            let more = SubqueryResult { values, ..Default::default() };
+            fold_truth(&mut result, truth(&self.combine(&more, left.clone(), cx)?), !all);
+            found.values.extend(more.values);
+        }
+        Ok(truth_datum(result))
     }
 
     /// Runs the subplan and collects its first column. EXISTS stops after the first row.
@@ -133,8 +178,8 @@ impl Subquery {
         Ok(values)
     }
 
-    /// Wraps the values for repeated use, and builds a hash index if the operator allows it.
-    fn index_result(&self, values: Vec<Datum>) -> Result<SubqueryResult> {
+    /// Returns the type as which values are hashed, if the operator allows a hash index.
+    fn hashed_type(&self) -> Option<TypeKind> {
         let equality = |operator: &Builtin, all: bool| {
             let [left, right] = operator.args else { return None };
             let required = if all { Comparison::Ne } else { Comparison::Eq };
@@ -142,10 +187,15 @@ impl Subquery {
             (is_hashable && left.is_ordered() && operator.comparison() == Some(required))
                 .then(|| operator.compared_type(self.subplan.kinds()[0]))
         };
-        let kind = match &self.kind {
+        match &self.kind {
             SubplanKind::Quantified { operator, all } => equality(operator, *all),
             _ => None,
-        };
+        }
+    }
+
+    /// Wraps the values for repeated use, and builds a hash index if the operator allows it.
+    fn index_result(&self, values: Vec<Datum>) -> Result<SubqueryResult> {
+        let kind = self.hashed_type();
         let build = |kind| {
             let hash_at = |position: &usize| hash(&values[*position], kind);
             let mut table = HashTable::with_capacity(values.len());
@@ -156,7 +206,7 @@ impl Subquery {
             ValueHashIndex { kind, table, has_null: values.iter().any(Datum::is_null) }
         };
         let hash_index = interrupt::catch(|| Ok(kind.map(build)))?;
-        Ok(SubqueryResult { values, hash_index })
+        Ok(SubqueryResult { values, hash_index, rest: None })
     }
 
     fn combine(&self, found: &SubqueryResult, left: Option<Datum>, cx: &Context<'_>) -> Result<Datum> {
@@ -271,7 +321,8 @@ impl Apply {
             memo.hits += 1;
             return Ok(value.clone());
         }
-        let result = SubqueryResult { values: subquery.run(&self.exec_state, cx).await?, hash_index: None };
+        let result =
+            SubqueryResult { values: subquery.run(&self.exec_state, cx).await?, ..Default::default() };
         let value = subquery.combine(&result, None, cx)?;
         bytes += value.heap_size();
         match (&mut self.memo, key) {
@@ -383,7 +434,12 @@ impl Operator for Apply {
     }
 
     fn set_demand(&mut self, rows: usize) {
-        // Each run of the subquery may lock rows.
-        self.input.set_demand(rows, self.plan.has_effects && !self.plan.subquery.slots.is_empty());
+        let subquery = &self.plan.subquery;
+        // Each evaluation of the subquery may lock rows.
+        self.input.set_demand(
+            rows,
+            self.plan.has_effects && !subquery.slots.is_empty()
+                || subquery.locks_rows && self.plan.left.is_some(),
+        );
     }
 }

@@ -12,6 +12,7 @@
 mod call;
 mod frame;
 mod range_offset;
+mod run_condition;
 mod store;
 mod user_aggregate;
 
@@ -31,6 +32,7 @@ use crate::operator::sort::SortColumn;
 use crate::{ALL_ROWS, Context, ExecState, Operator, Plan, PlanRef};
 
 pub use self::call::{CompiledWindowCall, WindowFunctionImpl};
+pub use self::run_condition::with_run_conditions;
 
 /// Window functions that share one PARTITION BY and ORDER BY.
 pub struct WindowPlan {

@@ -91,7 +91,15 @@ impl Planner<'_> {
                 ),
             });
         }
-        let mut values = self.values_over(&mut plan, exprs)?;
+        // As in PostgreSQL, with ORDER BY the other items are evaluated only for the rows that
+        // DISTINCT ON keeps.
+        let postpones = !select.distinct_on.is_empty() && !query.order.is_empty();
+        let (late, early): (Vec<usize>, Vec<usize>) =
+            (0..exprs.len()).partition(|n| postpones && !indexes.contains(n));
+        let mut values = self.values_over(&mut plan, early.iter().map(|n| exprs[*n]))?;
+        late.iter().for_each(|n| {
+            values.insert(*n, Scalar::Const { value: cairn_sql_types::Datum::Null, ty: exprs[*n].ty })
+        });
         if !select.distinct {
             indexes.iter().for_each(|index| evaluate_once(&mut plan, &mut values[*index]));
             let (on, order) = indexes.split_at(select.distinct_on.len());
@@ -115,6 +123,11 @@ impl Planner<'_> {
                     schema: plan.schema.clone(),
                     op: Op::Distinct { input: Box::new(plan), on: distinct_on },
                 };
+                for (n, value) in
+                    late.iter().zip(self.values_over(&mut plan, late.iter().map(|n| exprs[*n]))?)
+                {
+                    values[*n] = value;
+                }
             }
             plan = self.lock_rows(plan, &rows, &select.from, &query.locking)?;
             if query.with_ties {
