@@ -45,6 +45,7 @@ use crate::operator::distinct::DistinctPlan;
 use crate::operator::filter::{FilterPlan, ProjectPlan};
 use crate::operator::limit::LimitPlan;
 use crate::operator::lock_rows::LockRowsPlan;
+use crate::operator::on_demand::{OnDemandPlan, reads_session};
 use crate::operator::recursive::RecursivePlan;
 use crate::operator::row_order::{Effects, RowByRowPlan};
 use crate::operator::set_op::SetOpPlan;
@@ -78,6 +79,15 @@ pub fn compile(root: &Node, rules: &Arc<WriteConstraints>) -> Result<PlanRef> {
     .compile_node(&root)
 }
 
+/// Compiles the query of a cursor, whose role and settings can change between two rows.
+/// Also returns whether it depends on them, and so must be told the demand.
+pub fn compile_cursor(root: &Node) -> Result<(PlanRef, bool)> {
+    let rules = Arc::default();
+    let mut compiler = Compiler { is_cursor: true, ..Compiler::for_query(&rules) };
+    let plan = compiler.compile_node(&with_length_columns(root))?;
+    Ok((plan, compiler.session_readers > 0))
+}
+
 /// Compiles a query whose caller needs no out-of-line values in the `omitted` output columns.
 pub(crate) fn compile_omitting(root: &Node, omitted: &[usize]) -> Result<PlanRef> {
     let rules = Arc::default();
@@ -100,6 +110,14 @@ fn sequences_used<'a>(scalars: impl IntoIterator<Item = &'a Scalar>) -> Vec<Sequ
     let mut out = Vec::new();
     scalars.into_iter().for_each(|s| collect_sequences(s, &mut out));
     out
+}
+
+/// If `is_needed` is set, makes a plan return no more rows than are demanded.
+fn on_demand(mut input: PlanRef, is_needed: bool) -> PlanRef {
+    if is_needed {
+        input.plan = Arc::new(OnDemandPlan { input: input.plan, filter: None });
+    }
+    input
 }
 
 fn compile_optional(scalar: &Option<Scalar>) -> Result<Option<Program>> {
@@ -290,6 +308,9 @@ struct Compiler<'a> {
     omitted: OmittedOutputs,
     /// The numbers of the CTEs that lock rows.
     locking_ctes: Vec<usize>,
+    is_cursor: bool,
+    /// The number of operators so far for which [`Compiler::follows_session`] was true.
+    session_readers: usize,
     /// Set within a fragment, which sends no fragments itself.
     scan_roles: Option<&'a dyn Fn(usize) -> ScanRole>,
 }
@@ -302,6 +323,8 @@ impl Compiler<'_> {
             unused_columns: Vec::new(),
             omitted: OmittedOutputs::default(),
             locking_ctes: Vec::new(),
+            is_cursor: false,
+            session_readers: 0,
             is_plain_insert: false,
             modifies_rows: false,
             rules,
@@ -317,6 +340,13 @@ impl Compiler<'_> {
             Op::CteScan { number, .. } => self.locking_ctes.contains(number),
             _ => children(node).into_iter().any(|child| self.locks_rows(child)),
         }
+    }
+
+    /// Returns whether expressions must not be evaluated for a row before it is fetched.
+    fn follows_session<'s>(&mut self, scalars: impl IntoIterator<Item = &'s Scalar>) -> bool {
+        let follows = self.is_cursor && scalars.into_iter().any(reads_session);
+        self.session_readers += usize::from(follows);
+        follows
     }
 
     /// Compiles the input of an operator that has `effects`.
@@ -423,7 +453,8 @@ impl Compiler<'_> {
                 if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
             }
             Op::TableScan { table, access, columns, filter, limit } => {
-                let is_pure = Effects::of(filter).is_empty();
+                let follows_session = self.follows_session(filter) && !filter.iter().any(Scalar::is_volatile);
+                let is_pure = Effects::of(filter).is_empty() && !follows_session;
                 let exact_search = filter
                     .as_ref()
                     .filter(|_| is_pure)
@@ -461,6 +492,9 @@ impl Compiler<'_> {
                     .with_role(role)
                     .with_exact_search(exact_search),
                 ));
+                if follows_session {
+                    return Ok(Arc::new(OnDemandPlan { input: scan, filter: compile_shared(filter)? }));
+                }
                 if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
             }
             Op::SystemScan { view, columns, filter } => {
@@ -492,6 +526,12 @@ impl Compiler<'_> {
                 let input = Arc::new(self.compile_input(input, Effects::of([predicate]))?);
                 Arc::new(RowByRowPlan::new(input, Some(predicate))?)
             }
+            Op::Filter { input, predicate }
+                if !predicate.is_volatile() && self.follows_session([predicate]) =>
+            {
+                let filter = Some(Arc::new(Program::compile(predicate)?));
+                Arc::new(OnDemandPlan { input: Arc::new(self.compile_node(input)?), filter })
+            }
             Op::Filter { input, predicate } => Arc::new(FilterPlan {
                 input: window::with_run_conditions(self.compile_node(input)?, input, predicate)?,
                 predicate: Arc::new(Program::compile(predicate)?),
@@ -507,7 +547,7 @@ impl Compiler<'_> {
                 Arc::new(ProjectPlan {
                     row_at_a_time: effects.conflicts_with(&self.ancestor_effects),
                     has_effects: !effects.is_empty(),
-                    input: self.compile_input(input, effects)?,
+                    input: on_demand(self.compile_input(input, effects)?, self.follows_session(exprs)),
                     exprs: Program::compile_all(exprs)?.into(),
                     sequences: sequences.into(),
                 })
@@ -531,7 +571,7 @@ impl Compiler<'_> {
             }
             Op::NestedLoopJoin { kind, left, right, on } => Arc::new(Arc::new(NestedLoopPlan {
                 kind: *kind,
-                left: self.compile_node(left)?,
+                left: on_demand(self.compile_node(left)?, self.follows_session(on)),
                 right: self.compile_node(right)?,
                 on: compile_optional(on)?,
             })),
@@ -544,7 +584,10 @@ impl Compiler<'_> {
                     ) && allows_read_ahead(left),
                     is_parallel: allows_read_ahead(left) && !residual.iter().any(Scalar::is_volatile),
                     kind: *kind,
-                    left: self.compile_node(left)?,
+                    left: on_demand(
+                        self.compile_node(left)?,
+                        self.follows_session(left_keys.iter().chain(residual)),
+                    ),
                     right: self.compile_node(right)?,
                     left_keys: Program::compile_all(left_keys)?,
                     right_keys: Program::compile_all(right_keys)?,
@@ -556,11 +599,17 @@ impl Compiler<'_> {
                 Arc::new(plan)
             }
             Op::LookupJoin { kind, left, table, access, columns, residual } => {
-                let left = self.compile_node(left)?;
+                let follows_session = self.follows_session(residual);
+                let left = on_demand(self.compile_node(left)?, follows_session);
                 let access = AccessPlan::new(access)?;
-                let residual = compile_optional(residual)?;
+                let mut residual = compile_optional(residual)?;
+                let filter = residual
+                    .take_if(|own| follows_session && *kind == JoinKind::Inner && !own.is_volatile())
+                    .map(Arc::new);
                 let columns = (&columns[..], self.omitted.of(node));
-                Arc::new(Arc::new(LookupJoinPlan::new(*kind, left, table, access, columns, residual)))
+                let join: Arc<dyn Plan> =
+                    Arc::new(Arc::new(LookupJoinPlan::new(*kind, left, table, access, columns, residual)));
+                if filter.is_some() { Arc::new(OnDemandPlan { input: join, filter }) } else { join }
             }
             Op::Apply { input, subplan, slots, kind, has_effects } => {
                 let input = self.compile_node(input)?;
@@ -568,10 +617,13 @@ impl Compiler<'_> {
                     ApplyKind::Quantified { left, .. } => Some(Program::compile(left)?),
                     _ => None,
                 };
+                let readers = self.session_readers;
                 let subquery = self.compile_subplan(subplan, slots, kind)?;
+                let follows_session = self.session_readers > readers && !slots.is_empty();
+                let input = on_demand(input, follows_session);
                 let is_observed = *has_effects && !slots.is_empty() && self.ancestor_effects.is_unknown;
                 let (row_at_a_time, ty) = (may_block(subplan) || is_observed, kinds[kinds.len() - 1]);
-                let memoize = !has_effects && !slots.is_empty() && left.is_none();
+                let memoize = !has_effects && !follows_session && !slots.is_empty() && left.is_none();
                 Arc::new(Arc::new(ApplyPlan {
                     input,
                     subquery,
@@ -590,7 +642,9 @@ impl Compiler<'_> {
                 None => Arc::new(Arc::new(ConditionalPlan {
                     row_at_a_time: value.is_volatile() && value.calls_routines()
                         || Effects::of([value]).conflicts_with(&self.ancestor_effects),
-                    has_effects: !Effects::of([value]).is_empty()
+                    has_effects: self.follows_session([value])
+                        || self.is_cursor && !subqueries.is_empty()
+                        || !Effects::of([value]).is_empty()
                         || subqueries.iter().any(|subquery| self.locks_rows(&subquery.subplan)),
                     input: self.compile_input(input, Effects::of([value]))?,
                     subqueries: subqueries

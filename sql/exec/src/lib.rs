@@ -43,7 +43,7 @@ use parking_lot::Mutex;
 
 use self::scan::runtime_filter::RuntimeFilter;
 
-pub use compile::compile;
+pub use compile::{compile, compile_cursor};
 pub use context::{Context, MemoryAccount, RoutineInvoker};
 pub use node::ExecEnv;
 pub use operator::sort::{SortColumn, sort_operator};

@@ -24,7 +24,7 @@ pub struct ConditionalPlan {
     pub subqueries: Vec<Subquery>,
     /// Whether to return one row per batch. See [`super::apply::ApplyPlan`].
     pub row_at_a_time: bool,
-    /// Whether the expression has side effects, or a subquery locks rows.
+    /// Whether it is observable when a row is evaluated, for example because a subquery locks rows.
     pub has_effects: bool,
     pub value: Program,
 }

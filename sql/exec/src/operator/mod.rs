@@ -10,6 +10,7 @@ pub(crate) mod filter;
 mod initial_slots;
 pub(crate) mod limit;
 pub(crate) mod lock_rows;
+pub(crate) mod on_demand;
 pub(crate) mod recursive;
 pub(crate) mod row_order;
 mod sample_sort;

@@ -74,8 +74,8 @@ pub use record::{FIELD_SELECT, NAMED_ROW, ROW, ROW_IS_NOT_NULL, ROW_IS_NULL, ROW
 pub use registry::{
     BuiltinRoutine, FUNCTION_SIGNATURES, OPERATOR_SIGNATURES, RoutineList, all_aggregates, all_functions,
     all_routines, cairn_operators, function_by_oid, lookup_aggregate, lookup_function, lookup_operator,
-    lookup_table_function, lookup_window_function, operator_between, operator_oid, proc_oid, register,
-    routine_by_oid,
+    lookup_table_function, lookup_window_function, operator_between, operator_oid, proc_oid, reads_catalog,
+    register, routine_by_oid,
 };
 pub use sample::TABLESAMPLE;
 pub use search::{SEARCH_SORT_KEY, TSVECTOR_UPDATE_TRIGGER, search_token_type, tsvector_update_trigger};

@@ -92,6 +92,8 @@ pub enum RoutineList {
     Aggregate(&'static [Aggregate]),
     Window(&'static [WindowFunction]),
     Table(&'static [&'static [TableFunction]]),
+    /// Routines that look up objects or roles; see [`reads_catalog`].
+    OfCatalog(&'static [RoutineList]),
 }
 
 #[derive(Default)]
@@ -112,6 +114,7 @@ struct Overloads {
     aggregate: Vec<&'static Aggregate>,
     window: Vec<&'static WindowFunction>,
     table: Vec<&'static TableFunction>,
+    reads_catalog: bool,
 }
 
 impl BuiltinRoutine {
@@ -175,6 +178,12 @@ pub fn lookup_window_function(name: &str) -> &'static [&'static WindowFunction] 
 /// Returns all overloads of the set-returning function `name`.
 pub fn lookup_table_function(name: &str) -> &'static [&'static TableFunction] {
     registry().by_name.get(name).map_or(&[], |overloads| &overloads.table)
+}
+
+/// Returns whether a built-in routine with this name looks up objects or roles when it runs, other
+/// than the types of its values and the objects that they name.
+pub fn reads_catalog(name: &str) -> bool {
+    registry().by_name.get(name).is_some_and(|overloads| overloads.reads_catalog)
 }
 
 /// Returns all operators with this symbol, both binary and prefix.
@@ -274,34 +283,43 @@ fn registry() -> &'static Registry {
 impl Registry {
     fn new(lists: impl Iterator<Item = RoutineList>) -> Registry {
         let mut registry = Registry::default();
-        for list in lists {
-            match list {
-                RoutineList::Scalar(lists) => {
-                    for function in lists.iter().copied().flatten() {
-                        registry.add(BuiltinRoutine::Scalar(function)).scalar.push(function);
-                        if !function.symbol.is_empty() {
-                            registry.by_symbol.entry(function.symbol).or_default().push(function);
-                        }
-                    }
+        lists.for_each(|list| registry.add_list(list));
+        registry
+    }
+
+    fn add_list(&mut self, list: RoutineList) {
+        match list {
+            RoutineList::OfCatalog(lists) => {
+                let start = self.callable.len();
+                lists.iter().for_each(|list| self.add_list(*list));
+                for routine in &self.callable[start..] {
+                    self.by_name.entry(routine.name()).or_default().reads_catalog = true;
                 }
-                RoutineList::Aggregate(list) => {
-                    for function in list {
-                        registry.add(BuiltinRoutine::Aggregate(function)).aggregate.push(function);
-                    }
-                }
-                RoutineList::Window(list) => {
-                    for function in list {
-                        registry.add(BuiltinRoutine::Window(function)).window.push(function);
-                    }
-                }
-                RoutineList::Table(lists) => {
-                    for function in lists.iter().copied().flatten() {
-                        registry.add(BuiltinRoutine::Table(function)).table.push(function);
+            }
+            RoutineList::Scalar(lists) => {
+                for function in lists.iter().copied().flatten() {
+                    self.add(BuiltinRoutine::Scalar(function)).scalar.push(function);
+                    if !function.symbol.is_empty() {
+                        self.by_symbol.entry(function.symbol).or_default().push(function);
                     }
                 }
             }
+            RoutineList::Aggregate(list) => {
+                for function in list {
+                    self.add(BuiltinRoutine::Aggregate(function)).aggregate.push(function);
+                }
+            }
+            RoutineList::Window(list) => {
+                for function in list {
+                    self.add(BuiltinRoutine::Window(function)).window.push(function);
+                }
+            }
+            RoutineList::Table(lists) => {
+                for function in lists.iter().copied().flatten() {
+                    self.add(BuiltinRoutine::Table(function)).table.push(function);
+                }
+            }
         }
-        registry
     }
 
     /// Records a routine, and returns the overloads of its name for the caller to extend.

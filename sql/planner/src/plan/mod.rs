@@ -276,6 +276,8 @@ pub struct QueryPlan {
     /// The subset of `sequences` that requires privileges. Identity defaults do not.
     pub checked_sequences: Vec<Oid>,
     pub required_privileges: RequiredPrivileges,
+    /// True for the query of a cursor.
+    pub is_cursor: bool,
     /// For a cursor's query: the hidden columns that follow `columns`.
     pub row_locators: Vec<RowLocator>,
     /// The WHERE CURRENT OF clauses of the statement.
@@ -359,7 +361,7 @@ pub fn plan_view(
         let mut planner = Planner::new(binder);
         planner.find_system_columns(tree::Node::Query(&query))?;
         let plan = planner.view(view, &query)?;
-        finish_plan(Lowered { planner, plan, uses }, QueryKind::Select, false)
+        finish_plan(Lowered { planner, plan, uses, is_cursor: false }, QueryKind::Select, false)
     })
 }
 
@@ -368,6 +370,7 @@ pub(crate) struct Lowered<'a> {
     planner: Planner<'a>,
     plan: Plan,
     uses: Uses,
+    is_cursor: bool,
 }
 
 /// Rewrites and lowers the statement that `binder` has bound.
@@ -379,7 +382,8 @@ pub(crate) fn rewrite_and_lower(
     rewriter.statement(&mut statement)?;
     let (uses, mut planner) = (rewriter.uses, Planner::new(binder));
     planner.find_system_columns(tree::Node::Statement(&statement))?;
-    Ok(Lowered { plan: planner.statement(&statement)?, planner, uses })
+    let is_cursor = matches!(&statement, tree::Statement::Query(query) if query.is_cursor);
+    Ok(Lowered { plan: planner.statement(&statement)?, planner, uses, is_cursor })
 }
 
 impl QueryKind {
@@ -399,7 +403,8 @@ fn finish_plan(
     kind: QueryKind,
     is_catalog_independent: bool,
 ) -> Result<Arc<QueryPlan>> {
-    let Lowered { mut planner, mut plan, uses: Uses { views, depends_on_role, unpopulated } } = lowered;
+    let Lowered { mut planner, mut plan, uses: Uses { views, depends_on_role, unpopulated }, is_cursor } =
+        lowered;
     let (catalog, settings) = (planner.binder.catalog, planner.binder.settings);
     if let Some(name) = unpopulated {
         let message = format!("materialized view \"{name}\" has not been populated");
@@ -502,6 +507,7 @@ fn finish_plan(
         sequences,
         checked_sequences,
         required_privileges,
+        is_cursor,
         row_locators,
         current_of,
     }))

@@ -542,6 +542,7 @@ async fn materialize_cursor(session: &mut Session, cursor: &mut Cursor) -> Resul
             }
         }
     }
+    cursor.running.iter_mut().for_each(|running| running.set_demand(ALL_ROWS));
     while cursor.end.is_none() && read_cursor_batch(session, cursor).await? {}
     cursor.running = None;
     session.apply_effects().await

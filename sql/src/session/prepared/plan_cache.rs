@@ -79,6 +79,8 @@ pub struct Executable {
     pub needs_catalog_check: bool,
     /// Whether it calls user-defined routines.
     pub calls_routines: bool,
+    /// Whether computing rows before they are needed would be observable.
+    pub follows_demand: bool,
     /// The catalog lookups that produced the plan, if they were recorded.
     pub(super) reads: OnceLock<Arc<CatalogReadSet>>,
     footprint: OnceLock<FootprintPlan>,
@@ -119,10 +121,15 @@ impl Executable {
             || !plan.initial_slots.is_empty()
             || calls_routines(&plan.root)
             || policy_subqueries().any(|subquery| calls_routines(&subquery.subplan));
+        let (root, reads_session) = match plan.is_cursor && !plan.changes_rows {
+            true => cairn_sql_exec::compile_cursor(&plan.root)?,
+            false => (compile(&plan.root, &plan.constraints)?, false),
+        };
         Ok(Executable {
-            root: compile(&plan.root, &plan.constraints)?.with_initial_slots(&plan.initial_slots)?,
+            root: root.with_initial_slots(&plan.initial_slots)?,
             direct: if calls || policy_subqueries().next().is_some() { None } else { PointPlan::new(plan)? },
             calls_routines: calls,
+            follows_demand: plan.locks_rows || plan.has_effects || reads_session,
             tables,
             strengths,
             reads_catalog,

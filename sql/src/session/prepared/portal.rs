@@ -157,7 +157,7 @@ impl Portal {
 impl RunningQuery {
     /// Limits the side effects of each later batch to `rows` rows; see [`Operator::set_demand`].
     pub fn set_demand(&mut self, rows: usize) {
-        if self.compiled.planned.query().is_some_and(|plan| plan.locks_rows || plan.has_effects) {
+        if self.compiled.query.as_ref().is_some_and(|query| query.follows_demand) {
             self.operator.set_demand(rows);
         }
     }

@@ -17,8 +17,10 @@ mod types;
 
 use cairn_sql_expr::func::RoutineList;
 
-pub(crate) static ROUTINES: &[RoutineList] = &[
-    RoutineList::Scalar(session::LISTS),
+pub(crate) static ROUTINES: &[RoutineList] =
+    &[RoutineList::Scalar(session::LISTS), RoutineList::OfCatalog(CATALOG_ROUTINES)];
+
+static CATALOG_ROUTINES: &[RoutineList] = &[
     RoutineList::Table(&[session::SETS, identify::SETS]),
     RoutineList::Scalar(identify::LISTS),
     RoutineList::Scalar(catalog::LISTS),
