@@ -43,21 +43,6 @@ enum AlterPass {
     Misc,
 }
 
-/// Returns whether an action may run while a query of the session reads a descendant of the table.
-fn allows_open_descendants(action: &AlterAction) -> bool {
-    use AlterAction as A;
-    matches!(
-        action,
-        A::SetOptions(_)
-            | A::ResetOptions(_)
-            | A::ClusterOn(_)
-            | A::SetTriggerState(_)
-            | A::RowSecurity(_)
-            | A::ReplicaIdentity(_)
-            | A::OwnerTo(_)
-    )
-}
-
 fn pass(action: &AlterAction) -> AlterPass {
     use AlterAction as A;
     match action {
@@ -146,13 +131,13 @@ impl Ddl<'_> {
             let message = format!("cannot alter partition \"{}\" with an incomplete detach", table.name);
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(FINALIZE_HINT));
         }
-        if alter.actions.iter().all(allows_open_descendants) {
-            self.tables_in_use.clear();
-        }
         // CLUSTER itself locks the partitions that it rewrites.
         let only = alter.name.only || alter.object_kind == AlterObjectKind::Cluster;
         if !only {
+            // An open query prevents only the actions that reach its table, which `plan_steps` checks.
+            let in_use = std::mem::take(&mut self.tables_in_use);
             self.lock_descendants(table.id).await?;
+            self.tables_in_use = in_use;
         }
         self.run_passes(table.id, &alter.actions, only).await
     }

@@ -137,6 +137,9 @@ impl Ddl<'_> {
                 self.lock(step.table).await?;
             }
         }
+        for descendant in unreadable_during(action, &table, &steps, &catalog) {
+            self.check_not_in_use(&self.locked(descendant))?;
+        }
         steps.insert(0, Step { table: table.id, effect: Effect::Named });
         let changed = steps.iter().filter(|step| !matches!(step.effect, Effect::Keep(_)));
         let tree: BTreeSet<Oid> = changed.clone().map(|step| step.table).collect();
@@ -193,6 +196,18 @@ impl Ddl<'_> {
             ))));
         }
         self.check_row_type_unused(table)
+    }
+}
+
+/// Returns the descendants of `table` that no open query may be reading, given their `steps`.
+fn unreadable_during(action: &AlterAction, table: &TableDesc, steps: &[Step], catalog: &Catalog) -> Vec<Oid> {
+    use AlterAction as A;
+    match action {
+        A::SetTriggerState(_) | A::ValidateConstraint(_) | A::AlterConstraint { .. } => Vec::new(),
+        A::AddConstraint(Constraint::ForeignKey(_)) | A::DropConstraint { .. } if table.is_partitioned() => {
+            catalog.descendants(table.id)
+        }
+        _ => steps.iter().map(|step| step.table).collect(),
     }
 }
 
