@@ -5,10 +5,12 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::fs::read_to_string;
 use std::path::Path;
 
-use cairn_sql_types::memory::{record_allocation, record_free};
+use cairn_sql_types::memory::{may_use_file, record_allocation, record_free};
 use libmimalloc_sys::{mi_malloc, mi_realloc};
 use mimalloc::MiMalloc;
 use rustix::process::{Resource, getrlimit};
+
+use super::file_blocks;
 
 /// Smallest budget, in bytes. The node's own heap counts against the budget too.
 pub const MIN_BUDGET: usize = 64 << 20;
@@ -16,13 +18,17 @@ pub const MIN_BUDGET: usize = 64 << 20;
 /// Memory that we assume if the system reports no limit at all.
 const FALLBACK_LIMIT: u64 = 4 << 30;
 
-/// mimalloc, with every allocation counted against the budget.
+/// mimalloc, with every allocation counted against the budget, except blocks that files back.
 pub struct CountingAllocator;
 
-// SAFETY: every method forwards its arguments to mimalloc, and counting does not unwind.
+// SAFETY: every method forwards its arguments to mimalloc or to `file_blocks`, which recognizes its
+// own blocks. Counting does not unwind.
 unsafe impl GlobalAlloc for CountingAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if let Some(block) = file_block(layout) {
+            return block;
+        }
         let block = match is_aligned_by_default(layout.size(), layout.align()) {
             true => unsafe { mi_malloc(layout.size()) }.cast(),
             false => unsafe { MiMalloc.alloc(layout) },
@@ -32,17 +38,26 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if let Some(block) = file_block(layout) {
+            return block;
+        }
         counted(unsafe { MiMalloc.alloc_zeroed(layout) }, layout.size())
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        if file_blocks::contains(block, layout.size()) {
+            return unsafe { file_blocks::free(block, layout.size()) };
+        }
         record_free(layout.size());
         unsafe { MiMalloc.dealloc(block, layout) }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        if file_blocks::contains(block, layout.size()) || may_use_file(size) {
+            return unsafe { relocate(block, layout, size) };
+        }
         // The old and the new block both count while the contents are copied.
         record_allocation(size);
         let moved: *mut u8 = match is_aligned_by_default(size.min(layout.size()), layout.align()) {
@@ -50,6 +65,28 @@ unsafe impl GlobalAlloc for CountingAllocator {
             false => unsafe { MiMalloc.realloc(block, layout, size) },
         };
         record_free(if moved.is_null() { size } else { layout.size() });
+        moved
+    }
+}
+
+#[inline]
+fn file_block(layout: Layout) -> Option<*mut u8> {
+    if may_use_file(layout.size()) && layout.align() <= file_blocks::MAX_ALIGN {
+        file_blocks::allocate(layout.size())
+    } else {
+        None
+    }
+}
+
+/// Reallocates by copying. It has the contract of [`GlobalAlloc::realloc`].
+#[cold]
+unsafe fn relocate(block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+    unsafe {
+        let moved = CountingAllocator.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+        if !moved.is_null() {
+            moved.copy_from_nonoverlapping(block, size.min(layout.size()));
+            CountingAllocator.dealloc(block, layout);
+        }
         moved
     }
 }

@@ -5,6 +5,7 @@
 //! the background; see [`startup`].
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod file_blocks;
 pub(crate) mod huge_pages;
 pub mod layers;
 pub mod memory;

@@ -112,6 +112,7 @@ impl NodeStartup {
         let temporary = DirectoryDisk::open(&self.temp_dir)
             .map_err(|error| cannot_open(&self.temp_dir, error))?
             .with_reserved_space(space.temp_file_reserve());
+        super::file_blocks::enable(self.temp_dir.clone(), space.temp_file_reserve());
         let env = Env {
             clock: apply_hook(self.hooks.clock, Arc::new(SystemClock::default())),
             rng: Arc::new(SystemRng),

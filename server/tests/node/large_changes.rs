@@ -158,3 +158,22 @@ async fn values_that_are_printed_in_pieces_have_their_usual_text() {
     }
     node.stop();
 }
+
+#[tokio::test]
+#[ignore = "long"]
+async fn text_beyond_the_hard_limit_stops_no_reader() {
+    let root = tempfile::tempdir().unwrap();
+    // A cache that exceeds the machine's memory leaves the lowest hard limit, 192 MiB.
+    let node = Node::start(root.path(), &["--max-sql-memory", "64MiB", "--cache-size", "4096GiB"]);
+    let client = connect(&node).await;
+    execute(&client, "CREATE TABLE t (v jsonb[]); CREATE PUBLICATION p FOR TABLE t").await;
+    execute(&client, "SELECT pg_create_logical_replication_slot('s', 'pgoutput')").await;
+    execute(&client, "INSERT INTO t VALUES (array_fill('1e-16000'::jsonb, '{13000}'))").await;
+    let end = response(&client, "SELECT pg_current_wal_lsn()").await;
+    let peek = "SELECT max(length(data)) / 1000000 FROM pg_logical_slot_peek_binary_changes('s', NULL, NULL,
+        'proto_version', '1', 'publication_names', 'p', 'binary', 'on')";
+    assert_eq!(response(&client, peek).await, "208");
+    let options = [("proto_version", "1"), ("publication_names", "p"), ("binary", "on")];
+    assert_eq!(receive(&node, "s", &end, &options).len() / 1_000_000, 208);
+    node.stop();
+}

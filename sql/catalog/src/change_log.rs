@@ -6,7 +6,7 @@
 //! ([`LogLevel`]). See `docs/design/publisher.md`.
 
 use bytes::Bytes;
-use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, interrupt, long_text};
+use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, interrupt, long_text, memory};
 use cairn_txn::Txn;
 use prost::Message;
 
@@ -111,6 +111,7 @@ impl LogTopic {
     /// key if it [needs that](Txn::needs_log_anchor).
     ///
     /// Fails with 54000 if no protocol message could carry the change to a slot at `level`.
+    /// Fails with 53200 if its values fit in memory only because they share their contents.
     pub fn append_row(
         self,
         txn: &mut Txn,
@@ -130,6 +131,9 @@ impl LogTopic {
         let values = old_values.chain(new.unwrap_or_default().iter().enumerate());
         let estimate =
             values.clone().map(|(_, value)| long_text::estimate(value)).fold(0, usize::saturating_add);
+        if estimate > long_text::MAX_SHORT_BYTES {
+            memory::check_decodable(values.clone().map(|(_, value)| value.heap_size()).sum())?;
+        }
         if estimate > MAX_CHANGE_BYTES {
             interrupt::catch(|| {
                 // The writer's own formats say nothing about those of a consumer.

@@ -11,11 +11,13 @@
 //!
 //! Logical replication cannot skip a committed change, so it must not fail because of the budget.
 //! Its threads get a larger allowance ([`raise_allowance`], [`exempt`]), up to the *hard limit*
-//! that protects the process.
+//! that protects the process. Beyond the budget, their large blocks are backed by temporary files
+//! ([`may_use_file`]), and count against neither.
 //!
 //! A process that sets no budget, such as the simulator, never fails a check.
 
 use std::cell::Cell;
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicIsize, AtomicUsize};
 
@@ -32,6 +34,10 @@ pub(crate) const ALLOWANCE: usize = 1 << 20;
 /// statement that copies rows from other threads' buffers shows no net growth.
 const GROSS_ALLOWANCE: usize = 32 << 20;
 
+/// Size from which a block can be backed by a file.
+pub const MIN_FILE_BLOCK_BYTES: usize = 4 << 20;
+
+static HAS_FILE_SPACE: OnceLock<fn(usize, usize) -> bool> = OnceLock::new();
 static BUDGET: AtomicUsize = AtomicUsize::new(usize::MAX);
 static HARD_LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 
@@ -101,6 +107,33 @@ pub fn exempt() -> Exemption {
     Exemption(())
 }
 
+/// Declares that the allocator can back blocks with files. `has_space` takes the size of a new
+/// block, and a limit on the size of all such blocks, in bytes. It must allocate no large block.
+pub fn enable_file_blocks(has_space: fn(usize, usize) -> bool) {
+    HAS_FILE_SPACE.get_or_init(|| has_space);
+}
+
+/// Returns whether a new block of this thread should be backed by a file. Safe to call from a
+/// global allocator.
+#[inline]
+pub fn may_use_file(bytes: usize) -> bool {
+    bytes >= MIN_FILE_BLOCK_BYTES && used().saturating_add(bytes) > budget() && {
+        let limit = if IS_EXEMPT.get() { usize::MAX } else { RAISED_ALLOWANCE.get() };
+        HAS_FILE_SPACE.get().is_some_and(|has_space| has_space(bytes, limit))
+    }
+}
+
+/// Fails with 53200 if a decoder on this node could not hold values of this size in its heap.
+pub fn check_decodable(bytes: usize) -> Result<()> {
+    let limit = HARD_LIMIT.load(Relaxed).saturating_sub(budget()).max(budget());
+    if bytes <= limit {
+        return Ok(());
+    }
+    let (needed, limit) = (bytes.div_ceil(1 << 20), limit >> 20);
+    Err(SqlError::new(SqlState::OUT_OF_MEMORY, "out of memory")
+        .detail(format!("Logical replication needs {needed} MiB for the row, but has {limit} MiB.")))
+}
+
 /// Returns the budget in bytes, or `usize::MAX` if there is none.
 pub fn budget() -> usize {
     BUDGET.load(Relaxed)
@@ -138,6 +171,7 @@ pub fn thread_balance() -> isize {
 /// Fails with 53200 if `additional` more bytes would exceed both the budget and this thread's
 /// allowance.
 pub fn check(additional: usize) -> Result<()> {
+    let additional = if may_use_file(additional) { 0 } else { additional };
     let (needed, budget) = (used().saturating_add(additional), budget());
     let is_allowed = |counters: &Counters| {
         let excess = counters.excess.get().saturating_add(additional);

@@ -113,6 +113,9 @@ impl Connection {
             if let Some(header) = self.buffered()? {
                 return Ok(header);
             }
+            cairn_sql_types::memory::raise_allowance(cairn_sql::replication::memory_for_changes(
+                self.input.len(),
+            ));
             self.input.reserve(READ_BYTES);
             let mut limited = (&mut self.socket).take(READ_BYTES as u64);
             if limited.read_buf(&mut self.input).await.map_err(lost)? == 0 {
