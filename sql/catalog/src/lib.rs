@@ -414,6 +414,14 @@ impl TableDesc {
         self.columns.iter().find(|column| !column.hidden && self.client_attnum(column.attnum) == number)
     }
 
+    /// Renames the hidden row id if a user's column has its name.
+    pub fn rename_hidden_column(&mut self) {
+        let Some(hidden) = self.columns.iter().position(|column| column.hidden) else { return };
+        while self.columns.iter().any(|column| !column.hidden && column.name == self.columns[hidden].name) {
+            self.columns[hidden].name.push('_');
+        }
+    }
+
     /// Returns the position of a complete, plain unique index on exactly these columns. `columns`
     /// holds attribute numbers in any order.
     pub fn find_unique_index(&self, columns: &[i16]) -> Option<usize> {

@@ -135,10 +135,11 @@ impl Ddl<'_> {
                 }
                 AlterAction::RenameColumn { from, to } => {
                     let position = column_position(&view, &from.name)?;
-                    if view.columns.iter().any(|column| column.name == to.name) {
+                    if view.columns.iter().any(|column| column.name == to.name && !column.hidden) {
                         return Err(duplicate_column(&to.name, &view.name));
                     }
                     changed.columns[position].name.clone_from(&to.name);
+                    changed.rename_hidden_column();
                 }
                 AlterAction::SetDefault { column, default } if view.is_view() => {
                     self.set_default(&view, column, default.as_ref()).await?;

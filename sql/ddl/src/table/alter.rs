@@ -302,12 +302,13 @@ impl Ddl<'_> {
             }
             AlterAction::RenameColumn { from, to } => {
                 let position = column_position(&table, &from.name)?;
-                if table.columns.iter().any(|c| c.name == to.name) {
+                if table.columns.iter().any(|c| c.name == to.name && !c.hidden) {
                     return Err(duplicate_column(&to.name, &table.name));
                 }
                 check_column_name(&to.name)?;
                 let mut changed = (*table).clone();
                 changed.columns[position].name = to.name.clone();
+                changed.rename_hidden_column();
                 self.put(changed).await.map(|_| ())
             }
             AlterAction::RenameConstraint { from, to } => {

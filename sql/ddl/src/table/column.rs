@@ -39,7 +39,7 @@ impl Ddl<'_> {
         let (mut defined, mut constraints, mut inherited) = (Vec::<ColumnDef>::new(), Vec::new(), Vec::new());
         for (column, if_not_exists, steps) in added {
             let name = &column.name.name;
-            let exists = old.columns.iter().any(|other| other.name == *name);
+            let exists = old.columns.iter().any(|other| other.name == *name && !other.hidden);
             if exists && *if_not_exists {
                 let message =
                     format!("column \"{name}\" of relation \"{}\" already exists, skipping", old.name);

@@ -235,6 +235,7 @@ impl Ddl<'_> {
                 ..new.clone()
             });
             child.next_attnum += 1;
+            child.rename_hidden_column();
             return Ok(());
         }
         let position = column_position(child, name)?;

@@ -204,13 +204,9 @@ impl Ddl<'_> {
 
     /// Adds a hidden row id column, and returns a primary index on it.
     pub(crate) async fn hidden_index(&mut self, table: &mut TableDesc) -> Result<IndexDesc> {
-        let mut name = String::from("rowid");
-        while table.columns.iter().any(|c| c.name == name) {
-            name.push('_');
-        }
         let column = table.columns.len();
         table.columns.push(ColumnDesc {
-            name,
+            name: "rowid".to_owned(),
             ty: Type::new(TypeKind::Int8),
             not_null: true,
             attnum: table.next_attnum,
@@ -218,6 +214,7 @@ impl Ddl<'_> {
             ..ColumnDesc::default()
         });
         table.next_attnum += 1;
+        table.rename_hidden_column();
         Ok(IndexDesc {
             id: self.node.new_oid().await?,
             unique: true,
@@ -314,6 +311,7 @@ impl Ddl<'_> {
             ..ColumnDesc::default()
         });
         table.next_attnum += 1;
+        table.rename_hidden_column();
         Ok(sequence)
     }
 

@@ -216,7 +216,8 @@ impl<'a> ColumnUse<'a> {
                 let attnum = table.columns[at].attnum;
                 attnum == column.attnum || expression.columns.contains(&attnum)
             };
-            let is_in_root = root.columns.iter().any(|own| own.name == column.name);
+            let is_in_root =
+                root.columns.iter().any(|own| own.name == column.name && own.hidden == column.hidden);
             if !is_in_root || self.may_change(table, is_involved) {
                 self.assigned.push(&column.name);
             }

@@ -546,7 +546,8 @@ impl TableWriter {
 
     /// Returns true if the role may read the column in the table that the statement names.
     fn may_see(&self, column: &ColumnDesc, text: &TextContext) -> bool {
-        let root = self.root.columns.iter().find(|root| root.name == column.name);
+        let root =
+            self.root.columns.iter().find(|root| root.name == column.name && root.hidden == column.hidden);
         match root {
             Some(root) => text.can_read_column(self.root.id, root.attnum),
             None => text.can_read_column(self.table.id, column.attnum),

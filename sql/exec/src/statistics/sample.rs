@@ -95,7 +95,11 @@ impl Sample {
         let layout = TableLayout::new(part);
         // A partition may have its columns in another order.
         let visible = table.columns.iter().filter(|column| !column.hidden);
-        let position = |column: &ColumnDesc| part.columns.iter().position(|own| own.name == column.name);
+        let position = |column: &ColumnDesc| {
+            part.columns
+                .iter()
+                .position(|own| own.hidden == column.hidden && (own.hidden || own.name == column.name))
+        };
         let positions: Vec<usize> = visible.filter_map(position).collect();
         let (blocks, rng) = (self.blocks, &*db.store().env().rng);
         let mut visit =
