@@ -484,7 +484,7 @@ impl Parser<'_> {
             TokenKind::BitString => self.literal(Literal::Bits(self.text().replace('\'', ""))),
             TokenKind::Param => {
                 let number = self.text()[1..].parse::<usize>().unwrap_or(usize::MAX);
-                if number == 0 || number > 65_535 {
+                if number > 65_535 {
                     return Err(SqlError::new(
                         SqlState::UNDEFINED_PARAMETER,
                         format!("there is no parameter {}", self.text()),
@@ -492,7 +492,10 @@ impl Parser<'_> {
                     .at(position));
                 }
                 self.advance()?;
-                self.node(position, ExprKind::Param(number - 1))
+                // `$0` is the name of a PL/pgSQL variable.
+                let variable =
+                    || ExprKind::Column(vec![crate::ast::Ident { name: "$0".to_owned(), position }]);
+                self.node(position, number.checked_sub(1).map_or_else(variable, ExprKind::Param))
             }
             TokenKind::Punctuation if self.is("(") => self.parenthesized_primary(),
             TokenKind::Word => self.word_primary(),

@@ -187,6 +187,12 @@ impl Binder<'_> {
     /// also be the function call `f(relation)`.
     pub(crate) fn bind_column_ref(&mut self, parts: &[Ident], position: usize) -> Result<Expr> {
         match self.column_or_variable(parts, position) {
+            Err(error)
+                if error.state() == SqlState::UNDEFINED_COLUMN
+                    && matches!(parts, [only] if only.name == "$0") =>
+            {
+                Err(SqlError::new(SqlState::UNDEFINED_PARAMETER, "there is no parameter $0").at(position))
+            }
             Err(error) if parts.len() > 1 && error.state() == SqlState::UNDEFINED_COLUMN => {
                 if !self.has_function_of_row(parts)? {
                     return Err(error);

@@ -40,11 +40,7 @@ impl Compiler<'_, '_, '_> {
         let name = self.reader.name()?;
         if self.reader.eat_word("alias")? {
             self.reader.expect_word("for")?;
-            let of = match self.reader.token.kind {
-                lex::TokenKind::Param => vec![self.reader.text().to_owned()],
-                _ => Vec::new(),
-            };
-            let of = if of.is_empty() { self.reader.path()? } else { self.reader.advance().map(|_| of)? };
+            let of = self.reader.variable_path()?;
             let Some((slot, _)) = self.find(&of) else {
                 let message = format!("variable \"{}\" does not exist", of.join("."));
                 return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message).at(position));
@@ -180,7 +176,7 @@ impl Compiler<'_, '_, '_> {
     /// Returns a variable of the type `path%of`.
     fn copied_type(&mut self, name: &str, path: &str, of: &str, position: usize) -> Result<Slot> {
         let mut reader = super::reader::TokenReader::new(path)?;
-        let parts = reader.path()?;
+        let parts = reader.variable_path()?;
         if of == "type" {
             if let Some((slot, used)) = self.find(&parts) {
                 let like = &self.code.slots[slot];

@@ -619,9 +619,16 @@ pub fn event_variables() -> Vec<Slot> {
 pub fn compile_called(
     binder: &Binder<'_>,
     called: &ResolvedRoutine,
-    special_variables: Vec<Slot>,
+    mut special_variables: Vec<Slot>,
 ) -> Result<RoutineCode> {
     let routine = called.routine();
+    if cairn_sql_catalog::descriptor::routine::is_polymorphic_arg(routine.result.ty.kind)
+        && routine.outputs().next().is_none()
+    {
+        let (fields, is_record) =
+            (binder.fields_of_type(called.result), called.result.kind == TypeKind::Record);
+        special_variables.push(Slot { fields, is_record, ..Slot::new("$0", called.result) });
+    }
     // Event trigger functions return no value.
     let result = if routine.is_event_trigger() { Type::new(TypeKind::Void) } else { called.result };
     let context = CompileContext {

@@ -110,6 +110,15 @@ impl<'s> TokenReader<'s> {
         Ok(parts)
     }
 
+    /// Parses a dotted name or a parameter symbol such as `$1`.
+    pub fn variable_path(&mut self) -> Result<Vec<String>> {
+        if self.token.kind != TokenKind::Param {
+            return self.path();
+        }
+        let symbol = self.text().to_owned();
+        self.advance().map(|_| vec![symbol])
+    }
+
     pub fn string(&mut self) -> Result<Cow<'s, str>> {
         match self.token.kind {
             TokenKind::String
