@@ -78,6 +78,7 @@ const FLAG_DEFERRED_KEY: u32 = 1;
 const FLAG_EXCLUSION: u32 = 2;
 const FLAG_DEFERRABLE: u32 = 4;
 const FLAG_INITIALLY_DEFERRED: u32 = 8;
+const FLAG_TEMPORAL: u32 = 16;
 
 /// Referential actions, indexed by their stored number.
 const ACTIONS: [ReferentialAction; 5] = [
@@ -438,6 +439,7 @@ impl From<&ForeignKeyDesc> for StoredForeignKey {
             on_update: number(key.on_update),
             on_delete: number(key.on_delete),
             set_columns: widen_attnums(&key.set_columns),
+            is_temporal: key.is_temporal,
             deferrable: key.deferrable,
             deferred: key.deferred,
             not_valid: !key.validated,
@@ -466,6 +468,7 @@ impl TryFrom<StoredForeignKey> for ForeignKeyDesc {
             on_update: action(stored.on_update)?,
             on_delete: action(stored.on_delete)?,
             set_columns: narrow_attnums(stored.set_columns),
+            is_temporal: stored.is_temporal,
             deferrable: stored.deferrable,
             deferred: stored.deferred,
             validated: !stored.not_valid,
@@ -619,6 +622,7 @@ fn encode_index(index: &IndexDesc, table: &TableDesc) -> StoredIndex {
             let mark = |is_set: bool, mark: u32| if is_set { mark } else { 0 };
             FLAG_DEFERRED_KEY
                 | mark(late.exclusion, FLAG_EXCLUSION)
+                | mark(late.is_temporal, FLAG_TEMPORAL)
                 | mark(late.deferrable, FLAG_DEFERRABLE)
                 | mark(late.deferred, FLAG_INITIALLY_DEFERRED)
         }),
@@ -650,6 +654,7 @@ fn decode_index(index: StoredIndex, position: &impl Fn(i32) -> Result<usize>) ->
         options: index.options,
         deferred_key: (index.deferred_key_flags & FLAG_DEFERRED_KEY != 0).then_some(DeferredKey {
             exclusion: index.deferred_key_flags & FLAG_EXCLUSION != 0,
+            is_temporal: index.deferred_key_flags & FLAG_TEMPORAL != 0,
             deferrable: index.deferred_key_flags & FLAG_DEFERRABLE != 0,
             deferred: index.deferred_key_flags & FLAG_INITIALLY_DEFERRED != 0,
         }),

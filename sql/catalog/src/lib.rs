@@ -423,10 +423,12 @@ impl TableDesc {
     }
 
     /// Returns the position of a complete, plain unique index on exactly these columns. `columns`
-    /// holds attribute numbers in any order.
-    pub fn find_unique_index(&self, columns: &[i16]) -> Option<usize> {
+    /// holds attribute numbers in any order, except that the period of a temporal key is last.
+    pub fn find_key_index(&self, columns: &[i16], is_temporal: bool) -> Option<usize> {
         let covers_columns = |index: &IndexDesc| {
-            index.unique
+            let period = index.period_column().map(|position| &self.columns[position].attnum);
+            index.is_immediate_key()
+                && period == columns.last().filter(|_| is_temporal)
                 && !index.is_incomplete
                 && !index.name.is_empty()
                 && index.is_plain()

@@ -353,6 +353,7 @@ impl Ddl<'_> {
         let mut ancestors = catalog.ancestors(&table);
         table::temporary::check_temp_inheritance(&catalog, &table, &ancestors)?;
         table::generated::check_virtual_columns(&table)?;
+        table.indexes.iter().try_for_each(|index| table::check_period_type(&table, index))?;
         ancestors.extend(catalog.table(table.id).into_iter().flat_map(|old| catalog.ancestors(old)));
         ancestors.sort_unstable();
         ancestors.dedup();

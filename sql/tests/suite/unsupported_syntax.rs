@@ -12,7 +12,7 @@ fn valid_statements_are_reported_as_unsupported() {
             SELECT 0b12 => 42601
             SELECT 1__0 => 42601
             CREATE TABLE u (a text STORAGE EXTERNAL) => 0A000
-            CREATE TABLE u (a int4range, b int4range, UNIQUE (a, b WITHOUT OVERLAPS)) PARTITION BY LIST (a) => 0A000
+            CREATE TABLE u (a int4range, b int4range, UNIQUE (a, b WITHOUT OVERLAPS)) PARTITION BY LIST (b) => 0A000
             SELECT JSON_ARRAY((SELECT 1) UNION SELECT 2) => 0A000
             CREATE STATISTICS ON a, b FROM t => 0A000
             DROP DATABASE => 42601

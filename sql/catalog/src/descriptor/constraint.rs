@@ -58,6 +58,8 @@ pub struct ForeignKeyDesc {
     pub table: Oid,
     /// Attribute numbers of the referenced columns. A unique index covers exactly these.
     pub referenced: Vec<i16>,
+    /// PERIOD: the last column is a period, which the referenced rows must cover together.
+    pub is_temporal: bool,
     /// MATCH FULL rather than SIMPLE.
     pub full: bool,
     /// ON UPDATE.
@@ -91,7 +93,7 @@ impl ForeignKeyDesc {
     /// Returns the position of the unique index on the referenced columns in the referenced table
     /// `parent`.
     pub fn referenced_index(&self, parent: &TableDesc) -> Option<usize> {
-        parent.find_unique_index(&self.referenced)
+        parent.find_key_index(&self.referenced, self.is_temporal)
     }
 }
 

@@ -49,7 +49,7 @@ impl TableDesc {
 
     /// Returns the index of the primary key, unless that is deferrable.
     pub fn immediate_primary_key(&self) -> Option<&IndexDesc> {
-        self.indexes.iter().find(|index| index.primary_key && index.unique)
+        self.indexes.iter().find(|index| index.primary_key && index.is_immediate_key())
     }
 
     /// Returns whether the rows are stored under a *prefixed key*: the distribution column, which

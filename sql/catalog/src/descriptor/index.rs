@@ -55,10 +55,12 @@ pub struct IndexDesc {
 /// A key constraint that is checked at the end of the statement or transaction instead of on each
 /// write: DEFERRABLE UNIQUE, DEFERRABLE PRIMARY KEY or EXCLUDE. Its index is physically non-unique,
 /// so it can hold conflicting keys until the check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeferredKey {
     /// EXCLUDE.
     pub exclusion: bool,
+    /// A primary key or unique constraint with WITHOUT OVERLAPS. It also has `exclusion`.
+    pub is_temporal: bool,
     /// DEFERRABLE.
     pub deferrable: bool,
     /// INITIALLY DEFERRED.
@@ -285,7 +287,17 @@ impl IndexDesc {
     /// Returns whether the system catalogs show the index as unique. This includes deferrable
     /// unique constraints.
     pub fn is_declared_unique(&self) -> bool {
-        self.unique || self.deferred_key.is_some_and(|late| !late.exclusion)
+        self.unique || self.deferred_key.is_some_and(|late| !late.exclusion || late.is_temporal)
+    }
+
+    /// Returns whether the key identifies a row after each statement.
+    pub fn is_immediate_key(&self) -> bool {
+        self.unique || self.deferred_key.is_some_and(|late| late.is_temporal && !late.deferrable)
+    }
+
+    /// Returns the table position of the column that has WITHOUT OVERLAPS, if any.
+    pub fn period_column(&self) -> Option<usize> {
+        self.deferred_key.filter(|late| late.is_temporal).and_then(|_| self.columns.last()?.column())
     }
 
     /// Returns the INCLUDE columns that are stored after the key columns in each entry's key. A

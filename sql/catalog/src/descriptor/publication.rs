@@ -105,7 +105,7 @@ impl TableDesc {
     /// Returns the index whose key identifies a row to subscribers. A deferrable key cannot.
     pub fn replica_identity_index(&self) -> Option<&IndexDesc> {
         self.indexes.iter().find(|index| match self.replica_identity {
-            ReplicaIdentity::Default => index.primary_key && index.unique,
+            ReplicaIdentity::Default => index.primary_key && index.is_immediate_key(),
             ReplicaIdentity::Index(id) => index.id == id,
             ReplicaIdentity::Full | ReplicaIdentity::Nothing => false,
         })

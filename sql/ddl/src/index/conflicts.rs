@@ -27,6 +27,7 @@ impl ConflictDetector {
     /// Fails with 23P01 if the row conflicts with an earlier one.
     pub fn add(&mut self, row: Vec<Datum>, eval: &EvalContext) -> Result<()> {
         let (writer, position) = (&self.writer, self.position);
+        cairn_sql_exec::dml::foreign_key::check_period(&writer.table, position, &row)?;
         if let Some(key) = writer.layout.indexes[position].conflict_prefix(&row, &eval.text)? {
             let others = self.seen.entry(key).or_default();
             for other in others.iter() {

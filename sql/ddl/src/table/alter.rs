@@ -752,7 +752,7 @@ fn check_replica_identity(table: &TableDesc, index: &IndexDesc) -> Result<()> {
             SqlState::WRONG_OBJECT_TYPE,
             format!("cannot use non-unique index \"{name}\" as replica identity"),
         ),
-        _ if !index.unique => (
+        _ if !index.is_immediate_key() => (
             SqlState::FEATURE_NOT_SUPPORTED,
             format!("cannot use non-immediate index \"{name}\" as replica identity"),
         ),

@@ -195,6 +195,10 @@ impl Ddl<'_> {
         let referenced = if !new.referenced.is_empty() {
             attnums(parent, &new.referenced)?
         } else if let Some(key) = parent.immediate_primary_key() {
+            if key.period_column().is_some() && !new.is_temporal {
+                let message = "foreign key uses PERIOD on the referenced table but not the referencing table";
+                return Err(sql_error(b"42830", message));
+            }
             key.positions().map(|position| parent.columns[position].attnum).collect()
         } else if parent.indexes.iter().any(|index| index.primary_key) {
             return Err(deferrable_key_error("primary key", parent));
@@ -206,10 +210,23 @@ impl Ddl<'_> {
             let message = "foreign key referenced-columns list must not contain duplicates";
             return Err(sql_error(b"42830", message));
         }
-        if parent.find_unique_index(&referenced).is_none() {
+        for (event, action) in [("UPDATE", new.on_update), ("DELETE", new.on_delete)] {
+            if new.is_temporal && action != ReferentialAction::NoAction {
+                let message =
+                    format!("unsupported ON {event} action for foreign key constraint using PERIOD");
+                return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+            }
+        }
+        if parent.find_key_index(&referenced, new.is_temporal).is_none() {
+            if parent.find_key_index(&referenced, true).is_some() {
+                let message =
+                    "foreign key must use PERIOD when referencing a primary key using WITHOUT OVERLAPS";
+                return Err(sql_error(b"42830", message));
+            }
             let covers_columns = |index: &IndexDesc| {
                 let mut columns = index.positions().map(|position| parent.columns[position].attnum);
-                index.deferred_key.is_some_and(|deferred_key| !deferred_key.exclusion)
+                index.is_declared_unique()
+                    && !index.is_immediate_key()
                     && index.columns.len() == referenced.len()
                     && columns.all(|attnum| referenced.contains(&attnum))
             };
@@ -268,6 +285,7 @@ impl Ddl<'_> {
             table: parent.id,
             referenced,
             full: new.full,
+            is_temporal: new.is_temporal,
             on_update: new.on_update,
             on_delete: new.on_delete,
             set_columns,

@@ -30,10 +30,12 @@ use cairn_sql_catalog::{
     ColumnDesc, DeferredKey, DescriptorKind, IndexColumn, IndexDesc, IndexMethod, ObjectHeader, TableDesc,
     choose_name,
 };
-use cairn_sql_parser::ast::{ExclusionConstraint, Ident, KeyConstraint, TableLikeClause, Truncate};
+use cairn_sql_parser::ast::{
+    ExclusionConstraint, ExclusionOp, Ident, KeyConstraint, TableLikeClause, Truncate,
+};
 use cairn_sql_planner::bind::{MAX_INDEX_COLUMNS, check_column_name};
 use cairn_sql_planner::plan::{NewColumn, NewTable};
-use cairn_sql_types::{Oid, Result, SqlError, SqlState, Type, TypeKind};
+use cairn_sql_types::{Category, Oid, Result, SqlError, SqlState, Type, TypeKind};
 
 use self::inheritance::wrong_type;
 use crate::user_type::type_exists;
@@ -441,6 +443,7 @@ fn key_index(ddl: &Ddl<'_>, table: &TableDesc, constraint: &KeyConstraint) -> Re
             SqlError::new(SqlState::UNDEFINED_COLUMN, message).at(constraint.position)
         })
     };
+    let method = if constraint.is_temporal { IndexMethod::Gist } else { IndexMethod::BTree };
     let mut columns: Vec<IndexColumn> = Vec::new();
     for ident in &constraint.columns {
         let column = position(ident)?;
@@ -454,31 +457,59 @@ fn key_index(ddl: &Ddl<'_>, table: &TableDesc, constraint: &KeyConstraint) -> Re
         }
         check_key_type(table.columns[column].ty)?;
         let mut part = IndexColumn::new(column);
-        ddl.bind(|binder| binder.set_key_collator(&mut part, table.columns[column].ty, IndexMethod::BTree))?;
+        ddl.bind(|binder| binder.set_key_collator(&mut part, table.columns[column].ty, method))?;
         columns.push(part);
+    }
+    if constraint.is_temporal {
+        let [_, .., period] = &mut columns[..] else {
+            let message = "constraint using WITHOUT OVERLAPS needs at least two columns";
+            return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));
+        };
+        if constraint.nulls_not_distinct {
+            return Err(SqlError::unsupported("WITHOUT OVERLAPS with NULLS NOT DISTINCT"));
+        }
+        period.exclusion_op = ExclusionOp::Overlapping;
     }
     if columns.len() + constraint.included.len() > MAX_INDEX_COLUMNS {
         let message = format!("cannot use more than {MAX_INDEX_COLUMNS} columns in an index");
         return Err(SqlError::new(SqlState(*b"54011"), message));
     }
     let mut index = IndexDesc {
-        unique: !constraint.deferrable,
+        unique: deferred_key(constraint).is_none(),
+        method,
         deferred_key: deferred_key(constraint),
         columns,
         constraint: true,
         included: constraint.included.iter().map(position).collect::<Result<_>>()?,
         nulls_not_distinct: constraint.nulls_not_distinct,
-        options: validate(OptionTarget::Index(IndexMethod::default().name()), &constraint.options)?,
+        options: validate(OptionTarget::Index(method.name()), &constraint.options)?,
         ..IndexDesc::default()
     };
+    check_period_type(table, &index).map_err(|error| error.at(constraint.position))?;
     index.record_collation_version(table);
     Ok(index)
 }
 
-/// Returns the deferral settings of a key constraint, or `None` if it is not deferrable.
+/// Fails with 42804 if an index has WITHOUT OVERLAPS on a column that is not a period.
+pub(crate) fn check_period_type(table: &TableDesc, index: &IndexDesc) -> Result<()> {
+    match index.period_column().map(|position| &table.columns[position]) {
+        Some(ColumnDesc { name, ty, .. }) if ty.kind.category() != Category::Range => {
+            let message = format!("column \"{name}\" in WITHOUT OVERLAPS is not a range or multirange type");
+            Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns how a key constraint is checked, or `None` if a unique index checks each write.
 pub(crate) fn deferred_key(constraint: &KeyConstraint) -> Option<DeferredKey> {
-    let KeyConstraint { deferrable, deferred, .. } = *constraint;
-    deferrable.then_some(DeferredKey { exclusion: false, deferrable, deferred })
+    let KeyConstraint { deferrable, deferred, is_temporal, .. } = *constraint;
+    (deferrable || is_temporal).then_some(DeferredKey {
+        exclusion: is_temporal,
+        is_temporal,
+        deferrable,
+        deferred,
+    })
 }
 
 /// Checks that a column of this type can be part of a B-tree key.

@@ -178,7 +178,8 @@ impl Ddl<'_> {
     pub(crate) fn check_partitioned_unique(&self, table: &TableDesc, index: &IndexDesc) -> Result<()> {
         let Some(key) = &table.partition_key else { return Ok(()) };
         let refused = |message: String| SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message);
-        if index.deferred_key.is_some_and(|deferred_key| deferred_key.exclusion) {
+        if index.deferred_key.is_some_and(|deferred_key| deferred_key.exclusion && !deferred_key.is_temporal)
+        {
             return Err(refused("exclusion constraints are not supported on partitioned tables".to_owned()));
         }
         if !index.is_declared_unique() {
@@ -192,6 +193,12 @@ impl Ddl<'_> {
                 let message = format!("unsupported {keyword} constraint with partition key definition");
                 return Err(refused(message).detail(detail));
             };
+            if index.period_column() == Some(column) {
+                let name = &table.columns[column].name;
+                return Err(refused(format!(
+                    "cannot match partition key to index on column \"{name}\" using non-equal operator \"&&\""
+                )));
+            }
             let has_same_equality = |own: &IndexColumn| {
                 own.collator == part.collator
                     || own.collator.is_deterministic() && part.collator.is_deterministic()

@@ -9,14 +9,17 @@
 //!    further referenced keys, which are processed in turn.
 //! 2. It checks that no row references a key that is still missing (NO ACTION).
 //! 3. It checks that the keys referenced by new rows exist ([`Txn::check_references`]).
-//! 4. It checks deferrable unique constraints and exclusion constraints ([`DeferredKey`]).
+//! 4. It checks deferrable unique constraints and exclusion constraints ([`DeferredKey`]), and the
+//!    new rows of foreign keys with PERIOD.
 //!
 //! All checks read the latest committed data, not the transaction's snapshot. Deferred checks are
 //! stored in the transaction, which discards them on rollback to a savepoint and runs them at
 //! commit.
 
+mod exclusion;
 mod lookahead;
 mod prefetch;
+mod temporal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -28,7 +31,7 @@ use cairn_kv::{Timestamp, boxed, encoding};
 use cairn_sql_catalog::inheritance_tree::InheritanceTree;
 use cairn_sql_catalog::rowenc::EXISTENCE_LOCK;
 use cairn_sql_catalog::rowenc::bucket::index_of;
-use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
+use cairn_sql_catalog::rowenc::key;
 use cairn_sql_catalog::rowenc::large_value::decode_columns;
 use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout};
 use cairn_sql_catalog::{DeferredKey, ForeignKeyDesc, ReferentialAction, TableDesc};
@@ -42,7 +45,9 @@ use cairn_sql_types::{
 };
 use cairn_txn::{Isolation, LockStrength, Scan, Txn};
 
+use self::exclusion::KeyIndex;
 use self::prefetch::prefetch_children;
+pub use self::temporal::check_period;
 use super::event_queue::{EventQueue, QueuedEvent};
 use super::expected_locks::ExpectedLocks;
 use super::modify::{Assignments, apply_assignments, assigned_columns};
@@ -132,11 +137,11 @@ impl QueuedEvent for ParentKeyChange {
     }
 }
 
-/// A pending unique or exclusion check for a row that was inserted or whose key changed.
+/// A pending unique, exclusion or PERIOD check for a row that was inserted or whose key changed.
 #[derive(Clone, Debug)]
 pub struct KeyConflictCheck {
     pub table: Oid,
-    /// The OID of the constraint's index.
+    /// The OID of the constraint's index, or of the foreign key.
     constraint: Oid,
     /// The key of the row.
     row: Bytes,
@@ -410,6 +415,7 @@ impl TableKeyConstraints {
     ) -> Result<()> {
         for (position, _) in &self.deferrable_keys {
             let index = &layout.indexes[*position];
+            check_period(table, *position, row)?;
             let Some(key) = index.conflict_prefix(row, text)? else { continue };
             if let Some((old_key, old)) = old
                 && old_key == &row_key[..]
@@ -459,6 +465,15 @@ impl TableKeyConstraints {
             // Queue the check even if the previous row references the same key, because that row
             // may be deleted before its check runs.
             let constraint = reference.key.id;
+            if reference.key.is_temporal {
+                events.key_checks.push(KeyConflictCheck {
+                    table: table.id,
+                    constraint,
+                    row: row_key.clone(),
+                    key,
+                });
+                continue;
+            }
             events.references.push(ReferenceCheck { table: table.id, constraint, row: row_key.clone(), key });
         }
         Ok(())
@@ -514,6 +529,9 @@ impl TableKeyConstraints {
         for (number, row) in rows.iter().enumerate() {
             let mut events = StatementEvents::default();
             self.queue_reference_checks(table, &mut events, (&Bytes::new(), row), None, eval)?;
+            if !events.key_checks.is_empty() {
+                self.references[0].validate_period(table, txn, row, eval).await?;
+            }
             keys.extend(events.references.pop().map(|reference_check| (reference_check.key, number)));
         }
         keys.sort_unstable();
@@ -607,29 +625,30 @@ impl OutboundForeignKey {
     /// Returns the key that a row references, or an empty key if no such key can exist. The
     /// referencing columns must not be NULL.
     fn referenced_key(&self, row: &[Datum], eval: &EvalContext) -> Result<Bytes> {
-        if let Some((tree, layouts)) = &self.partitions {
-            return Ok(self.key_in_partition(tree, layouts, row, eval)?.unwrap_or_default());
+        if self.partitions.is_some() || self.key.is_temporal {
+            let key = self.locate(row, eval)?.and_then(|(parent, row)| unique_key(parent.entries(), &row));
+            return Ok(key.unwrap_or_default());
         }
         let mut key = Vec::with_capacity(24);
         let exists = self.access.encode_point_key(&self.layout, eval, row, &mut key)?;
         Ok(if exists { key.into() } else { Bytes::new() })
     }
 
-    /// Like [`OutboundForeignKey::referenced_key`], for a partitioned parent. The referenced key
-    /// includes all partition key columns, so it determines the partition.
-    fn key_in_partition(
-        &self,
-        tree: &InheritanceTree,
-        layouts: &[OnceLock<TableLayout>],
-        row: &[Datum],
-        eval: &EvalContext,
-    ) -> Result<Option<Bytes>> {
+    /// Returns the index that would have the key that a row references, and that key as a row of the
+    /// index's table. The key includes all partition key columns, so it determines the partition.
+    fn locate(&self, row: &[Datum], eval: &EvalContext) -> Result<Option<(KeyIndex<'_>, Vec<Datum>)>> {
         let index = &self.layout.indexes[self.access.index];
         let Some(values) = self.access.key_values(&index.columns, eval, row)? else { return Ok(None) };
         let mut lookup = vec![Datum::Null; self.parent.columns.len()];
         for (column, value) in index.columns.iter().zip(values) {
             lookup[column.position()] = value;
         }
+        let Some((tree, layouts)) = &self.partitions else {
+            return Ok(Some((
+                KeyIndex { table: &self.parent, layout: &self.layout, position: self.access.index },
+                lookup,
+            )));
+        };
         let Ok(member_index) = tree.route_row(&lookup, eval, &|part| part.detach_pending) else {
             return Ok(None);
         };
@@ -637,9 +656,11 @@ impl OutboundForeignKey {
         let numbers = self.key.referenced.iter();
         let numbers: Vec<i16> =
             numbers.filter_map(|attnum| member.table.matching_attnum(&self.parent, *attnum)).collect();
-        let Some(own) = member.table.find_unique_index(&numbers) else { return Ok(None) };
+        let Some(position) = member.table.find_key_index(&numbers, self.key.is_temporal) else {
+            return Ok(None);
+        };
         let layout = layouts[member_index].get_or_init(|| TableLayout::new(&member.table));
-        Ok(unique_key(&layout.indexes[own], &member.to_member_row(lookup)))
+        Ok(Some((KeyIndex { table: &member.table, layout, position }, member.to_member_row(lookup))))
     }
 
     /// Returns true if `key` belongs to an index of the referenced table as this plan knows it.
@@ -721,7 +742,11 @@ impl InboundForeignKey {
             true => Some(Box::new([writer(&inbound.on_update)?, writer(&inbound.on_delete)?])),
             false => None,
         };
-        let omitted = if updates { Vec::new() } else { omitted_by_cascade(&inbound.child, rules) };
+        let omitted = if updates || inbound.key.is_temporal {
+            Vec::new()
+        } else {
+            omitted_by_cascade(&inbound.child, rules)
+        };
         Ok(InboundForeignKey {
             writers,
             key: inbound.key.clone(),
@@ -1003,7 +1028,10 @@ impl ForeignKeyChecks {
     ) -> Result<()> {
         if cx.txn.should_prefetch() {
             let mut locks = ExpectedLocks::default();
-            removed.iter().for_each(|removed| locks.add_row(removed.key.clone(), LockStrength::Exclusive));
+            removed
+                .iter()
+                .filter(|removed| !removed.foreign_key.key.is_temporal)
+                .for_each(|removed| locks.add_row(removed.key.clone(), LockStrength::Exclusive));
             locks.declare(cx.txn);
         }
         let mut left = Vec::with_capacity(removed.len());
@@ -1014,6 +1042,8 @@ impl ForeignKeyChecks {
                 let mut parent_change = removed.change.clone();
                 parent_change.parent.constraint = Some(key.id);
                 cx.txn.defer(Arc::new(DeferredEvent::ParentChange(parent_change)));
+            } else if key.is_temporal {
+                self.check_removed_period(cx, removed).await?;
             } else if cx.txn.lock_latest(&removed.key, LockStrength::Exclusive).await?.value.is_none() {
                 left.push(removed);
             }
@@ -1103,6 +1133,10 @@ impl ForeignKeyChecks {
             else {
                 continue;
             };
+            if let Some(reference) = writer.foreign_key(key_check.constraint) {
+                reference.check_new_period(cx, writer, key_check).await?;
+                continue;
+            }
             let mut deferrable = writer.table.deferred_keys();
             let found =
                 deferrable.find(|(position, _)| writer.table.indexes[*position].id == key_check.constraint);
@@ -1286,80 +1320,6 @@ async fn apply_action(
 }
 
 impl TableWriter {
-    /// Fails if the row still has the queued key and another row conflicts with it in the index at
-    /// `position`.
-    async fn check_key_conflict(
-        &self,
-        cx: &mut Context<'_>,
-        key_check: &KeyConflictCheck,
-        position: usize,
-        now: Timestamp,
-    ) -> Result<()> {
-        let index = &self.layout.indexes[position];
-        let (mut has_own_entry, mut others, mut failure) = (false, Vec::new(), None);
-        let mut rest = Some(prefix_scan(&key_check.key));
-        while let Some(scan) = rest.take() {
-            let before = cx.txn.begin_latest_read(now, false);
-            let next = cx
-                .txn
-                .scan(&scan, &mut |key, value| {
-                    match index.primary_key(&key[PREFIX_LEN..], value) {
-                        Ok(primary_key) if *primary_key == key_check.row[PREFIX_LEN..] => {
-                            has_own_entry = true
-                        }
-                        Ok(other) => {
-                            let row = self.layout.key_of_row(other);
-                            others.push((Bytes::copy_from_slice(key), row));
-                        }
-                        Err(error) => failure = Some(error),
-                    }
-                    failure.is_none()
-                })
-                .await;
-            cx.txn.end_latest_read(before);
-            rest = next?.map(|start| Scan { start, ..scan });
-            if let Some(error) = failure.take() {
-                return Err(error);
-            }
-        }
-        if !has_own_entry || others.is_empty() {
-            return Ok(());
-        }
-        let Some(row) = self.row_at(cx.txn, &key_check.row, position, now).await? else { return Ok(()) };
-        for (entry, key) in others {
-            let Some(other) = self.row_at(cx.txn, &key, position, now).await? else { continue };
-            if !self.rows_conflict(position, &row, &other, cx.eval)? {
-                continue;
-            }
-            // A transaction that is about to remove the conflicting entry holds the row lock. Wait
-            // for it and check again.
-            cx.txn.lock_row(&key, LockStrength::Exclusive).await?;
-            let latest = cx.txn.latest_timestamp().await?;
-            let before = cx.txn.begin_latest_read(latest, false);
-            let entry = cx.txn.get(&entry).await;
-            cx.txn.end_latest_read(before);
-            if entry?.is_some() {
-                return Err(self.key_violation(position, &row, &other, &cx.eval.text));
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads a row as committed at `now`, including this transaction's own writes. Loads only the
-    /// out-of-line values that the index at position `index` uses.
-    async fn row_at(
-        &self,
-        txn: &mut Txn,
-        key: &[u8],
-        index: usize,
-        now: Timestamp,
-    ) -> Result<Option<Vec<Datum>>> {
-        let before = txn.begin_latest_read(now, false);
-        let row = self.get_row(txn, key, |column| self.table.indexes[index].uses(&self.table, column)).await;
-        txn.end_latest_read(before);
-        row
-    }
-
     /// Reads a row, with the out-of-line values of the columns that `is_needed` accepts.
     async fn get_row(
         &self,

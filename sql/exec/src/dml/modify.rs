@@ -475,6 +475,10 @@ async fn insert_on_conflict(
     let conflicting =
         writer.find_conflict(cx.txn, state, row, arbiters.as_deref(), is_do_update, &cx.eval.text).await?;
     let Some((_, primary_key)) = conflicting else {
+        let has_exclusions = writer.table.deferred_keys().any(|(_, key)| key.exclusion);
+        if has_exclusions && writer.is_excluded(cx, row, arbiters.as_deref()).await? {
+            return Ok(None);
+        }
         finish_insert(cx, state, target, row).await?;
         let mut key = Vec::new();
         writer.layout.row_key(row, &mut key)?;

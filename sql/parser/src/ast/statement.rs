@@ -516,6 +516,8 @@ pub struct ForeignKey {
     pub table: ObjectName,
     /// The referenced columns. Empty means the primary key.
     pub referenced: Vec<Ident>,
+    /// The last column of each list has PERIOD.
+    pub is_temporal: bool,
     /// True for MATCH FULL, false for MATCH SIMPLE.
     pub full: bool,
     pub on_update: ReferentialAction,
@@ -562,6 +564,8 @@ pub struct KeyConstraint {
     /// True for PRIMARY KEY, false for UNIQUE.
     pub primary_key: bool,
     pub columns: Vec<Ident>,
+    /// The last column has WITHOUT OVERLAPS.
+    pub is_temporal: bool,
     /// INCLUDE.
     pub included: Vec<Ident>,
     pub nulls_not_distinct: bool,

@@ -57,14 +57,13 @@ impl Parser<'_> {
         position: usize,
     ) -> Result<Constraint> {
         if self.is_word("references") {
-            return self.references(name, vec![column.clone()], true, position);
+            return self.references(name, (vec![column.clone()], false), true, position);
         }
-        Ok(self.constraint(name, Some(column), position)?.0)
+        self.constraint(name, Some(column), position)
     }
 
-    /// Parses a table constraint, including any `CONSTRAINT name` prefix. Only a key with WITHOUT
-    /// OVERLAPS yields several constraints.
-    pub(super) fn table_constraint(&mut self, table: &ObjectName) -> Result<Vec<Constraint>> {
+    /// Parses a table constraint, including any `CONSTRAINT name` prefix.
+    pub(super) fn table_constraint(&mut self, table: &ObjectName) -> Result<Constraint> {
         let position = self.token.start;
         let name = if self.eat_word("constraint")? { Some(self.ident()?) } else { None };
         if self.eat_words(&["not", "null"])? {
@@ -75,29 +74,25 @@ impl Parser<'_> {
                 &[(attributes.is_deferrable(), "DEFERRABLE"), (attributes.is_unenforced(), "NOT ENFORCED")],
             )?;
             let definition = NotNull { name: name.map(|name| name.name), no_inherit: attributes.no_inherit };
-            return Ok(vec![Constraint::NotNull { column, definition, not_valid: attributes.not_valid }]);
+            return Ok(Constraint::NotNull { column, definition, not_valid: attributes.not_valid });
         }
         if self.eat_word("exclude")? {
-            return Ok(vec![self.exclusion(name, table)?]);
+            return self.exclusion(name, table);
         }
         if self.eat_words(&["foreign", "key"])? {
-            let columns = self.parenthesized(Parser::referencing_column)?;
-            return Ok(vec![self.references(name, columns, false, position)?]);
+            let columns = self.foreign_key_columns()?;
+            return self.references(name, columns, false, position);
         }
-        match self.constraint(name, None, position)? {
-            (Constraint::Key(key), true) => self.temporal_key(key, table),
-            (constraint, _) => Ok(vec![constraint]),
-        }
+        self.constraint(name, None, position)
     }
 
-    /// Parses PRIMARY KEY, UNIQUE or CHECK. `column` is set for a column constraint. Also returns
-    /// whether the key ends in WITHOUT OVERLAPS.
+    /// Parses PRIMARY KEY, UNIQUE or CHECK. `column` is set for a column constraint.
     fn constraint(
         &mut self,
         name: Option<Ident>,
         column: Option<&Ident>,
         position: usize,
-    ) -> Result<(Constraint, bool)> {
+    ) -> Result<Constraint> {
         if self.eat_word("check")? {
             self.expect("(")?;
             let condition = self.expr()?;
@@ -113,7 +108,7 @@ impl Parser<'_> {
                 not_valid,
                 position,
             };
-            return Ok((Constraint::Check(check), false));
+            return Ok(Constraint::Check(check));
         }
         let primary_key = if self.eat_words(&["primary", "key"])? {
             true
@@ -126,6 +121,7 @@ impl Parser<'_> {
             name,
             primary_key,
             columns: Vec::new(),
+            is_temporal: false,
             included: Vec::new(),
             nulls_not_distinct: !primary_key && self.nulls_not_distinct()?,
             options: Vec::new(),
@@ -134,14 +130,13 @@ impl Parser<'_> {
             deferred: false,
             position,
         };
-        let mut is_temporal = false;
         match column {
             Some(column) => key.columns.push(column.clone()),
             None if self.eat_words(&["using", "index"])? => key.using_index = Some(self.ident()?),
             None => {
                 self.expect("(")?;
                 key.columns = self.comma_separated(Parser::ident)?;
-                is_temporal = self.eat_words(&["without", "overlaps"])?;
+                key.is_temporal = self.eat_words(&["without", "overlaps"])?;
                 self.expect(")")?;
             }
         }
@@ -163,16 +158,20 @@ impl Parser<'_> {
             ],
         )?;
         (key.deferrable, key.deferred) = (attributes.is_deferrable(), attributes.deferred == Some(true));
-        Ok((Constraint::Key(key), is_temporal))
+        Ok(Constraint::Key(key))
     }
 
-    /// Parses a column of a foreign key, and rejects the temporal form.
-    fn referencing_column(&mut self) -> Result<Ident> {
-        let column = self.ident()?;
-        if column.name == "period" && self.at_ident() {
-            return Err(SqlError::unsupported("PERIOD in a foreign key").at(column.position));
+    /// Parses a column list of a foreign key. Also returns whether its last column has PERIOD.
+    fn foreign_key_columns(&mut self) -> Result<(Vec<Ident>, bool)> {
+        self.expect("(")?;
+        let mut columns = self.comma_separated(Parser::ident)?;
+        let has_period = matches!(&columns[..], [_, .., last] if last.name == "period") && self.at_ident();
+        if has_period {
+            columns.pop();
+            columns.push(self.ident()?);
         }
-        Ok(column)
+        self.expect(")")?;
+        Ok((columns, has_period))
     }
 
     /// Parses an exclusion constraint after EXCLUDE.
@@ -229,13 +228,20 @@ impl Parser<'_> {
     fn references(
         &mut self,
         name: Option<Ident>,
-        columns: Vec<Ident>,
+        (columns, is_temporal): (Vec<Ident>, bool),
         is_column_constraint: bool,
         position: usize,
     ) -> Result<Constraint> {
         self.expect_word("references")?;
         let table = self.object_name()?;
-        let referenced = if self.is("(") { self.parenthesized(Parser::ident)? } else { Vec::new() };
+        let (referenced, has_period) =
+            if self.is("(") { self.foreign_key_columns()? } else { (Vec::new(), is_temporal) };
+        if has_period != is_temporal {
+            let (with, without) =
+                if is_temporal { ("referencing", "referenced") } else { ("referenced", "referencing") };
+            let message = format!("foreign key uses PERIOD on the {with} table but not the {without} table");
+            return Err(SqlError::new(SqlState(*b"42830"), message));
+        }
         let mut full = false;
         let at = self.token.start;
         if self.eat_word("match")? {
@@ -274,6 +280,7 @@ impl Parser<'_> {
             columns,
             table,
             referenced,
+            is_temporal,
             full,
             on_update: on_update.unwrap_or_default(),
             on_delete: on_delete.unwrap_or_default(),

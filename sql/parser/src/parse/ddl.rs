@@ -258,8 +258,7 @@ impl Parser<'_> {
             return Ok(());
         }
         if self.at_table_constraint()? {
-            let constraints = self.table_constraint(&table.name)?;
-            table.constraints.extend(constraints);
+            table.constraints.push(self.table_constraint(&table.name)?);
         } else {
             let column = self.column(&table.name)?;
             table.columns.push(column);
@@ -314,8 +313,7 @@ impl Parser<'_> {
     /// column.
     pub(super) fn typed_element(&mut self, table: &mut CreateTable) -> Result<()> {
         if self.at_table_constraint()? {
-            let constraints = self.table_constraint(&table.name)?;
-            table.constraints.extend(constraints);
+            table.constraints.push(self.table_constraint(&table.name)?);
             return Ok(());
         }
         let name = self.ident()?;
@@ -913,7 +911,7 @@ impl Parser<'_> {
         } else if is_index {
             self.comma_separated(Parser::alter_index_action)?
         } else {
-            self.comma_separated(|p| p.alter_subcommand(&name))?.into_iter().flatten().collect()
+            self.comma_separated(|p| p.alter_subcommand(&name))?
         };
         Ok(Statement::AlterTable(Box::new(AlterTable { name, if_exists, object_kind, actions })))
     }
@@ -985,17 +983,17 @@ impl Parser<'_> {
         self.parenthesized(Parser::parameter_name)
     }
 
-    /// Parses one subcommand of ALTER TABLE, which may add several constraints.
-    fn alter_subcommand(&mut self, table: &ObjectName) -> Result<Vec<AlterAction>> {
+    /// Parses one subcommand of ALTER TABLE.
+    fn alter_subcommand(&mut self, table: &ObjectName) -> Result<AlterAction> {
         if !self.eat_word("add")? {
-            return Ok(vec![self.alter_action()?]);
+            return self.alter_action();
         }
         if self.at_table_constraint()? {
-            return Ok(self.table_constraint(table)?.into_iter().map(AlterAction::AddConstraint).collect());
+            return self.table_constraint(table).map(AlterAction::AddConstraint);
         }
         self.eat_word("column")?;
         let if_not_exists = self.eat_words(&["if", "not", "exists"])?;
-        Ok(vec![AlterAction::AddColumn { column: Box::new(self.column(table)?), if_not_exists }])
+        Ok(AlterAction::AddColumn { column: Box::new(self.column(table)?), if_not_exists })
     }
 
     /// Parses a subcommand other than ADD.

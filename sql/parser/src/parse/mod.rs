@@ -46,7 +46,6 @@ mod session;
 mod special;
 mod statistics;
 mod subscription;
-mod temporal_key;
 mod text_search;
 mod types;
 mod unsupported;

@@ -334,9 +334,7 @@ impl Binder<'_> {
         // A new table is empty, so its constraints are valid.
         checks.iter_mut().for_each(|check| check.validated = !check.not_enforced);
         foreign_keys.iter_mut().for_each(|key| key.not_valid = false);
-        // WITHOUT OVERLAPS adds such a check, but its exclusion constraint gives the better error.
-        if table.partitioned.is_some() && exclusions.is_empty() && checks.iter().any(|check| check.no_inherit)
-        {
+        if table.partitioned.is_some() && checks.iter().any(|check| check.no_inherit) {
             let message =
                 format!("cannot add NO INHERIT constraint to partitioned table \"{}\"", table.name.name);
             return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));

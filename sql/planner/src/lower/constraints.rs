@@ -457,7 +457,7 @@ impl Planner<'_> {
                 Scalar::Param { index, ty: ty.with_collation(Derivation::explicit(ty.collation_oid())) };
             conditions.push(planner.operator(
                 row.columns[key_column_position(child, *attnum)?].value.clone(),
-                "=",
+                if key.is_temporal && index + 1 == key.columns.len() { "&&" } else { "=" },
                 value,
             )?);
         }

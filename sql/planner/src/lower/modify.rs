@@ -325,6 +325,7 @@ impl Planner<'_> {
             };
             index.is_declared_unique()
                 && !index.name.is_empty()
+                && index.period_column().is_none()
                 && !index.is_incomplete
                 && collations.iter().all(has_collation)
                 && index.positions().all(|position| columns.contains(&position))
@@ -401,11 +402,13 @@ pub(super) fn assign(
     columns.zip(values).map(|(column, value)| physical::Assignment { column, value }).collect()
 }
 
-/// Fails if an arbiter is a deferrable constraint or an exclusion constraint. Without `arbiters`,
-/// all indexes are.
+/// Fails if an arbiter is a deferrable constraint, or an exclusion constraint for DO UPDATE. Without
+/// `arbiters`, all indexes are.
 fn check_arbiters(table: &TableDesc, arbiters: Option<&[usize]>, updates: bool) -> Result<()> {
-    let Some((position, late)) =
-        table.deferred_keys().find(|(position, _)| arbiters.is_none_or(|all| all.contains(position)))
+    let Some((position, late)) = table
+        .deferred_keys()
+        .filter(|(_, late)| updates || late.deferrable)
+        .find(|(position, _)| arbiters.is_none_or(|all| all.contains(position)))
     else {
         return Ok(());
     };
@@ -418,13 +421,10 @@ fn check_arbiters(table: &TableDesc, arbiters: Option<&[usize]>, updates: bool) 
             (Some(table.name.clone()), Some(table.indexes[position].name.clone()));
         return Err(error);
     }
-    Err(match updates {
-        true => SqlError::new(
-            SqlState::WRONG_OBJECT_TYPE,
-            "ON CONFLICT DO UPDATE not supported with exclusion constraints",
-        ),
-        false => SqlError::unsupported("ON CONFLICT with an exclusion constraint"),
-    })
+    Err(SqlError::new(
+        SqlState::WRONG_OBJECT_TYPE,
+        "ON CONFLICT DO UPDATE not supported with exclusion constraints",
+    ))
 }
 
 /// Appends a copy of an UPDATE's input columns if `returning` reads the old row. The executor

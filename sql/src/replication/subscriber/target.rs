@@ -124,7 +124,7 @@ impl Target {
         self.matches_whole_row = self.relation.replica_identity == b'f';
         if self.matches_whole_row
             && let Some(index) =
-                table.indexes.iter().find(|index| index.primary_key && index.deferred_key.is_none())
+                table.indexes.iter().find(|index| index.primary_key && index.is_immediate_key())
             && let Some(key) =
                 index.positions().map(|at| self.positions.iter().position(|p| *p == at)).collect()
         {

@@ -14,8 +14,7 @@ use cairn_sql_catalog::descriptor::collation::display_collation;
 use cairn_sql_catalog::key_text::format_key_column;
 use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_catalog::{
-    CheckDesc, ColumnDesc, DeferredKey, ForeignKeyDesc, IndexColumn, IndexDesc, ReferentialAction, TableDesc,
-    ViewDesc,
+    CheckDesc, ColumnDesc, ForeignKeyDesc, IndexColumn, IndexDesc, ReferentialAction, TableDesc, ViewDesc,
 };
 use cairn_sql_expr::func::quote_literal;
 use cairn_sql_planner::bind::Binder;
@@ -220,11 +219,17 @@ fn validity(validated: bool, not_enforced: bool) -> &'static str {
 
 fn foreign_key(source: &dyn CatalogSource, table: &TableDesc, key: &ForeignKeyDesc) -> Option<String> {
     let parent = source.relation(key.table)?;
+    let key_columns = |table: &TableDesc, columns: &[i16]| match columns {
+        [equal @ .., period] if key.is_temporal => {
+            format!("{}, PERIOD {}", column_list(table, equal), column_list(table, &[*period]))
+        }
+        _ => column_list(table, columns),
+    };
     let mut definition = format!(
         "FOREIGN KEY ({}) REFERENCES {}({})",
-        column_list(table, &key.columns),
+        key_columns(table, &key.columns),
         relation_name(source, parent.id)?,
-        column_list(&parent, &key.referenced)
+        key_columns(&parent, &key.referenced)
     );
     if key.full {
         definition += " MATCH FULL";
@@ -279,9 +284,8 @@ pub fn constraint(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<
     let index = &table.indexes[position];
     let columns = index.columns.iter().map(|part| key_definition(source, &table, part, pretty));
     let columns: Vec<String> = columns.collect();
-    let deferred_key =
-        index.deferred_key.unwrap_or(DeferredKey { exclusion: false, deferrable: false, deferred: false });
-    let mut definition = if deferred_key.exclusion {
+    let deferred_key = index.deferred_key.unwrap_or_default();
+    let mut definition = if !index.is_declared_unique() && deferred_key.exclusion {
         let with = |part: &IndexColumn| {
             let symbol = part.exclusion_op.symbol();
             // An unqualified `=` would compare `citext` as `text`.
@@ -300,7 +304,11 @@ pub fn constraint(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<
             (false, true) => "UNIQUE NULLS NOT DISTINCT",
             (false, false) => "UNIQUE",
         };
-        format!("{kind} ({})", columns.join(", "))
+        format!(
+            "{kind} ({}{})",
+            columns.join(", "),
+            if deferred_key.is_temporal { " WITHOUT OVERLAPS" } else { "" }
+        )
     };
     definition += &included(&table, index);
     if let Some(predicate) = &index.predicate {

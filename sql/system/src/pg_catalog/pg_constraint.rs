@@ -104,12 +104,13 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         for index in table.indexes.iter().filter(|i| i.primary_key || i.constraint) {
             let keys: Vec<i16> = index.positions().map(|position| table.columns[position].attnum).collect();
             let kind = match index.deferred_key {
-                Some(deferred_key) if deferred_key.exclusion => b'x',
+                Some(deferred_key) if deferred_key.exclusion && !deferred_key.is_temporal => b'x',
                 _ if index.primary_key => b'p',
                 _ => b'u',
             };
             let more = [
                 ("conindid", oid(index.id)),
+                ("conperiod", flag(index.period_column().is_some())),
                 (
                     "condeferrable",
                     flag(index.deferred_key.is_some_and(|deferred_key| deferred_key.deferrable)),
@@ -159,6 +160,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("coninhcount", int2(key.parent.is_some().into())),
                 ("connoinherit", flag(!table.is_partitioned())),
                 ("confrelid", oid(key.table)),
+                ("conperiod", flag(key.is_temporal)),
                 ("confupdtype", action(key.on_update)),
                 ("confdeltype", action(key.on_delete)),
                 ("confmatchtype", letter(if key.full { b'f' } else { b's' })),

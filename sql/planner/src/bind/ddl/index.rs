@@ -79,7 +79,12 @@ impl Binder<'_> {
         if matches!(method, IndexMethod::Gin | IndexMethod::Brin) || method.is_vector() {
             return Err(unsupported_by(method, "exclusion constraints"));
         }
-        let deferral = DeferredKey { exclusion: true, deferrable: new.deferrable, deferred: new.deferred };
+        let deferral = DeferredKey {
+            exclusion: true,
+            is_temporal: false,
+            deferrable: new.deferrable,
+            deferred: new.deferred,
+        };
         let mut index = self.build_index_desc(method, table, &new.index)?;
         for (part, conflict) in index.columns.iter_mut().zip(&new.conflicts) {
             part.exclusion_op = *conflict;

@@ -267,11 +267,12 @@ pub(crate) fn copy_index(table: &TableDesc, index: &IndexDesc, position: usize, 
     let options = options.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let late = |test: fn(&DeferredKey) -> bool| index.deferred_key.as_ref().is_some_and(test);
     let (deferrable, deferred) = (late(|late| late.deferrable), late(|late| late.deferred));
-    let is_exclusion = late(|late| late.exclusion);
+    let is_exclusion = late(|late| late.exclusion && !late.is_temporal);
     if (index.constraint || index.primary_key) && !is_exclusion {
         copied.keys.push(KeyConstraint {
             name: None,
             primary_key: index.primary_key,
+            is_temporal: index.period_column().is_some(),
             columns: index.positions().map(name).collect(),
             included: index.included.iter().map(|at| name(*at)).collect(),
             nulls_not_distinct: index.nulls_not_distinct,
