@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 use std::io;
+use std::path::Path;
 
 /// A fatal error message.
 #[derive(Clone, Debug)]
@@ -20,6 +21,11 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 impl Error {
     pub fn new(message: impl Into<Cow<'static, str>>) -> Error {
         Error(message.into(), ErrorKind::Other)
+    }
+
+    /// Creates the error for a failed `action` on a file, such as "read".
+    pub(crate) fn cannot(action: &str, path: &Path, error: &io::Error) -> Error {
+        Error::new(format!("cannot {action} {}: {}", path.display(), describe_io_error(error)))
     }
 
     /// Creates the error for a store that is corrupt.

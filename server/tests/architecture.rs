@@ -1,6 +1,6 @@
 //! Checks architectural rules by scanning the source tree.
 //!
-//! Crates, and the modules of `txn`, depend only on lower layers. Below the server, time,
+//! Crates, and the modules of `txn`, depend only on lower layers. In simulated code, time,
 //! randomness, threads and files are accessed only through the injected environment (invariant
 //! `injected-environment`), so that a simulation is reproducible from its seed. The documentation
 //! must match the sources.
@@ -36,7 +36,7 @@ fn package_name(directory: &str) -> String {
 }
 
 /// Returns the directories of all crates except `excluded`.
-fn crates_except(excluded: [&str; 2]) -> impl Iterator<Item = &'static str> {
+fn crates_except<const N: usize>(excluded: [&str; N]) -> impl Iterator<Item = &'static str> {
     LAYERS.into_iter().filter(move |name| !excluded.contains(name))
 }
 
@@ -288,6 +288,11 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ("tokio::select!", "chooses at random unless biased: use futures' select_biased"),
     ("futures_util::select!", "chooses at random: use select_biased"),
     ("std::fs", "files: use Disk"),
+    ("rustix::", "system calls: use the environment"),
+    ("SystemClock", "the real clock: use Clock"),
+    ("SystemRng", "entropy: use Rng"),
+    ("DiskSpace::measure", "the real file system: use StoreVolume"),
+    ("NodeFile::open", "the real file system: use NodeFile::load"),
     ("std::net", "sockets belong to server/"),
     ("std::env", "configuration comes from server/"),
     ("rand::", "entropy: use Rng"),
@@ -300,13 +305,39 @@ const FORBIDDEN: &[(&str, &str)] = &[
 const EXCEPTIONS: &[(&str, &[&str])] = &[
     // RocksDB implements `Engine`. It uses real files and its own threads.
     ("kv/rocks/src/lib.rs", &["std::fs"]),
+    // The part of `DirectoryVolume` that moves a damaged store.
+    ("server/src/repair/quarantine.rs", &["std::fs"]),
 ];
+
+/// The folders and files of the server that the simulator runs.
+const SIMULATED_SERVER_CODE: [&str; 8] = [
+    "cluster",
+    "connection/registry.rs",
+    "monitoring/disk.rs",
+    "monitoring/health.rs",
+    "node/env.rs",
+    "node/layers.rs",
+    "node/startup.rs",
+    "repair",
+];
+
+/// Returns the files of a crate that must be deterministic, with their text.
+fn simulated_sources(name: &str) -> Vec<(PathBuf, String)> {
+    let root = workspace_root().join(name).join("src");
+    let mut files = sources(&root);
+    if name == "server" {
+        let simulated = SIMULATED_SERVER_CODE.map(|part| root.join(part));
+        assert!(simulated.iter().all(|part| part.exists()), "{simulated:?} must exist");
+        files.retain(|(path, _)| simulated.iter().any(|part| path.starts_with(part)));
+    }
+    files
+}
 
 #[test]
 fn time_randomness_threads_and_files_use_the_environment() {
     let mut violations = Vec::new();
-    for name in crates_except(["jepsen", "server"]) {
-        for (path, text) in sources(&workspace_root().join(name).join("src")) {
+    for name in crates_except(["jepsen"]) {
+        for (path, text) in simulated_sources(name) {
             let relative = path.strip_prefix(workspace_root()).unwrap().to_str().unwrap().to_owned();
             let allowed =
                 EXCEPTIONS.iter().find(|(file, _)| *file == relative).map_or(&[][..], |(_, pattern)| pattern);
@@ -336,8 +367,8 @@ fn time_randomness_threads_and_files_use_the_environment() {
 #[test]
 fn hash_maps_are_not_iterated() {
     let mut violations = Vec::new();
-    for name in crates_except(["jepsen", "server"]) {
-        for (path, text) in sources(&workspace_root().join(name).join("src")) {
+    for name in crates_except(["jepsen"]) {
+        for (path, text) in simulated_sources(name) {
             let relative = path.strip_prefix(workspace_root()).unwrap().to_str().unwrap().to_owned();
             let lines: Vec<(usize, &str)> = production_lines(&text).collect();
             let maps: BTreeMap<String, usize> = lines

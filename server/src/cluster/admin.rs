@@ -16,13 +16,15 @@ use super::version::{self, VersionRecord};
 use super::{NodeStage, NodeState, discovery, format_cluster_id, registry, status};
 use crate::connection::registry::ShutdownPhase;
 use crate::monitoring::diagnostics;
+use crate::node::env::{AdminCall, PeerAdmin};
 use crate::proto::admin_client::AdminClient;
+pub use crate::proto::admin_server::Admin;
 use crate::proto::{
     AddressesRequest, AddressesResponse, CheckRequest, CheckResponse, ChecksumRequest, DiagnosticsRequest,
     DiagnosticsResponse, JobId, JobStatus, MarkDamagedRequest, MarkDamagedResponse, StartBackupRequest,
     StartRestoreRequest, admin_server,
 };
-use crate::repair::consistency;
+use crate::repair::consistency::{self, ChecksumStream};
 use crate::transport::{NodeConnector, dial, root_cause};
 
 pub type AdminServer = admin_server::AdminServer<AdminService>;
@@ -36,15 +38,16 @@ pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks for remaining sessions during a drain.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub struct AdminService(Arc<NodeState>);
+/// The [`Admin`] service of a node.
+pub struct AdminService(pub Arc<NodeState>);
 
 pub fn server(state: Arc<NodeState>) -> AdminServer {
     AdminServer::new(AdminService(state))
 }
 
 #[tonic::async_trait]
-impl admin_server::Admin for AdminService {
-    type ChecksumStream = consistency::ChecksumStream;
+impl Admin for AdminService {
+    type ChecksumStream = ChecksumStream;
 
     async fn init(&self, _: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
         let state = &self.0;
@@ -54,8 +57,8 @@ impl admin_server::Admin for AdminService {
             if let Ok(outcome) = result_rx.await {
                 outcome?;
                 let serving = state.wait_for_stage(|stage| matches!(stage, NodeStage::Serving(_)));
-                let stage = tokio::time::timeout(BOOTSTRAP_TIMEOUT, serving).await;
-                let stage = stage.map_err(|_| Status::deadline_exceeded("the node is not serving yet"))?;
+                let stage = state.env.timeout(BOOTSTRAP_TIMEOUT, serving).await;
+                let stage = stage.ok_or_else(|| Status::deadline_exceeded("the node is not serving yet"))?;
                 let identity = stage.identity().expect("a serving node has an identity");
                 return Ok(Response::new(InitResponse { cluster: identity.cluster.to_vec().into() }));
             }
@@ -205,23 +208,61 @@ impl admin_server::Admin for AdminService {
                 storage.db.set_drained();
             }
             tracing::info!("started draining this node");
-            let state = Arc::clone(state);
-            tokio::spawn(async move {
-                let sessions_closed = async {
-                    while state.sessions.count() > 0 {
-                        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
-                    }
-                };
-                let mut sessions_closed = std::pin::pin!(sessions_closed);
-                if tokio::time::timeout(DRAIN_TIMEOUT, &mut sessions_closed).await.is_err() {
-                    state.sessions.advance_phase(ShutdownPhase::Killed);
-                    sessions_closed.await;
-                }
-                // Transfer the leases last, so that the transfer aborts no transaction.
-                state.wake_reconciler.notify_one();
-            });
+            state.env.runtime.spawn("drain", Box::pin(finish_drain(Arc::clone(state))));
         }
         Ok(Response::new(DrainResponse {}))
+    }
+}
+
+/// Waits for the sessions of a draining node, and ends those that outlast the grace period.
+async fn finish_drain(state: Arc<NodeState>) {
+    let deadline = state.env.now() + DRAIN_TIMEOUT;
+    while state.sessions.count() > 0 {
+        if state.env.now() >= deadline {
+            state.sessions.advance_phase(ShutdownPhase::Killed);
+        }
+        state.env.sleep(DRAIN_POLL_INTERVAL).await;
+    }
+    // Transfer the leases last, so that the transfer aborts no transaction.
+    state.wake_reconciler.notify_one();
+}
+
+impl PeerAdmin for NodeConnector {
+    fn join<'a>(&'a self, address: &'a str, request: JoinRequest) -> AdminCall<'a, JoinResponse> {
+        Box::pin(async move {
+            let response = AdminClient::new(dial(self, address).await?).join(request).await;
+            Ok(response.map_err(|status| explain_transport_error(self, status))?.into_inner())
+        })
+    }
+
+    fn addresses<'a>(&'a self, address: &'a str) -> AdminCall<'a, AddressesResponse> {
+        Box::pin(async move {
+            let mut client = AdminClient::new(dial(self, address).await?);
+            client.addresses(AddressesRequest {}).await.map(Response::into_inner)
+        })
+    }
+
+    fn node_status<'a>(&'a self, address: &'a str) -> AdminCall<'a, NodeStatus> {
+        Box::pin(node_status(self, address))
+    }
+
+    fn cluster_status<'a>(&'a self, address: &'a str) -> AdminCall<'a, Vec<NodeStatus>> {
+        Box::pin(cluster_status(self, address))
+    }
+
+    fn checksum<'a>(&'a self, address: &'a str, request: ChecksumRequest) -> AdminCall<'a, ChecksumStream> {
+        Box::pin(async move {
+            let mut client = AdminClient::new(dial(self, address).await?);
+            let response = client.checksum(request).await?;
+            Ok(Box::pin(response.into_inner()) as ChecksumStream)
+        })
+    }
+
+    fn mark_damaged<'a>(&'a self, address: &'a str, request: MarkDamagedRequest) -> AdminCall<'a, ()> {
+        Box::pin(async move {
+            let mut client = AdminClient::new(dial(self, address).await?);
+            client.mark_damaged(request).await.map(drop)
+        })
     }
 }
 
@@ -230,16 +271,6 @@ pub async fn init(links: &NodeConnector, address: &str) -> Result<[u8; 16], Stat
     let response = AdminClient::new(dial(links, address).await?).init(InitRequest {}).await;
     let response = response.map_err(|status| explain_transport_error(links, status))?.into_inner();
     response.cluster[..].try_into().map_err(|_| Status::internal("the response has no cluster id"))
-}
-
-/// Asks the node at `address` to admit a new node to its cluster.
-pub async fn join(
-    links: &NodeConnector,
-    address: &str,
-    request: JoinRequest,
-) -> Result<JoinResponse, Status> {
-    let response = AdminClient::new(dial(links, address).await?).join(request).await;
-    Ok(response.map_err(|status| explain_transport_error(links, status))?.into_inner())
 }
 
 /// Asks the node at `address` to decommission `nodes`, or to recommission them if `undo` is set.

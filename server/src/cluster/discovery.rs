@@ -14,12 +14,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{sleep, timeout};
 
 use super::{NodeStage, NodeState};
-use crate::proto::admin_client::AdminClient;
-use crate::proto::{AddressesRequest, AddressesResponse, NodeAddress};
-use crate::transport::dial;
+use crate::proto::{AddressesResponse, NodeAddress};
 
 /// Interval between rounds until the node serves clients.
 const STARTUP_INTERVAL: Duration = Duration::from_millis(200);
@@ -43,10 +40,10 @@ pub async fn run(state: Arc<NodeState>, join: Vec<String>) {
             sources.remove(&state.rpc_address);
             let mut requests = FuturesUnordered::new();
             for source in &sources {
-                requests.push(timeout(REQUEST_TIMEOUT, request_addresses(&state, source)));
+                requests.push(state.env.timeout(REQUEST_TIMEOUT, state.env.admin.addresses(source)));
             }
             while let Some(response) = requests.next().await {
-                if let Ok(Some(response)) = response
+                if let Some(Ok(response)) = response
                     && response.cluster[..] == identity.cluster
                 {
                     for peer in &response.nodes {
@@ -56,7 +53,7 @@ pub async fn run(state: Arc<NodeState>, join: Vec<String>) {
             }
             state.update_gateway_contacts();
         }
-        sleep(if is_starting { STARTUP_INTERVAL } else { SERVING_INTERVAL }).await;
+        state.env.sleep(if is_starting { STARTUP_INTERVAL } else { SERVING_INTERVAL }).await;
     }
 }
 
@@ -69,9 +66,4 @@ pub(super) fn known_addresses(state: &NodeState) -> AddressesResponse {
     let mut nodes: Vec<_> = connected.map(|(node, address, _)| NodeAddress { node, address }).collect();
     nodes.push(NodeAddress { node: identity.node, address: state.rpc_address.clone() });
     AddressesResponse { cluster: identity.cluster.to_vec().into(), nodes }
-}
-
-async fn request_addresses(state: &NodeState, source: &str) -> Option<AddressesResponse> {
-    let mut client = AdminClient::new(dial(&state.links, source).await.ok()?);
-    Some(client.addresses(AddressesRequest {}).await.ok()?.into_inner())
 }

@@ -11,14 +11,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::message::{JoinRequest, Peer};
 use super::version::StoredVersions;
-use super::{FIRST_NODE, InitCommand, NodeStage, NodeState, admin, format_cluster_id};
+use super::{FIRST_NODE, InitCommand, NodeStage, NodeState, format_cluster_id, random_id};
 use crate::error::{Error, Result};
-use crate::transport::{NodeIdentity, TcpTransport};
+use crate::node::env::PeerTransport;
+use crate::transport::NodeIdentity;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -28,7 +28,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// known peers.
 pub async fn join(
     state: &NodeState,
-    transport: &TcpTransport,
+    transport: &dyn PeerTransport,
     addresses: &[String],
     init_requests: &mut mpsc::Receiver<InitCommand>,
 ) -> Result<(NodeIdentity, Vec<Peer>)> {
@@ -59,13 +59,13 @@ pub async fn join(
         let init = tokio::select! {
             biased;
             init_requests = init_requests.recv() => init_requests,
-            () = sleep(RETRY_INTERVAL) => None,
+            () = state.env.sleep(RETRY_INTERVAL) => None,
         };
         let Some(response) = init else { continue };
         state.set_stage(NodeStage::Bootstrapping);
         match check_can_bootstrap(state, transport, addresses).await {
             Ok(()) => {
-                let identity = NodeIdentity { cluster: rand::random(), node: FIRST_NODE };
+                let identity = NodeIdentity { cluster: random_id(&*state.env.rng), node: FIRST_NODE };
                 state.store_bootstrap_version()?;
                 state.file.set_identity(identity)?;
                 let cluster = format_cluster_id(identity.cluster);
@@ -87,12 +87,12 @@ pub async fn join(
 ///
 /// An empty directory does not show whether the node is new or has lost its store, but in the second
 /// case its former peers keep dialing it. The check cannot see peers that are down or cut off.
-pub async fn check_address_is_unclaimed(transport: &TcpTransport) -> Result<(), String> {
-    let Some(hello) = transport.wait_for_former_peer().await else { return Ok(()) };
+pub async fn check_address_is_unclaimed(transport: &dyn PeerTransport) -> Result<(), String> {
+    let Some(peer) = transport.wait_for_former_peer().await else { return Ok(()) };
     Err(format!(
         "node {} of an existing cluster expects node {} at this address, but the store is empty: check \
          --store, or start with --join {} to join that cluster as a new node",
-        hello.from, hello.to, hello.address
+        peer.node, peer.expected, peer.address
     ))
 }
 
@@ -108,8 +108,8 @@ async fn request_join(
         min_version: state.supported_versions.min,
         max_version: state.supported_versions.max,
     };
-    let request_future = timeout(RPC_TIMEOUT, admin::join(&state.links, address, request));
-    let response = request_future.await.map_err(|_| Status::deadline_exceeded("no response"))??;
+    let request_future = state.env.timeout(RPC_TIMEOUT, state.env.admin.join(address, request));
+    let response = request_future.await.ok_or_else(|| Status::deadline_exceeded("no response"))??;
     let cluster =
         response.cluster[..].try_into().map_err(|_| Status::internal("the response has no cluster id"))?;
     let versions = StoredVersions { active: response.active_version, accepted: response.target_version };
@@ -119,11 +119,12 @@ async fn request_join(
 /// Checks that no other node has bootstrapped the cluster or is about to.
 async fn check_can_bootstrap(
     state: &NodeState,
-    transport: &TcpTransport,
+    transport: &dyn PeerTransport,
     addresses: &[String],
 ) -> Result<(), Status> {
     for address in addresses {
-        let Ok(Ok(other)) = timeout(RPC_TIMEOUT, admin::node_status(&state.links, address)).await else {
+        let Some(Ok(other)) = state.env.timeout(RPC_TIMEOUT, state.env.admin.node_status(address)).await
+        else {
             return Err(Status::unavailable(format!("no answer from {address}, which --join names")));
         };
         if other.token[..] == state.file.token() {

@@ -2,7 +2,8 @@
 //! `proto/admin.proto`.
 
 pub use crate::proto::{
+    AddressesRequest, AddressesResponse, ChecksumRequest, ChecksumResponse, ClusterVersionRequest,
     DecommissionRequest, DecommissionResponse, DrainRequest, DrainResponse, InitRequest, InitResponse,
-    JoinRequest, JoinResponse, Member, NodeStatus, Peer, ReplicaStatus, ShardWeight, StatusRequest,
-    StatusResponse,
+    JoinRequest, JoinResponse, MarkDamagedRequest, Member, NodeStatus, Peer, ReplicaStatus, ShardWeight,
+    StatusRequest, StatusResponse,
 };

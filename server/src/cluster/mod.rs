@@ -31,9 +31,9 @@ pub mod version;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use cairn_kv::env::NodeId;
+use cairn_kv::env::{NodeId, Rng};
 use cairn_raft::{ShardId, Store};
 use cairn_sql::session::SqlMetrics;
 use cairn_txn::Db;
@@ -46,8 +46,10 @@ use crate::connection::registry::SessionRegistry;
 use crate::monitoring::health::Health;
 use crate::monitoring::history::History;
 use crate::node::NodeConfig;
+use crate::node::env::{NodeEnv, PeerTransport};
 use crate::repair::RepairState;
-use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
+use crate::tls::Keyring;
+use crate::transport::NodeIdentity;
 use message::{Peer, ShardWeight};
 use node_file::NodeFile;
 
@@ -59,6 +61,7 @@ pub const FIRST_NODE: NodeId = cairn_raft::store::FIRST_STORE;
 
 /// A node's identity, lifecycle stage and view of the cluster, shared by its components.
 pub struct NodeState {
+    pub env: NodeEnv,
     pub file: NodeFile,
     pub supported_versions: VersionRange,
     /// Address advertised to other nodes.
@@ -67,9 +70,10 @@ pub struct NodeState {
     pub sql_address: String,
     /// See [`Peer::locality`].
     pub locality: String,
-    /// Opens connections to other nodes.
-    pub links: NodeConnector,
-    pub started: Instant,
+    /// The certificates of a node with TLS, for its HTTP server.
+    pub(crate) keyring: OnceLock<Arc<Keyring>>,
+    /// Monotonic time at which the node started.
+    started: Duration,
     /// The node's SQL sessions.
     pub sessions: Arc<SessionRegistry>,
     /// Downtime after which another node's replicas are replaced.
@@ -92,7 +96,7 @@ pub struct NodeState {
     stage: watch::Sender<NodeStage>,
     /// Forwards `cairn init` to the startup task while it waits for a cluster.
     init: mpsc::Sender<InitCommand>,
-    transport: OnceLock<Arc<TcpTransport>>,
+    transport: OnceLock<Arc<dyn PeerTransport>>,
     storage: OnceLock<NodeStorage>,
     /// Set once the SQL layer is open.
     pub sql_metrics: OnceLock<SqlMetrics>,
@@ -144,11 +148,11 @@ pub struct NodeStorage {
 
 impl NodeState {
     /// Creates the state of a starting node, and the receiver for `cairn init` requests.
-    pub fn new(
+    pub(crate) fn new(
+        env: NodeEnv,
         file: NodeFile,
         rpc_address: String,
         sql_address: String,
-        links: NodeConnector,
         sessions: Arc<SessionRegistry>,
         config: &NodeConfig,
     ) -> (Arc<NodeState>, mpsc::Receiver<InitCommand>) {
@@ -158,8 +162,8 @@ impl NodeState {
             supported_versions: config.supported_versions,
             rpc_address,
             sql_address,
-            links,
-            started: Instant::now(),
+            keyring: OnceLock::new(),
+            started: env.now(),
             sessions,
             locality: config.locality.clone(),
             dead_node_timeout: config.dead_node_timeout,
@@ -170,7 +174,7 @@ impl NodeState {
             weights: Mutex::default(),
             wake_reconciler: Notify::new(),
             health: Arc::default(),
-            repair: RepairState::new(&config.store),
+            repair: RepairState::new(Arc::clone(&env.volume)),
             history: Mutex::default(),
             stage: watch::Sender::new(if config.join.is_empty() {
                 NodeStage::Bootstrapping
@@ -185,8 +189,14 @@ impl NodeState {
             peers: Mutex::default(),
             is_decommissioning: AtomicBool::new(false),
             lease_transfer_lock: tokio::sync::Mutex::default(),
+            env,
         };
         (Arc::new(state), init_requests)
+    }
+
+    /// Returns the time since the node started.
+    pub fn uptime(&self) -> Duration {
+        self.env.now() - self.started
     }
 
     /// Returns this node's descriptor as advertised to other nodes.
@@ -215,7 +225,7 @@ impl NodeState {
     }
 
     /// Records the node's identity and connects to the peers listed in its `NODE` file.
-    pub fn become_member(&self, identity: NodeIdentity, transport: Arc<TcpTransport>) {
+    pub fn become_member(&self, identity: NodeIdentity, transport: Arc<dyn PeerTransport>) {
         transport.set_versions(self.handshake_versions());
         transport.set_identity(identity);
         let _ = self.transport.set(transport);
@@ -226,6 +236,8 @@ impl NodeState {
     /// Publishes the opened store and transaction layer.
     pub fn set_storage(&self, storage: NodeStorage) {
         let _ = self.storage.set(storage);
+        // The wait for a failure of the store begins now, not only when the node serves.
+        self.stage.send_modify(|_| {});
         self.update_gateway_contacts();
     }
 
@@ -248,7 +260,7 @@ impl NodeState {
     }
 
     /// Returns `None` until the node is a member of a cluster.
-    pub fn transport(&self) -> Option<&Arc<TcpTransport>> {
+    pub fn transport(&self) -> Option<&Arc<dyn PeerTransport>> {
         self.transport.get()
     }
 
@@ -310,4 +322,24 @@ impl NodeState {
 /// Formats a cluster id as hexadecimal.
 pub fn format_cluster_id(cluster: [u8; 16]) -> String {
     format!("{:032x}", u128::from_be_bytes(cluster))
+}
+
+/// Draws a cluster id or a token.
+fn random_id(rng: &dyn Rng) -> [u8; 16] {
+    ((u128::from(rng.next_u64()) << 64) | u128::from(rng.next_u64())).to_be_bytes()
+}
+
+#[cfg(test)]
+impl NodeState {
+    /// Returns the state of a node in `directory` that never starts. Its timers never fire.
+    pub(crate) fn for_tests(directory: &std::path::Path, join: Vec<String>) -> Arc<NodeState> {
+        let config = NodeConfig { store: directory.to_owned(), join, ..NodeConfig::default() };
+        let cairn_kv::env::Env { clock, rng, runtime, .. } = cairn_kv::sim::Env::new(1).env();
+        let sessions = SessionRegistry::new(1, Arc::clone(&rng));
+        let volume = crate::env::volume::DirectoryVolume::new(&config);
+        let env =
+            NodeEnv { clock, rng, runtime, volume, admin: Arc::new(crate::transport::NodeConnector(None)) };
+        let file = NodeFile::open(directory).unwrap();
+        NodeState::new(env, file, "a:1".into(), "a:2".into(), sessions, &config).0
+    }
 }

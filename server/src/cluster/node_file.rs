@@ -5,30 +5,31 @@
 //! to any other node. The peer list is only a hint that lets the node find the others after a
 //! restart.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
 
-use cairn_kv::engine::{Cf, Engine};
-use cairn_kv::env::NodeId;
-use cairn_kv::local_keys::STORE_FORMAT_KEY;
-use cairn_kv_rocks::{RocksEngine, RocksOptions};
+use cairn_kv::env::{NodeId, Rng};
 use cairn_txn::cluster_version::VersionRange;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::format_cluster_id;
 use super::message::Peer;
 use super::version::StoredVersions;
-use crate::error::{Error, Result, describe_io_error};
-use crate::node::store_directory::StoreDirectory;
+use super::{format_cluster_id, random_id};
+use crate::error::{Error, Result};
+use crate::node::env::StoreVolume;
 use crate::transport::NodeIdentity;
+
+/// The file's path within its volume.
+pub const NODE_FILE: &str = "NODE";
 
 /// Newest supported format version. Format 2 keeps out binaries that ignore the cluster version.
 const FORMAT: u32 = 2;
 
 pub struct NodeFile {
-    path: PathBuf,
+    volume: Arc<dyn StoreVolume>,
+    name: &'static str,
     contents: Mutex<NodeFileContents>,
 }
 
@@ -50,29 +51,22 @@ struct NodeFileContents {
 }
 
 impl NodeFile {
-    /// Reads the file in a store's directory. If it is missing, it is created by the first write.
-    pub fn open(directory: &Path) -> Result<NodeFile> {
-        let path = directory.join("NODE");
-        let contents = match fs::read_to_string(&path) {
-            Ok(text) => parse(&text, &path)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => NodeFileContents {
+    /// Reads the file `name`. If it is missing, draws a token, and the first write creates it.
+    pub fn load(volume: Arc<dyn StoreVolume>, name: &'static str, rng: &dyn Rng) -> Result<NodeFile> {
+        let path = volume.path().join(name);
+        let contents = match volume.read(name).map_err(|error| Error::cannot("read", &path, &error))? {
+            Some(text) => parse(&text, &path)?,
+            None => NodeFileContents {
                 format: FORMAT,
-                token: format!("{:032x}", rand::random::<u128>()),
+                token: format_cluster_id(random_id(rng)),
                 cluster: None,
                 node: None,
                 founded: false,
                 cluster_version: StoredVersions::default(),
                 peers: Vec::new(),
             },
-            Err(error) => {
-                return Err(Error::new(format!(
-                    "cannot read {}: {}",
-                    path.display(),
-                    describe_io_error(&error)
-                )));
-            }
         };
-        Ok(NodeFile { path, contents: Mutex::new(contents) })
+        Ok(NodeFile { volume, name, contents: Mutex::new(contents) })
     }
 
     /// Returns the random token that identifies the directory.
@@ -110,12 +104,11 @@ impl NodeFile {
 
     /// Fails unless a binary with the `supported` cluster versions may open the store. It changes
     /// nothing in the store.
-    pub fn check_versions(&self, store: &StoreDirectory, supported: VersionRange) -> Result<()> {
-        // A store that was just created or recovered can lack the file too.
-        let predates_file = !self.path.exists() && has_first_engine_format(store);
-        let versions = if predates_file { StoredVersions::unrecorded() } else { self.versions() };
+    pub fn check_versions(&self, supported: VersionRange) -> Result<()> {
+        let versions =
+            if self.volume.predates_versions() { StoredVersions::unrecorded() } else { self.versions() };
         versions.check(supported).map_err(|error| {
-            let directory = store.path().display();
+            let directory = self.volume.path().display();
             Error::new(format!("the store in {directory} cannot be used: {}", error.message()))
         })
     }
@@ -166,27 +159,10 @@ impl NodeFile {
     }
 
     fn write(&self, contents: &NodeFileContents) -> Result<()> {
-        let write_atomically = || -> io::Result<()> {
-            let text = toml::to_string(contents).map_err(io::Error::other)?;
-            let new = self.path.with_extension("new");
-            let mut file = File::create(&new)?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&new, &self.path)?;
-            File::open(self.path.parent().expect("the file has a parent directory"))?.sync_all()
-        };
-        write_atomically().map_err(|error| {
-            Error::new(format!("cannot write {}: {}", self.path.display(), describe_io_error(&error)))
-        })
+        let text = toml::to_string(contents).map_err(io::Error::other);
+        let written = text.and_then(|text| self.volume.write(self.name, &text));
+        written.map_err(|error| Error::cannot("write", &self.volume.path().join(self.name), &error))
     }
-}
-
-/// Returns false also if the engine is unreadable, which is reported when the store is opened.
-fn has_first_engine_format(store: &StoreDirectory) -> bool {
-    let mut format = Vec::new();
-    RocksEngine::open_read_only(&store.data_dir(), &RocksOptions::default())
-        .and_then(|engine| engine.get(Cf::Local, STORE_FORMAT_KEY, &mut format))
-        .is_ok_and(|_| format == 1_u32.to_be_bytes())
 }
 
 fn parse(text: &str, path: &Path) -> Result<NodeFileContents> {
@@ -249,7 +225,7 @@ mod tests {
             (format!("format = 1\ntoken = \"{token}\"\nnode = 1\n"), "is damaged"),
             (format!("format = 3\ntoken = \"{token}\"\n"), "use a newer cairn"),
         ] {
-            fs::write(root.path().join("NODE"), &text).unwrap();
+            std::fs::write(root.path().join("NODE"), &text).unwrap();
             let error = NodeFile::open(root.path()).map(|_| ()).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }

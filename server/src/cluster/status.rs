@@ -8,11 +8,10 @@ use cairn_kv::env::Runtime;
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::{ReplicaProgress, ShardId};
 use futures_util::future::join_all;
-use tokio::time::timeout;
 
 use super::allocator::reconciler::leased_shards;
 use super::message::{NodeStatus, Peer, ReplicaStatus};
-use super::{NodeStage, NodeState, admin, registry};
+use super::{NodeStage, NodeState, registry};
 use crate::connection::registry::ShutdownPhase;
 use crate::monitoring::disk::disk_problem;
 use crate::monitoring::health::unready_reason;
@@ -82,7 +81,7 @@ pub async fn local_status(node_state: &NodeState) -> NodeStatus {
         is_refusing_writes: node_state.storage().is_some_and(|storage| storage.db.is_refusing_writes()),
         lock_wait_seconds: node_state.storage().map_or(0, |storage| storage.db.longest_lock_wait().as_secs()),
         replicas,
-        uptime_seconds: node_state.started.elapsed().as_secs(),
+        uptime_seconds: node_state.uptime().as_secs(),
         version: crate::VERSION.to_owned(),
         is_draining: node_state.sessions.phase() != ShutdownPhase::Serving,
         sessions: node_state.sessions.count() as u64,
@@ -122,7 +121,7 @@ pub async fn collect_statuses(node_state: &NodeState) -> Vec<NodeStatus> {
     let limit = STATUS_TIMEOUT + 5 * peers.keys().filter_map(round_trip).max().unwrap_or_default();
     // Prefer the registry, which is more recent, if its range is available.
     if let Some(storage) = node_state.storage()
-        && let Ok(Ok(members)) = timeout(limit, registry::members(&storage.db)).await
+        && let Some(Ok(members)) = node_state.env.timeout(limit, registry::members(&storage.db)).await
     {
         peers.extend(members.into_iter().map(|member| (member.peer.node, member.peer)));
     }
@@ -135,8 +134,10 @@ pub async fn collect_statuses(node_state: &NodeState) -> Vec<NodeStatus> {
     }
     // Not an async closure: rustc 1.95 fails on one here during incremental compilation.
     let others = peers.into_values().map(|peer| async move {
-        match timeout(limit, admin::node_status(&node_state.links, &peer.rpc_address)).await {
-            Ok(Ok(mut status)) if status.peer.node == peer.node => {
+        let response =
+            node_state.env.timeout(limit, node_state.env.admin.node_status(&peer.rpc_address)).await;
+        match response {
+            Some(Ok(mut status)) if status.peer.node == peer.node => {
                 status.peer.is_leaving = peer.is_leaving;
                 status
             }
@@ -349,14 +350,8 @@ fn format_uptime(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
-    use crate::cluster::node_file::NodeFile;
-    use crate::connection::registry::SessionRegistry;
-    use crate::env::SystemRng;
-    use crate::node::NodeConfig;
-    use crate::transport::{NodeConnector, NodeIdentity};
+    use crate::transport::NodeIdentity;
 
     #[tokio::test]
     async fn request_is_abandoned_only_if_the_disk_stalls() {
@@ -374,12 +369,7 @@ mod tests {
     #[tokio::test]
     async fn restarted_member_is_not_reported_as_waiting() {
         let root = tempfile::tempdir().unwrap();
-        let started = || {
-            let file = NodeFile::open(root.path()).unwrap();
-            let clients = SessionRegistry::new(1, Arc::new(SystemRng));
-            let config = NodeConfig { join: vec!["b:1".into()], ..NodeConfig::default() };
-            NodeState::new(file, "a:1".into(), "a:2".into(), NodeConnector::default(), clients, &config).0
-        };
+        let started = || NodeState::for_tests(root.path(), vec!["b:1".into()]);
         let is_waiting = |status: NodeStatus| status.cluster.is_empty() && !status.is_bootstrapping;
         let node_state = started();
         assert!(is_waiting(local_status(&node_state).await));
@@ -394,10 +384,7 @@ mod tests {
     #[tokio::test]
     async fn new_node_without_join_is_not_reported_as_waiting() {
         let root = tempfile::tempdir().unwrap();
-        let file = NodeFile::open(root.path()).unwrap();
-        let (clients, config) = (SessionRegistry::new(1, Arc::new(SystemRng)), NodeConfig::default());
-        let (node_state, _) =
-            NodeState::new(file, "a:1".into(), "a:2".into(), NodeConnector::default(), clients, &config);
+        let node_state = NodeState::for_tests(root.path(), Vec::new());
         assert!(
             local_status(&node_state).await.is_bootstrapping,
             "another node would bootstrap a second cluster"

@@ -79,7 +79,7 @@ impl StoppedStore {
     pub fn open(path: &Path, on_damage: OnLogDamage) -> Result<StoppedStore> {
         crate::node::check_collation_data()?;
         let directory = StoreDirectory::open_stopped(path)?;
-        NodeFile::open(path)?.check_versions(&directory, BINARY_VERSIONS)?;
+        NodeFile::open(path)?.check_versions(BINARY_VERSIONS)?;
         let options = RocksOptions { cache_bytes: CACHE_BYTES, ..RocksOptions::default() };
         let flushed = RocksEngine::open_read_only(&directory.data_dir(), &options)
             .map_err(|error| store_error(path, &error.into()))?;

@@ -6,6 +6,7 @@ pub mod disk;
 pub mod jobs;
 pub mod object_storage;
 pub mod publisher;
+pub mod volume;
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;

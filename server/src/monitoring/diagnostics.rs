@@ -17,7 +17,7 @@ use crate::proto::admin_client::AdminClient;
 use crate::proto::{
     DiagnosticsRequest, DiagnosticsResponse, Recipient, StatementId, StatementQuery, StatementTotals,
 };
-use crate::transport::dial;
+use crate::transport::{NodeConnector, dial};
 
 /// A node that does not respond within this time is reported as missing.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -98,7 +98,8 @@ async fn send(
     if address == state.rpc_address {
         return respond(state, request).await;
     }
-    let mut client = AdminClient::new(dial(&state.links, &address).await?);
+    let links = NodeConnector(state.keyring.get().cloned());
+    let mut client = AdminClient::new(dial(&links, &address).await?);
     Ok(client.diagnostics(request).await?.into_inner())
 }
 

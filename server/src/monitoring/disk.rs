@@ -1,10 +1,8 @@
 //! Reports the free space of the file system to the store, and has the cluster refuse writes while
 //! a shard depends on a node that is below its reserve. The reserve is for the log, flushes and
 //! compactions, which must not fail.
-//! Also allocates the store's [`Ballast`] whenever there is room for it.
+//! Also allocates the store's [ballast](crate::env::ballast) whenever there is room for it.
 
-use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,15 +11,12 @@ use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::{BEYOND_ALL_KEYS, Cf, Engine};
 use cairn_kv::env::blocking;
-use cairn_kv_rocks::SpaceReserve;
 use cairn_raft::{DiskStatus, Store};
 use cairn_sql::session::SqlNode;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
-use tokio::time::{Instant, sleep};
 
 use crate::cluster::NodeState;
 use crate::cluster::allocator::reconciler::has_no_replicas;
-use crate::env::ballast::Ballast;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -41,10 +36,6 @@ const GAP_INTERVAL: Duration = Duration::from_secs(60);
 /// The size of a small SST file. Compacting a smaller gap would mostly rewrite its neighbours.
 const MIN_GAP_BYTES: u64 = 16 << 20;
 
-/// One compaction writes up to several hundred MiB before it frees its input. In a small store,
-/// that can be all the data.
-const MAX_DEFAULT_RESERVE_BYTES: u64 = 1 << 30;
-
 /// Room for one log segment and one flush.
 const MAX_BALLAST_BYTES: u64 = 128 << 20;
 
@@ -61,14 +52,6 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Measures the file system of `path`. The default reserve is half of it, up to 1 GiB.
-    pub fn measure(path: &Path, reserve: Option<u64>) -> io::Result<DiskSpace> {
-        let stats = rustix::fs::statvfs(path)?;
-        let capacity = stats.f_blocks.saturating_mul(stats.f_frsize);
-        let reserve = reserve.unwrap_or((capacity / 2).min(MAX_DEFAULT_RESERVE_BYTES));
-        Ok(DiskSpace { capacity, available: stats.f_bavail.saturating_mul(stats.f_frsize), reserve })
-    }
-
     fn is_full(self) -> bool {
         self.available < self.reserve
     }
@@ -77,23 +60,6 @@ impl DiskSpace {
     /// large sort fails before it stops the writes of other sessions.
     pub fn temp_file_reserve(self) -> u64 {
         self.reserve.saturating_add(self.reserve / 2)
-    }
-}
-
-/// The disk space that the engine of the store in `path` can use.
-#[derive(Debug)]
-pub struct EngineSpace {
-    pub path: PathBuf,
-    /// See [`DiskSpace::measure`].
-    pub reserve: Option<u64>,
-    pub ballast: Arc<Ballast>,
-}
-
-impl SpaceReserve for EngineSpace {
-    fn make_room(&self) -> Option<u64> {
-        self.ballast.release_if_needed();
-        let DiskSpace { available, reserve, .. } = DiskSpace::measure(&self.path, self.reserve).ok()?;
-        (available < reserve.min(MAX_DEFAULT_RESERVE_BYTES) / 2).then_some(available)
     }
 }
 
@@ -106,12 +72,12 @@ pub fn disk_problem(store: &Store) -> Option<&'static str> {
     }
 }
 
-/// Measures the space of the store in `path` periodically. Never returns. It must start before the
+/// Measures the space of the store periodically. Never returns. It must start before the
 /// node waits for the cluster, because the replicas are already catching up by then.
-pub async fn measure(state: Arc<NodeState>, store: Arc<Store>, path: PathBuf, reserve: Option<u64>) {
+pub async fn measure(state: Arc<NodeState>, store: Arc<Store>) {
     let mut last_problem = None;
     loop {
-        match DiskSpace::measure(&path, reserve) {
+        match state.env.volume.space() {
             Ok(space) => *state.health.disk.lock() = space,
             Err(error) => tracing::debug!(%error, "could not measure the free disk space"),
         }
@@ -127,33 +93,34 @@ pub async fn measure(state: Arc<NodeState>, store: Arc<Store>, path: PathBuf, re
             }
             state.wake_reconciler.notify_one();
         }
-        sleep(CHECK_INTERVAL).await;
+        state.env.sleep(CHECK_INTERVAL).await;
     }
 }
 
 /// Acts on the results of [`measure`]. Never returns.
-pub async fn watch(state: Arc<NodeState>, sql: Arc<SqlNode>, ballast: Arc<Ballast>) {
+pub async fn watch(state: Arc<NodeState>, sql: Arc<SqlNode>) {
     tokio::join!(
-        refuse_writes(&sql),
+        refuse_writes(&state, &sql),
         reclaim_space(&state, &sql),
         reclaim_removed_replicas(&state, &sql),
-        maintain_ballast(&state, &sql, &ballast)
+        maintain_ballast(&state, &sql)
     );
 }
 
 /// Allocates a ballast of a quarter of the reserve, unless that would make the disk full.
-async fn maintain_ballast(state: &NodeState, sql: &SqlNode, ballast: &Arc<Ballast>) {
+async fn maintain_ballast(state: &NodeState, sql: &SqlNode) {
     let store = sql.db().store();
     let mut has_warned = false;
     loop {
-        sleep(BALLAST_INTERVAL).await;
+        state.env.sleep(BALLAST_INTERVAL).await;
         let DiskSpace { available, reserve, .. } = *state.health.disk.lock();
         let bytes = (reserve / 4).min(MAX_BALLAST_BYTES);
-        if available.saturating_sub(bytes) < reserve || ballast.allocated_bytes() >= bytes {
+        if available.saturating_sub(bytes) < reserve || state.env.volume.ballast_bytes() >= bytes {
             continue;
         }
-        let ballast = Arc::clone(ballast);
-        let work = move || ballast.allocate(bytes).map_err(|error| cairn_kv::Error::Io(error.to_string()));
+        let volume = Arc::clone(&state.env.volume);
+        let work =
+            move || volume.allocate_ballast(bytes).map_err(|error| cairn_kv::Error::Io(error.to_string()));
         if let Err(error) = blocking(&*store.env().runtime, "allocate ballast", work).await
             && !has_warned
         {
@@ -169,16 +136,16 @@ fn should_release_history(disk: DiskStatus, has_replicas: bool) -> bool {
     has_replicas && !disk.is_exhausted() && disk.available_bytes / 2 < disk.reserve_bytes
 }
 
-async fn refuse_writes(sql: &SqlNode) {
+async fn refuse_writes(state: &NodeState, sql: &SqlNode) {
     let store = sql.db().store();
-    let (mut last_full_node, mut last_safe) = (None, Instant::now());
+    let (mut last_full_node, mut last_safe) = (None, state.env.now());
     loop {
         let disk = store.own_disk();
         sql.is_disk_low.store(should_release_history(disk, !has_no_replicas(store)), Ordering::Relaxed);
         if !disk.is_exhausted() || store.leased_shards().is_empty() {
-            last_safe = Instant::now();
+            last_safe = state.env.now();
         }
-        let is_overdue = last_safe.elapsed() >= LEASE_TRANSFER_TIMEOUT;
+        let is_overdue = state.env.now() - last_safe >= LEASE_TRANSFER_TIMEOUT;
         let full_node = store.find_full_quorum_member().or(is_overdue.then_some(store.identity().store));
         let has_changed = std::mem::replace(&mut last_full_node, full_node) != full_node;
         if let Some(node) = full_node {
@@ -187,7 +154,7 @@ async fn refuse_writes(sql: &SqlNode) {
             }
             sql.report_disk_full(node).await;
         }
-        sleep(CHECK_INTERVAL).await;
+        state.env.sleep(CHECK_INTERVAL).await;
     }
 }
 
@@ -196,7 +163,7 @@ async fn refuse_writes(sql: &SqlNode) {
 async fn reclaim_space(state: &NodeState, sql: &SqlNode) {
     let store = sql.db().store();
     loop {
-        sleep(RECLAIM_INTERVAL).await;
+        state.env.sleep(RECLAIM_INTERVAL).await;
         if !state.health.disk.lock().is_full() {
             continue;
         }
@@ -214,7 +181,7 @@ async fn reclaim_space(state: &NodeState, sql: &SqlNode) {
 async fn reclaim_removed_replicas(state: &NodeState, sql: &SqlNode) {
     let store = sql.db().store();
     loop {
-        sleep(GAP_INTERVAL).await;
+        state.env.sleep(GAP_INTERVAL).await;
         if state.repair.damage.reason().is_some() {
             continue;
         }

@@ -12,7 +12,6 @@ use cairn_kv::env::NodeId;
 use cairn_sql::session::SqlNode;
 use cairn_txn::CancelToken;
 use parking_lot::Mutex;
-use tokio::time::sleep;
 
 use super::disk::DiskSpace;
 use crate::cluster::{NodeStage, NodeState, status};
@@ -81,31 +80,31 @@ pub fn has_failed(state: &NodeState) -> bool {
 /// Keeps `state.health` and the node's cluster settings current. Never returns.
 pub async fn run(state: Arc<NodeState>, sql: Arc<SqlNode>) {
     tokio::join!(
-        probe_catalog(&state.health, &sql),
+        probe_catalog(&state, &sql),
         sample_shards(&state, &sql),
         watch_peers(&state, &sql),
-        follow_catalog(&sql),
-        report_progress(&sql)
+        follow_catalog(&state, &sql),
+        report_progress(&state, &sql)
     );
 }
 
 /// Shows the store's watchdog that the worker threads still run tasks.
-async fn report_progress(sql: &SqlNode) {
+async fn report_progress(state: &NodeState, sql: &SqlNode) {
     loop {
         sql.db().store().record_worker_progress();
-        sleep(PROGRESS_INTERVAL).await;
+        state.env.sleep(PROGRESS_INTERVAL).await;
     }
 }
 
-async fn probe_catalog(health: &Health, sql: &SqlNode) {
+async fn probe_catalog(state: &NodeState, sql: &SqlNode) {
     loop {
         let is_unavailable = !sql.db().is_first_shard_available(PROBE_TIMEOUT).await;
-        match (health.is_catalog_unavailable.swap(is_unavailable, Ordering::Relaxed), is_unavailable) {
+        match (state.health.is_catalog_unavailable.swap(is_unavailable, Ordering::Relaxed), is_unavailable) {
             (false, true) => tracing::warn!("became unready: no quorum for the catalog"),
             (true, false) => tracing::info!("regained a quorum for the catalog"),
             _ => {}
         }
-        sleep(PROBE_INTERVAL).await;
+        state.env.sleep(PROBE_INTERVAL).await;
     }
 }
 
@@ -119,7 +118,7 @@ async fn sample_shards(state: &NodeState, sql: &SqlNode) {
             *lag.entry(replica.node).or_default() += replica.lag;
         }
         *state.health.replica_lag.lock() = lag;
-        sleep(SAMPLE_INTERVAL).await;
+        state.env.sleep(SAMPLE_INTERVAL).await;
     }
 }
 
@@ -127,7 +126,7 @@ async fn sample_shards(state: &NodeState, sql: &SqlNode) {
 async fn watch_peers(state: &NodeState, sql: &SqlNode) {
     let mut failed_checks: BTreeMap<NodeId, u64> = BTreeMap::new();
     loop {
-        sleep(PROBE_INTERVAL).await;
+        state.env.sleep(PROBE_INTERVAL).await;
         for peer in state.peers() {
             let node = peer.node;
             if peer.is_leaving || node == sql.db().node() {
@@ -148,9 +147,9 @@ async fn watch_peers(state: &NodeState, sql: &SqlNode) {
 
 /// A statement notices a new catalog only while it runs, which is too late for settings such as
 /// `log_statement`.
-async fn follow_catalog(sql: &SqlNode) {
+async fn follow_catalog(state: &NodeState, sql: &SqlNode) {
     loop {
-        sleep(CATALOG_INTERVAL).await;
+        state.env.sleep(CATALOG_INTERVAL).await;
         if !sql.db().store().is_alone()
             && let Err(error) = sql.refresh_catalog(&CancelToken::default()).await
         {

@@ -40,7 +40,7 @@ pub fn register(state: &NodeState, metrics: &mut Metrics) {
     if let Some(bytes) = [memory::physical_memory(), memory::cgroup_limit()].into_iter().flatten().min() {
         metrics.gauge("memory_limit_bytes", "Memory of the machine or the control group", bytes);
     }
-    let expiry = state.links.0.as_ref().map_or(UNIX_EPOCH, |keyring| keyring.current().valid_until());
+    let expiry = state.keyring.get().map_or(UNIX_EPOCH, |keyring| keyring.current().valid_until());
     metrics.gauge(
         "certificate_expiry_timestamp_seconds",
         "Unix time at which the node certificate expires; 0 without TLS",

@@ -30,7 +30,7 @@ static BLOCKS: [AtomicUsize; MAX_BLOCKS] = [const { AtomicUsize::new(0) }; MAX_B
 static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// Puts the files in `directory`. If a process has several nodes, the first one decides.
-pub(super) fn enable(directory: PathBuf, reserved_bytes: u64) {
+pub(crate) fn enable(directory: PathBuf, reserved_bytes: u64) {
     DIRECTORY.get_or_init(|| (directory, reserved_bytes));
     cairn_sql_types::memory::enable_file_blocks(has_space);
 }

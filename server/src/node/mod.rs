@@ -4,8 +4,9 @@
 //! leader, can report to clients that it is starting up. The rest of the startup sequence runs in
 //! the background; see [`startup`].
 
+pub mod env;
+pub(crate) mod file_blocks;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-mod file_blocks;
 pub(crate) mod huge_pages;
 pub mod layers;
 pub mod memory;
@@ -14,12 +15,11 @@ pub mod store_directory;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_kv::engine::Engine;
 use cairn_kv::env::{Clock, Disk, Runtime as _, Transport};
-use cairn_kv_rocks::RocksEngine;
 use cairn_raft::{Store, StoreConfig, StoreError};
 use cairn_sql_types::collation;
 use cairn_txn::cluster_version::{BINARY_VERSIONS, VersionRange};
@@ -27,9 +27,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::cluster::allocator::reconciler;
-use crate::cluster::node_file::NodeFile;
-use crate::cluster::{NodeStage, NodeState, admin, format_cluster_id};
+use crate::cluster::{NodeStage, NodeState, admin};
 use crate::connection::MessageBudget;
 use crate::connection::auth::hba::HostRules;
 use crate::connection::handshake::Handshake;
@@ -37,15 +35,17 @@ use crate::connection::listener::Listener;
 use crate::connection::readiness::Readiness;
 use crate::connection::registry::SessionRegistry;
 use crate::connection::thread::{ConnectionThreads, STACK_BYTES};
-use crate::env::{SystemRng, TokioRuntime};
+use crate::env::jobs::SystemJobEnv;
+use crate::env::volume::DirectoryVolume;
+use crate::env::{SystemClock, SystemRng, TokioRuntime};
 use crate::error::{Error, Result, describe_io_error};
 use crate::http;
 use crate::http::metrics::Metrics;
 use crate::monitoring::{self, health};
-use crate::repair::{quarantine, replace};
 use crate::tls::Keyring;
 use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
-use startup::NodeStartup;
+use env::NodeEnv;
+use startup::{NodeStartup, apply_hook};
 use store_directory::StoreDirectory;
 
 /// Memory budget for protocol messages larger than 1 MiB, shared by all connections. It is a
@@ -163,6 +163,13 @@ pub struct TestHooks {
     pub store: StoreConfig,
     /// Injected bugs of the transaction layer.
     pub txn_knobs: cairn_txn::TestingKnobs,
+    /// Replaces `txn_knobs` and the configuration of the transaction layer, except for its cluster
+    /// version.
+    pub db: Option<cairn_txn::DbConfig>,
+    /// Replaces the interval of the reconciler, by which leases also cool down and are rebalanced.
+    pub round_interval: Option<Duration>,
+    /// Receives the store before any other layer does.
+    pub opened_store: Option<Wrapper<Store>>,
 }
 
 /// Decorates one component of the environment.
@@ -213,7 +220,7 @@ impl Node {
 
     /// Binds the listeners and opens the store in the background. [`Node::wait_until_serving`]
     /// waits for startup to finish, which may require other nodes to be started.
-    pub async fn launch(config: &NodeConfig, hooks: TestHooks) -> Result<Node> {
+    pub async fn launch(config: &NodeConfig, mut hooks: TestHooks) -> Result<Node> {
         // Do the cheap checks first, because recovery may take a second.
         check_collation_data()?;
         let keyring = config.certs_dir.as_deref().map(Keyring::load).transpose()?.map(Arc::new);
@@ -250,31 +257,23 @@ impl Node {
             _ => sql_addr.to_string(),
         };
         let directory = StoreDirectory::open_or_create(&config.store)?;
-        quarantine::finish(directory.path())?;
-        let file = NodeFile::open(directory.path())?;
-        let is_new = directory.has_no_log()?;
-        if !is_new || file.identity().is_some() {
-            file.check_versions(&directory, config.supported_versions)?;
-        }
-        if let Some(NodeIdentity { cluster, node }) =
-            file.identity().filter(|_| is_new && file.has_created_store())
-        {
-            return Err(Error::new(format!(
-                "the store in {} belongs to node {node} of cluster {}, and its log is lost: the node \
-                 cannot rejoin under that id, because it has lost its votes and acknowledged entries. An empty directory can join the \
-                 cluster as a new node",
-                directory.path().display(),
-                format_cluster_id(cluster)
-            )));
-        }
-
-        let mut config = config.clone();
-        if file.identity().is_none() {
-            config.join.extend(quarantine::former_peers(directory.path())?);
-        }
-        let clients = Arc::clone(&registry);
-        let (state, init_requests) =
-            NodeState::new(file, rpc_address.clone(), sql_address, links.clone(), clients, &config);
+        let (runtime, volume) = (TokioRuntime::current(), DirectoryVolume::new(config));
+        let env = NodeEnv {
+            clock: apply_hook(hooks.clock.take(), Arc::new(SystemClock::default()) as Arc<dyn Clock>),
+            rng: Arc::new(SystemRng),
+            runtime: Arc::clone(&runtime) as _,
+            volume: Arc::clone(&volume) as _,
+            admin: Arc::new(links.clone()),
+        };
+        let startup = NodeStartup::new(
+            env,
+            config.clone(),
+            hooks,
+            rpc_address.clone(),
+            sql_address,
+            Arc::clone(&registry),
+        )?;
+        let state = Arc::clone(&startup.state);
         let rpc_thread = DedicatedRuntime::start("cairn-rpc")?;
         let login_thread = DedicatedRuntime::start("cairn-login")?;
         let http_thread = DedicatedRuntime::start("cairn-http")?;
@@ -287,9 +286,9 @@ impl Node {
                 .map_err(|error| Error::new(format!("cannot listen: {}", describe_io_error(&error))))?;
             TcpTransport::listen(socket, rpc_address, links, Some(admin::server(Arc::clone(&state))))
         };
-        let runtime = TokioRuntime::current();
         let readiness = Readiness::new(Arc::clone(&state.health));
         if let Some(keyring) = keyring.clone() {
+            let _ = state.keyring.set(Arc::clone(&keyring));
             runtime.spawn("certificates", Box::pin(async move { keyring.watch().await }));
         }
         let handshake = Handshake { keyring, insecure: config.insecure, host_rules };
@@ -305,10 +304,7 @@ impl Node {
             let _entered = login_thread.enter();
             tokio::spawn(listener.serve(sql_socket, stopped))
         };
-        let replacement = replace::run(Arc::clone(&state), config.clone(), Arc::clone(&runtime) as _);
-        runtime.spawn("store replacement", Box::pin(replacement));
-        let engine = Arc::clone(&state.repair.engine);
-        let status = HttpStatus { state: Arc::clone(&state), registry, engine: Arc::clone(&engine) };
+        let status = HttpStatus { state: Arc::clone(&state), registry, volume };
         let status: Arc<dyn http::StatusProvider> = Arc::new(status);
         let history =
             monitoring::history::record(Arc::clone(&state), Arc::clone(&status), directory.history_dir());
@@ -317,28 +313,16 @@ impl Node {
             let _entered = http_thread.enter();
             tokio::spawn(http::serve(socket, status, console))
         });
-        let startup_task = NodeStartup {
-            config: config.clone(),
-            hooks,
-            is_new,
-            data_dir: directory.data_dir(),
-            log_dir: directory.log_dir(),
-            temp_dir: directory.temp_dir(),
-            state: Arc::clone(&state),
-            transport: Arc::clone(&transport),
-            runtime: Arc::clone(&runtime),
-            engine,
-            readiness,
-            handshake: handshake.clone(),
+        let reloaded = handshake.clone();
+        let admit_clients = move |sql: Arc<cairn_sql::session::SqlNode>| {
+            sql.on_reload(Box::new(move || reloaded.reload()));
+            readiness.set_ready(sql);
         };
+        let started =
+            startup.start(Arc::clone(&transport) as _, SystemJobEnv::current(), Box::new(admit_clients));
         let (outcome, startup_result) = watch::channel(None);
         let startup_task = tokio::spawn(async move {
-            let state = Arc::clone(&startup_task.state);
-            let startup_result = match startup_task.run(init_requests).await {
-                Ok(()) => Ok(()),
-                Err(error) => Err(replace::handle_failure(&state, error).await),
-            };
-            outcome.send_replace(Some(startup_result));
+            outcome.send_replace(Some(started.await));
         });
         Ok(Node {
             sql_addr,
@@ -401,7 +385,7 @@ impl Node {
 
     /// See [`check_address_is_unclaimed`](crate::cluster::join::check_address_is_unclaimed).
     pub async fn check_address_is_unclaimed(&self) -> Result<(), String> {
-        crate::cluster::join::check_address_is_unclaimed(&self.transport).await
+        crate::cluster::join::check_address_is_unclaimed(&*self.transport).await
     }
 
     pub fn directory(&self) -> &Path {
@@ -421,10 +405,6 @@ impl Node {
     /// Completes with the cause when the store, the startup or a background task fails, or when
     /// the process must restart ([`Error::is_restart`]).
     pub async fn wait_for_failure(&self) -> Error {
-        let store = async {
-            self.state.wait_for_stage(|_| self.state.storage().is_some()).await;
-            self.store().expect("the store is open").failed().await
-        };
         let startup = async {
             match self.wait_until_serving().await {
                 Ok(()) => std::future::pending().await,
@@ -433,11 +413,7 @@ impl Node {
         };
         tokio::select! {
             biased;
-            failure = store => {
-                let message = format!("the store in {} has failed: {failure}", self.directory().display());
-                replace::handle_failure(&self.state, Error::new(message)).await
-            }
-            restart = replace::wait_for_restart(&self.state) => restart,
+            error = startup::wait_for_store_failure(&self.state) => error,
             error = startup => error,
             task = self.runtime.failed() => {
                 Error::new(format!("the background task \"{task}\" has failed: see the log"))
@@ -458,15 +434,11 @@ impl Node {
         self.startup_task.abort();
         // Ignore the result: `wait_until_serving` reports startup errors and panics.
         let _ = self.startup_task.await;
-        reconciler::transfer_leases_on_shutdown(&self.state).await;
-        let closed = match self.state.storage() {
-            Some(opened) => opened.store.close().await,
-            None => Ok(()),
-        };
+        let closed = startup::close(&self.state).await;
         self.runtime.stop().await;
         self.transport.stop().await;
         listener.map_err(|_| Error::new("the listener panicked"))?;
-        closed.map_err(|error| store_error(self.directory.path(), &error))
+        closed
     }
 }
 
@@ -539,7 +511,7 @@ impl Drop for DedicatedRuntime {
 struct HttpStatus {
     state: Arc<NodeState>,
     registry: Arc<SessionRegistry>,
-    engine: Arc<OnceLock<Arc<RocksEngine>>>,
+    volume: Arc<DirectoryVolume>,
 }
 
 impl http::StatusProvider for HttpStatus {
@@ -554,11 +526,7 @@ impl http::StatusProvider for HttpStatus {
     fn metrics(&self) -> String {
         let mut metrics = Metrics::new();
         monitoring::metrics::register(&self.state, &mut metrics);
-        metrics.gauge(
-            "uptime_seconds",
-            "Seconds since the node was started",
-            self.state.started.elapsed().as_secs(),
-        );
+        metrics.gauge("uptime_seconds", "Seconds since the node was started", self.state.uptime().as_secs());
         metrics.gauge("sessions", "Open SQL sessions", self.registry.count() as u64);
         metrics.gauge(
             "sql_memory_bytes",
@@ -576,7 +544,7 @@ impl http::StatusProvider for HttpStatus {
             metrics.gauge("peers", "Other nodes known to this node", peers.len() as u64);
             metrics.gauge("peers_reached", "Other nodes that this node is connected to", reached as u64);
         }
-        if let (Some(opened), Some(cache)) = (self.state.storage(), self.engine.get()) {
+        if let (Some(opened), Some(cache)) = (self.state.storage(), self.volume.engine()) {
             let (store, engine) = (opened.store.stats(), cache.stats());
             let leases = crate::cluster::allocator::reconciler::leased_shards(&opened.store).len() as u64;
             metrics.gauge("leases", "Shard leases held by this node", leases);

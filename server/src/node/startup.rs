@@ -3,87 +3,128 @@
 //! The node determines its identity (from its `NODE` file, by joining a cluster, or by
 //! bootstrapping one), opens the store and the layers above it, records its addresses in the node
 //! registry, and finally admits SQL clients.
+//!
+//! The server and the simulator both start their nodes here. They differ only in the
+//! [environment](super::env), and in that the server also has sockets, TLS and HTTP.
 
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::damage::DamageFlag;
-use cairn_kv::env::Env;
-use cairn_kv_rocks::{RocksEngine, RocksOptions};
+use cairn_kv::env::{BoxFuture, Env, Transport};
 use cairn_raft::{BootstrapConfig, Store, StoreConfig};
+use cairn_sql::jobs::JobEnv;
+use cairn_sql::session::SqlNode;
 use cairn_sql_catalog::settings;
 use cairn_txn::{Db, DbConfig, SplitPolicy};
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
 
+use super::env::{NodeEnv, PeerTransport};
 use super::layers::{db_config, open_sql, retry_until_available, start_maintenance};
 use crate::cluster::allocator::reconciler;
 use crate::cluster::message::Member;
-use crate::cluster::version;
+use crate::cluster::node_file::{NODE_FILE, NodeFile};
 use crate::cluster::{
-    FIRST_NODE, InitCommand, NodeState, NodeStorage, admin, discovery, format_cluster_id, join, registry,
+    FIRST_NODE, InitCommand, NodeState, NodeStorage, discovery, format_cluster_id, join, registry, version,
 };
-use crate::connection::handshake::Handshake;
-use crate::connection::readiness::Readiness;
-use crate::env::ballast::Ballast;
-use crate::env::disk::DirectoryDisk;
-use crate::env::{SystemClock, SystemRng, TokioRuntime};
-use crate::error::{Error, Result, describe_io_error};
-use crate::monitoring::disk::{self, DiskSpace};
-use crate::monitoring::health;
+use crate::connection::registry::SessionRegistry;
+use crate::error::{Error, Result};
+use crate::monitoring::{disk, health};
 use crate::node::{NodeConfig, TestHooks, store_error};
-use crate::recover::save_closed_timestamps;
-use crate::repair::{consistency, quarantine};
-use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
+use crate::repair::{consistency, replace};
+use crate::transport::NodeIdentity;
 
 /// How long a node with an existing store waits for the status of each `--join` address.
 const JOIN_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Maximum number of concurrent flushes and compactions, which share one disk with the log.
-const MAX_BACKGROUND_JOBS: usize = 8;
+/// Interval at which a running node saves its closed timestamps.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The inputs of the startup sequence.
+/// Receives the SQL layer just before the node reports that it serves.
+pub type AdmitClients = Box<dyn FnOnce(Arc<SqlNode>) + Send>;
+
+/// A node that has not started yet. Its state can already serve the Admin service.
 pub struct NodeStartup {
-    pub config: NodeConfig,
-    pub hooks: TestHooks,
-    /// True if the store has no log yet.
-    pub is_new: bool,
-    /// RocksDB's directory.
-    pub data_dir: PathBuf,
-    pub log_dir: PathBuf,
-    pub temp_dir: PathBuf,
     pub state: Arc<NodeState>,
-    pub transport: Arc<TcpTransport>,
-    /// Runs the node's background tasks.
-    pub runtime: Arc<TokioRuntime>,
-    /// Set once the engine is open, for metrics.
-    pub engine: Arc<OnceLock<Arc<RocksEngine>>>,
-    /// Marked ready when startup completes.
-    pub readiness: Readiness,
-    /// Reloaded by `pg_reload_conf`.
-    pub handshake: Handshake,
+    config: NodeConfig,
+    hooks: TestHooks,
+    /// True if the store has no log yet.
+    is_new: bool,
+    init_requests: mpsc::Receiver<InitCommand>,
 }
 
 impl NodeStartup {
-    /// Runs the startup sequence until the node serves clients.
-    pub async fn run(self, mut init_requests: mpsc::Receiver<InitCommand>) -> Result<()> {
+    /// Reads the identity of a node that advertises these addresses. Fails if this binary must not
+    /// open the store, or if the store has lost its log.
+    pub fn new(
+        env: NodeEnv,
+        mut config: NodeConfig,
+        hooks: TestHooks,
+        rpc_address: String,
+        sql_address: String,
+        sessions: Arc<SessionRegistry>,
+    ) -> Result<NodeStartup> {
+        env.volume.finish_quarantine()?;
+        let file = NodeFile::load(Arc::clone(&env.volume), NODE_FILE, &*env.rng)?;
+        let is_new = env.volume.has_no_log()?;
+        if !is_new || file.identity().is_some() {
+            file.check_versions(config.supported_versions)?;
+        }
+        if let Some(NodeIdentity { cluster, node }) =
+            file.identity().filter(|_| is_new && file.has_created_store())
+        {
+            return Err(Error::new(format!(
+                "the store in {} belongs to node {node} of cluster {}, and its log is lost: the node \
+                 cannot rejoin under that id, because it has lost its votes and acknowledged entries. An empty directory can join the \
+                 cluster as a new node",
+                env.volume.path().display(),
+                format_cluster_id(cluster)
+            )));
+        }
+        if file.identity().is_none() {
+            config.join.extend(replace::former_peers(&env)?);
+        }
+        let (state, init_requests) = NodeState::new(env, file, rpc_address, sql_address, sessions, &config);
+        Ok(NodeStartup { state, config, hooks, is_new, init_requests })
+    }
+
+    /// Starts the node and all its background tasks. Completes when it serves clients, which may
+    /// require other nodes to be started. After an error, the process must exit.
+    pub fn start(
+        self,
+        transport: Arc<dyn PeerTransport>,
+        jobs: Arc<dyn JobEnv>,
+        admit_clients: AdmitClients,
+    ) -> BoxFuture<'static, Result<()>> {
         let state = Arc::clone(&self.state);
+        let replacement = replace::run(Arc::clone(&state), self.config.join.clone());
+        state.env.runtime.spawn("store replacement", Box::pin(replacement));
+        Box::pin(async move {
+            match self.open(transport, jobs).await {
+                Ok(sql) => admit_clients(sql),
+                Err(error) => return Err(replace::handle_failure(&state, error).await),
+            }
+            state.mark_serving();
+            Ok(())
+        })
+    }
+
+    async fn open(self, transport: Arc<dyn PeerTransport>, jobs: Arc<dyn JobEnv>) -> Result<Arc<SqlNode>> {
+        let (state, mut init_requests) = (self.state, self.init_requests);
         let bootstrap_config = match state.file.identity() {
             Some(node_identity) => bootstrap_params(node_identity),
             None if !self.is_new => BootstrapConfig::default(),
             None if self.config.join.is_empty() => {
                 // No cluster can know a port that the system has just chosen.
                 if !self.config.rpc_addr.ends_with(":0") {
-                    join::check_address_is_unclaimed(&self.transport).await.map_err(Error::new)?;
+                    join::check_address_is_unclaimed(&*transport).await.map_err(Error::new)?;
                 }
                 state.store_bootstrap_version()?;
                 BootstrapConfig::default()
             }
             None => {
                 let (node_identity, peers) =
-                    join::join(&state, &self.transport, &self.config.join, &mut init_requests).await?;
+                    join::join(&state, &*transport, &self.config.join, &mut init_requests).await?;
                 state.file.set_peers(peers);
                 bootstrap_params(node_identity)
             }
@@ -91,41 +132,27 @@ impl NodeStartup {
         // From here on, `cairn init` is rejected.
         drop(init_requests);
         let recorded_identity = state.file.identity();
-        let ballast = Arc::new(Ballast::new(&self.config.store));
-        let (engine, join_check) = tokio::join!(
-            open_engine(&self.config, self.data_dir, state.repair.damage.clone(), Arc::clone(&ballast)),
-            check_join_addresses(&self.config, &self.state.links, recorded_identity)
+        let (files, join_check) = tokio::join!(
+            state.env.volume.open(state.repair.damage.clone()),
+            check_join_addresses(&self.config, &state.env, recorded_identity)
         );
-        let engine = engine?;
+        let files = files?;
         join_check?;
-        let _ = self.engine.set(Arc::clone(&engine));
         let path = self.config.store.clone();
-        let cannot_open = |path: &Path, error| {
-            Error::new(format!("cannot open {}: {}", path.display(), describe_io_error(&error)))
-        };
-        let disk = DirectoryDisk::open(&self.log_dir)
-            .map_err(|error| cannot_open(&self.log_dir, error))?
-            .with_ballast(Arc::clone(&ballast))
-            .with_direct_io();
-        let reserve = self.config.disk_reserve_bytes.map(|bytes| bytes as u64);
-        let space = DiskSpace::measure(&path, reserve).map_err(|error| cannot_open(&path, error))?;
-        let temporary = DirectoryDisk::open(&self.temp_dir)
-            .map_err(|error| cannot_open(&self.temp_dir, error))?
-            .with_reserved_space(space.temp_file_reserve());
-        super::file_blocks::enable(self.temp_dir.clone(), space.temp_file_reserve());
+        let space = state.env.volume.space().map_err(|error| Error::cannot("open", &path, &error))?;
         let env = Env {
-            clock: apply_hook(self.hooks.clock, Arc::new(SystemClock::default())),
-            rng: Arc::new(SystemRng),
-            runtime: Arc::clone(&self.runtime) as _,
-            disk: apply_hook(self.hooks.disk, Arc::new(disk)),
-            temporary: Arc::new(temporary),
-            transport: apply_hook(self.hooks.transport, Arc::clone(&self.transport) as _),
+            clock: Arc::clone(&state.env.clock),
+            rng: Arc::clone(&state.env.rng),
+            runtime: Arc::clone(&state.env.runtime),
+            disk: apply_hook(self.hooks.disk, files.log),
+            temporary: files.temporary,
+            transport: apply_hook(self.hooks.transport, transport.clone() as Arc<dyn Transport>),
         };
-        let engine = apply_hook(self.hooks.engine, engine);
+        let engine = apply_hook(self.hooks.engine, files.engine);
         let liveness = self.hooks.store.liveness.with_max_offset(self.config.max_clock_offset);
         let store_config = StoreConfig { liveness, damage: state.repair.damage.clone(), ..self.hooks.store };
         let store = Store::open_or_bootstrap(env.clone(), engine, store_config, bootstrap_config).await;
-        let store = store.map_err(|error| store_error(&path, &error))?;
+        let store = apply_hook(self.hooks.opened_store, store.map_err(|error| store_error(&path, &error))?);
         // Before the peers connect: they take an unmeasured disk for healthy, and would resume its
         // paused replicas.
         store.set_disk_space(space.available, space.reserve);
@@ -139,7 +166,7 @@ impl NodeStartup {
             )));
         }
         state.file.mark_store_created(node_identity)?;
-        state.become_member(node_identity, Arc::clone(&self.transport));
+        state.become_member(node_identity, transport);
         env.runtime
             .spawn("discovery", Box::pin(discovery::run(Arc::clone(&state), self.config.join.clone())));
 
@@ -161,20 +188,22 @@ impl NodeStartup {
             ..sizing
         };
         let config = DbConfig {
-            cluster_version: state.file.versions().active,
             gc_ttl_micros: self.config.history_retention.as_micros() as u64,
             sizing: Some(sizing),
             faults: self.hooks.txn_knobs,
             ..db_config()
         };
+        let config =
+            DbConfig { cluster_version: state.file.versions().active, ..self.hooks.db.unwrap_or(config) };
         let db = Db::open(Arc::clone(&store), config).await.map_err(|error| open_error(&error))?;
         // The health probes resume it once they have reached all shards.
         db.pause_gc(!store.is_alone());
         env.runtime.spawn("closed timestamps", Box::pin(save_closed_timestamps(Arc::clone(&store))));
-        let measure_disk = disk::measure(Arc::clone(&state), Arc::clone(&store), path.clone(), reserve);
+        let measure_disk = disk::measure(Arc::clone(&state), Arc::clone(&store));
         env.runtime.spawn("disk measurement", Box::pin(measure_disk));
         state.set_storage(NodeStorage { store, db: Arc::clone(&db) });
-        env.runtime.spawn("replication", Box::pin(reconciler::run(Arc::clone(&state))));
+        let round_interval = self.hooks.round_interval.unwrap_or(reconciler::ROUND_INTERVAL);
+        env.runtime.spawn("replication", Box::pin(reconciler::run(Arc::clone(&state), round_interval)));
         let synchronized = retry_until_available(&db, || version::synchronize(&db, &*state));
         synchronized.await.map_err(|error| open_error(&error.message()))?;
         let follow_version = version::node::follow(Arc::clone(&state), Arc::clone(&db));
@@ -186,7 +215,7 @@ impl NodeStartup {
         let _ = state.sql_metrics.set(sql.metrics().clone());
         let directory = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
         let _ = sql.data_directory.set(directory.display().to_string());
-        let watch_disk = disk::watch(Arc::clone(&state), Arc::clone(&sql), ballast);
+        let watch_disk = disk::watch(Arc::clone(&state), Arc::clone(&sql));
         env.runtime.spawn("disk space", Box::pin(watch_disk));
         env.runtime.spawn("health", Box::pin(health::run(Arc::clone(&state), Arc::clone(&sql))));
         let member = Member { peer: state.peer(), token: state.file.token().to_vec().into() };
@@ -203,7 +232,7 @@ impl NodeStartup {
         if !rejection.is_empty() {
             return Err(Error::new(format!("the store in {} cannot be used: {rejection}", path.display())));
         }
-        quarantine::decommission_former_id(&state, &db).await?;
+        replace::decommission_former_id(&state, &db).await?;
         let checks =
             consistency::run_periodically(Arc::clone(&state), self.config.consistency_check_interval);
         env.runtime.spawn("consistency checks", Box::pin(checks));
@@ -214,9 +243,7 @@ impl NodeStartup {
         let _ = sql
             .members
             .set(Box::new(move || cluster.upgrade().map_or_else(Vec::new, |state| state.sql_members())));
-        let handshake = self.handshake.clone();
-        sql.on_reload(Box::new(move || handshake.reload()));
-        cairn_sql::jobs::start(&sql, crate::env::jobs::SystemJobEnv::current());
+        cairn_sql::jobs::start(&sql, jobs);
         start_maintenance(&sql);
         let _ = state.job_node.set(Arc::downgrade(&sql));
         let clients = Arc::clone(&state.sessions);
@@ -225,53 +252,63 @@ impl NodeStartup {
         state.sessions.set_cancel_forwarder(Box::new(move |session, key| {
             weak_sql.upgrade().iter().for_each(|sql| sql.forward_cancel(session, key));
         }));
-        self.readiness.set_ready(sql);
-        state.mark_serving();
-        Ok(())
+        Ok(sql)
     }
 }
 
-async fn open_engine(
-    config: &NodeConfig,
-    data: PathBuf,
-    damage: DamageFlag,
-    ballast: Arc<Ballast>,
-) -> Result<Arc<RocksEngine>> {
-    // This count respects the affinity mask and the CPU quota of the control group. With 2 jobs, a
-    // flush need not wait for a compaction.
-    let cores = std::thread::available_parallelism().map_or(2, usize::from);
-    let background_jobs = (cores / 2).clamp(2, MAX_BACKGROUND_JOBS) as i32;
-    tracing::debug!(cores, background_jobs, cache_mib = config.cache_bytes >> 20, "sized the storage engine");
-    let reserve = config.disk_reserve_bytes.map(|bytes| bytes as u64);
-    let space = disk::EngineSpace { path: config.store.clone(), reserve, ballast };
-    let options = RocksOptions {
-        cache_bytes: config.cache_bytes,
-        damage,
-        background_jobs,
-        reserve: Some(Arc::new(space)),
-        ..RocksOptions::default()
+/// Completes with the cause when the store fails, or when the process must restart to replace it
+/// ([`Error::is_restart`]).
+pub async fn wait_for_store_failure(state: &NodeState) -> Error {
+    let store = async {
+        state.wait_for_stage(|_| state.storage().is_some()).await;
+        state.storage().expect("the store is open").store.failed().await
     };
-    let engine = tokio::task::spawn_blocking(move || RocksEngine::open(&data, &options))
-        .await
-        .map_err(|_| Error::new("opening the store panicked"))?
-        .map_err(|error| store_error(&config.store, &error.into()))?;
-    Ok(Arc::new(engine))
+    tokio::select! {
+        biased;
+        failure = store => {
+            let message = format!("the store in {} has failed: {failure}", state.env.volume.path().display());
+            replace::handle_failure(state, Error::new(message)).await
+        }
+        restart = replace::wait_for_restart(state) => restart,
+    }
+}
+
+/// Transfers the node's leases, and flushes and closes its store. The sessions and the startup
+/// must have ended.
+pub fn close(state: &NodeState) -> BoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        reconciler::transfer_leases_on_shutdown(state).await;
+        let Some(opened) = state.storage() else { return Ok(()) };
+        opened.store.close().await.map_err(|error| store_error(state.env.volume.path(), &error))
+    })
+}
+
+/// Saves the closed timestamps of a running node's store while the cluster has several shards.
+/// [`crate::recover`] needs them. Never returns.
+async fn save_closed_timestamps(store: Arc<Store>) {
+    loop {
+        store.env().runtime.sleep(SAVE_INTERVAL).await;
+        if store.cached_ranges().shard_ids().len() > 1
+            && let Err(error) = store.save_closed_timestamps().await
+        {
+            tracing::warn!(%error, "could not save the closed timestamps");
+        }
+    }
 }
 
 /// Fails if a node at one of the `--join` addresses belongs to a different cluster than this node.
 async fn check_join_addresses(
     config: &NodeConfig,
-    links: &NodeConnector,
+    env: &NodeEnv,
     node_identity: Option<NodeIdentity>,
 ) -> Result<()> {
     let Some(node_identity) = node_identity else { return Ok(()) };
-    let probe = async |address: &String| match timeout(JOIN_PROBE_TIMEOUT, admin::node_status(links, address))
-        .await
-    {
-        Ok(Ok(node)) => Some((address.clone(), node)),
-        _ => None,
-    };
-    for (address, node) in join_all(config.join.iter().map(probe)).await.into_iter().flatten() {
+    let mut probes = Vec::new();
+    for address in &config.join {
+        probes.push(env.timeout(JOIN_PROBE_TIMEOUT, env.admin.node_status(address)));
+    }
+    for (response, address) in join_all(probes).await.into_iter().zip(&config.join) {
+        let Some(Ok(node)) = response else { continue };
         let Ok(cluster) = node.cluster[..].try_into() else { continue };
         if cluster != node_identity.cluster {
             return Err(Error::new(format!(
@@ -294,7 +331,7 @@ fn bootstrap_params(node_identity: NodeIdentity) -> BootstrapConfig {
 }
 
 /// Applies a test hook, if there is one, to a component of the environment.
-fn apply_hook<T: ?Sized>(wrap: Option<crate::node::Wrapper<T>>, component: Arc<T>) -> Arc<T> {
+pub(super) fn apply_hook<T: ?Sized>(wrap: Option<crate::node::Wrapper<T>>, component: Arc<T>) -> Arc<T> {
     match wrap {
         Some(wrap) => wrap(component),
         None => component,

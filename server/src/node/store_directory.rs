@@ -26,6 +26,10 @@ use crate::env::ballast::Ballast;
 use crate::env::disk::create_directory;
 use crate::error::{Error, Result, describe_io_error};
 
+pub(crate) const LOG_DIR: &str = "log";
+pub(crate) const DATA_DIR: &str = "data";
+pub(crate) const TEMP_DIR: &str = "tmp";
+
 /// Version of the layout above.
 const FORMAT: u32 = 1;
 
@@ -72,7 +76,7 @@ impl StoreDirectory {
             Some(format) => check_format(path, &format)?,
             None => initialize(path)?,
         }
-        let tmp = path.join("tmp");
+        let tmp = path.join(TEMP_DIR);
         let clear_tmp = || -> io::Result<()> {
             if tmp.exists() {
                 fs::remove_dir_all(&tmp)?;
@@ -109,22 +113,13 @@ impl StoreDirectory {
         &self.path
     }
 
-    /// Returns true if the log directory is empty: the store is new, or its log was lost.
-    pub fn has_no_log(&self) -> Result<bool> {
-        let log = self.log_dir();
-        let mut files = fs::read_dir(&log).map_err(|error| {
-            Error::new(format!("cannot read {}: {}", log.display(), describe_io_error(&error)))
-        })?;
-        Ok(files.next().is_none())
-    }
-
     pub fn log_dir(&self) -> PathBuf {
-        self.path.join("log")
+        self.path.join(LOG_DIR)
     }
 
     /// Returns the directory for temporary files, which is emptied when a node opens the store.
     pub fn temp_dir(&self) -> PathBuf {
-        self.path.join("tmp")
+        self.path.join(TEMP_DIR)
     }
 
     /// Returns the directory of the node's recorded metrics and events, which may not exist.
@@ -134,7 +129,7 @@ impl StoreDirectory {
 
     /// Returns RocksDB's directory.
     pub fn data_dir(&self) -> PathBuf {
-        self.path.join("data")
+        self.path.join(DATA_DIR)
     }
 }
 
@@ -246,8 +241,8 @@ fn initialize(path: &Path) -> Result<()> {
         )));
     }
     let write_layout = || -> io::Result<()> {
-        create_directory(&path.join("log"))?;
-        create_directory(&path.join("data"))?;
+        create_directory(&path.join(LOG_DIR))?;
+        create_directory(&path.join(DATA_DIR))?;
         let format = FormatFile { format: FORMAT, created_by: crate::VERSION.to_owned() };
         let text = toml::to_string(&format).map_err(io::Error::other)?;
         let mut file = File::create(path.join("FORMAT.new"))?;

@@ -16,25 +16,19 @@ mod verify;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
 
 use cairn_kv::Timestamp;
 use cairn_kv::engine::{Cf, Engine};
-use cairn_raft::Store;
 use cairn_raft::debug::offline::OnLogDamage;
 use cairn_raft::debug::survivors::{SpanSource, SurvivingSpan, choose_replicas};
 use cairn_sql_system::cairn_internal::objects::StoreObjects;
 
 use crate::debug::stopped::{StoppedStore, format_timestamp};
 use crate::error::{Error, Result};
-use crate::repair::read_damage;
+use crate::repair::quarantine::read_damage;
 
 /// The file in the new store that lists the changes which recovery found but did not keep.
 pub const DISCARDED_FILE: &str = "discarded.jsonl";
-
-/// Interval at which a running node saves its closed timestamps.
-const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The operator's choices; see `cairn recover plan --help`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -199,19 +193,6 @@ impl fmt::Display for RecoveryPlan {
                 f,
                 "\nEach shard keeps its newest data. Transactions may be LOST in whole or IN PART."
             ),
-        }
-    }
-}
-
-/// Saves the closed timestamps of a running node's store while the cluster has several shards.
-/// Never returns.
-pub async fn save_closed_timestamps(store: Arc<Store>) {
-    loop {
-        tokio::time::sleep(SAVE_INTERVAL).await;
-        if store.cached_ranges().shard_ids().len() > 1
-            && let Err(error) = store.save_closed_timestamps().await
-        {
-            tracing::warn!(%error, "could not save the closed timestamps");
         }
     }
 }

@@ -14,9 +14,7 @@ use cairn_raft::command::ReplicaRole;
 use cairn_raft::{ShardId, Store};
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use tokio::time::{sleep, timeout};
 use tonic::Status;
-use tonic::transport::Channel;
 
 use crate::cluster::NodeState;
 use crate::cluster::admin::explain_transport_error;
@@ -30,7 +28,7 @@ use crate::transport::{NodeConnector, dial};
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Yields one checksum, once the replica has computed it.
-pub(crate) type ChecksumStream = BoxStream<'static, Result<ChecksumResponse, Status>>;
+pub type ChecksumStream = BoxStream<'static, Result<ChecksumResponse, Status>>;
 
 /// Runs a check once per `interval`, unless that is zero.
 pub async fn run_periodically(state: Arc<NodeState>, interval: Duration) {
@@ -38,12 +36,12 @@ pub async fn run_periodically(state: Arc<NodeState>, interval: Duration) {
         return;
     }
     // A random start spreads the nodes' checks, and gives often restarted nodes their share.
-    sleep(interval.mul_f64(rand::random())).await;
+    state.env.sleep(interval.mul_f64(state.env.rng.next_u64() as f64 / u64::MAX as f64)).await;
     loop {
         if let Err(status) = check(&state, CheckRequest::default()).await {
             tracing::warn!(reason = status.message(), "skipped a consistency check");
         }
-        sleep(interval).await;
+        state.env.sleep(interval).await;
     }
 }
 
@@ -64,15 +62,15 @@ pub(crate) async fn request_partial_check(
 
 /// Checks this node's files and the shards that it leads. Marks the stores at fault as damaged.
 pub(crate) async fn check(state: &NodeState, request: CheckRequest) -> Result<CheckResponse, Status> {
-    let (Some(storage), Some(engine)) = (state.storage(), state.repair.engine.get().cloned()) else {
+    let Some(storage) = state.storage() else {
         return Err(Status::unavailable("the node is starting up"));
     };
     let _guard = state.repair.check_lock.lock().await;
-    let store = &*storage.store;
+    let (store, volume) = (&*storage.store, Arc::clone(&state.env.volume));
     let file_error = match request.skips_files {
         true => None,
         false => {
-            env::blocking(&*store.env().runtime, "verify files", move || engine.verify_files()).await.err()
+            env::blocking(&*store.env().runtime, "verify files", move || volume.verify_files()).await.err()
         }
     };
     let (mut shards, skipped) = (Vec::new(), BTreeSet::from_iter(request.skipped_shards));
@@ -131,11 +129,11 @@ async fn check_shard(
     if members.len() == 1 {
         return ShardCheck { shard_id, replicas: 1, problems: Vec::new(), is_retryable: false };
     }
-    let (id, nodes): (u64, Vec<NodeId>) = (rand::random(), members.keys().copied().collect());
+    let (id, nodes): (u64, Vec<NodeId>) = (state.env.rng.next_u64(), members.keys().copied().collect());
     let request =
         |node| request_checksum(state, ChecksumRequest { recipient: recipient(store, node), shard_id, id });
     let streams = join_all(nodes.clone().into_iter().map(request)).await;
-    if !matches!(timeout(STEP_TIMEOUT, store.propose_checksum(shard_id, id)).await, Ok(Ok(()))) {
+    if !matches!(state.env.timeout(STEP_TIMEOUT, store.propose_checksum(shard_id, id)).await, Some(Ok(()))) {
         let problems = vec!["not checked: the lease has moved, or the shard has no quorum".into()];
         return ShardCheck { shard_id, replicas: 0, problems, is_retryable: true };
     }
@@ -189,11 +187,11 @@ fn find_outvoted(
 }
 
 async fn request_checksum(state: &NodeState, request: ChecksumRequest) -> Result<ChecksumStream, Status> {
-    let Some(mut client) = connect(state, request.recipient.node).await? else {
+    let Some(address) = address_of(state, request.recipient.node)? else {
         return start_checksum(state, request).await;
     };
-    let response = timeout(STEP_TIMEOUT, client.checksum(request)).await;
-    Ok(response.map_err(|_| Status::deadline_exceeded("no response"))??.into_inner().boxed())
+    let response = state.env.timeout(STEP_TIMEOUT, state.env.admin.checksum(&address, request)).await;
+    response.ok_or_else(|| Status::deadline_exceeded("no response"))?
 }
 
 async fn receive_checksum(stream: Result<ChecksumStream, Status>) -> Result<ChecksumResponse, Status> {
@@ -201,21 +199,21 @@ async fn receive_checksum(stream: Result<ChecksumStream, Status>) -> Result<Chec
 }
 
 async fn send_verdict(state: &NodeState, request: MarkDamagedRequest) -> Result<(), Status> {
-    match connect(state, request.recipient.node).await? {
-        Some(mut client) => client.mark_damaged(request).await.map(drop),
+    match address_of(state, request.recipient.node)? {
+        Some(address) => state.env.admin.mark_damaged(&address, request).await,
         None => mark_damaged(state, &request),
     }
 }
 
-/// Connects to the Admin service of `node`. Returns `None` if that is this node.
-async fn connect(state: &NodeState, node: NodeId) -> Result<Option<AdminClient<Channel>>, Status> {
+/// Returns the RPC address of `node`, or `None` if that is this node.
+fn address_of(state: &NodeState, node: NodeId) -> Result<Option<String>, Status> {
     if node == state.peer().node {
         return Ok(None);
     }
     let peers = state.transport().map(|transport| transport.peers()).unwrap_or_default();
     let peer = peers.into_iter().find(|(peer, ..)| *peer == node);
     let (_, address, _) = peer.ok_or_else(|| Status::unavailable("its address is unknown"))?;
-    Ok(Some(AdminClient::new(dial(&state.links, &address).await?)))
+    Ok(Some(address))
 }
 
 fn recipient(store: &Store, node: NodeId) -> Recipient {

@@ -1,4 +1,4 @@
-//! Moves a damaged store into the subdirectory `quarantine`, and replaces its node id.
+//! Moves a damaged store into the subdirectory `quarantine`.
 //!
 //! The running node only creates `quarantine.new` and restarts. The next process moves the files
 //! before it opens any, and repeats that after a crash. It is then a new node with an empty store,
@@ -6,32 +6,33 @@
 //! complete store, which `cairn debug` and `cairn recover` can read.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::path::Path;
-use std::sync::Arc;
 
-use cairn_txn::Db;
-
-use super::DAMAGE_FILE;
-use crate::cluster::node_file::NodeFile;
-use crate::cluster::{NodeState, registry};
+use crate::cluster::node_file::NODE_FILE;
 use crate::env::disk::create_directory;
 use crate::error::{Error, Result, describe_io_error};
-use crate::node::layers::retry_until_available;
+use crate::node::store_directory::{DATA_DIR, LOG_DIR};
+
+/// The node file of a quarantined store.
+pub const FORMER_NODE_FILE: &str = "quarantine/NODE";
+
+/// The file in a store's directory that marks it as damaged. It contains the reason.
+const DAMAGE_FILE: &str = "DAMAGED";
 
 const FINISHED: &str = "quarantine";
 const UNFINISHED: &str = "quarantine.new";
 
 /// The subdirectories that hold a store's data.
-const DATA_DIRECTORIES: [&str; 2] = ["log", "data"];
+const DATA_DIRECTORIES: [&str; 2] = [LOG_DIR, DATA_DIR];
 
 /// Returns whether `store` contains a quarantined store.
-pub(super) fn exists(store: &Path) -> bool {
+pub(crate) fn exists(store: &Path) -> bool {
     store.join(FINISHED).exists()
 }
 
 /// Returns the size of the files that a quarantine would keep.
-pub(super) fn size_bytes(store: &Path) -> io::Result<u64> {
+pub(crate) fn size_bytes(store: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for name in DATA_DIRECTORIES {
         // The engine may delete a file meanwhile.
@@ -42,7 +43,7 @@ pub(super) fn size_bytes(store: &Path) -> io::Result<u64> {
 }
 
 /// Durably decides that the next start quarantines the store.
-pub(super) fn begin(store: &Path) -> io::Result<()> {
+pub(crate) fn begin(store: &Path) -> io::Result<()> {
     create_directory(&store.join(UNFINISHED))
 }
 
@@ -53,7 +54,7 @@ pub fn finish(store: &Path) -> Result<()> {
         return Ok(());
     }
     let move_files = || -> io::Result<()> {
-        for name in DATA_DIRECTORIES.into_iter().chain(["NODE", DAMAGE_FILE]) {
+        for name in DATA_DIRECTORIES.into_iter().chain([NODE_FILE, DAMAGE_FILE]) {
             if store.join(name).exists() && !target.join(name).exists() {
                 fs::rename(store.join(name), target.join(name))?;
             }
@@ -77,29 +78,15 @@ pub fn finish(store: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the RPC addresses of the quarantined store's peers, if there is such a store. A node
-/// without an identity must join them, even if it was started without `--join`.
-pub fn former_peers(store: &Path) -> Result<Vec<String>> {
-    Ok(NodeFile::open(&store.join(FINISHED))?.peers().into_iter().map(|peer| peer.rpc_address).collect())
+/// Returns why the store in `directory` is marked as damaged, if it is.
+pub fn read_damage(directory: &Path) -> Option<String> {
+    let reason = fs::read(directory.join(DAMAGE_FILE)).ok()?;
+    Some(String::from_utf8_lossy(&reason).trim_end().to_owned())
 }
 
-/// Decommissions the node id of the quarantined store, if there is one, so that the leaseholders
-/// replace its replicas without waiting for the dead node timeout.
-pub async fn decommission_former_id(state: &NodeState, db: &Arc<Db>) -> Result<()> {
-    let own = db.store().identity();
-    let former = NodeFile::open(&state.repair.directory.join(FINISHED))?.identity();
-    let Some(former) = former.filter(|former| former.cluster == own.cluster && former.node != own.store)
-    else {
-        return Ok(());
-    };
-    let nodes = [former.node];
-    let outcome =
-        retry_until_available(db, || registry::set_decommissioning(db, &nodes, true, allow_any)).await;
-    let outcome = outcome.unwrap_or_else(|error| Err(error.message().to_owned()));
-    outcome.map_err(|reason| Error::new(format!("cannot decommission node {}: {reason}", former.node)))
-}
-
-/// The new id takes the place of the old one, so enough nodes remain.
-fn allow_any(_: &[crate::cluster::message::Peer]) -> Result<(), String> {
-    Ok(())
+pub(crate) fn write_damage(directory: &Path, reason: &str) -> io::Result<()> {
+    let mut file = File::create(directory.join(DAMAGE_FILE))?;
+    writeln!(file, "{reason}")?;
+    file.sync_all()?;
+    File::open(directory)?.sync_all()
 }

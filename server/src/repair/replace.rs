@@ -11,16 +11,16 @@ use std::time::Duration;
 use cairn_kv::boxed;
 use cairn_kv::env::{self, NodeId};
 use cairn_txn::Db;
-use tokio::time::{sleep, timeout};
 
-use super::quarantine;
+use super::quarantine::FORMER_NODE_FILE;
 use crate::cluster::allocator::reconciler::leased_shards;
 use crate::cluster::message::NodeStatus;
-use crate::cluster::{NodeState, admin, status};
+use crate::cluster::node_file::NodeFile;
+use crate::cluster::{NodeState, registry, status};
 use crate::connection::registry::ShutdownPhase;
-use crate::error::Error;
-use crate::monitoring::disk::DiskSpace;
-use crate::node::NodeConfig;
+use crate::error::{Error, Result};
+use crate::node::env::NodeEnv;
+use crate::node::layers::retry_until_available;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,32 +34,31 @@ const FAILED_STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits for damage, and then works towards the restart that replaces the store.
 #[boxed]
-pub async fn run(state: Arc<NodeState>, config: NodeConfig, runtime: Arc<dyn env::Runtime>) {
+pub async fn run(state: Arc<NodeState>, join: Vec<String>) {
     state.repair.damage_found.notified().await;
-    if let Some(engine) = state.repair.engine.get().cloned()
-        && let Err(error) =
-            env::blocking(&*runtime, "suspend compactions", move || engine.suspend_compactions()).await
-    {
+    let volume = Arc::clone(&state.env.volume);
+    let suspend = move || volume.suspend_compactions();
+    if let Err(error) = env::blocking(&*state.env.runtime, "suspend compactions", suspend).await {
         tracing::warn!(%error, "could not suspend compactions");
     }
     let mut last_obstacle = String::new();
-    while let Err(obstacle) = try_begin_quarantine(&state, &config).await {
+    while let Err(obstacle) = try_begin_quarantine(&state, &join).await {
         if obstacle != last_obstacle {
             tracing::warn!(reason = obstacle, "could not replace the damaged store yet");
             last_obstacle = obstacle;
         }
-        sleep(RETRY_INTERVAL).await;
+        state.env.sleep(RETRY_INTERVAL).await;
     }
     if state.sessions.phase() == ShutdownPhase::Serving {
         state.sessions.advance_phase(ShutdownPhase::Draining);
     }
     let drained = async {
         while state.sessions.count() > 0 {
-            sleep(RETRY_INTERVAL).await;
+            state.env.sleep(RETRY_INTERVAL).await;
         }
     };
     // The restart ends the remaining sessions.
-    let _ = timeout(DRAIN_TIMEOUT, drained).await;
+    let _ = state.env.timeout(DRAIN_TIMEOUT, drained).await;
     state.repair.must_restart.send_replace(true);
 }
 
@@ -69,7 +68,7 @@ pub async fn wait_for_restart(state: &NodeState) -> Error {
     let _ = state.repair.must_restart.subscribe().wait_for(|must_restart| *must_restart).await;
     Error::restart(format!(
         "the store in {} is damaged, and a restart replaces it",
-        state.repair.directory.display()
+        state.env.volume.path().display()
     ))
 }
 
@@ -85,12 +84,43 @@ pub async fn handle_failure(state: &NodeState, error: Error) -> Error {
     if !state.repair.damage.is_set() {
         return error;
     }
-    timeout(FAILED_STORE_TIMEOUT, wait_for_restart(state)).await.unwrap_or(error)
+    state.env.timeout(FAILED_STORE_TIMEOUT, wait_for_restart(state)).await.unwrap_or(error)
 }
 
-async fn try_begin_quarantine(state: &NodeState, config: &NodeConfig) -> Result<(), String> {
+/// Returns the RPC addresses of the quarantined store's peers, if there is such a store. A node
+/// without an identity must join them, even if it was started without `--join`.
+pub fn former_peers(env: &NodeEnv) -> Result<Vec<String>> {
+    Ok(former_node_file(env)?.peers().into_iter().map(|peer| peer.rpc_address).collect())
+}
+
+/// Decommissions the node id of the quarantined store, if there is one, so that the leaseholders
+/// replace its replicas without waiting for the dead node timeout.
+pub async fn decommission_former_id(state: &NodeState, db: &Arc<Db>) -> Result<()> {
+    let own = db.store().identity();
+    let former = former_node_file(&state.env)?.identity();
+    let Some(former) = former.filter(|former| former.cluster == own.cluster && former.node != own.store)
+    else {
+        return Ok(());
+    };
+    let nodes = [former.node];
+    let outcome =
+        retry_until_available(db, || registry::set_decommissioning(db, &nodes, true, allow_any)).await;
+    let outcome = outcome.unwrap_or_else(|error| Err(error.message().to_owned()));
+    outcome.map_err(|reason| Error::new(format!("cannot decommission node {}: {reason}", former.node)))
+}
+
+/// The new id takes the place of the old one, so enough nodes remain.
+fn allow_any(_: &[crate::cluster::message::Peer]) -> Result<(), String> {
+    Ok(())
+}
+
+fn former_node_file(env: &NodeEnv) -> Result<NodeFile> {
+    NodeFile::load(Arc::clone(&env.volume), FORMER_NODE_FILE, &*env.rng)
+}
+
+async fn try_begin_quarantine(state: &NodeState, join: &[String]) -> Result<(), String> {
     let own = state.file.identity().ok_or("the node belongs to no cluster")?;
-    let mut nodes = fetch_statuses(state, &config.join).await;
+    let mut nodes = fetch_statuses(state, join).await;
     nodes.retain(|node| node.cluster[..] == own.cluster);
     let others = nodes.iter().filter(|node| node.peer.node != own.node);
     // A drained node may be stopped at any time, and a full one may lack recent commits.
@@ -108,20 +138,19 @@ async fn try_begin_quarantine(state: &NodeState, config: &NodeConfig) -> Result<
         return Err("the node still holds leases".into());
     }
 
-    let store = &config.store;
-    if quarantine::exists(store) {
+    let volume = &state.env.volume;
+    if volume.has_quarantine() {
         // This also keeps a failing disk from causing one copy after another.
         return Err("the quarantine directory of an earlier store has not been removed".into());
     }
-    let reserve = config.disk_reserve_bytes.map(|bytes| bytes as u64);
-    let space = DiskSpace::measure(store, reserve).map_err(|error| error.to_string())?;
+    let space = volume.space().map_err(|error| error.to_string())?;
     if space.available.saturating_sub(space.reserve)
-        < quarantine::size_bytes(store).map_err(|error| error.to_string())?
+        < volume.size_bytes().map_err(|error| error.to_string())?
     {
         return Err("the disk has no room for a second copy of the store".into());
     }
     state.file.set_peers(others.map(|node| node.peer.clone()).collect());
-    quarantine::begin(store).map_err(|error| error.to_string())
+    volume.begin_quarantine().map_err(|error| error.to_string())
 }
 
 /// Returns the status of all nodes. If the store is not open, another node must collect it.
@@ -132,7 +161,8 @@ async fn fetch_statuses(state: &NodeState, join: &[String]) -> Vec<NodeStatus> {
     let mut addresses: Vec<String> = state.file.peers().into_iter().map(|peer| peer.rpc_address).collect();
     addresses.extend_from_slice(join);
     for address in &addresses {
-        if let Ok(Ok(nodes)) = timeout(STATUS_TIMEOUT, admin::cluster_status(&state.links, address)).await
+        if let Some(Ok(nodes)) =
+            state.env.timeout(STATUS_TIMEOUT, state.env.admin.cluster_status(address)).await
             && status::all_shards_reported(&nodes)
         {
             return nodes;

@@ -51,6 +51,7 @@ use tonic::transport::{Endpoint, Server, Uri};
 use crate::cluster::admin::AdminServer;
 use crate::connection::unauthenticated::{SocketPool, SocketSlot};
 use crate::error::describe_io_error;
+use crate::node::env::{FormerPeer, PeerTransport};
 use crate::tls::{NodeProtocol, Stream};
 use incoming::IncomingChannel;
 use link::FrameWriter;
@@ -188,69 +189,11 @@ impl TcpTransport {
         Arc::new(TcpTransport { shared, servers: Mutex::new(servers), stopping })
     }
 
-    /// Sets this node's identity. Must be called before any peer is added; the identity cannot
-    /// change.
-    pub fn set_identity(&self, identity: NodeIdentity) {
-        assert_eq!(
-            *self.shared.identity.get_or_init(|| identity),
-            identity,
-            "a node's identity cannot change"
-        );
-    }
-
-    /// Sets the cluster versions of this node. Once this returns, no further frame is read from a
-    /// peer that supports none of them.
-    pub fn set_versions(&self, versions: VersionRange) {
-        *self.shared.versions.lock() = versions;
-        self.shared.incoming.iter().for_each(|channel| channel.close_incompatible(versions));
-    }
-
     /// Adds or updates the peer `node` at `address` (`HOST:PORT`). Broken streams are reopened
     /// indefinitely.
     pub fn connect(&self, node: NodeId, address: &str) {
         let identity = *self.shared.identity.get().expect("the identity is set before peers are added");
         self.shared.connect(identity, node, address);
-    }
-
-    /// Like [`TcpTransport::connect`], for an address that may be stale: keeps a working connection.
-    pub fn connect_if_unreachable(&self, node: NodeId, address: &str) {
-        if !self.peers().iter().any(|(peer, _, is_connected)| *peer == node && *is_connected) {
-            self.connect(node, address);
-        }
-    }
-
-    /// On a node without an identity, waits up to 600 ms for another node to dial it, and returns
-    /// that node's hello. The sender's cluster has a member that used to listen on this address.
-    pub(crate) async fn wait_for_former_peer(&self) -> Option<Hello> {
-        let mut hellos = self.shared.early_hello.subscribe();
-        timeout(REDIAL_WINDOW, hellos.changed()).await.ok()?.ok()?;
-        Some(hellos.borrow().clone())
-    }
-
-    /// Removes a peer until it connects again. Does nothing if it connected recently, because it
-    /// may still be waiting for responses.
-    pub fn remove_peer(&self, node: NodeId) {
-        let mut peers = self.shared.peers.write();
-        let Some(peers) = peers.as_mut() else { return };
-        if peers.get(&node).is_some_and(|peer| peer.last_seen.elapsed() > PEER_TIMEOUT)
-            && let Some(peer) = peers.remove(&node)
-        {
-            peer.task.abort();
-        }
-    }
-
-    /// Returns each peer's id and address, and whether it is currently connected.
-    pub fn peers(&self) -> Vec<(NodeId, String, bool)> {
-        let peers = self.shared.peers.read();
-        let peer = |(node, peer): (&NodeId, &PeerConnection)| {
-            (*node, peer.address.clone(), peer.streams.are_connected.load(Ordering::Relaxed))
-        };
-        peers.iter().flatten().map(peer).collect()
-    }
-
-    /// Completes when a peer has been added or has changed its address since the last call.
-    pub async fn peers_changed(&self) {
-        self.shared.peers_changed.notified().await;
     }
 
     /// Closes all streams and stops the servers.
@@ -266,6 +209,58 @@ impl TcpTransport {
                 server.abort();
             }
         }
+    }
+}
+
+impl PeerTransport for TcpTransport {
+    fn set_identity(&self, identity: NodeIdentity) {
+        assert_eq!(
+            *self.shared.identity.get_or_init(|| identity),
+            identity,
+            "a node's identity cannot change"
+        );
+    }
+
+    fn set_versions(&self, versions: VersionRange) {
+        *self.shared.versions.lock() = versions;
+        self.shared.incoming.iter().for_each(|channel| channel.close_incompatible(versions));
+    }
+
+    fn connect_if_unreachable(&self, node: NodeId, address: &str) {
+        if !self.peers().iter().any(|(peer, _, is_connected)| *peer == node && *is_connected) {
+            self.connect(node, address);
+        }
+    }
+
+    fn wait_for_former_peer(&self) -> BoxFuture<'_, Option<FormerPeer>> {
+        Box::pin(async move {
+            let mut hellos = self.shared.early_hello.subscribe();
+            timeout(REDIAL_WINDOW, hellos.changed()).await.ok()?.ok()?;
+            let hello = hellos.borrow().clone();
+            Some(FormerPeer { node: hello.from, address: hello.address, expected: hello.to })
+        })
+    }
+
+    fn remove_peer(&self, node: NodeId) {
+        let mut peers = self.shared.peers.write();
+        let Some(peers) = peers.as_mut() else { return };
+        if peers.get(&node).is_some_and(|peer| peer.last_seen.elapsed() > PEER_TIMEOUT)
+            && let Some(peer) = peers.remove(&node)
+        {
+            peer.task.abort();
+        }
+    }
+
+    fn peers(&self) -> Vec<(NodeId, String, bool)> {
+        let peers = self.shared.peers.read();
+        let peer = |(node, peer): (&NodeId, &PeerConnection)| {
+            (*node, peer.address.clone(), peer.streams.are_connected.load(Ordering::Relaxed))
+        };
+        peers.iter().flatten().map(peer).collect()
+    }
+
+    fn peers_changed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.shared.peers_changed.notified())
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::env::{Channel, NodeId, Runtime, Transport};
 use cairn_kv::sim::{Env, SimNetwork};
+use cairn_server::node::env::PeerTransport;
 use cairn_server::tls::{Keyring, create, provider};
 use cairn_server::transport::{NodeConnector, NodeIdentity, TcpTransport};
 use cairn_txn::cluster_version::VersionRange;

@@ -51,8 +51,6 @@ mod free_space;
 pub mod lease_rebalancer;
 pub mod placement;
 pub mod reconciler;
-#[cfg(test)]
-pub(crate) mod scenarios;
 pub mod weights;
 
 use std::cmp::Reverse;
@@ -360,6 +358,9 @@ impl ClusterView<'_> {
         ReplicaChanges { added: added.collect(), removed: removed.collect(), voters: None }
     }
 }
+
+#[cfg(test)]
+mod scenarios;
 
 #[cfg(test)]
 mod tests {

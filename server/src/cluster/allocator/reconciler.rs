@@ -20,7 +20,6 @@ use cairn_raft::command::ReplicaRole;
 use cairn_raft::{ProposeError, ReplicaProgress, ShardId, SplitReason, Store};
 use cairn_txn::Db;
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
 
 use super::free_space::FreeSpace;
 use super::lease_rebalancer::{CopyTimer, LeaseCandidate, LoadTracker, ShardLease, plan_transfers};
@@ -31,8 +30,8 @@ use crate::cluster::message::{NodeStatus, Peer};
 use crate::cluster::{NodeState, SYSTEM_SHARD, registry};
 use crate::connection::registry::ShutdownPhase;
 
-/// Interval between reconciliation rounds.
-const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between reconciliation rounds. A simulation may use a shorter one.
+pub(crate) const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Events start a round early, but a burst of lease changes must not start one each.
 const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(20);
@@ -44,11 +43,11 @@ const REGISTRY_REFRESH_ROUNDS: u32 = 10;
 /// transfer leases.
 const REBALANCE_ROUNDS: u32 = 3;
 
-/// A new lease stays at its node for this long, during which its load is measured.
-const LEASE_TRANSFER_COOLDOWN: Duration = Duration::from_secs(20);
+/// A new lease stays at its node for this many round intervals, during which its load is measured.
+const LEASE_COOLDOWN_ROUNDS: u32 = 20;
 
 /// The same for the first lease of a shard that was split off in order to be moved.
-const FIRST_LEASE_COOLDOWN: Duration = Duration::from_secs(2);
+const FIRST_LEASE_COOLDOWN_ROUNDS: u32 = 2;
 
 /// The sequence number of the first lease that serves a shard after its split.
 const FIRST_LEASE_AFTER_SPLIT: u64 = 2;
@@ -62,7 +61,7 @@ const COPIED_BYTES_PER_SEC: u64 = 32 << 20;
 const COPY_DELAY_BYTES_PER_SEC: u64 = 1 << 20;
 
 /// Long enough for transfers among the existing replicas to even out the leases after a restart.
-const MAX_COPY_DELAY: Duration = LEASE_TRANSFER_COOLDOWN.saturating_mul(3);
+const MAX_COPY_DELAY: Duration = ROUND_INTERVAL.saturating_mul(3 * LEASE_COOLDOWN_ROUNDS);
 
 /// A node that does not report its status within this time, plus 5 round trips, gets no lease.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -104,6 +103,7 @@ enum PlacementPolicy {
 pub struct ReplicaReconciler {
     db: Arc<Db>,
     store: Arc<Store>,
+    round_interval: Duration,
     move_delay: Duration,
     downtime: DowntimeTracker,
     loads: LoadTracker,
@@ -118,11 +118,17 @@ pub struct ReplicaReconciler {
 
 impl ReplicaReconciler {
     /// Creates a reconciler that replaces nodes after `dead_node_timeout` of downtime.
-    pub fn new(db: Arc<Db>, dead_node_timeout: Duration, replication_factor: usize) -> ReplicaReconciler {
+    pub fn new(
+        db: Arc<Db>,
+        dead_node_timeout: Duration,
+        replication_factor: usize,
+        round_interval: Duration,
+    ) -> ReplicaReconciler {
         let (store, move_delay) = (Arc::clone(db.store()), REPLICA_MOVE_DELAY.min(dead_node_timeout));
         ReplicaReconciler {
             db,
             store,
+            round_interval,
             move_delay,
             downtime: DowntimeTracker::new(dead_node_timeout),
             loads: LoadTracker::default(),
@@ -404,9 +410,12 @@ impl ReplicaReconciler {
     }
 
     fn is_lease_cooled_down(&self, shard_id: ShardId) -> bool {
-        let cooldown =
-            if self.awaits_first_move(shard_id) { FIRST_LEASE_COOLDOWN } else { LEASE_TRANSFER_COOLDOWN };
-        self.has_held_lease_for(shard_id, cooldown)
+        let rounds = if self.awaits_first_move(shard_id) {
+            FIRST_LEASE_COOLDOWN_ROUNDS
+        } else {
+            LEASE_COOLDOWN_ROUNDS
+        };
+        self.has_held_lease_for(shard_id, self.round_interval * rounds)
     }
 
     fn may_copy_for_lease(&self, shard_id: ShardId) -> bool {
@@ -544,19 +553,23 @@ impl ReplicaReconciler {
 }
 
 /// Runs the reconciliation loop until the store closes or the node is decommissioned.
-pub async fn run(state: Arc<NodeState>) {
+pub async fn run(state: Arc<NodeState>, round_interval: Duration) {
     let (Some(storage), Some(transport)) = (state.storage(), state.transport()) else {
         unreachable!("the reconciler starts after the store is open")
     };
     let mut changes = storage.store.lease_changes();
-    let mut reconciler =
-        ReplicaReconciler::new(Arc::clone(&storage.db), state.dead_node_timeout, state.replication_factor);
+    let mut reconciler = ReplicaReconciler::new(
+        Arc::clone(&storage.db),
+        state.dead_node_timeout,
+        state.replication_factor,
+        round_interval,
+    );
     // Use the saved peers and this node until the registry is readable: placement depends on the
     // node count.
     let mut members = state.peers();
     members.push(state.peer());
     let mut rounds = 0;
-    let mut rebalanced_at = Instant::now();
+    let mut rebalanced_at = state.env.now();
     let mut held = None;
     let mut last_error = String::new();
     loop {
@@ -591,9 +604,9 @@ pub async fn run(state: Arc<NodeState>) {
             }
         }
         let is_due =
-            !storage.store.is_alone() && rebalanced_at.elapsed() >= ROUND_INTERVAL * REBALANCE_ROUNDS;
+            !storage.store.is_alone() && state.env.now() - rebalanced_at >= round_interval * REBALANCE_ROUNDS;
         if is_due {
-            rebalanced_at = Instant::now();
+            rebalanced_at = state.env.now();
         }
         let should_rebalance = is_due
             && has_lease
@@ -646,23 +659,22 @@ pub async fn run(state: Arc<NodeState>) {
                 state.update_gateway_contacts();
                 rounds = 0;
             }
-            () = sleep(ROUND_INTERVAL) => rounds += 1,
+            () = state.env.sleep(round_interval) => rounds += 1,
         }
-        sleep(MIN_ROUND_INTERVAL).await;
+        state.env.sleep(MIN_ROUND_INTERVAL).await;
     }
 }
 
 /// Returns the status of each other node that responds in time.
 async fn fetch_peer_statuses(state: &NodeState) -> Vec<NodeStatus> {
     let peers = state.peers();
-    let requests = peers.iter().map(|peer| {
+    let mut requests = Vec::new();
+    for peer in &peers {
         let round_trip =
             state.storage().map_or(Duration::ZERO, |storage| storage.store.round_trip(peer.node));
-        timeout(
-            STATUS_TIMEOUT + 5 * round_trip,
-            crate::cluster::admin::node_status(&state.links, &peer.rpc_address),
-        )
-    });
+        let request = state.env.admin.node_status(&peer.rpc_address);
+        requests.push(state.env.timeout(STATUS_TIMEOUT + 5 * round_trip, request));
+    }
     join_all(requests).await.into_iter().flatten().flatten().collect()
 }
 
@@ -723,7 +735,7 @@ pub async fn transfer_leases_on_shutdown(state: &NodeState) {
         if !is_acquiring_lease(&storage.store) {
             break;
         }
-        sleep(TRANSFER_RETRY_INTERVAL).await;
+        state.env.sleep(TRANSFER_RETRY_INTERVAL).await;
     }
     transfer_leases(state).await;
 }
@@ -752,7 +764,7 @@ async fn transfer_shard_lease(state: &NodeState, db: &Db, shard_id: ShardId, acc
             // The follower may lag only by the entries in flight, so a retry can succeed.
             Err(error) => tracing::debug!(node = to, %error, "lease transfer failed"),
         }
-        sleep(TRANSFER_RETRY_INTERVAL).await;
+        state.env.sleep(TRANSFER_RETRY_INTERVAL).await;
     }
     false
 }
@@ -791,12 +803,12 @@ async fn wait_for_leaseholder(state: &NodeState, node: NodeId, shard_id: ShardId
     let Some(address) = address else { return false };
     let requests = async {
         loop {
-            let status = crate::cluster::admin::node_status(&state.links, &address).await;
+            let status = state.env.admin.node_status(&address).await;
             if status.is_ok_and(|status| status.leased_shards.contains(&shard_id)) {
                 return;
             }
-            sleep(TRANSFER_RETRY_INTERVAL).await;
+            state.env.sleep(TRANSFER_RETRY_INTERVAL).await;
         }
     };
-    timeout(TRANSFER_CONFIRM_TIMEOUT, requests).await.is_ok()
+    state.env.timeout(TRANSFER_CONFIRM_TIMEOUT, requests).await.is_some()
 }

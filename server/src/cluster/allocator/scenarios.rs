@@ -10,12 +10,7 @@ use cairn_kv::sim::{Env, Machine, SimNetwork};
 use cairn_raft::{BootstrapConfig, ProposeError, SplitReason, Store, StoreConfig};
 use cairn_txn::{Db, DbConfig};
 
-use crate::cluster::node_file::NodeFile;
 use crate::cluster::{FIRST_NODE, NodeState, NodeStorage, SYSTEM_SHARD, status};
-use crate::connection::registry::SessionRegistry;
-use crate::env::SystemRng;
-use crate::node::NodeConfig;
-use crate::transport::NodeConnector;
 
 /// Key at which the first range is split.
 const SPLIT_KEY: &[u8] = b"m";
@@ -89,10 +84,7 @@ fn unreachable_shard_blocks_decommission_after_full_restart() {
         let store = cluster.start(1).await;
         cluster.sleep(5_000).await;
         let db = Db::open(Arc::clone(&store), DbConfig::default()).await.unwrap();
-        let file = NodeFile::open(root.path()).unwrap();
-        let (clients, config) = (SessionRegistry::new(1, Arc::new(SystemRng)), NodeConfig::default());
-        let state =
-            NodeState::new(file, "a:1".into(), "a:2".into(), NodeConnector::default(), clients, &config).0;
+        let state = NodeState::for_tests(root.path(), Vec::new());
         state.set_storage(NodeStorage { store, db });
         let nodes = [status::local_status(&state).await];
         assert!(nodes[0].has_lease && status::replicas_on(2, &nodes).is_empty());

@@ -10,8 +10,8 @@
 //!    `accept-before-activate`).
 //!
 //! Joins and changes of a node's binary lock the same row. An older binary therefore either
-//! prevents step 1 or is refused. This file uses only transactions, so the simulator can run it;
-//! [`node`] connects it to a real node.
+//! prevents step 1 or is refused. This file uses only transactions; [`node`] connects it to the
+//! files and the transport of a node.
 
 pub mod node;
 

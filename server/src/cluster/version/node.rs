@@ -1,4 +1,4 @@
-//! The cluster version on a real node: its `NODE` file, its transport and the Admin service.
+//! The cluster version on a node: its `NODE` file, its transport and the Admin service.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +50,7 @@ impl NodeState {
 pub(crate) async fn follow(state: Arc<NodeState>, db: Arc<Db>) {
     let mut has_warned = false;
     while db.cluster_version() < state.supported_versions.max {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        state.env.sleep(POLL_INTERVAL).await;
         let before = db.cluster_version();
         let outcome = super::synchronize(&db, &*state).await;
         match &outcome {

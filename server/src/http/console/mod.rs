@@ -131,11 +131,7 @@ impl Console {
 impl Console {
     /// Returns the console of a node in `directory` that never finishes starting.
     pub(super) fn for_tests(directory: &std::path::Path) -> Arc<Console> {
-        let file = crate::cluster::node_file::NodeFile::open(directory).unwrap();
-        let sessions = crate::connection::registry::SessionRegistry::new(1, Arc::new(crate::env::SystemRng));
-        let config = crate::node::NodeConfig::default();
-        let (state, _) =
-            NodeState::new(file, "a:1".into(), "a:2".into(), Default::default(), sessions, &config);
+        let state = NodeState::for_tests(directory, Vec::new());
         Console::new(state, Readiness::default(), Handshake::default())
     }
 }

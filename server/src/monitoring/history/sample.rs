@@ -72,7 +72,7 @@ impl Scrape {
     /// Parses the node's OpenMetrics `text`, and adds `disk_used_bytes`, `shard_load` and
     /// `scanned_rows`.
     pub fn of_node(state: &NodeState, text: &str) -> Scrape {
-        let mut scrape = Scrape::parse(state.started.elapsed().as_secs_f64(), text);
+        let mut scrape = Scrape::parse(state.uptime().as_secs_f64(), text);
         if let Some(capacity) = scrape.value("disk_capacity_bytes").filter(|bytes| *bytes > 0.0)
             && let Some(available) = scrape.value("disk_available_bytes")
         {

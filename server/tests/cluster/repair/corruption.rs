@@ -151,7 +151,9 @@ async fn single_node_serves_its_intact_data_after_a_failed_compaction() {
     node.stop();
     corrupt_rows(&node.store);
     {
-        let damage = cairn_server::repair::RepairState::new(&node.store).damage;
+        let config = cairn_server::node::NodeConfig { store: node.store.clone(), ..Default::default() };
+        let volume = cairn_server::env::volume::DirectoryVolume::new(&config);
+        let damage = cairn_server::repair::RepairState::new(volume).damage;
         let engine =
             RocksEngine::open(&node.store.join("data"), &RocksOptions { damage, ..Default::default() });
         let compacted = engine.unwrap().compact(Cf::Data, &[], &[]);
