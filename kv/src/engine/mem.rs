@@ -150,6 +150,17 @@ impl MemEngine {
         self.thresholds.reset(stored);
     }
 
+    /// Durably deletes everything, as if the engine were new.
+    pub fn erase(&self) {
+        *self.state.write() = MemEngine::new().state.into_inner();
+        self.crash(0);
+    }
+
+    /// Returns the current entries of a column family without copying them.
+    pub fn entries(&self, cf: Cf) -> Arc<BTreeMap<Bytes, Bytes>> {
+        Arc::clone(self.state.read().current.get(cf))
+    }
+
     /// Hashes the contents of all column families.
     pub fn digest(&self) -> u64 {
         let maps = self.state.read().current.clone();

@@ -46,6 +46,7 @@ struct State {
     unsynced_changes: Vec<DirectoryChange>,
     faults: DiskFaults,
     sync_nanos: (u64, u64),
+    stalled_until_nanos: u64,
 }
 
 #[derive(Default)]
@@ -96,6 +97,7 @@ impl SimDisk {
             unsynced_changes: Vec::new(),
             faults: DiskFaults::default(),
             sync_nanos: (20_000, 400_000),
+            stalled_until_nanos: 0,
         };
         SimDisk { shared: Arc::new(Shared { rng, trace, state: Mutex::new(state) }) }
     }
@@ -113,6 +115,20 @@ impl SimDisk {
     /// immediately.
     pub fn set_sync_nanos(&self, min: u64, max: u64) {
         self.shared.state.lock().sync_nanos = (min, max);
+    }
+
+    /// Makes the syncs that start from now on wait until the virtual time `nanos`.
+    pub fn stall_until(&self, nanos: u64) {
+        self.shared.state.lock().stalled_until_nanos = nanos;
+    }
+
+    /// Durably deletes all files.
+    pub fn erase(&self) {
+        let mut state = self.shared.state.lock();
+        state.files.clear();
+        state.directory.clear();
+        state.synced_directory.clear();
+        state.unsynced_changes.clear();
     }
 
     /// Simulates a power failure: keeps the synced state and a random part of the unsynced changes.
@@ -267,10 +283,12 @@ impl FileChange {
     fn apply(&self, content: &mut Vec<u8>) {
         match self {
             FileChange::Data { offset, data } => {
-                if content.len() < offset + data.len() {
-                    content.resize(offset + data.len(), 0);
+                if content.len() < *offset {
+                    content.resize(*offset, 0);
                 }
-                content[*offset..offset + data.len()].copy_from_slice(data);
+                let (inside, beyond) = data.split_at(data.len().min(content.len() - offset));
+                content[*offset..offset + inside.len()].copy_from_slice(inside);
+                content.extend_from_slice(beyond);
             }
             FileChange::Length(length) => content.resize(*length, 0),
         }
@@ -402,7 +420,7 @@ impl Disk for DiskHandle {
         Box::pin(async move {
             let (nanos, covered) = {
                 let state = self.disk.shared.state.lock();
-                (self.disk.sync_nanos(&state), state.unsynced_changes.len())
+                (self.disk.sync_nanos(&state, &self.runtime), state.unsynced_changes.len())
             };
             self.runtime.timer(nanos).await;
             check_alive(&self.runtime)?;
@@ -422,11 +440,12 @@ impl Disk for DiskHandle {
 }
 
 impl SimDisk {
-    fn sync_nanos(&self, state: &State) -> u64 {
+    fn sync_nanos(&self, state: &State, runtime: &SimRuntime) -> u64 {
         let (min, max) = state.sync_nanos;
         // As on real disks, an occasional sync (1%) is much slower.
         let factor = if self.shared.rng.one_in(100) { 20 } else { 1 };
         self.shared.rng.between(min, max) * factor
+            + state.stalled_until_nanos.saturating_sub(runtime.now_nanos())
     }
 }
 
@@ -492,8 +511,9 @@ impl DiskFile for FileHandle {
 
     fn sync(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let started =
-                self.with(|state| Ok((self.disk.sync_nanos(state), file(state, self.id).next_write)));
+            let started = self.with(|state| {
+                Ok((self.disk.sync_nanos(state, &self.runtime), file(state, self.id).next_write))
+            });
             let (nanos, upto) = started?;
             if nanos > 0 {
                 self.runtime.timer(nanos).await;

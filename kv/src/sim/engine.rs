@@ -16,6 +16,8 @@ use super::trace::{Digest, Trace, hash_bytes};
 const ROW_CACHE_BYTES: usize = 16 << 10;
 const COLUMN_CACHE_BYTES: usize = 2 << 20;
 
+type ReadCheck = Box<dyn Fn(&[u8]) -> Result<()> + Send + Sync>;
+
 /// Wraps an engine for one incarnation of a simulated node.
 ///
 /// It hashes every operation and result into the trace, and counts operations for scheduled
@@ -25,6 +27,7 @@ pub struct TracedEngine {
     inner: SharedEngine,
     rows: RowCache,
     columns: ColumnCache,
+    read_check: Option<ReadCheck>,
     runtime: SimRuntime,
     trace: Trace,
 }
@@ -32,7 +35,21 @@ pub struct TracedEngine {
 impl TracedEngine {
     pub fn new(inner: SharedEngine, runtime: SimRuntime, trace: Trace) -> TracedEngine {
         let (rows, columns) = (RowCache::new(ROW_CACHE_BYTES), ColumnCache::new(COLUMN_CACHE_BYTES));
-        TracedEngine { inner, rows, columns, runtime, trace }
+        TracedEngine { inner, rows, columns, read_check: None, runtime, trace }
+    }
+
+    /// Simulates corrupt blocks: a point read of a row, or an iterator over rows, fails if `check`
+    /// fails for its first key.
+    pub fn with_read_check(
+        mut self,
+        check: impl Fn(&[u8]) -> Result<()> + Send + Sync + 'static,
+    ) -> TracedEngine {
+        self.read_check = Some(Box::new(check));
+        self
+    }
+
+    fn check_read(&self, cf: Cf, key: &[u8]) -> Result<()> {
+        self.read_check.as_ref().filter(|_| cf == Cf::Data).map_or(Ok(()), |check| check(key))
     }
 
     /// Counts an operation and returns whether it may become durable. Fails if the node has
@@ -68,6 +85,8 @@ impl TracedEngine {
 
 impl Engine for TracedEngine {
     fn get(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
+        // A run must not depend on which keys are cached, so cached keys fail too.
+        self.check_read(cf, key)?;
         let read = |out: &mut Vec<u8>| self.inner.get(cf, key, out);
         let found = if cf == Cf::Data { self.rows.get(key, out, read) } else { read(out) }?;
         self.trace_read("get", cf, key, found, out);
@@ -105,6 +124,7 @@ impl Engine for TracedEngine {
         self.trace.event("engine", &[cf as u64, hash_bytes(lower), hash_bytes(upper)], || {
             format!("iterate {} {}..{}", cf.name(), Hex(lower), Hex(upper))
         });
+        self.check_read(cf, lower)?;
         let inner = self.inner.iter(cf, lower, upper)?;
         Ok(Box::new(TracedIter { inner, seen: Digest::default(), trace: self.trace.clone() }))
     }

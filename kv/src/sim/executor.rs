@@ -302,10 +302,12 @@ impl SimExecutor {
         let mut state = shared.state.lock();
         state.polls += 1;
         let (polls, cpus) = (state.polls, state.cpus);
-        let name = state.tasks.get(&id).map_or("root", |t| t.name);
         drop(state);
         shared.clock.advance_to(shared.clock.now_nanos() + shared.rng.between(200 / cpus, 4_000 / cpus));
-        shared.trace.event(POLL, &[id, among, polls], || format!("{name}#{id} of {among} ready"));
+        shared.trace.event(POLL, &[id, among, polls], || {
+            let name = shared.state.lock().tasks.get(&id).map_or("root", |t| t.name);
+            format!("{name}#{id} of {among} ready")
+        });
         id
     }
 
@@ -381,7 +383,20 @@ impl SimRuntime {
 
     /// Returns a timer that fires after `nanos` of virtual time, unless the incarnation ends first.
     pub fn timer(&self, nanos: u64) -> Timer {
-        Timer { runtime: self.clone(), deadline: self.now_nanos().saturating_add(nanos), entry: None }
+        Timer {
+            runtime: self.clone(),
+            deadline: self.now_nanos().saturating_add(nanos),
+            entry: None,
+            waker: None,
+        }
+    }
+
+    /// Calls `waker` after `nanos` of virtual time. The incarnation must be the current one.
+    pub(super) fn wake_after(&self, nanos: u64, waker: Waker) {
+        let mut state = self.executor.shared.state.lock();
+        state.next_timer += 1;
+        let entry = (self.now_nanos() + nanos, state.next_timer);
+        state.timers.insert(entry, (self.executor.node.number, waker));
     }
 
     /// Returns the virtual time.
@@ -462,6 +477,8 @@ pub struct Timer {
     runtime: SimRuntime,
     deadline: u64,
     entry: Option<(u64, u64)>,
+    /// The waker that is registered under `entry`.
+    waker: Option<Waker>,
 }
 
 impl Future for Timer {
@@ -476,6 +493,10 @@ impl Future for Timer {
         if shared.clock.now_nanos() >= this.deadline {
             return Poll::Ready(());
         }
+        if this.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
+            return Poll::Pending;
+        }
+        this.waker = Some(context.waker().clone());
         let mut state = shared.state.lock();
         let entry = *this.entry.get_or_insert_with(|| {
             state.next_timer += 1;

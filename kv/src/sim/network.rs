@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
+use std::task::{Poll, Wake, Waker};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -60,6 +60,8 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
+    /// See [`SimNetwork::without_tasks`].
+    delivers_directly: bool,
     links: BTreeMap<(NodeId, NodeId), Link>,
     frames_sent: BTreeMap<Channel, u64>,
     inboxes: BTreeMap<(NodeId, Channel), Inbox>,
@@ -85,6 +87,13 @@ impl SimNetwork {
             state: Mutex::default(),
         };
         SimNetwork { shared: Arc::new(shared) }
+    }
+
+    /// Delivers each frame when its delay ends, not from a task that competes for the simulated
+    /// CPU. This saves two polls per frame.
+    pub fn without_tasks(self) -> SimNetwork {
+        self.shared.state.lock().delivers_directly = true;
+        self
     }
 
     /// Configures the direction from `from` to `to`.
@@ -150,6 +159,20 @@ impl Shared {
     }
 }
 
+/// A frame in flight. It arrives when it is woken.
+struct Delivery {
+    shared: Arc<Shared>,
+    route: (NodeId, NodeId, Channel),
+    frame: Bytes,
+}
+
+impl Wake for Delivery {
+    fn wake(self: Arc<Self>) {
+        let (from, to, channel) = self.route;
+        self.shared.deliver(from, to, channel, self.frame.clone());
+    }
+}
+
 struct Endpoint {
     network: SimNetwork,
     node: NodeId,
@@ -163,7 +186,11 @@ impl Transport for Endpoint {
             return;
         }
         let shared = &self.network.shared;
-        *shared.state.lock().frames_sent.entry(channel).or_default() += 1;
+        let delivers_directly = {
+            let mut state = shared.state.lock();
+            *state.frames_sent.entry(channel).or_default() += 1;
+            state.delivers_directly
+        };
         let from = self.node;
         let link = self.network.link(from, to);
         let lost = link.cut || shared.rng.below(1000) < link.lost_per_mille;
@@ -173,14 +200,20 @@ impl Transport for Endpoint {
         });
         let queued = shared.queue((from, to, channel), frame.len() as u64 * link.nanos_per_byte);
         for _ in 0..copies {
-            let timer =
-                shared.runtime.timer(queued + shared.rng.between(link.delay_nanos.0, link.delay_nanos.1));
-            let (shared, frame) = (Arc::clone(shared), frame.clone());
-            let delivery = async move {
-                timer.await;
-                shared.deliver(from, to, channel, frame);
-            };
-            self.network.shared.runtime.spawn("frame", Box::pin(delivery));
+            let nanos = queued + shared.rng.between(link.delay_nanos.0, link.delay_nanos.1);
+            let delivery =
+                Delivery { shared: Arc::clone(shared), route: (from, to, channel), frame: frame.clone() };
+            let delivery = Waker::from(Arc::new(delivery));
+            if delivers_directly {
+                shared.runtime.wake_after(nanos, delivery);
+            } else {
+                let timer = shared.runtime.timer(nanos);
+                let task = async move {
+                    timer.await;
+                    delivery.wake();
+                };
+                shared.runtime.spawn("frame", Box::pin(task));
+            }
         }
     }
 

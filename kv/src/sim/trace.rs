@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -87,21 +87,25 @@ pub struct Trace {
 
 struct Shared {
     level: AtomicU8,
+    now_nanos: AtomicU64,
     state: Mutex<State>,
 }
 
 struct State {
     digest: Digest,
     events: u64,
-    now_nanos: u64,
     tail: VecDeque<String>,
 }
 
 impl Trace {
     pub fn new() -> Trace {
-        let state = State { digest: Digest::default(), events: 0, now_nanos: 0, tail: VecDeque::new() };
+        let state = State { digest: Digest::default(), events: 0, tail: VecDeque::new() };
         Trace {
-            shared: Arc::new(Shared { level: AtomicU8::new(Timeline::Off as u8), state: Mutex::new(state) }),
+            shared: Arc::new(Shared {
+                level: AtomicU8::new(Timeline::Off as u8),
+                now_nanos: AtomicU64::new(0),
+                state: Mutex::new(state),
+            }),
         }
     }
 
@@ -111,13 +115,13 @@ impl Trace {
 
     /// Sets the virtual time of subsequent events.
     pub(super) fn set_now(&self, nanos: u64) {
-        self.shared.state.lock().now_nanos = nanos;
+        self.shared.now_nanos.store(nanos, Ordering::Relaxed);
     }
 
     /// Adds an event to the hash. Calls `line` only if the timeline is kept.
     pub fn event(&self, kind: &'static str, words: &[u64], line: impl FnOnce() -> String) {
         let mut state = self.shared.state.lock();
-        let now = state.now_nanos;
+        let now = self.shared.now_nanos.load(Ordering::Relaxed);
         state.digest.bytes(kind.as_bytes());
         state.digest.word(now);
         for word in words {
@@ -150,7 +154,7 @@ impl Trace {
         if level == Timeline::Off as u8 || level == Timeline::Tail as u8 && kind == POLL {
             return;
         }
-        let now = state.now_nanos;
+        let now = self.shared.now_nanos.load(Ordering::Relaxed);
         let text = format!("{:>6}.{:06} {kind:<8} {}", now / 1_000_000_000, now / 1000 % 1_000_000, line());
         if level == Timeline::Print as u8 {
             println!("{text}");
