@@ -43,6 +43,12 @@ pub struct ClusterArgs {
     /// Delay some frames by seconds, so that they arrive under later leases.
     #[arg(long)]
     stragglers: bool,
+    /// Also inject full, stalled and corrupt disks, drains and upgrades, and rebalance leases.
+    #[arg(long)]
+    operations: bool,
+    /// With random SQL, compare a continuous backup and a subscription with the serial replay.
+    #[arg(long)]
+    consumers: bool,
     /// Draw the rate of each kind of fault and the limits of transactions from the seed.
     #[arg(long)]
     swarm: bool,
@@ -193,6 +199,10 @@ impl ClusterArgs {
                 ..base
             }
         };
+        config.operations |= self.operations;
+        if self.consumers {
+            config = config.with_consumers();
+        }
         if !self.workloads.is_empty() {
             config.clients.clone_from(&self.workloads);
         }
@@ -217,6 +227,8 @@ impl ClusterArgs {
             (self.distributed, "--distributed"),
             (self.resize, "--resize"),
             (self.stragglers, "--stragglers"),
+            (self.operations, "--operations"),
+            (self.consumers, "--consumers"),
             (self.swarm, "--swarm"),
             (self.random_sql, "--random-sql"),
             (self.mixed, "--mixed"),

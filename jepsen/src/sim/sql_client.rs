@@ -39,10 +39,20 @@ impl SqlClient {
 
     /// Like [`SqlClient::new`], with this `default_transaction_isolation`.
     pub fn with_isolation(node: &Arc<SqlNode>, id: u32, isolation: &str) -> Result<SqlClient, SqlError> {
+        SqlClient::open(node, id, "postgres", isolation)
+    }
+
+    /// Like [`SqlClient::with_isolation`], in this database.
+    pub fn open(
+        node: &Arc<SqlNode>,
+        id: u32,
+        database: &str,
+        isolation: &str,
+    ) -> Result<SqlClient, SqlError> {
         let settings = vec![("default_transaction_isolation".into(), isolation.into())];
         let client = ClientInfo {
             user: "postgres".into(),
-            database: "postgres".into(),
+            database: database.into(),
             settings,
             ..ClientInfo::default()
         };
@@ -89,6 +99,11 @@ impl SqlClient {
     /// Returns the place of the session's last committed transaction in the serial order.
     pub fn last_commit(&self) -> Option<SerialPosition> {
         self.session.last_commit()
+    }
+
+    /// Returns true outside a transaction block.
+    pub fn is_idle(&self) -> bool {
+        self.session.status() == TransactionStatus::Idle
     }
 
     /// Ends the session, as the server does when its client disconnects.
@@ -177,6 +192,7 @@ pub enum OutputMessage {
     /// Names of the columns of the rows that follow.
     Columns(Vec<String>),
     Row(Vec<Option<String>>),
+    CopyData(Vec<u8>),
     /// A statement's command tag.
     Tag(String),
     /// SQLSTATE and text of a notice.
@@ -201,8 +217,8 @@ fn tag(messages: &[OutputMessage]) -> &str {
 
 /// Collects a session's output.
 #[derive(Default)]
-struct TextSink {
-    messages: Vec<OutputMessage>,
+pub(super) struct TextSink {
+    pub messages: Vec<OutputMessage>,
     context: Arc<TextContext>,
 }
 
@@ -244,7 +260,7 @@ impl ResultSink for TextSink {
     fn copy_out(&mut self, _columns: usize, _format: Format) {}
 
     fn copy_data(&mut self, data: &[u8]) {
-        self.messages.push(OutputMessage::Row(vec![Some(String::from_utf8_lossy(data).into_owned())]));
+        self.messages.push(OutputMessage::CopyData(data.to_vec()));
     }
 
     fn copy_done(&mut self) {}

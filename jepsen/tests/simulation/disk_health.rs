@@ -22,7 +22,7 @@ fn leaseholder_with_an_unhealthy_disk_is_replaced() {
             let node = (0..3).find(|node| cluster.db(*node).has_lease()).unwrap();
             let (db, other) = (cluster.db(node), (node + 1) % 3);
             if is_full {
-                db.store().set_disk_space(1 << 20, 1 << 30);
+                cluster.set_free_space(node, Some(1 << 20));
             } else {
                 cluster.set_sync_latency(node, 120);
             }
@@ -50,7 +50,7 @@ async fn write_past_a_paused_follower(cluster: &ScaleCluster) -> [usize; 3] {
     cluster.sql(0, "CREATE TABLE t (a int PRIMARY KEY, b text)").await;
     let leader = (0..3).find(|node| cluster.db(*node).has_lease()).unwrap();
     let paused = (leader + 1) % 3;
-    cluster.db(paused).store().set_disk_space(1 << 20, 1 << 30);
+    cluster.set_free_space(paused, Some(1 << 20));
     cluster.sleep(3_000).await;
     // The pause begins with the follower's next response.
     cluster.sql(leader, "INSERT INTO t VALUES (0, '')").await;
@@ -77,7 +77,7 @@ fn clients_learn_that_a_needed_follower_lacks_space() {
                 format!("node {} lacks the disk space", cluster.db(paused).store().identity().store);
             assert!(error.message().contains(&expected), "{error}");
 
-            cluster.db(paused).store().set_disk_space(4 << 30, 1 << 30);
+            cluster.set_free_space(paused, None);
             cluster.sleep(5_000).await;
             assert_eq!(cluster.sql(survivor, "DELETE FROM t WHERE a = 0 RETURNING a").await, ["0"]);
         });

@@ -163,7 +163,7 @@ fn format_simulated_message(message: &OutputMessage) -> Option<String> {
             let rows: u64 = tag.rsplit(' ').next().and_then(|number| number.parse().ok()).unwrap_or(0);
             Some(format!("{rows} rows"))
         }
-        OutputMessage::Notice(_) => None,
+        OutputMessage::Notice(_) | OutputMessage::CopyData(_) => None,
     }
 }
 

@@ -1,7 +1,6 @@
 //! Growth without manual placement, and clusters on slow networks.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_jepsen::sim::scale::cluster::{ScaleCluster, Topology};
@@ -89,7 +88,7 @@ fn user_data_leaves_the_first_shard_while_there_are_spare_nodes() {
         for holder in &mut holders {
             holder.query("SELECT pg_advisory_unlock_all()").await.unwrap();
         }
-        (3..7).for_each(|node| cluster.decommission(node));
+        (3..7).for_each(|node| cluster.set_leaving(node, true));
         cluster.sleep(20_000).await;
         assert_eq!(replica_counts(cluster), [(3, 3)]);
     });
@@ -163,7 +162,10 @@ fn shards_follow_the_replication_factor() {
     ScaleCluster::run(2, eager(6, 10_000), async |cluster| {
         cluster.start_spare_nodes().await;
         for (factor, expected) in [(5, [(5, 5), (5, 5)]), (3, [(3, 5), (3, 3)])] {
-            cluster.replication_factor.store(factor, Ordering::SeqCst);
+            for node in 0..6 {
+                cluster.configs.lock()[node].replication_factor = factor;
+                cluster.restart(node).await.unwrap();
+            }
             cluster.sleep(18_000).await;
             assert_eq!(replica_counts(cluster), expected);
         }

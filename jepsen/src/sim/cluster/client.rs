@@ -1,9 +1,11 @@
 //! A simulated client outside the cluster. It talks over a channel to a session task on one node,
 //! so it survives that node's crash and sees it as a lost connection.
 
-use std::sync::atomic::Ordering;
+use std::future::poll_fn;
+use std::task::Poll;
 
 use cairn_kv::env::Runtime;
+use cairn_server::connection::registry::{Registration, ShutdownPhase};
 use cairn_sql::{SqlError, SqlState};
 use cairn_txn::txn::SerialPosition;
 use tokio::sync::{mpsc, oneshot};
@@ -11,6 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::client::{Client, Op, OpError, OpResult};
 use crate::sim::sql_client::{SqlClient, TextResponse};
 
+use super::process::volume::CORRUPT_BLOCK;
 use super::world::SimCluster;
 
 enum SessionRequest {
@@ -49,9 +52,15 @@ pub struct SimConnection {
 impl SimConnection {
     /// Connects to a node. Returns `None` if the node does not serve SQL.
     pub fn open(world: &SimCluster, node: usize) -> Option<SimConnection> {
+        SimConnection::open_database(world, node, "postgres")
+    }
+
+    /// Like [`SimConnection::open`]. Also returns `None` if the node does not know the database yet.
+    pub fn open_database(world: &SimCluster, node: usize, database: &str) -> Option<SimConnection> {
         let layers = world.layers(node)?;
-        let id = world.next_session_id.fetch_add(1, Ordering::SeqCst);
-        let client = SqlClient::new(&layers.sql, id).ok()?;
+        let registration = world.state(node)?.sessions.register(true).ok()?;
+        let client =
+            SqlClient::open(&layers.sql, registration.handle().id(), database, "serializable").ok()?;
         let executor = world.machines[node].env.executor.clone();
         let (calls, requests) = mpsc::unbounded_channel();
         let runtime = executor.runtime();
@@ -60,7 +69,7 @@ impl SimConnection {
             // A response produced after the node lost power must not reach the client.
             move || runtime.is_running()
         };
-        runtime.spawn("session", Box::pin(serve(client, requests, is_running)));
+        runtime.spawn("session", Box::pin(serve(client, registration, requests, is_running)));
         Some(SimConnection { node, calls, in_transaction: false, is_lost: false, last_commit: None })
     }
 
@@ -118,13 +127,40 @@ impl SimConnection {
     }
 }
 
-/// Executes requests on the node until the client disconnects or the node crashes.
+/// Completes once the node's SQL service has reached `phase`.
+pub(super) async fn wait_for_phase(registration: &Registration, phase: ShutdownPhase) {
+    let handle = registration.handle();
+    poll_fn(|context| {
+        handle.register_waker(context.waker());
+        if handle.phase() >= phase { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+}
+
+/// Returns whether a request has failed because it read a block that the nemesis has corrupted.
+fn hit_corruption(response: &Result<SessionResponse, OpError>) -> bool {
+    match response {
+        Ok(SessionResponse::Queried(Err(error), ..)) => error.message().contains(CORRUPT_BLOCK),
+        Err(OpError::Unexpected(message)) => message.contains(CORRUPT_BLOCK),
+        _ => false,
+    }
+}
+
+/// Executes requests on the node until the client disconnects, or the node drains or crashes.
 async fn serve(
     mut client: SqlClient,
+    registration: Registration,
     mut requests: mpsc::UnboundedReceiver<SessionCall>,
     is_running: impl Fn() -> bool,
 ) {
-    while let Some((request, reply)) = requests.recv().await {
+    loop {
+        let last_phase = if client.is_idle() { ShutdownPhase::Draining } else { ShutdownPhase::Killed };
+        let call = tokio::select! {
+            biased;
+            call = requests.recv() => call,
+            () = wait_for_phase(&registration, last_phase) => break,
+        };
+        let Some((request, reply)) = call else { return };
         let response = match request {
             SessionRequest::CreateTables => client.create_tables().await.map(|()| SessionResponse::Done),
             SessionRequest::Begin => client.begin().await.map(|()| SessionResponse::Done),
@@ -152,9 +188,15 @@ async fn serve(
         if !is_running() {
             return;
         }
+        if hit_corruption(&response) {
+            // The workloads treat internal errors as violations, but can handle a lost connection.
+            break;
+        }
         // The client may have disconnected.
         let _ = reply.send(response);
     }
+    drop(requests);
+    client.close().await;
 }
 
 impl Client for SimConnection {

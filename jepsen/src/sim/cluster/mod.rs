@@ -1,4 +1,4 @@
-//! Deterministic simulation of a cluster. Nodes built from the production crates run on simulated
+//! Deterministic simulation of a cluster. Nodes that start as in the server run on simulated
 //! machines joined by a simulated network. Clients move between nodes while faults are injected,
 //! all derived from one seed.
 //!
@@ -18,14 +18,18 @@
 
 mod client;
 pub mod fault_points;
+mod log;
 mod model;
+mod operator;
 pub mod past_bugs;
 mod probe;
+mod process;
 pub mod random_sql;
+mod replicas;
 pub mod schedule;
 mod swarm;
 pub mod targeted;
-mod world;
+pub mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,16 +45,19 @@ use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ShardId, SnapshotConfig, Store, StoreConfig};
 use cairn_server::cluster::allocator::placement::REPLICATION_FACTOR;
 use cairn_server::node::layers;
+use cairn_txn::cluster_version::BINARY_VERSIONS;
 use cairn_txn::{CancelToken, DbConfig, SplitPolicy};
+use futures_util::future::OptionFuture;
 
 use self::client::SimConnection;
 use self::fault_points::FaultPointStats;
 pub use self::probe::TriggerCounts;
 use self::probe::{ClusterProbe, ReplayProbe};
-use self::random_sql::{Feature, RandomSql, Scenario};
+use self::process::volume::RESERVE_BYTES;
+use self::random_sql::{Concurrency, Consumers, Feature, RandomSql, Scenario};
 use self::schedule::{ClusterFault, FaultEvent};
 use self::targeted::{CrossShardStats, TargetedFault};
-use self::world::SimCluster;
+use self::world::{PlacementView, SimCluster};
 use crate::client::{Client, Op, OpError};
 use crate::history::{RealTimeOrder, Recorder};
 use crate::sim::on_own_thread;
@@ -154,6 +161,11 @@ pub struct ClusterConfig {
     pub resizes: bool,
     /// Delay some frames by seconds, so that they arrive under later leases.
     pub stragglers: bool,
+    /// Also inject full, stalled and corrupt disks, drains and upgrades. The nodes rebalance their
+    /// leases and check their consistency at short intervals.
+    pub operations: bool,
+    /// Run a continuous backup, a slot and a subscription; see [`ClusterConfig::with_consumers`].
+    pub consumers: bool,
     /// Draw the rate of each kind of fault and the limits of transactions from the seed.
     pub swarm: bool,
     /// Let gateways propose the timestamps of multi-shard commits, where possible.
@@ -195,6 +207,8 @@ impl ClusterConfig {
             by_index: false,
             resizes: false,
             stragglers: false,
+            operations: false,
+            consumers: false,
             swarm: false,
             propose_commit_ts: true,
             fault_ms: 8_000,
@@ -273,6 +287,37 @@ impl ClusterConfig {
         }
     }
 
+    /// Adds a continuous backup, a slot and a subscription if the run has random SQL. Their rows are
+    /// compared with the serial replay, so all sessions become SERIALIZABLE and write receipts.
+    pub fn with_consumers(mut self) -> ClusterConfig {
+        if let Some(scenario) = &mut self.random_sql {
+            scenario.concurrency = Concurrency::Serializable(scenario.sessions());
+            scenario.features.push(Feature::Receipts);
+            self.consumers = true;
+        }
+        self
+    }
+
+    /// Sets the options of the nodes, and shortens their timeouts so that they expire within a run.
+    fn configure_nodes(&self, mut world: SimCluster) -> SimCluster {
+        let moves_replicas = self.operations || world.has_dynamic_membership();
+        world.round_interval = moves_replicas.then_some(Duration::from_millis(100));
+        for config in world.configs.get_mut() {
+            // Other runs place their leases themselves.
+            config.lease_rebalancing = self.operations;
+            if moves_replicas {
+                config.dead_node_timeout = Duration::from_millis(800);
+            }
+            if self.operations {
+                config.consistency_check_interval = Duration::from_secs(3);
+            }
+            if self.events.iter().flatten().any(|event| event.fault == ClusterFault::Upgrade) {
+                config.supported_versions.max = BINARY_VERSIONS.min;
+            }
+        }
+        world
+    }
+
     /// Returns the points at which a multi-shard run starts shards, and those at which it splits
     /// later.
     fn split_points(&self) -> (Vec<SplitPoint>, Vec<SplitPoint>) {
@@ -296,6 +341,11 @@ impl ClusterConfig {
             }
         } else {
             events = self.generate_events(self.fault_ms, shards);
+        }
+        if self.operations {
+            events.extend(schedule::generate_operations(seed, nodes, self.fault_ms));
+            // A full disk ends slots and continuous backups on purpose, to free their history.
+            events.retain(|event| !(self.consumers && matches!(event.fault, ClusterFault::FullDisk(_))));
         }
         if self.clients.contains(&Workload::Statements)
             || self.swarm && SimRng::stream(seed, "lags").one_in(4)
@@ -438,7 +488,9 @@ fn run_on_this_thread(config: &ClusterConfig, probe: &Arc<ClusterProbe>) -> Clus
     // Only multi-shard runs allow for the weaker real-time order between shards.
     db.user_data_start = db.user_data_start.filter(|_| config.multi_shard);
     db.sizing = config.resizes.then_some(sizing);
-    let world = Arc::new(SimCluster::new(config.seed, bootstrap_nodes, joining, store, db, config.timeline));
+    let world = SimCluster::new(config.seed, bootstrap_nodes, joining, store, db, config.timeline);
+    let world = Arc::new(config.configure_nodes(world));
+    let _log = config.timeline.map(|_| log::capture(world.harness.trace.clone()));
     probe.trace.get_or_init(|| world.harness.trace.clone());
     let recorder = Arc::new(Recorder::new(|| true));
     let sessions = config.random_sql.as_ref().map_or(0, Scenario::sessions);
@@ -493,8 +545,7 @@ fn run_on_this_thread(config: &ClusterConfig, probe: &Arc<ClusterProbe>) -> Clus
         failure: replayed.err(),
         tail: world.harness.trace.tail(),
     };
-    // The nodes' tasks hold references to themselves, so crash the machines to free them.
-    world.machines.iter().for_each(|machine| machine.env.crash());
+    world.shut_down();
     report
 }
 
@@ -624,8 +675,9 @@ impl ClusterRun<'_> {
         for node in self.nodes() {
             let skew_micros = SimRng::stream(self.plan.seed, &format!("clock {node}")).below(70_000);
             world.machines[node].env.clock.jump(skew_micros as i64);
-            world.start(node);
         }
+        world.bootstrap().await?;
+        world.start_spares().await?;
         let mut client = self.connect_within(0, 10_000).await?;
         if !self.plan.clients.is_empty() {
             workload::set_up(&mut client, &self.plan.clients, self.plan.by_index)
@@ -639,7 +691,11 @@ impl ClusterRun<'_> {
             let distributed = client.execute(&Op::Sql(sql_text::DISTRIBUTE_TABLES.into())).await;
             distributed.map_err(|failure| format!("distributing the tables: {failure}"))?;
         }
+        let mut consumers = None;
         if let Some(random_sql) = &self.random_sql {
+            if self.plan.consumers {
+                consumers = Some(Consumers::start(random_sql, &mut client).await?);
+            }
             self.start_sessions(random_sql);
         }
         drop(client);
@@ -658,13 +714,15 @@ impl ClusterRun<'_> {
             let is_spared = self.plan.swarm && !SimRng::stream(self.plan.seed, "spared").one_in(2);
             if self.plan.multi_shard && !is_spared { self.crash_final_coordinator().await } else { Ok(()) }
         };
+        let samples = OptionFuture::from(consumers.as_ref().map(Consumers::sample_periodically));
         tokio::select! {
             biased;
+            _ = samples, if self.plan.consumers => unreachable!("the samples never end"),
             never = targeted_faults => match never {},
             failure = violation => return Err(failure),
             faults_done = faults_done => faults_done?,
         }
-        self.converge_and_check().await
+        self.converge_and_check(consumers.as_ref()).await
     }
 
     /// Gives the links the round-trip time of the scenario, and starts its sessions.
@@ -725,15 +783,29 @@ impl ClusterRun<'_> {
         let world = &self.world;
         let mut leases: BTreeMap<ShardId, u64> = BTreeMap::new();
         let (mut compared, mut ranges) = (0, BTreeSet::new());
+        let (mut view, mut is_sparse) = (PlacementView::default(), false);
         loop {
             let commits = self.recorder.commits();
             world.sleep(3).await;
-            if self.plan.multi_shard
-                && world.has_dynamic_membership()
-                && self.nodes().any(|node| world.lacks_shards(node))
-            {
+            if is_sparse {
                 self.commits_while_sparse.fetch_add(self.recorder.commits() - commits, Ordering::SeqCst);
             }
+            if let Some(failure) = self.recorder.with(|histories| histories.violations.first().cloned()) {
+                return failure;
+            }
+            if let Some((node, reason)) = world.find_open_error() {
+                return format!("node {node} does not open: {reason}");
+            }
+            if world.now_ms() >= compared + 500 {
+                compared = world.now_ms();
+                if let Err(difference) = world.compare_replicas() {
+                    return difference;
+                }
+            }
+            if !world.has_changed(&mut view) {
+                continue;
+            }
+            is_sparse = world.has_dynamic_membership() && self.nodes().any(|node| world.lacks_shards(node));
             if let Some(store) = world.serving().first().and_then(|(node, _)| world.store(*node)) {
                 let now = store.cached_ranges();
                 ranges.extend(now.iter().map(|range| range.range));
@@ -759,52 +831,10 @@ impl ClusterRun<'_> {
             if let Some(shard_ids) = world.find_overlapping_shards() {
                 return format!("some keys are served by two shards: {shard_ids:?}");
             }
-            if let Some(failure) = self.recorder.with(|histories| histories.violations.first().cloned()) {
-                return failure;
-            }
-            if let Some((node, reason)) = world.find_open_error() {
-                return format!("node {node} does not open: {reason}");
-            }
             if let Some((node, ranges)) = world.find_overlapping_replicas() {
                 return format!("node {node} has some keys twice: in ranges {ranges:?}");
             }
-            if world.now_ms() >= compared + 500 {
-                compared = world.now_ms();
-                if let Err(difference) = self.compare_replicas() {
-                    return difference;
-                }
-            }
         }
-    }
-
-    /// Checks that replicas that have applied the same entry have the same content. Returns the
-    /// applied indexes of each range's replicas.
-    fn compare_replicas(&self) -> Result<BTreeMap<ShardId, Vec<u64>>, String> {
-        let mut seen: BTreeMap<(ShardId, u64), (usize, world::ReplicaContent)> = BTreeMap::new();
-        let mut applied: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
-        let has_replica = |node: &usize| {
-            let store = self.world.store(*node);
-            store.is_some_and(|store| {
-                !self.world.has_dynamic_membership() || !store.ranges().shard_ids().is_empty()
-            })
-        };
-        for node in self.nodes().filter(has_replica) {
-            let content = self.world.content(node);
-            for (range, content) in content.map_err(|error| format!("node {node}: {error}"))? {
-                let index = content.index;
-                applied.entry(range).or_default().push(index);
-                let Some((other, expected)) = seen.get(&(range, index)) else {
-                    seen.insert((range, index), (node, content));
-                    continue;
-                };
-                if let Some(difference) = expected.difference(&content) {
-                    return Err(format!(
-                        "range {range}, entry {index}: the replica on {node} differs from that on {other}: {difference}"
-                    ));
-                }
-            }
-        }
-        Ok(applied)
     }
 
     /// Returns true if all replicas of each range exist and have applied the same index.
@@ -824,7 +854,13 @@ impl ClusterRun<'_> {
         let mut starts_at: BTreeMap<usize, u64> = BTreeMap::new();
         let end = start_ms + self.plan.fault_ms;
         while world.now_ms() < end {
-            world.sleep(1).await;
+            let due = active.iter().map(|(until, _)| *until).chain(starts_at.values().copied());
+            let due = due.chain(next.map(|event| start_ms + event.at_ms)).fold(end, u64::min);
+            tokio::select! {
+                biased;
+                () = world.exited.notified() => {}
+                () = world.sleep(due.saturating_sub(world.now_ms()).max(1)) => {}
+            }
             let now = world.now_ms();
             while let Some(event) = next.filter(|event| start_ms + event.at_ms <= now) {
                 world.harness.trace.note("nemesis", || event.to_string());
@@ -836,10 +872,10 @@ impl ClusterRun<'_> {
                 self.revert(&event);
             }
             for node in self.nodes() {
-                self.crash_if_failed(node);
                 if world.is_started(node) {
                     starts_at.remove(&node);
                 } else if now >= *starts_at.entry(node).or_insert(now + 100 + node as u64 * 150) {
+                    starts_at.insert(node, now + 100);
                     world.start(node);
                 }
             }
@@ -848,20 +884,6 @@ impl ClusterRun<'_> {
             self.revert(&event);
         }
         Ok(())
-    }
-
-    /// Crashes a node whose store has failed, as its process would exit.
-    fn crash_if_failed(&self, node: usize) {
-        let Some(reason) = self.world.store(node).and_then(|store| store.failure()) else { return };
-        self.world.harness.trace.note("nemesis", || format!("node {} stopped: {reason}", node + 1));
-        self.set_clock(node, 0);
-        self.world.crash(node);
-    }
-
-    fn set_clock(&self, node: usize, ahead_micros: u64) {
-        let clock = &self.world.machines[node].env.clock;
-        let ahead = clock.wall_micros() as i64 - self.world.harness.clock.wall_micros() as i64;
-        clock.jump(ahead_micros as i64 - ahead);
     }
 
     fn inject(&self, event: &FaultEvent) {
@@ -901,7 +923,7 @@ impl ClusterRun<'_> {
             ClusterFault::SlowDisk { sync_ms } => {
                 machine.env.disk.set_sync_nanos(20_000, sync_ms * 1_000_000);
             }
-            ClusterFault::ClockSkew(ahead) => self.set_clock(node, ahead),
+            ClusterFault::ClockSkew(ahead) => self.world.set_clock(node, ahead),
             ClusterFault::ExcessClockSkew => machine.env.clock.jump(400_000),
             ClusterFault::TransferLease(to) => {
                 if let Some(store) = world.store(node) {
@@ -1042,7 +1064,22 @@ impl ClusterRun<'_> {
             }
             ClusterFault::Die if world.is_started(node) => world.crash(node),
             ClusterFault::Decommission => world.set_leaving(node, true),
-            ClusterFault::Crash | ClusterFault::Outage | ClusterFault::Die => {}
+            ClusterFault::FullDisk(percent) => {
+                world.set_free_space(node, Some(RESERVE_BYTES / 100 * percent))
+            }
+            ClusterFault::StalledDisk => {
+                let duration_ms = event.duration_ms.min(self.plan.fault_ms.saturating_sub(event.at_ms));
+                machine.env.disk.stall_until((world.now_ms() + duration_ms) * 1_000_000);
+            }
+            ClusterFault::CorruptDisk { blocks, is_log_hit } if world.can_repair() => {
+                world.corrupt(node, blocks, is_log_hit)
+            }
+            ClusterFault::Drain => world.drain(node),
+            ClusterFault::Upgrade => world.begin_upgrade(),
+            ClusterFault::Crash
+            | ClusterFault::Outage
+            | ClusterFault::Die
+            | ClusterFault::CorruptDisk { .. } => {}
         }
     }
 
@@ -1104,8 +1141,10 @@ impl ClusterRun<'_> {
             ClusterFault::SlowDisk { .. } => {
                 self.world.machines[node].env.disk.set_sync_nanos(20_000, 400_000)
             }
-            ClusterFault::ExcessClockSkew => self.set_clock(node, 0),
+            ClusterFault::ExcessClockSkew => self.world.set_clock(node, 0),
             ClusterFault::Decommission => self.world.set_leaving(node, false),
+            ClusterFault::FullDisk(_) => self.world.set_free_space(node, None),
+            ClusterFault::Drain => self.world.stop(node),
             _ => {}
         }
     }
@@ -1127,7 +1166,6 @@ impl ClusterRun<'_> {
     async fn step_and_restart(&self) {
         self.world.sleep(20).await;
         for node in self.nodes() {
-            self.crash_if_failed(node);
             self.world.start(node);
         }
     }
@@ -1136,7 +1174,7 @@ impl ClusterRun<'_> {
     /// needs to move.
     fn is_healthy(&self) -> bool {
         let world = &self.world;
-        self.nodes().all(|node| world.layers(node).is_some() || world.is_dead(node))
+        world.find_pending_operation().is_none()
             && world.shard_ids().into_iter().all(|shard_id| world.serving_for(shard_id).len() == 1)
             && world.find_misplaced_range().is_none()
     }
@@ -1173,7 +1211,7 @@ impl ClusterRun<'_> {
             }
             self.step_and_restart().await;
         }
-        let living: Vec<usize> = self.nodes().filter(|node| !world.is_dead(*node)).collect();
+        let living = world.living();
         let dead = || living.iter().copied().find(|node| !world.is_started(*node));
         world.interceptor.arm(Some((TargetedFault::CoordinatorDies, *rng.choose(&targeted::COMMIT_STEPS))));
         let armed_ms = world.now_ms();
@@ -1213,7 +1251,7 @@ impl ClusterRun<'_> {
 
     /// Waits until all clients have finished and all replicas have converged, then runs the
     /// workloads' checks. A swarm run also waits until no transaction has left anything behind.
-    async fn converge_and_check(&self) -> Result<(), String> {
+    async fn converge_and_check(&self, consumers: Option<&Consumers<'_>>) -> Result<(), String> {
         let world = &self.world;
         self.stop.store(true, Ordering::SeqCst);
         let start_ms = world.now_ms();
@@ -1226,7 +1264,7 @@ impl ClusterRun<'_> {
             }
             let clients = self.clients.load(Ordering::SeqCst);
             if clients == 0 && self.is_healthy() && self.clocks_agree() {
-                indexes = self.compare_replicas()?;
+                indexes = world.compare_replicas()?;
                 if self.has_converged(&indexes) && !(self.plan.swarm && find_unfinished()?.is_some()) {
                     break;
                 }
@@ -1234,10 +1272,11 @@ impl ClusterRun<'_> {
             if world.now_ms() > start_ms + CONVERGENCE_TIMEOUT_MS {
                 return Err(format!(
                     "no convergence: {clients} clients wait, {:?} serve, replicas have applied {indexes:?}, misplaced replicas: \
-                     {}, left behind: {}",
+                     {}, left behind: {}, pending: {}",
                     world.serving(),
                     world.find_misplaced_range().unwrap_or_default(),
                     find_unfinished()?.unwrap_or_default(),
+                    world.find_pending_operation().unwrap_or_default(),
                 ));
             }
         }
@@ -1245,11 +1284,14 @@ impl ClusterRun<'_> {
             let reads = world.layers(node).map_or(0, |layers| layers.db.follower_reads());
             self.follower_reads.fetch_add(reads, Ordering::SeqCst);
         }
-        let living: Vec<usize> = self.nodes().filter(|node| !world.is_dead(*node)).collect();
+        let living = world.living();
         let node = *SimRng::stream(self.plan.seed, "checker").choose(&living);
         let mut client = self.connect_within(node, 1_000).await?;
         if let Some(random_sql) = &self.random_sql {
             random_sql.finish(&mut client).await?;
+        }
+        if let Some(consumers) = consumers {
+            consumers.finish(&mut client).await?;
         }
         if self.plan.clients.is_empty() {
             return workload::check_histories(&self.recorder);

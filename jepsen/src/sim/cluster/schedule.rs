@@ -103,6 +103,21 @@ pub enum ClusterFault {
     Die,
     /// Decommissions the node, if enough others remain, and recommissions it later.
     Decommission,
+    /// Fills the disk until this percentage of its reserve is free. At 0, writes fail.
+    FullDisk(u64),
+    /// No sync of the disk completes.
+    StalledDisk,
+    /// Corrupts the store, unless the cluster has lost one already. The node must replace it.
+    CorruptDisk {
+        /// A bit for each of the engine's 64 blocks that cannot be read.
+        blocks: u64,
+        /// If true, the node also loses power, and then cannot open its log.
+        is_log_hit: bool,
+    },
+    /// Drains the node if it agrees, and later restarts it gracefully.
+    Drain,
+    /// Starts a rolling upgrade. A run with this event begins at the previous cluster version.
+    Upgrade,
 }
 
 impl ClusterFault {
@@ -117,6 +132,8 @@ impl ClusterFault {
             | ClusterFault::CrashSoon { .. }
             | ClusterFault::ExcessClockSkew
             | ClusterFault::Outage
+            | ClusterFault::FullDisk(0)
+            | ClusterFault::CorruptDisk { .. }
             | ClusterFault::Die => true,
             _ => false,
         }
@@ -293,6 +310,27 @@ pub fn generate_departures(seed: u64, nodes: usize, ms: u64) -> Vec<FaultEvent> 
         let node = rng.below(nodes as u64) as usize;
         events.push(FaultEvent { at_ms, node, fault, duration_ms: rng.between(300, 4_000) });
         at_ms += rng.between(200, 2_500);
+    }
+    events
+}
+
+/// Generates full, stalled and corrupt disks, drains and an upgrade. A seed has only some of these
+/// kinds.
+pub fn generate_operations(seed: u64, nodes: usize, ms: u64) -> Vec<FaultEvent> {
+    let rng = SimRng::stream(seed, "schedule of operations");
+    let kinds = [rng.below(5), rng.below(5), rng.below(5)];
+    let (mut events, mut at_ms) = (Vec::new(), rng.between(100, 600));
+    while at_ms < ms {
+        let fault = match rng.choose(&kinds) {
+            0 => ClusterFault::FullDisk(*rng.choose(&[0, 1, 50, 90, 120])),
+            1 => ClusterFault::StalledDisk,
+            2 => ClusterFault::CorruptDisk { blocks: rng.draw() >> rng.below(64), is_log_hit: rng.one_in(3) },
+            3 => ClusterFault::Drain,
+            _ => ClusterFault::Upgrade,
+        };
+        let duration_ms = if rng.one_in(8) { 12_000 } else { rng.below(1_500) };
+        events.push(FaultEvent { at_ms, node: rng.below(nodes as u64) as usize, fault, duration_ms });
+        at_ms += rng.between(100, 2_000);
     }
     events
 }

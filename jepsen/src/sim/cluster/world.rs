@@ -2,73 +2,91 @@
 //! the global view of all nodes that the invariant checks need.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::{Cf, Engine};
-use cairn_kv::env::{NodeId, Runtime};
-use cairn_kv::sim::{Env, Machine, SimNetwork, Stopped, Timeline};
-use cairn_kv::thresholds::{self, FilterThresholds, Thresholds};
-use cairn_kv::version;
-use cairn_kv::{gc, local_keys, mvcc};
-use cairn_raft::command::{
-    RangeDescriptor, ReplicaRole, ShardDescriptor, decode_descriptor, decode_shard_state,
-};
+use cairn_kv::env::{Clock, NodeId, Runtime};
+use cairn_kv::local_keys;
+use cairn_kv::sim::{Env, Machine, SimNetwork, SimRng, Stopped, Timeline};
+use cairn_raft::command::{RangeDescriptor, ReplicaRole, ShardDescriptor};
 use cairn_raft::store::FIRST_SHARD;
-use cairn_raft::{BootstrapConfig, ShardId, Store, StoreConfig};
-use cairn_server::cluster::allocator::placement;
-use cairn_server::cluster::allocator::reconciler::{ReplicaReconciler, leased_shards};
-use cairn_server::cluster::message::{Member, Peer};
-use cairn_server::cluster::registry;
-use cairn_server::node::layers::{self, Layers};
-use cairn_txn::{Db, DbConfig};
-use parking_lot::Mutex;
+use cairn_raft::{Ranges, ShardId, Store, StoreConfig};
+use cairn_server::cluster::allocator::placement::{MAX_REPLICAS, REPLICATION_FACTOR};
+use cairn_server::cluster::{NodeStage, NodeState};
+use cairn_server::connection::registry::ShutdownPhase;
+use cairn_server::node::NodeConfig;
+use cairn_server::node::layers::Layers;
+use cairn_txn::DbConfig;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
 
-use super::fault_points::{self, FaultPoints};
+use super::fault_points::FaultPoints;
+use super::operator::Goals;
+use super::process::volume::{CORRUPT_BLOCK, NO_SPACE, STORE_PATH, SimVolume};
+use super::process::{Process, address};
 use super::targeted::CommitInterceptor;
 
-/// Downtime after which a node's replicas are replaced.
-const DEAD_NODE_TIMEOUT: Duration = Duration::from_millis(800);
+/// Virtual milliseconds within which each step of a start must end if there are no faults.
+const START_TIMEOUT_MS: u64 = 30_000;
 
-/// Interval between reconciliation rounds.
-const RECONCILE_INTERVAL_MS: u64 = 100;
-
+/// The machines are addressed by index. A node's id is its index plus 1 until it replaces its store.
 pub struct SimCluster {
     /// The environment of the clients and the nemesis. It never crashes.
     pub harness: Env,
     pub machines: Vec<Machine>,
     pub network: SimNetwork,
-    /// The next session id.
-    pub next_session_id: AtomicU32,
     /// Number of crashes so far.
     pub crashes: AtomicU64,
     /// Injects targeted faults into multi-shard commits.
     pub interceptor: Arc<CommitInterceptor>,
     pub fault_points: FaultPoints,
-    store: StoreConfig,
-    db: DbConfig,
-    /// Number of nodes that bootstrap the cluster. Any further nodes join it, and in that case dead
-    /// nodes are replaced.
+    /// The configuration with which each node starts next.
+    pub configs: Mutex<Vec<NodeConfig>>,
+    /// The interval of the nodes' reconcilers, unless it is that of production.
+    pub round_interval: Option<Duration>,
+    /// Notified when a process ends.
+    pub(super) exited: Notify,
+    pub(super) volumes: Vec<Arc<SimVolume>>,
+    /// The object storage, by location and name.
+    pub(super) objects: Mutex<BTreeMap<String, BTreeMap<String, Bytes>>>,
+    pub(super) goals: Goals,
+    /// For the operator, the object storage and the delays of Admin requests.
+    pub(super) rng: SimRng,
+    pub(super) store: StoreConfig,
+    pub(super) db: DbConfig,
+    /// Number of nodes that form the cluster. The others join once it has all its voters.
     bootstrap_nodes: usize,
-    nodes: Mutex<Vec<NodeSlot>>,
+    nodes: Vec<Mutex<NodeSlot>>,
+    ids: Mutex<Vec<NodeId>>,
+    /// Why each node's process last exited by itself.
+    exits: Mutex<BTreeMap<usize, String>>,
     /// Virtual time in milliseconds before which a node must not restart. `u64::MAX` means never.
     down_until: Mutex<BTreeMap<usize, u64>>,
-    /// Nodes that the simulated operator wants decommissioned.
-    leaving: Mutex<BTreeSet<NodeId>>,
 }
 
-/// The state of the node on one machine.
-#[derive(Clone, Default)]
-struct NodeSlot {
-    store: Option<Arc<Store>>,
-    layers: Option<Arc<Layers>>,
-    /// True if the node was started and has not crashed since.
-    is_started: bool,
-    /// The error, if the node failed to open.
+/// The state of the process on one machine. A crash clears it.
+#[derive(Default)]
+pub(super) struct NodeSlot {
+    pub state: Option<Arc<NodeState>>,
+    pub store: Option<Arc<Store>>,
+    pub layers: Option<Arc<Layers>>,
+    process: Option<Arc<Process>>,
+    is_stopping: bool,
+    /// The error, if the node failed although no fault explains that.
     open_error: Option<String>,
+}
+
+/// The inputs of the checks on leases and ranges, as of the last [`SimCluster::has_changed`].
+#[derive(Default)]
+pub(super) struct PlacementView {
+    ranges: Vec<Arc<Ranges>>,
+    /// The node, shard and sequence number of each lease that serves.
+    leases: Vec<(usize, ShardId, u64)>,
 }
 
 impl SimCluster {
@@ -86,26 +104,58 @@ impl SimCluster {
             harness.trace.set_timeline(timeline);
         }
         let nodes = bootstrap_nodes + spares;
+        let config = |node: usize| NodeConfig {
+            store: STORE_PATH.into(),
+            join: Vec::from_iter((node > 0).then(|| address(0))),
+            replication_factor: if bootstrap_nodes < MAX_REPLICAS {
+                REPLICATION_FACTOR
+            } else {
+                MAX_REPLICAS
+            },
+            ..NodeConfig::default()
+        };
         SimCluster {
             machines: (0..nodes).map(|_| Machine::add_to(&harness)).collect(),
-            network: SimNetwork::new(&harness),
+            network: SimNetwork::new(&harness).without_tasks(),
             harness,
-            next_session_id: AtomicU32::new(1),
             crashes: AtomicU64::new(0),
             interceptor: Arc::default(),
             fault_points: FaultPoints::default(),
+            configs: Mutex::new((0..nodes).map(config).collect()),
+            round_interval: None,
+            exited: Notify::new(),
+            volumes: (0..nodes).map(|_| Arc::default()).collect(),
+            objects: Mutex::default(),
+            goals: Goals::default(),
+            rng: SimRng::stream(seed, "outside services"),
             store,
             db,
             bootstrap_nodes,
-            nodes: Mutex::new(vec![NodeSlot::default(); nodes]),
+            nodes: (0..nodes).map(|_| Mutex::default()).collect(),
+            ids: Mutex::new((1..=nodes as NodeId).collect()),
+            exits: Mutex::default(),
             down_until: Mutex::default(),
-            leaving: Mutex::default(),
         }
     }
 
     /// Returns the id of the node with this index.
     pub fn id(&self, node: usize) -> NodeId {
-        node as NodeId + 1
+        self.ids.lock()[node]
+    }
+
+    /// Returns the index of a node, or `None` if its store has been replaced.
+    pub fn machine_of(&self, id: NodeId) -> Option<usize> {
+        self.ids.lock().iter().position(|other| *other == id)
+    }
+
+    /// Records the id of a starting node. A new id inherits the machine's links.
+    pub(super) fn set_id(&self, node: usize, id: NodeId) {
+        let mut ids = self.ids.lock();
+        let former = std::mem::replace(&mut ids[node], id);
+        for &other in ids.iter().filter(|other| former != id && **other != id) {
+            self.network.set_link(id, other, self.network.link(former, other));
+            self.network.set_link(other, id, self.network.link(other, former));
+        }
     }
 
     /// Returns the virtual time.
@@ -124,61 +174,144 @@ impl SimCluster {
         self.harness.run_cluster(&envs, |node| self.on_crash(node), future)
     }
 
-    /// Starts a node, unless it is running or must stay down.
-    pub fn start(self: &Arc<SimCluster>, node: usize) {
-        if self.must_stay_down(node) || std::mem::replace(&mut self.nodes.lock()[node].is_started, true) {
-            return;
+    /// Frees the nodes and all tasks, which refer to each other and to the cluster.
+    pub fn shut_down(&self) {
+        let layers = (0..self.machines.len()).filter_map(|node| self.layers(node));
+        let weak = Vec::from_iter(
+            layers.map(|l| (Arc::downgrade(&l.store), Arc::downgrade(&l.db), Arc::downgrade(&l.sql))),
+        );
+        for node in 0..self.machines.len() {
+            self.erase(node);
+            self.crash(node);
         }
-        let (world, env) = (Arc::clone(self), &self.machines[node].env);
-        let task = async move {
-            let opened = world.open(node).await;
-            let reconciler_db = opened
-                .as_ref()
-                .ok()
-                .filter(|_| world.has_dynamic_membership())
-                .map(|layers| Arc::clone(&layers.db));
-            let slot = &mut world.nodes.lock()[node];
-            match opened {
-                Ok(layers) => slot.layers = Some(Arc::new(layers)),
-                Err(reason) => slot.open_error = Some(reason),
-            }
-            if let Some(db) = reconciler_db {
-                world.machines[node]
-                    .env
-                    .executor
-                    .runtime()
-                    .spawn("replication", Box::pin(run_reconciler(Arc::downgrade(&world), db)));
-            }
-        };
-        env.executor.runtime().spawn("node", Box::pin(task));
+        self.harness.crash();
+        let counts = Vec::from_iter(
+            weak.iter().map(|(a, b, c)| (a.strong_count(), b.strong_count(), c.strong_count())),
+        );
+        let engines =
+            Vec::from_iter(self.machines.iter().map(|machine| Arc::strong_count(&machine.engine) - 2));
+        self.harness.trace.note("leak", || format!("{counts:?} {engines:?}"));
     }
 
-    async fn open(self: &Arc<SimCluster>, node: usize) -> Result<Layers, String> {
-        let machine = &self.machines[node];
-        let env = machine.env.env_with_transport(self.network.endpoint(self.id(node), &machine.env));
-        let bootstrap_nodes = (0..self.bootstrap_nodes).filter(|_| node < self.bootstrap_nodes);
-        let voters = bootstrap_nodes.map(|node| self.id(node)).collect();
-        let bootstrap_config = BootstrapConfig { cluster: Some([7; 16]), store: self.id(node), voters };
-        let store =
-            Store::open_or_bootstrap(env, machine.traced_engine(), self.store.clone(), bootstrap_config)
-                .await;
-        let store = store.map_err(|error| format!("the store does not open: {error}"))?;
-        self.nodes.lock()[node].store = Some(Arc::clone(&store));
-        fault_points::attach(self, node, &store);
-        let db = Db::open(Arc::clone(&store), self.db.clone()).await.map_err(|error| error.to_string())?;
-        db.set_peers((0..self.machines.len()).filter(|other| *other != node).map(|n| self.id(n)).collect());
-        let sql = layers::open_sql(&db).await.map_err(|error| error.to_string())?;
-        layers::start_maintenance(&sql);
-        if self.has_dynamic_membership() {
-            let peer = Peer { node: self.id(node), ..Peer::default() };
-            let member = Member { peer, token: vec![node as u8].into() };
-            let announced =
-                layers::retry_until_available(&db, || registry::register_self(&db, &member)).await;
-            announced
-                .map_err(|error| error.to_string())?
-                .ok_or("the node id is registered to another directory")?;
+    /// Deletes a machine's log and engine.
+    pub(super) fn erase(&self, node: usize) {
+        self.machines[node].env.disk.erase();
+        self.machines[node].engine.erase();
+    }
+
+    /// Starts the bootstrap nodes and the operator. The first node creates the cluster, and the
+    /// others join it. Waits until the first shard has all its voters.
+    pub async fn bootstrap(self: &Arc<SimCluster>) -> Result<(), String> {
+        self.start_in_order(0..self.bootstrap_nodes).await?;
+        self.harness.executor.runtime().spawn("operator", Box::pin(Arc::clone(self).run_operator()));
+        let has_voters = |node: usize| {
+            let shard = self.store(node).and_then(|store| store.descriptor(FIRST_SHARD));
+            shard.is_some_and(|shard| {
+                shard.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter).count()
+                    == self.voters()
+            })
+        };
+        let first = self.state(0).ok_or("the first node has stopped")?;
+        let is_replicated = || {
+            // The reconciler would wait for a whole round after each step.
+            first.wake_reconciler.notify_one();
+            (0..self.bootstrap_nodes).filter(|node| has_voters(*node)).count() >= self.voters()
+        };
+        self.wait_for_start(0, is_replicated).await
+    }
+
+    /// Starts the remaining nodes, and waits until they serve SQL.
+    pub async fn start_spares(self: &Arc<SimCluster>) -> Result<(), String> {
+        self.start_in_order(self.bootstrap_nodes..self.machines.len()).await
+    }
+
+    /// Stops a node gracefully, starts it again and waits until it serves SQL.
+    pub async fn restart(self: &Arc<SimCluster>, node: usize) -> Result<(), String> {
+        self.stop(node);
+        self.wait_for_start(node, || !self.is_started(node)).await?;
+        self.start_in_order(node..node + 1).await
+    }
+
+    async fn start_in_order(self: &Arc<SimCluster>, nodes: Range<usize>) -> Result<(), String> {
+        for node in nodes.clone() {
+            self.start(node);
+            // The next node must get the next id.
+            self.wait_for_start(node, || self.state(node).is_some_and(|state| state.storage().is_some()))
+                .await?;
         }
-        Ok(Layers { store, db, sql })
+        for node in nodes {
+            self.wait_for_start(node, || self.is_serving(node)).await?;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_start(&self, node: usize, is_done: impl Fn() -> bool) -> Result<(), String> {
+        let start_ms = self.now_ms();
+        while !is_done() {
+            if let Some((node, reason)) = self.find_open_error() {
+                return Err(format!("node {node} does not open: {reason}"));
+            }
+            let elapsed_ms = self.now_ms() - start_ms;
+            if elapsed_ms > START_TIMEOUT_MS {
+                return Err(format!(
+                    "the start has stalled: {}{}",
+                    self.describe_node(node),
+                    self.describe_placement()
+                ));
+            }
+            self.sleep(1 + elapsed_ms / 20).await;
+        }
+        Ok(())
+    }
+
+    /// Starts a node, unless it is running or must stay down.
+    pub fn start(self: &Arc<SimCluster>, node: usize) {
+        if self.must_stay_down(node) || self.is_started(node) {
+            return;
+        }
+        let (world, process) = (Arc::clone(self), Process::new(self, node));
+        self.slot(node).process = Some(Arc::clone(&process));
+        let task = async move {
+            let outcome = process.run().await;
+            world.on_exit(node, outcome.err().map(|error| error.to_string()));
+        };
+        self.machines[node].env.executor.runtime().spawn("node", Box::pin(task));
+    }
+
+    /// Makes a node shut down gracefully, if it is running.
+    pub fn stop(&self, node: usize) {
+        if let Some(process) = self.process(node) {
+            self.slot(node).is_stopping = true;
+            process.stop.notify_one();
+        }
+    }
+
+    /// Ends a process that has stopped by itself, or records its error if no fault explains that.
+    fn on_exit(&self, node: usize, error: Option<String>) {
+        let reason = error.as_deref().unwrap_or("shut down");
+        self.harness.trace.note("nemesis", || format!("node {} stopped: {reason}", self.id(node)));
+        self.exits.lock().insert(node, reason.to_owned());
+        let is_expected = error.is_none()
+            || self.volumes[node].is_corrupt()
+            || [NO_SPACE, CORRUPT_BLOCK, "has been decommissioned"]
+                .iter()
+                .any(|cause| reason.contains(cause));
+        if self.store(node).is_some_and(|store| store.failure().is_some()) {
+            // The cause may be a clock that is beyond the maximum offset.
+            self.set_clock(node, 0);
+        } else if !is_expected {
+            self.slot(node).open_error = error;
+            return;
+        }
+        // Even after a graceful exit, only what the node has synced is certain to survive.
+        self.machines[node].env.crash_after_polls(0);
+    }
+
+    /// Sets a machine's wall clock relative to the true time.
+    pub fn set_clock(&self, node: usize, ahead_micros: u64) {
+        let clock = &self.machines[node].env.clock;
+        let ahead = clock.wall_micros() as i64 - self.harness.clock.wall_micros() as i64;
+        clock.jump(ahead_micros as i64 - ahead);
     }
 
     /// Simulates a power failure of the node.
@@ -189,8 +322,9 @@ impl SimCluster {
 
     fn on_crash(&self, node: usize) {
         self.crashes.fetch_add(1, Ordering::SeqCst);
-        let slot = std::mem::take(&mut self.nodes.lock()[node]);
+        let slot = std::mem::take(&mut *self.slot(node));
         drop(slot);
+        self.exited.notify_one();
     }
 
     /// Returns true if nodes join, leave and are replaced in this run.
@@ -200,7 +334,7 @@ impl SimCluster {
 
     /// Returns the target number of voters.
     fn voters(&self) -> usize {
-        self.bootstrap_nodes.max(placement::REPLICATION_FACTOR)
+        if self.machines.len() < REPLICATION_FACTOR { 1 } else { self.configs.lock()[0].replication_factor }
     }
 
     /// Crashes the node and keeps it down until `until_ms`.
@@ -219,20 +353,30 @@ impl SimCluster {
         self.down_until.lock().get(&node) == Some(&u64::MAX)
     }
 
-    /// Requests that a node be decommissioned, if that is allowed, or recommissioned.
-    pub fn set_leaving(&self, node: usize, is_leaving: bool) {
-        let mut leaving = self.leaving.lock();
-        if is_leaving {
-            leaving.insert(self.id(node))
-        } else {
-            leaving.remove(&self.id(node))
-        };
+    /// Returns the nodes that are not permanently dead.
+    pub fn living(&self) -> Vec<usize> {
+        (0..self.machines.len()).filter(|node| !self.is_dead(*node)).collect()
+    }
+
+    /// Returns true if the store with this id will never return, or is about to be replaced.
+    fn is_lost(&self, id: NodeId) -> bool {
+        self.machine_of(id).is_none_or(|node| self.is_dead(node) || self.volumes[node].is_corrupt())
+    }
+
+    /// Returns true if no store has been corrupted yet. The loss of a second one could be fatal.
+    fn is_intact(&self) -> bool {
+        !self.volumes.iter().any(|volume| volume.is_corrupt() || volume.has_quarantine())
+    }
+
+    /// Returns true if the cluster is certain to survive the corruption of one store.
+    pub fn can_repair(&self) -> bool {
+        self.voters() > 1 && self.is_intact() && self.living().len() == self.machines.len()
     }
 
     /// Allows all nodes that are not permanently dead to restart, and cancels all decommissioning.
     pub fn end_outages(&self) {
         self.down_until.lock().retain(|_, until| *until == u64::MAX);
-        self.leaving.lock().clear();
+        self.goals.leaving.lock().clear();
     }
 
     /// Returns the descriptor of a shard, as known to its leaseholder.
@@ -244,12 +388,14 @@ impl SimCluster {
     /// both quorums of a joint change, and enough nodes remain for all voters.
     pub fn can_spare(&self, node: usize) -> bool {
         let shard_ids = self.shard_ids();
-        !shard_ids.is_empty() && shard_ids.into_iter().all(|shard_id| self.shard_can_spare(shard_id, node))
+        self.is_intact()
+            && !shard_ids.is_empty()
+            && shard_ids.into_iter().all(|shard_id| self.shard_can_spare(shard_id, node))
     }
 
     fn shard_can_spare(&self, shard_id: ShardId, node: usize) -> bool {
         let Some(descriptor) = self.descriptor(shard_id) else { return false };
-        let stays = |id: &NodeId| *id != self.id(node) && !self.is_dead(*id as usize - 1);
+        let stays = |id: &NodeId| *id != self.id(node) && !self.is_lost(*id);
         let quorum = |voters: Vec<NodeId>| voters.iter().filter(|id| stays(id)).count() > voters.len() / 2;
         let with_roles = |roles: &[ReplicaRole]| {
             let voters = descriptor.replicas.iter().filter(|replica| roles.contains(&replica.role()));
@@ -265,15 +411,12 @@ impl SimCluster {
     /// Describes a range whose replicas are not yet where they belong. Returns `None` if there is
     /// none.
     pub fn find_misplaced_range(&self) -> Option<String> {
-        if !self.has_dynamic_membership() {
-            return None;
-        }
-        let living = (0..self.machines.len()).filter(|node| !self.is_dead(*node)).count();
+        let living = self.living().len();
         let is_placed = |range: &RangeDescriptor| {
             let voters = range.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter).count();
-            let dead = range.replicas.iter().any(|replica| self.is_dead(replica.store as usize - 1));
-            let replicas = if range.shard == FIRST_SHARD {
-                living.min(placement::MAX_REPLICAS.max(self.voters()))
+            let dead = range.replicas.iter().any(|replica| self.is_lost(replica.store));
+            let replicas = if range.shard == FIRST_SHARD || living < REPLICATION_FACTOR {
+                living.min(MAX_REPLICAS)
             } else {
                 self.voters()
             };
@@ -323,25 +466,81 @@ impl SimCluster {
         text
     }
 
+    /// Describes the state of a node's process.
+    pub(super) fn describe_node(&self, node: usize) -> String {
+        let state =
+            self.state(node).map(|state| (state.stage(), state.sessions.phase(), state.sessions.count()));
+        let (is_corrupt, exit) = (self.volumes[node].is_corrupt(), self.exits.lock().get(&node).cloned());
+        format!("node {} is {state:?}, corrupt: {is_corrupt}, last exit: {exit:?}", self.id(node))
+    }
+
+    pub(super) fn slot(&self, node: usize) -> MutexGuard<'_, NodeSlot> {
+        self.nodes[node].lock()
+    }
+
+    pub(super) fn process(&self, node: usize) -> Option<Arc<Process>> {
+        self.slot(node).process.clone()
+    }
+
+    /// Returns the state of a running node.
+    pub fn state(&self, node: usize) -> Option<Arc<NodeState>> {
+        self.slot(node).state.clone()
+    }
+
+    /// Returns true if the node accepts clients and has not been asked to stop.
+    pub fn is_serving(&self, node: usize) -> bool {
+        let slot = self.slot(node);
+        let accepts = |state: &Arc<NodeState>| {
+            matches!(state.stage(), NodeStage::Serving(_)) && state.sessions.phase() == ShutdownPhase::Serving
+        };
+        !slot.is_stopping && slot.state.as_ref().is_some_and(accepts)
+    }
+
+    /// Returns a random node that accepts clients.
+    pub(super) fn choose_serving(&self) -> Option<usize> {
+        let serving: Vec<usize> = (0..self.machines.len()).filter(|node| self.is_serving(*node)).collect();
+        serving.get(self.rng.below(serving.len() as u64) as usize).copied()
+    }
+
     /// Returns the node's store once it is open.
     pub fn store(&self, node: usize) -> Option<Arc<Store>> {
-        self.nodes.lock()[node].store.clone()
+        self.slot(node).store.clone()
     }
 
     /// Returns the node's layers once it serves SQL.
     pub fn layers(&self, node: usize) -> Option<Arc<Layers>> {
-        self.nodes.lock()[node].layers.clone()
+        self.slot(node).layers.clone()
     }
 
     /// Returns true if the node was started and has not crashed since.
     pub fn is_started(&self, node: usize) -> bool {
-        self.nodes.lock()[node].is_started
+        self.slot(node).process.is_some()
     }
 
-    /// Returns a node that failed to open, with its error.
+    /// Returns a node that has failed or found damage without an injected cause, with its error.
     pub fn find_open_error(&self) -> Option<(usize, String)> {
-        let nodes = self.nodes.lock();
-        nodes.iter().enumerate().find_map(|(node, slot)| Some((node, slot.open_error.clone()?)))
+        self.volumes.iter().enumerate().find_map(|(node, volume)| {
+            Some((node, volume.unexpected_damage().or_else(|| self.slot(node).open_error.clone())?))
+        })
+    }
+
+    /// Updates `view`, and returns whether a range or a lease has changed at any node.
+    pub(super) fn has_changed(&self, view: &mut PlacementView) -> bool {
+        let before = std::mem::take(view);
+        for node in 0..self.machines.len() {
+            let Some(store) = self.store(node) else { continue };
+            let (ranges, now) = (store.ranges(), store.hlc().reading());
+            for &shard_id in ranges.shard_ids() {
+                if let Some(lease) = store.lease(shard_id)
+                    && store.can_serve(shard_id, lease, now)
+                {
+                    view.leases.push((node, shard_id, lease.sequence));
+                }
+            }
+            view.ranges.extend([ranges, store.cached_ranges()]);
+        }
+        view.leases != before.leases
+            || view.ranges.iter().map(Arc::as_ptr).ne(before.ranges.iter().map(Arc::as_ptr))
     }
 
     /// Returns the nodes that would serve a read of the first shard at their current clock time,
@@ -444,126 +643,4 @@ impl SimCluster {
             Some((node, [a.range, b.range]))
         })
     }
-
-    /// Reads the content of each replica on a machine.
-    pub fn content(&self, node: usize) -> cairn_kv::Result<BTreeMap<ShardId, ReplicaContent>> {
-        let engine = &*self.machines[node].engine;
-        let mut content = BTreeMap::new();
-        let mut shards = Vec::new();
-        let prefix = local_keys::shard_descriptor_prefix();
-        let mut iter = engine.iter(Cf::Local, &prefix, &prefix_end(&prefix))?;
-        iter.seek_to_first();
-        while let Some((_, value)) = iter.entry() {
-            let shard = decode_descriptor(value)?;
-            let mut state = Vec::new();
-            engine.get(Cf::Local, &local_keys::shard_state(shard.shard), &mut state)?;
-            let index = decode_shard_state(shard.shard, &state)?.index;
-            let thresholds = thresholds::read_for_shard(engine, &shard.start)?;
-            content.insert(shard.shard, ReplicaContent { index, thresholds, entries: Vec::new() });
-            shards.push(shard);
-            iter.next();
-        }
-        let shard_of =
-            |key: &[u8]| shards.iter().find(|shard| shard.position(key).is_some()).map(|shard| shard.shard);
-        for cf in [Cf::Lock, Cf::Data, Cf::History, Cf::Local] {
-            let mut iter = engine.iter(cf, &[], &[])?;
-            iter.seek_to_first();
-            while let Some((key, value)) = iter.entry() {
-                let shard = match cf {
-                    Cf::Lock => shard_of(mvcc::parse_lock_key(key)?.0),
-                    Cf::Data => shard_of(key),
-                    Cf::History => shard_of(version::parse_history_key(key)?.0),
-                    Cf::Local if [local_keys::STORE_FORMAT_KEY, &local_keys::ident()].contains(&key) => None,
-                    Cf::Local if key.starts_with(&local_keys::replica_tombstone_prefix()) => None,
-                    Cf::Local if key.starts_with(&prefix) => Some(decode_descriptor(value)?.shard),
-                    Cf::Local if key.starts_with(&local_keys::shard_state_prefix()) => {
-                        Some(local_keys::parse_shard_state(key)?)
-                    }
-                    Cf::Local if key.starts_with(&local_keys::thresholds_prefix()) => {
-                        shard_of(&local_keys::parse_thresholds(key)?)
-                    }
-                    Cf::Local => shard_of(&local_keys::parse_anchor(key)?),
-                };
-                if let Some(content) = shard.and_then(|shard| content.get_mut(&shard)) {
-                    content.entries.push((cf, key.to_vec(), value.to_vec()));
-                }
-                iter.next();
-            }
-            iter.status()?;
-        }
-        Ok(content)
-    }
 }
-
-/// The stored state of one replica.
-pub struct ReplicaContent {
-    /// Index of the last applied entry.
-    pub index: u64,
-    entries: Vec<EngineEntry>,
-    /// The replica's garbage collection thresholds.
-    thresholds: Thresholds,
-}
-
-impl ReplicaContent {
-    /// Describes the first difference between two replicas at the same applied index. Ignores
-    /// entries that are garbage on either, because each machine collects garbage independently.
-    pub fn difference(&self, other: &ReplicaContent) -> Option<String> {
-        let thresholds = FilterThresholds::from(self.thresholds.max(other.thresholds));
-        let live_entries = |content: &ReplicaContent| {
-            let entries = content.entries.iter();
-            let entries = entries.filter(|(cf, key, value)| !gc::is_garbage(*cf, key, value, &thresholds));
-            entries.cloned().collect::<Vec<_>>()
-        };
-        let (a, b) = (live_entries(self), live_entries(other));
-        if a == b {
-            return None;
-        }
-        let first = a.iter().zip(&b).find(|(a, b)| a != b);
-        Some(format!("{} and {} entries, {first:?}", a.len(), b.len()))
-    }
-}
-
-/// Runs the replica reconciler, as the binary does. On the leaseholder, also acts as the operator
-/// who decommissions and recommissions nodes.
-async fn run_reconciler(world: Weak<SimCluster>, db: Arc<Db>) {
-    let store = Arc::clone(db.store());
-    let Some((voters, nodes)) = world.upgrade().map(|world| (world.voters(), world.machines.len())) else {
-        return;
-    };
-    let mut reconciler = ReplicaReconciler::new(Arc::clone(&db), DEAD_NODE_TIMEOUT, voters);
-    let mut members = Vec::new();
-    loop {
-        store.env().runtime.sleep(Duration::from_millis(RECONCILE_INTERVAL_MS)).await;
-        let leads = !leased_shards(&store).is_empty();
-        if (leads || members.len() < nodes)
-            && let Ok(known) = registry::members(&db).await
-        {
-            members = known.into_iter().map(|member| member.peer).collect();
-        }
-        let Some((running, leaving)) = world.upgrade().map(|world| {
-            let started = (0..world.machines.len()).filter(|node| world.is_started(*node));
-            (started.map(|node| world.id(node)).collect::<Vec<_>>(), world.leaving.lock().clone())
-        }) else {
-            return;
-        };
-        reconciler.observe_liveness(&members, &running);
-        if !leads {
-            continue;
-        }
-        let is_due = |peer: &&Peer| db.has_lease() && peer.is_leaving != leaving.contains(&peer.node);
-        for peer in members.iter().filter(is_due) {
-            let (live, voters) = (running.iter().copied().collect(), placement::REPLICATION_FACTOR);
-            let check = |members: &[Peer]| match peer.is_leaving {
-                true => Ok(()),
-                false => placement::check_can_decommission(&[peer.node], members, &live, voters),
-            };
-            // Ignore a refusal or an error: the next round tries again.
-            let _ = registry::set_decommissioning(&db, &[peer.node], !peer.is_leaving, check).await;
-        }
-        // A failed change is retried in the next round.
-        let _ = reconciler.reconcile(&members).await;
-    }
-}
-
-/// A column family, a key and a value.
-pub type EngineEntry = (Cf, Vec<u8>, Vec<u8>);

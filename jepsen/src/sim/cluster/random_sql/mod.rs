@@ -16,11 +16,13 @@
 //! only in the simulator.
 
 mod check;
+mod consumers;
 mod generate;
 mod run;
 mod scenario;
 
 pub(super) use check::check;
+pub(super) use consumers::Consumers;
 pub(super) use generate::split_points;
 pub(super) use run::RandomSql;
 pub use scenario::{Concurrency, Feature, Scenario};

@@ -53,9 +53,9 @@ pub struct Committed {
 /// The state that the sessions of a run share.
 pub struct RandomSql {
     pub scenario: Scenario,
-    world: Arc<SimCluster>,
+    pub(super) world: Arc<SimCluster>,
     recorder: Arc<Recorder>,
-    history: Mutex<History>,
+    pub(super) history: Mutex<History>,
     /// All sequence values that clients have seen, also in transactions that rolled back.
     tickets: Mutex<BTreeSet<String>>,
 }
@@ -229,7 +229,7 @@ impl RandomSql {
     }
 
     /// Runs a statement while there are no faults and no other sessions. Fails if it gets stuck.
-    async fn execute_when_idle(
+    pub(super) async fn execute_when_idle(
         &self,
         connection: &mut SimConnection,
         sql: &str,
@@ -359,7 +359,7 @@ const UNKNOWN_OUTCOME: [&str; 4] = ["40003", "08006", "57P02", "58030"];
 
 /// Returns whether an error is due to concurrency or faults, rather than to the data or the schema.
 fn is_transient(error: &SqlError) -> bool {
-    has_state(error, &["08003", "40", "55P03", "57014", "57P01", "57P03", "72000"])
+    has_state(error, &["08003", "40", "53100", "55P03", "57014", "57P01", "57P03", "72000"])
         || has_state(error, &UNKNOWN_OUTCOME)
 }
 
