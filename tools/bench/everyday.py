@@ -96,7 +96,7 @@ def run(args, root, cache_mib):
             cairn.start()
             gateway = cairn.leader_first()[-1] if remote else cairn
             seconds = run_steps({"postgres": postgres, "cairn": gateway}, SMOKE_STEPS if args.smoke else STEPS)
-            if remote and any(row["lease_holder"] == gateway.number for row in cairn.ranges("events")):
+            if remote and any(row["lease_holder"] == str(gateway.number) for row in cairn.ranges("events")):
                 sys.exit("the gateway acquired a lease during the run")
             size = postgres.psql("SELECT sum(pg_total_relation_size(relid)) FROM pg_stat_user_tables")
             return seconds, int(size) >> 20

@@ -5,13 +5,12 @@ import os
 import pathlib
 import re
 import shutil
-import signal
-import socket
 import subprocess
 import sys
 import time
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+
+from launcher import Node, free_port
 
 START_TIME = time.monotonic()
 
@@ -61,28 +60,6 @@ def run_in_parallel(peers, work):
     """Runs unmeasured `work` on all peers in parallel."""
     with ThreadPoolExecutor() as pool:
         list(pool.map(work, peers))
-
-
-PORT_RESERVATIONS = []
-
-
-def free_port():
-    """Returns a free port below the ephemeral range.
-
-    Like the test suite, reserves the TCP port by holding the UDP port with the same number.
-    """
-    for port in range(10_000, 16_000):
-        reservation = socket.socket(type=socket.SOCK_DGRAM)
-        try:
-            reservation.bind(("127.0.0.1", port))
-            with socket.socket() as probe:
-                probe.bind(("127.0.0.1", port))
-        except OSError:
-            reservation.close()
-            continue
-        PORT_RESERVATIONS.append(reservation)
-        return port
-    sys.exit("no port is free")
 
 
 def quarter_of_memory_mib():
@@ -183,18 +160,10 @@ class Postgres(Peer):
             self.run(self.bin / "pg_ctl", "-D", self.data, "-m", "immediate", "stop")
 
 
-class Cairn(Peer):
-    name = "cairn"
-
-    def __init__(self, root, binary):
-        self.store = pathlib.Path(root) / "cairn"
-        self.binary = binary
-        self.port = free_port()
-        self.process = None
-        self.first_row = None
-        self.cache_mib = quarter_of_memory_mib()
-        self.options = []
-        self.http = "none"
+class Cairn(Node, Peer):
+    def __init__(self, root, binary, name="cairn"):
+        super().__init__(binary, pathlib.Path(root) / name)
+        self.cache_mib, self.first_row = quarter_of_memory_mib(), None
 
     @property
     def nodes(self):
@@ -204,32 +173,15 @@ class Cairn(Peer):
         certs = ["--certs-dir", str(self.store.with_name("certs"))]
         for made in (["create-ca"], ["create-node", "127.0.0.1"]):
             subprocess.run([self.binary, "cert", *made, *certs], check=True, capture_output=True)
-        command = [self.binary, "start", "--store", str(self.store), "--http-addr", self.http]
-        # Like the PostgreSQL peer, the node trusts its clients. TLS is used only on request.
-        command += ["--rpc-addr", "127.0.0.1:0", "--insecure", "--log-level", "warn", *certs]
-        command += ["--sql-addr", f"127.0.0.1:{self.port}", "--cache-size", f"{self.cache_mib}MiB", *self.options]
         begin = time.monotonic()
-        self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+        # Like the PostgreSQL peer, the node trusts its clients. TLS is used only on request.
+        self.launch(options=["--insecure", *certs])
         self.wait_until_ready()
         self.first_row = time.monotonic() - begin
-
-    def resident_mib(self, field="VmRSS"):
-        status = pathlib.Path(f"/proc/{self.process.pid}/status").read_text()
-        return int(re.search(rf"{field}:\s+(\d+)", status)[1]) / 1024
-
-    def metric(self, name):
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{self.http}/metrics") as response:
-            return float(re.search(rf"^cairn_{name} (\S+)$", response.read().decode(), re.MULTILINE)[1])
 
     def reset_peak_memory(self):
         """Resets the peak resident size (VmHWM)."""
         pathlib.Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
-
-    def stop(self):
-        if self.process:
-            self.process.send_signal(signal.SIGTERM)
-            if self.process.wait(timeout=120) != 0:
-                sys.exit("cairn did not shut down cleanly")
 
 
 def check_balances(peer):

@@ -10,14 +10,13 @@ are counted and not retried.
 
 import os
 import pathlib
-import re
-import signal
 import statistics
 import subprocess
 import sys
 import time
 
-from peers import Cairn, Peer, Postgres, Run, check_balances, free_port, measurement, measurement_table, progress, quarter_of_memory_mib, wait_for_pgbench
+from launcher import Cluster
+from peers import Cairn, Peer, Postgres, Run, check_balances, measurement, measurement_table, progress, quarter_of_memory_mib, wait_for_pgbench
 
 NODES = 3
 
@@ -106,85 +105,34 @@ class ReplicatedPostgres(Postgres):
         return [int((server.data / "postmaster.pid").read_text().split()[0]) for server in servers]
 
 
-class CairnNode(Cairn):
-    """A cluster node. `launch` does not wait for it to become ready."""
-
-    def __init__(self, root, binary, number):
-        super().__init__(root, binary)
-        self.name = f"cairn {number}"
-        self.store = pathlib.Path(root) / f"cairn-{number}"
-        self.rpc = f"127.0.0.1:{free_port()}"
-        self.number = None
-        self.cache_mib //= NODES
-        self.options += ["--lease-rebalancing=off"]
-
-    def launch(self, nodes):
-        command = [self.binary, "start", "--store", str(self.store), "--http-addr", self.http, "--log-level", "warn"]
-        command += ["--sql-addr", f"127.0.0.1:{self.port}", "--rpc-addr", self.rpc]
-        command += ["--join", ",".join(node.rpc for node in nodes)]
-        command += ["--cache-size", f"{self.cache_mib}MiB", *self.options]
-        self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
-
-
-class CairnCluster(Peer):
+class CairnCluster(Cluster, Peer):
     name = "cairn"
 
     def __init__(self, root, binary):
-        self.root, self.binary = root, binary
-        self.nodes = [CairnNode(root, binary, number) for number in range(1, NODES + 1)]
-
-    @property
-    def port(self):
-        return self.nodes[0].port
+        super().__init__([Cairn(root, binary, f"cairn-{n + 1}") for n in range(NODES)])
+        self.root, self.binary, self.port = root, binary, self.nodes[0].port
+        for node in self.nodes:
+            node.cache_mib //= NODES
+            node.options += ["--lease-rebalancing=off"]
 
     def start(self):
-        for node in self.nodes:
-            node.launch(self.nodes)
-        self.run_cli("init")
-        for node in self.nodes:
-            node.wait_until_ready()
-        for _ in range(1000):
-            status = self.status()
-            if [row["replica"] for row in status] == ["voter"] * NODES:
-                for node in self.nodes:
-                    node.number = next(row["node"] for row in status if row["address"] == node.rpc)
-                return self.psql("CREATE TABLE first ()")
-            time.sleep(0.02)
-        sys.exit(f"not all nodes became voters: {self.status()}")
+        super().start()
+        self.psql("CREATE TABLE first ()")
 
     def replace_last(self):
         """A new node joins, and the last one is decommissioned."""
-        old, new = self.nodes[-1], CairnNode(self.root, self.binary, len(self.nodes) + 1)
+        old, new = self.nodes[-1], Cairn(self.root, self.binary, f"cairn-{len(self.nodes) + 1}")
         new.cache_mib, new.options = old.cache_mib, old.options
         self.nodes.append(new)
         new.launch(self.nodes)
         new.wait_until_ready()
-        self.run_cli("node", "decommission", old.number)
-
-    def run_cli(self, *command):
-        done = subprocess.run([self.binary, *command, "--host", self.nodes[0].rpc], capture_output=True, text=True)
-        # `node status` prints its table and then fails if the node is not ready.
-        if done.returncode != 0 and "is not ready" not in done.stderr:
-            sys.exit(f"cairn {command}: {done.stderr}")
-        return done.stdout
-
-    def status(self):
-        rows = [re.split(r"\s{2,}", line.strip()) for line in self.run_cli("node", "status").splitlines()]
-        return [dict(zip(rows[0], row)) for row in rows[1:]]
-
-    def stop(self):
-        for node in self.nodes:
-            if node.process:
-                node.process.send_signal(signal.SIGTERM)
-        for node in self.nodes:
-            if node.process and node.process.wait(timeout=120) != 0:
-                sys.exit(f"{node.name} did not shut down cleanly")
+        self.cli("node", "decommission", str(old.number))
 
     def leader_first(self):
         """Returns the nodes, starting with the catalog's leaseholder, which also serves new tables.
         """
         holder = self.ranges("first")[0]["lease_holder"]
-        return sorted(self.nodes, key=lambda node: node.number != holder)
+        return sorted(self.nodes, key=lambda node: node.number != int(holder))
 
     def distribute_leases(self, table):
         """Assigns the leases of a table's shards round-robin, starting with the current leader.

@@ -55,8 +55,8 @@ import subprocess
 import sys
 import tempfile
 import time
-import urllib.request
 
+import launcher
 import psycopg
 import tpcc
 
@@ -209,7 +209,7 @@ WORKLOADS = {
 CASES = ["read", "update", "insert", "ledger", "ledger-affinity", "tenant", "tenant-affinity", "tpcc"]
 
 
-class Cluster:
+class Cluster(launcher.Cluster):
     """Cairn processes on loopback. A node's RPC and HTTP ports follow its SQL port."""
 
     def __init__(self, name, binary, root, first_port, case=None):
@@ -219,37 +219,21 @@ class Cluster:
         self.name, self.binary, self.size, self.case = name, binary, int(size), case
         self.dir = pathlib.Path(tempfile.mkdtemp(dir=root))
         self.ports = [first_port + 3 * n for n in range(self.size)]
-        self.nodes, self.clients, self.errors = [], [], 0
+        flags = ["--cache-size=64MiB", "--disk-reserve=16MiB"]
+        flags += ["--lease-rebalancing=off" if self.placement == "manual" else f"--shard-max-load={SPLIT_LOAD}"]
+        super().__init__([launcher.Node(binary, self.dir / str(port), flags, port, self.dir / f"{port}.log") for port in self.ports])
+        self.clients, self.errors = [], 0
         self.homes = []  # the keys that belong to the clients of each node
         self.segments = {}  # sent by each socket, including closed ones
 
     def start(self):
-        """Starts the nodes one by one, so that their ids are in the order of their ports.
-
-        Returns when the first shard is replicated."""
-        for port in self.ports:
-            flags = [f"--{kind}-addr=127.0.0.1:{port + n}" for n, kind in enumerate(["sql", "rpc", "http"])]
-            flags += [f"--store={self.dir}/{port}", "--cache-size=64MiB", "--disk-reserve=16MiB"]
-            flags += ["--lease-rebalancing=off" if self.placement == "manual" else f"--shard-max-load={SPLIT_LOAD}"]
-            flags += [f"--join=127.0.0.1:{self.ports[0] + 1}"] if self.nodes else []
-            with open(self.dir / f"{port}.log", "w") as log:
-                self.nodes.append(spawn([self.binary, "start", *flags], stdout=log, stderr=log))
-            self.wait_for(port)
-        voters = "SELECT count(*) FROM cairn_internal.replicas WHERE role = 'voter'"
-        while self.size >= 3 and self.sql(voters)[0][0] < 3:
-            time.sleep(0.5)
-
-    def wait_for(self, port):
-        for _ in range(300):
-            with contextlib.suppress(psycopg.OperationalError):
-                return self.sql("SELECT 1", port)
-            time.sleep(0.2)
-        sys.exit((self.dir / f"{port}.log").read_text())
+        super().start(start_new_session=True)  # see `spawn`
 
     def stop(self):
-        for process in self.clients + self.nodes:
+        for process in self.clients:
             process.kill()
             process.wait()
+        self.kill()
 
     def sql(self, statement, port=None):
         with psycopg.connect(dsn(port or self.ports[0]), autocommit=True) as connection:
@@ -257,7 +241,7 @@ class Cluster:
             return cursor.fetchall() if cursor.description else []
 
     def cpu_seconds(self):
-        return [time.clock_gettime(~node.pid << 3 | 2) for node in self.nodes]  # clock_getcpuclockid
+        return [time.clock_gettime(~node.process.pid << 3 | 2) for node in self.nodes]  # clock_getcpuclockid
 
     def messages(self):
         ports = " or ".join(f"{side} = :{port + 1}" for port in self.ports for side in ["sport", "dport"])
@@ -266,8 +250,7 @@ class Cluster:
         return sum(map(int, self.segments.values()))
 
     def metrics(self, *names):
-        fetch = urllib.request.build_opener(urllib.request.ProxyHandler({})).open
-        text = "".join(fetch(f"http://127.0.0.1:{port + 2}/metrics").read().decode() for port in self.ports)
+        text = "".join(node.get("metrics") for node in self.nodes)
         return [sum(map(float, re.findall(rf"^cairn_{name} (\S+)", text, re.M))) for name in names]
 
 

@@ -1,22 +1,18 @@
 """The cluster of the soak test, and the faults and moves that are injected into it."""
 
 import contextlib
-import json
 import os
 import pathlib
 import random
 import re
 import signal
-import subprocess
 import time
-import urllib.request
 
+import launcher
 import psycopg
-from peers import Cairn
 from psycopg.rows import namedtuple_row
 
 MIB = 1 << 20
-HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def wait_for(what, condition, seconds=120):
@@ -42,36 +38,27 @@ def disk_mib(directory):
     return blocks * 512 / MIB
 
 
-class Node(Cairn):
+class Node(launcher.Node):
     """A node that requires TLS and authentication. It listens on 3 ports, starting at `port`."""
 
-    def __init__(self, cluster, number, port):
-        super().__init__(cluster.root, cluster.args.binary)
-        self.cluster, self.number, self.name = cluster, number, f"{cluster.name}-{number}"
-        self.store, self.log = cluster.root / self.name, cluster.args.out / f"{self.name}.log"
-        self.port, self.rpc, self.http = port, f"127.0.0.1:{port + 1}", f"127.0.0.1:{port + 2}"
+    def __init__(self, cluster, name, port):
+        options = ["--certs-dir", cluster.certs, "--max-sql-memory", "1GiB"]
+        # With the defaults, the store would take much of the run to reach its steady size.
+        options += ["--history-retention", "1min", "--dead-node-timeout", "1min"]
+        super().__init__(cluster.args.binary, cluster.root / name, options, port, cluster.args.out / f"{name}.log")
+        self.cluster, self.cache_mib = cluster, cluster.args.cache_mib
         # False from just before an intended exit until the next start.
         self.should_run = False
         self.log.write_text("")
 
     def start(self):
-        command = [self.binary, "start", "--store", self.store, "--certs-dir", self.cluster.certs]
-        command += ["--sql-addr", f"127.0.0.1:{self.port}", "--rpc-addr", self.rpc, "--http-addr", self.http]
-        command += ["--cache-size", f"{self.cluster.args.cache_mib}MiB", "--max-sql-memory", "1GiB"]
-        # With the defaults, the store would take much of the run to reach its steady size.
-        command += ["--history-retention", "1min", "--dead-node-timeout", "1min"]
-        if self.number > 1:
-            command += ["--join", self.cluster.nodes[0].rpc]
-        with open(self.log, "a") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log, env=os.environ | {"RUST_BACKTRACE": "1"})
+        self.launch(self.cluster.nodes[:1] if self.number > 1 else [], env=os.environ | {"RUST_BACKTRACE": "1"})
         self.should_run = True
-        wait_for(f"{self.name} to be ready", lambda: self.get("ready") is not None)
+        wait_for(f"{self.name} to be ready", lambda: self.get("ready", timeout=2) is not None)
 
     def kill(self):
         self.should_run = False
-        if self.process:
-            self.process.kill()
-            self.process.wait()
+        super().kill()
 
     def connect(self, timeout="60s"):
         certs = self.cluster.certs
@@ -84,10 +71,6 @@ class Node(Cairn):
             autocommit=True,
         )
 
-    def get(self, page):
-        with HTTP.open(f"http://{self.http}/{page}", timeout=2) as response:
-            return response.read().decode()
-
     def sample(self):
         """Returns the node's resource usage and metrics, as far as it is running and responding."""
         sample = {"disk_mib": disk_mib(self.store), "log_mib": disk_mib(self.store / "log")}
@@ -97,15 +80,16 @@ class Node(Cairn):
             sample["memory_mib"] = self.resident_mib("RssAnon")
             sample["descriptors"] = len(os.listdir(process / "fd"))
             sample["threads"] = len(os.listdir(process / "task"))
-            for name, value in re.findall(r'^cairn_(\w+)(?:\{\w+="soak"\})? (\S+)$', self.get("metrics"), re.M):
+            for name, value in re.findall(r'^cairn_(\w+)(?:\{\w+="soak"\})? (\S+)$', self.get("metrics", timeout=2), re.M):
                 sample[name] = float(value)
         return sample
 
 
-class Cluster:
+class Cluster(launcher.Cluster):
     def __init__(self, name, size, root, port, args):
         self.name, self.root, self.args, self.certs = name, root, args, root / f"{name}-certs"
-        self.nodes = [Node(self, n + 1, port + 3 * n) for n in range(size)]
+        nodes = [Node(self, f"{name}-{n + 1}", port + 3 * n) for n in range(size)]
+        super().__init__(nodes, os.environ | {"CAIRN_CERTS_DIR": str(self.certs)})
 
     def start(self):
         for command in ["create-ca"], ["create-node", "127.0.0.1"], ["create-client", "postgres"]:
@@ -113,17 +97,6 @@ class Cluster:
         # One at a time, so that each node's id is its number.
         for node in self.nodes:
             node.start()
-
-    def kill(self):
-        for node in self.nodes:
-            node.kill()
-
-    def cli(self, *command, may_fail=False):
-        host = ["--host", self.nodes[0].rpc] if command[0] == "node" else []
-        env = os.environ | {"CAIRN_CERTS_DIR": str(self.certs)}
-        done = subprocess.run([self.args.binary, *command, *host], capture_output=True, text=True, env=env, timeout=600)
-        assert may_fail or done.returncode == 0, f"cairn {' '.join(command)}: {done.stderr} {done.stdout[-1000:]}"
-        return done.stdout
 
     def sql(self, statement, timeout="5min"):
         """Runs a statement on the first node, and returns its rows as named tuples."""
@@ -134,11 +107,6 @@ class Cluster:
     def ranges(self, table):
         rows = self.sql(f"SHOW RANGES FROM TABLE {table}")
         return [row._replace(replicas=[int(node) for node in row.replicas[1:-1].split(",")]) for row in rows]
-
-    def voters(self):
-        """Returns the pairs of shard id and node id of the voters that the leaseholders report."""
-        nodes = json.loads(self.cli("node", "status", "--format", "json", may_fail=True) or "[]")
-        return {(r["shard_id"], node["node"]) for node in nodes for r in node["replicas"] if r["role"] == "voter"}
 
 
 class Nemesis:

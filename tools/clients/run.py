@@ -14,15 +14,13 @@ odbc-postgresql pgbouncer pgcopydb php-cli php-doctrine-dbal php-pgsql postgresq
 ruby-sequel sqitch
 """
 
-import contextlib
 import os
 import pathlib
-import re
-import socket
 import subprocess
 import sys
-import tempfile
-import time
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "bench"))
+import launcher
 
 HERE = pathlib.Path(__file__).resolve().parent
 JARS = """postgresql hibernate3 hibernate-core hibernate-commons-annotations slf4j-api slf4j-nop dom4j
@@ -49,40 +47,6 @@ def files():
     """Returns the paths of the tests by client name."""
     found = {path.stem.lower(): path for path in HERE.iterdir() if path.suffix in PROGRAMS and path.name != "run.py"}
     return dict(sorted(found.items()))
-
-
-@contextlib.contextmanager
-def node(binary, rpc_addr, *options):
-    """Runs a node on a new store, and yields its SQL port."""
-    with tempfile.TemporaryDirectory() as store:
-        start = [binary, "start", "--store", store, "--sql-addr", "127.0.0.1:0", "--rpc-addr", rpc_addr, "--http-addr", "none"]
-        process = subprocess.Popen([*start, *options], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-        try:
-            banner = next(line for line in process.stdout if "connect " in line)
-            yield re.search(r"-p (\d+)", banner).group(1)
-        finally:
-            process.kill()
-            process.wait()
-
-
-@contextlib.contextmanager
-def cluster(binary):
-    """Runs three nodes, and yields the SQL port of the last. The first keeps the lease."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        first = f"127.0.0.1:{free.getsockname()[1]}"
-    fixed_leases = "--lease-rebalancing=off"
-    with (
-        node(binary, first, fixed_leases),
-        node(binary, "127.0.0.1:0", fixed_leases, "--join", first),
-        node(binary, "127.0.0.1:0", fixed_leases, "--join", first) as port,
-    ):
-        status = [binary, "node", "status", "--host", first]
-        deadline = time.monotonic() + 120
-        while subprocess.run(status, capture_output=True, text=True).stdout.count("voter") < 3:
-            if time.monotonic() > deadline:
-                raise TimeoutError("the cluster has fewer than 3 voters after 120 s")
-            time.sleep(0.5)
-        yield port
 
 
 def run_client(server, path, environment, clients):
@@ -117,7 +81,7 @@ def main():
             "GO111MODULE": "off",
             "GOPATH": "/usr/share/gocode",
         }
-        server = cluster(binary) if "--cluster" in sys.argv else node(binary, "127.0.0.1:0")
+        server = launcher.temporary_cluster(binary, 3 if "--cluster" in sys.argv else 1)
         outcome = run_client(server, path, environment, clients)
         is_failure = outcome != "ok"
         print(f"{name}: {'FAILED' if is_failure else outcome}", flush=True)

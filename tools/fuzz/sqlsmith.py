@@ -15,13 +15,15 @@ import pathlib
 import random
 import re
 import select
-import socket
 import subprocess
 import sys
 import tempfile
 import time
 
 from psycopg import OperationalError, pq
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "bench"))
+import launcher
 
 SCHEMA = pathlib.Path(__file__).with_suffix(".sql")
 STATEMENT_TIMEOUT_SECONDS = 1
@@ -30,23 +32,16 @@ HANG_SECONDS = 60
 ENDS_SESSION = re.compile(r"\bpg_terminate_backend\b")
 
 
-class Node:
+class Node(launcher.Node):
     """A node in `directory`, with the schema loaded and a session of the role smith."""
 
     def __init__(self, binary, directory):
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            self.port = probe.getsockname()[1]
-        self.log = pathlib.Path(directory) / "log"
-        command = [binary, "start", "--store", f"{directory}/store", "--sql-addr", f"127.0.0.1:{self.port}"]
-        command += ["--http-addr", "none", "--rpc-addr", "127.0.0.1:0", "--log-level", "warn"]
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, text=True)
+        super().__init__(binary, f"{directory}/store", ["--log-level", "warn"], log=pathlib.Path(directory) / "log")
+        self.launch()
         self.session = None
 
     def prepare(self):
-        if not any("connect " in line for line in self.process.stdout):
-            sys.exit(f"the node did not start: {self.log.read_text()}")
+        self.wait_until_serving()
         if error := execute(pq.PGconn.connect(self.address("postgres").encode()), SCHEMA.read_text()):
             sys.exit(f"{SCHEMA}: {error}")
         options = f"options='-c statement_timeout={STATEMENT_TIMEOUT_SECONDS}s'"
@@ -61,10 +56,6 @@ class Node:
         """Runs a statement and rolls it back. Returns the same as `execute`."""
         error = execute(self.session, f"BEGIN; {sql}")
         return error if is_lost(error) else execute(self.session, "ROLLBACK") or error
-
-    def stop(self):
-        self.process.kill()
-        self.process.wait()
 
     def panics(self):
         """Returns the location and reason of each panic in the log."""
@@ -105,7 +96,7 @@ def running_node(binary, failures):
             node.prepare()
             yield node
         finally:
-            node.stop()
+            node.kill()
             for location, reason in node.panics():
                 failures[f"panic at {location}"].append(reason)
 

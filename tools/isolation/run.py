@@ -11,14 +11,15 @@ Output that differs is saved in FOLDER/results, for `diff` with FOLDER/expected.
 date. `--no-retries` turns off automatic retries, and then the specs marked `*` must match.
 """
 
-import contextlib
 import functools
 import os
 import pathlib
 import re
 import subprocess
 import sys
-import tempfile
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "bench"))
+import launcher
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 DIFFERING = pathlib.Path(__file__).with_name("differing.txt")
@@ -35,19 +36,6 @@ def tester():
     programs = subprocess.check_output([ROOT / ".ci/postgresql"], text=True).strip()
     libraries = subprocess.check_output([f"{programs}/pg_config", "--pkglibdir"], text=True).strip()
     return f"{libraries}/pgxs/src/test/isolation/isolationtester"
-
-
-@contextlib.contextmanager
-def node(binary):
-    """Starts a new node and yields its SQL port."""
-    with tempfile.TemporaryDirectory() as store:
-        start = [binary, "start", "--store", store, "--sql-addr", "127.0.0.1:0", "--rpc-addr", "127.0.0.1:0"]
-        process = subprocess.Popen([*start, "--http-addr", "none"], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-        try:
-            yield re.search(r"-p (\d+)", next(line for line in process.stdout if "connect " in line)).group(1)
-        finally:
-            process.kill()
-            process.wait()
 
 
 def output(port, spec, retries):
@@ -92,7 +80,7 @@ def main():
     names = names or re.findall(r"^test: (\S+)", (folder / "isolation_schedule").read_text(), re.M)
     (folder / "results").mkdir(exist_ok=True)
     known, same, surprises = reasons(retries), 0, []
-    with node(binary) as port:
+    with launcher.temporary_cluster(binary, 1) as port:
         for name in names:
             is_same = is_as_expected(folder, name, output(port, folder / "specs" / f"{name}.spec", retries))
             same += is_same
