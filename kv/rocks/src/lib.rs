@@ -1174,7 +1174,11 @@ fn family_options(cf: Cf, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> 
     table.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
     table.set_data_block_hash_ratio(0.75);
     table.set_optimize_filters_for_memory(true);
-    let mut family = Options::default();
+    // Decompression is the largest cost of reading a block from the page cache. Like PostgreSQL's
+    // pglz, compress only what shrinks by a quarter. The C API has no function for this option.
+    let mut family = Options::default()
+        .get_options_from_string("compression_opts={max_compressed_bytes_per_kb=768}")
+        .expect("RocksDB has this option");
     family.set_write_buffer_size(WRITE_BUFFER_BYTES);
     family.set_max_write_buffer_number(WRITE_BUFFERS);
     // The store flushes in large batches, and flushes must not stall. Each level-0 file costs reads
