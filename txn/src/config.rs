@@ -269,6 +269,10 @@ pub struct TestingKnobs {
     pub skip_last_resumed_intent: bool,
     /// Lets scans use the tombstone span cache while intents become versions.
     pub tombstone_cache_while_resolving: bool,
+    /// Writes intent blocks without looking for earlier intents on their keys.
+    pub blocks_ignore_intents: bool,
+    /// Reads row groups from the column cache without merging their changed rows.
+    pub unmerged_row_groups: bool,
     /// Serves the keys of other shards to the leaseholder's own gateway.
     pub local_unowned_keys: bool,
     /// Does not validate that the duplicate key reported by a bulk insert still exists.

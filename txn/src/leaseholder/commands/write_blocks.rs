@@ -12,7 +12,8 @@
 //! - Updated rows are unchanged since the snapshot, and inserted rows are absent. One pass over the
 //!   span shows that, or else the write fails. Updates skip the pass if nothing was committed to
 //!   the table after the snapshot ([`crate::leaseholder::concurrency::last_write`]).
-//! - The transaction itself has written nothing in the span.
+//! - The transaction itself has no block in the span, and no intent on any of the keys. For an
+//!   insert, neither have those committed transactions.
 //!
 //! If another check fails, the rows get individual intents, which is only slower. That also happens
 //! to a resent request of which an earlier leaseholder has written some blocks. Those keys then
@@ -26,19 +27,28 @@ use cairn_kv::engine::{AscendingReader, Cf, Engine};
 use cairn_kv::mvcc::block::{self, PackedBlock, Row};
 use cairn_kv::mvcc::{self, BLOCK_FORMAT, LockValue, SeqNum, Strength};
 use cairn_kv::{Timestamp, version};
-use cairn_raft::injected;
+use cairn_raft::{injected, unless_injected};
 use prost::Message;
 
 use super::lock::WaitPolicy;
+use super::read::BlockReader;
 use crate::error::{concurrent_update, store_unavailable};
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::concurrency::admit::next_key;
+use crate::leaseholder::concurrency::admit::{ReadBlocker, next_key};
 use crate::leaseholder::concurrency::latch::LatchGuard;
-use crate::leaseholder::intents::holder::IntentHolder;
+use crate::leaseholder::intents::holder::{IntentHolder, WaitCondition};
 use crate::{Isolation, TxnError, unless_canceled};
 
 /// Number of attempts to latch the span.
 const MAX_LATCH_ATTEMPTS: usize = 8;
+
+/// An insert waits until at most this many committed transactions have intents in its span. A
+/// steady load could otherwise outrun resolution, and each read would merge ever more intents.
+const MAX_UNRESOLVED_COMMITS: usize = 2;
+
+/// Limit on the other intents among the keys of a block, for each of those keys. They have to be
+/// checked, and the transaction's own are resolved in one command with the block.
+const MAX_INTENTS_PER_ROW: usize = 4;
 
 /// The arguments of [`Leaseholder::write_blocks`].
 pub struct WriteBlocksArgs<'a> {
@@ -64,8 +74,17 @@ impl Leaseholder {
     ) -> Result<bool, TxnError> {
         let WriteBlocksArgs { holder, isolation, read_ts, rows, seq, absent, wait_policy } = request;
         let (Some((first, _)), Some((last, _))) = (rows.first(), rows.last()) else { return Ok(true) };
-        if holder.has_written(first, last) || !self.owns_span(first, &next_key(last)) {
+        let end = next_key(last);
+        if holder.may_have_blocks(first, last) || !self.owns_span(first, &end) {
             return Ok(false);
+        }
+        if absent {
+            let unresolved = self.intent_holders.committed(first, &end, read_ts);
+            // Commits are resolved in order, so this also waits for the earlier ones.
+            if let Some(earlier) = unresolved.into_iter().nth_back(MAX_UNRESOLVED_COMMITS) {
+                let blocker = ReadBlocker::Commit(earlier, WaitCondition::resolved(first, &end));
+                self.wait_for(blocker, read_ts, wait_policy.cancel).await?;
+            }
         }
         let _admitted = self.enter(&self.intent_batches, wait_policy.cancel).await?;
         unless_canceled(wait_policy.cancel, self.wait_for_write_capacity()).await??;
@@ -75,17 +94,21 @@ impl Leaseholder {
             // Writing individual intents recalls the lease.
             return Ok(false);
         }
-        // Other transactions' intents in the span are acceptable only if they committed at or below
-        // this.
-        let known = if absent { Timestamp::ZERO } else { read_ts };
-        let end = next_key(last);
         // Check the intent holders first: one that is resolved records its last writes before it
         // unregisters.
-        let has_no_conflicts = self.intent_holders.all_committed_by(first, &end, known, Some(holder));
+        let has_no_conflicts = self.intent_holders.all_committed_by(first, &end, read_ts, Some(holder));
         let is_unchanged = isolation != Isolation::RepeatableRead
             || injected!(self.faults, no_validation)
             || self.last_writes.is_unwritten(first, &end, read_ts);
         if !has_no_conflicts || self.locks.is_any_held_by_other(holder.requester.owner, first, last) {
+            return Ok(false);
+        }
+        // Check intents before versions, so that a concurrent resolution cannot hide a key.
+        let mut writers =
+            if absent { self.intent_holders.committed(first, &end, read_ts) } else { Vec::new() };
+        writers.push(Arc::clone(holder));
+        if unless_injected!(self.faults, blocks_ignore_intents, may_share_key(self.engine(), rows, &writers)?)
+        {
             return Ok(false);
         }
         if !is_unchanged && let Some(key) = find_changed(self.engine(), rows, read_ts)? {
@@ -174,6 +197,39 @@ impl Leaseholder {
     }
 }
 
+/// Returns whether one of `writers` has an intent on a key of `rows`, or too many intents lie
+/// between those keys.
+fn may_share_key(engine: &dyn Engine, rows: &[Row], writers: &[Arc<IntentHolder>]) -> Result<bool, TxnError> {
+    let (Some((first, _)), Some((last, _))) = (rows.first(), rows.last()) else { return Ok(false) };
+    for writer in writers.iter().filter(|writer| writer.may_have_blocks(first, last)) {
+        let mut blocks = BlockReader::new(writer);
+        for (key, _) in rows {
+            if blocks.find(engine, key)?.is_some() {
+                return Ok(true);
+            }
+        }
+    }
+    if !writers.iter().any(|writer| writer.may_have_singles(first, last)) {
+        return Ok(false);
+    }
+    let mut locks = engine.iter(Cf::Lock, first, &version::physical_end(&next_key(last)))?;
+    locks.seek_to_first();
+    for _ in 0..=MAX_INTENTS_PER_ROW * rows.len() {
+        if !locks.valid() {
+            locks.status()?;
+            return Ok(false);
+        }
+        let (key, _, txn_id) = mvcc::parse_lock_key(locks.key())?;
+        if writers.iter().any(|writer| writer.identity.txn_id == txn_id)
+            && rows.binary_search_by(|(own, _)| own[..].cmp(key)).is_ok()
+        {
+            break;
+        }
+        locks.next_key();
+    }
+    Ok(true)
+}
+
 /// Returns the first key that has a version above `read_ts`.
 fn find_changed<'r>(
     engine: &dyn Engine,
@@ -181,7 +237,9 @@ fn find_changed<'r>(
     read_ts: Timestamp,
 ) -> Result<Option<&'r Bytes>, TxnError> {
     let (Some((first, _)), Some((last, _))) = (rows.first(), rows.last()) else { return Ok(None) };
-    let (mut data, mut value) = (AscendingReader::new(engine, Cf::Data, first, last), Vec::new());
+    let keys: Vec<Bytes> = rows.iter().map(|(key, _)| key.clone()).collect();
+    let (mut data, mut value) =
+        (AscendingReader::new(engine, Cf::Data, first, last).expecting(&keys), Vec::new());
     for (key, _) in rows {
         let newest = data.get(key, &mut value)?.then_some(&value[..]);
         if mvcc::is_newer(engine, key, newest, read_ts)? {
@@ -208,7 +266,9 @@ fn find_duplicate(engine: &dyn Engine, rows: &[Row]) -> Result<DuplicateCheck, T
     if !between.valid() {
         return Ok(found);
     }
-    let (mut data, mut value) = (AscendingReader::new(engine, Cf::Data, first, last), Vec::new());
+    let keys: Vec<Bytes> = rows.iter().map(|(key, _)| key.clone()).collect();
+    let (mut data, mut value) =
+        (AscendingReader::new(engine, Cf::Data, first, last).expecting(&keys), Vec::new());
     for (key, _) in rows {
         if data.get(key, &mut value)? {
             found.fresh = false;

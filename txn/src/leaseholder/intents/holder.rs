@@ -288,8 +288,8 @@ impl IntentHolder {
         !std::mem::replace(&mut written.has_record, true)
     }
 
-    /// Like [`IntentHolder::will_write`], for blocks. They must not overlap earlier writes
-    /// ([`IntentHolder::has_written`]).
+    /// Like [`IntentHolder::will_write`], for blocks. They must not overlap earlier blocks
+    /// ([`IntentHolder::may_have_blocks`]).
     pub fn will_write_blocks(&self, blocks: &[PackedBlock]) -> bool {
         let [first, ..] = blocks else { return false };
         let last = &blocks[blocks.len() - 1].block.last;
@@ -323,26 +323,27 @@ impl IntentHolder {
         !std::mem::replace(&mut written.has_record, true)
     }
 
-    /// Returns whether it may have written any key from `first` to `last`, inclusive. Both must
-    /// belong to one table or index.
-    pub fn has_written(&self, first: &Bytes, last: &Bytes) -> bool {
-        let written = self.written.lock();
-        let mut singles = written.single.get(block_prefix(first)).into_iter().chain(&written.inherited);
-        singles.any(|(low, high)| low <= last && high >= first)
+    /// Returns whether it may have a block, or intents from an earlier lease, anywhere from `first`
+    /// to `last` inclusive.
+    pub fn may_have_blocks(&self, first: &Bytes, last: &Bytes) -> bool {
+        let is_inherited =
+            self.written.lock().inherited.iter().any(|(low, high)| low <= last && high >= first);
+        is_inherited
             || self.block_containing(first).is_some()
             || self.blocks.read().range::<Bytes, _>(first..=last).next().is_some()
     }
 
+    /// Returns whether it may have an individual intent from `first` to `last` inclusive. Both must
+    /// belong to one table or index.
+    pub fn may_have_singles(&self, first: &[u8], last: &[u8]) -> bool {
+        let written = self.written.lock();
+        let mut bounds = written.single.get(block_prefix(first)).into_iter().chain(&written.inherited);
+        bounds.any(|(low, high)| &low[..] <= last && first <= &high[..])
+    }
+
     /// Returns its individual intent on `key`.
     pub fn read_single(&self, engine: &dyn Engine, key: &[u8]) -> Result<Option<LockValue>, TxnError> {
-        let may_exist = {
-            let written = self.written.lock();
-            let bounds = written.single.get(block_prefix(key));
-            bounds
-                .into_iter()
-                .chain(&written.inherited)
-                .any(|(low, high)| &low[..] <= key && key <= &high[..])
-        };
+        let may_exist = self.may_have_singles(key, key);
         let (txn_id, mut stored) = (&self.identity.txn_id, Vec::new());
         if may_exist && engine.get(Cf::Lock, &mvcc::lock_key(key, Strength::Intent, txn_id), &mut stored)? {
             return Ok(Some(mvcc::decode_lock_value(key, stored.into())?));
