@@ -248,6 +248,15 @@ impl MemoryAccount {
         self.limit
     }
 
+    /// Returns the number of bytes for a sort that only saves time. It is lower than
+    /// [`MemoryAccount::limit`] if the node is short of memory, so that the statement does not fail.
+    pub fn optional_sort_limit(&self) -> usize {
+        use cairn_sql_types::memory::{budget, used};
+        /// Such a sort cannot be canceled.
+        const MAX_BYTES: usize = 256 << 20;
+        self.limit.min(MAX_BYTES).min(budget().saturating_sub(used()) / 16)
+    }
+
     /// Returns the size of each I/O buffer for a spilling operator that needs `count` buffers at
     /// once.
     pub fn buffer_size(&self, count: usize) -> usize {

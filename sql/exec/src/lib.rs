@@ -62,6 +62,9 @@ pub trait Operator: Send {
     /// [`ALL_ROWS`]. A batch can still be larger. An operator that needs its whole input ignores
     /// this.
     fn set_demand(&mut self, _rows: usize) {}
+    /// Declares that the consumer reads all rows, accepts any order, and is fastest if they are in
+    /// the order of the primary key. Called before the first call of [`Operator::next`].
+    fn prefer_key_order(&mut self) {}
 }
 
 /// The demand of a consumer that reads to the end ([`Operator::set_demand`]).
@@ -188,5 +191,9 @@ impl Operator for InstrumentedOperator {
 
     fn set_demand(&mut self, rows: usize) {
         self.operator.set_demand(rows);
+    }
+
+    fn prefer_key_order(&mut self) {
+        self.operator.prefer_key_order();
     }
 }

@@ -6,6 +6,7 @@ mod auto_analyze;
 mod batching;
 mod buckets;
 mod bulk_operations;
+mod bulk_writes;
 mod catalog_freshness;
 mod catalog_scale;
 mod check_function;

@@ -3,6 +3,8 @@
 //! Entries are collected in one arena, sorted by key, and written in order. Batches that were
 //! sorted separately are combined with a k-way merge ([`EntryMerge`]).
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState};
@@ -166,6 +168,23 @@ impl EntryBatch {
     /// Returns the memory usage in bytes.
     pub fn bytes(&self) -> usize {
         self.arena.len() + self.entries.len() * size_of::<BatchEntry>()
+    }
+
+    /// Returns whether the first and the last entries interleave in some index, so that those of
+    /// the next batch will probably lie among them too.
+    pub fn is_scattered(&self) -> bool {
+        const SAMPLE_ENTRIES: usize = 256;
+        let count = SAMPLE_ENTRIES.min(self.len() / 4);
+        let [early, late] = [&self.entries[..count], &self.entries[self.len() - count..]].map(|entries| {
+            let mut bounds = BTreeMap::new();
+            for entry in entries {
+                let key = &self.arena[entry.bounds()[0]..entry.bounds()[1]];
+                let (low, high) = bounds.entry(&key[..PREFIX_LEN]).or_insert((key, key));
+                (*low, *high) = (key.min(*low), key.max(*high));
+            }
+            bounds
+        });
+        early.iter().any(|(prefix, a)| late.get(prefix).is_some_and(|b| a.0 < b.1 && b.0 < a.1))
     }
 
     /// Returns an upper bound on the size of a command that writes these entries.

@@ -50,6 +50,9 @@ const MAX_DEFAULT_RETRIES: u32 = 10;
 /// A COPY with fewer rows than this would not gain from workers.
 const MIN_PARALLEL_ROWS: u64 = 4096;
 
+/// While rows are held back for sorting, their queued checks are handled after this many.
+const EVENT_CHECK_ROWS: u64 = 8192;
+
 /// The state of a running COPY FROM.
 pub struct CopyIn {
     writer: Arc<TableWriter>,
@@ -400,7 +403,7 @@ impl CopyIn {
                 Some((group, Some(entries))) => {
                     self.bulk.add_encoded(&entries, group.rows())?;
                     self.rows += group.rows();
-                    if self.bulk.is_full() {
+                    if self.bulk.is_full(&self.memory) {
                         self.write_bulk(txn).await?;
                     }
                 }
@@ -452,8 +455,11 @@ impl CopyIn {
             if self.rows == txn.bulk_threshold_rows() || self.queued_bytes >= bulk::BULK_THRESHOLD_BYTES {
                 Box::pin(self.write_queued(node, txn)).await?;
             }
-            if self.bulk.is_full() {
+            let is_full = self.bulk.is_full(&self.memory);
+            if is_full {
                 Box::pin(self.write_bulk(txn)).await?;
+            }
+            if is_full || self.rows.is_multiple_of(EVENT_CHECK_ROWS) && self.bulk.is_holding() {
                 Box::pin(self.writer.check_references_early(txn, &mut self.state)).await?;
                 let (cx, events) = self.context_and_events(node, txn);
                 events.spill_if_full(&cx)?;

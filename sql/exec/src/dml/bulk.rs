@@ -5,6 +5,10 @@
 //! rows are still as the statement read them ([`Txn::update_unchanged`]). A row therefore needs
 //! neither its own lock nor its own read.
 //!
+//! The intent blocks of a transaction cannot overlap, so a batch whose keys lie among those of an
+//! earlier one needs an intent for each key, which costs several times as much. Scattered keys are
+//! therefore held back and sorted together, as far as `work_mem` allows.
+//!
 //! Under READ COMMITTED, a row that has changed is left out, with its index entries and its log
 //! record, and goes back to the operator for a [recheck](super::recheck).
 
@@ -29,6 +33,7 @@ use super::load::{BulkLoader, CHUNK_BYTES};
 use super::pipeline::{RowModification, lock_and_write};
 use super::writer::{TableWriter, WriteState};
 use crate::Context;
+use crate::context::MemoryAccount;
 use crate::partitions::WriteTarget;
 
 /// Limits on the entries and bytes in one batch. A batch takes one command per table and index, and
@@ -143,7 +148,7 @@ impl InsertBuffer {
         let written = match &mut self.loader {
             _ if should_buffer => insert_buffered(txn, writer, &sorted).await,
             Some(loader) => loader.write(txn, &sorted, writer.has_unique_keys()).await,
-            None => txn.insert_new(sorted.writes()).await,
+            None => insert_in_batches(txn, &sorted).await,
         };
         match written {
             // No other transaction has seen the rows of a private table.
@@ -155,6 +160,15 @@ impl InsertBuffer {
             Err(error) => Err((None, error.into())),
         }
     }
+}
+
+/// Calls [`Txn::insert_new`] with a bounded number of entries at a time.
+async fn insert_in_batches(txn: &mut Txn, sorted: &SortedEntries) -> std::result::Result<(), TxnError> {
+    let mut writes = sorted.writes().into_iter();
+    while !writes.as_slice().is_empty() {
+        txn.insert_new(writes.by_ref().take(2 * MAX_ENTRIES).collect()).await?;
+    }
+    Ok(())
 }
 
 /// Calls [`Txn::end_row`] for the new rows that may have taken the key of a deleted one.
@@ -210,6 +224,10 @@ pub struct InsertBuffers {
     root: InsertBuffer,
     /// Keyed by the partition's position among the members of the inheritance tree.
     partitions: BTreeMap<usize, InsertBuffer>,
+    /// While scattered entries are held back, the limit on their memory in bytes.
+    held_limit: Option<usize>,
+    /// Whether entries have been held back. Any later ones overlap those, sorted or not.
+    has_held: bool,
 }
 
 impl InsertBuffers {
@@ -251,11 +269,25 @@ impl InsertBuffers {
     }
 
     /// Returns true if the buffers should be flushed.
-    pub fn is_full(&self) -> bool {
-        let parts = || self.partitions.values().map(|part| &part.entries);
-        self.root.is_full()
-            || parts().map(EntryBatch::len).sum::<usize>() >= MAX_ENTRIES
-            || parts().map(EntryBatch::bytes).sum::<usize>() >= MAX_BYTES
+    pub fn is_full(&mut self, memory: &MemoryAccount) -> bool {
+        if self.is_loading() && self.partitions.is_empty() {
+            return self.root.is_full();
+        }
+        let mut batches = self.partitions.values().chain([&self.root]).map(|part| &part.entries);
+        let (entries, bytes) =
+            batches.clone().fold((0, 0), |sum, batch| (sum.0 + batch.len(), sum.1 + batch.bytes()));
+        if entries < MAX_ENTRIES && bytes < MAX_BYTES {
+            return false;
+        }
+        if !self.has_held && !self.is_loading() && batches.any(EntryBatch::is_scattered) {
+            (self.has_held, self.held_limit) = (true, Some(memory.optional_sort_limit()));
+        }
+        self.held_limit.is_none_or(|limit| bytes + entries * size_of::<Row>() >= limit)
+    }
+
+    /// Returns whether the buffers have grown beyond a batch, in order to sort more entries.
+    pub(crate) fn is_holding(&self) -> bool {
+        self.held_limit.is_some()
     }
 
     /// Waits until all flushed rows are visible to the transaction.
@@ -270,6 +302,7 @@ impl InsertBuffers {
         root_writer: &TableWriter,
         text: &TextContext,
     ) -> std::result::Result<(), (Option<u64>, SqlError)> {
+        self.held_limit = None;
         if !self.root.is_empty() {
             self.root.flush(txn, root_writer, text).await?;
         }
@@ -295,6 +328,7 @@ pub(crate) struct PendingChanges {
     /// stored row and so cannot keep or delete its chunks.
     has_chunks: bool,
     bulk: ChangeBuffer,
+    held: HeldEntries,
     /// Whether a stale row has interrupted the writing of `queued`.
     is_writing_queue: bool,
     /// Rows that a bulk write has left out.
@@ -303,6 +337,43 @@ pub(crate) struct PendingChanges {
     input_bytes: usize,
     /// Number of rows written since [`PendingChanges::take_written`].
     written: usize,
+}
+
+/// The changes to non-unique index entries of rows that have been written. The rows' intents keep
+/// other writers away from them.
+#[derive(Default)]
+struct HeldEntries {
+    /// The keys of all `entries`. Their values are empty.
+    keys: Vec<u8>,
+    /// The start and length of each key, and whether the entry is added.
+    entries: Vec<(usize, u32, bool)>,
+}
+
+impl HeldEntries {
+    fn push(&mut self, (key, value): &Row) {
+        assert!(value.as_ref().is_none_or(Bytes::is_empty), "only a unique entry has a value");
+        self.entries.push((self.keys.len(), key.len() as u32, value.is_some()));
+        self.keys.extend_from_slice(key);
+    }
+
+    fn bytes(&self) -> usize {
+        self.keys.len() + size_of_val(&self.entries[..])
+    }
+
+    #[boxed]
+    async fn write(&mut self, txn: &mut Txn) -> Result<()> {
+        let HeldEntries { keys, mut entries } = std::mem::take(self);
+        entries.sort_unstable_by_key(|(start, len, _)| &keys[*start..][..*len as usize]);
+        let keys = Bytes::from(keys);
+        for batch in entries.chunks(MAX_ENTRIES) {
+            let mut writes = Vec::with_capacity(batch.len());
+            for &(start, len, is_added) in batch {
+                writes.push((keys.slice(start..start + len as usize), is_added.then(Bytes::new)));
+            }
+            txn.write_dependent_keys(&writes).await?;
+        }
+        Ok(())
+    }
 }
 
 /// The input row from which a pending change was computed.
@@ -411,12 +482,21 @@ impl PendingChanges {
                 self.begin_writing_queue(cx, writer);
             } else if self.bulk.is_full() || is_final && !self.bulk.rows.is_empty() {
                 self.written += std::mem::take(&mut self.bulk)
-                    .write(cx.txn, writer, &mut self.stale, &cx.eval.text)
+                    .write(cx.txn, writer, &mut self.stale, &mut self.held, &cx.eval.text)
                     .await?;
+                if self.held.bytes() >= cx.memory.optional_sort_limit() {
+                    self.write_entries(cx.txn).await?;
+                }
             } else {
                 return Ok(None);
             }
         }
+    }
+
+    /// Writes the index entries that [`PendingChanges::write`] has held back. The statement must
+    /// call this before it ends.
+    pub(super) async fn write_entries(&mut self, txn: &mut Txn) -> Result<()> {
+        if self.held.entries.is_empty() { Ok(()) } else { self.held.write(txn).await }
     }
 
     fn is_queue_full(&self, txn: &Txn) -> bool {
@@ -458,8 +538,9 @@ struct ChangeBuffer {
     rows: Vec<Row>,
     /// One for each of `rows`.
     details: Vec<RowDetails>,
-    /// The writes to secondary indexes, in the order of `rows`.
-    entries: Vec<Row>,
+    /// The writes to secondary indexes, in the order of `rows`, each with whether it may be held
+    /// back. A unique key may not, because an upsert locks it before it waits for the row.
+    entries: Vec<(Row, bool)>,
     bytes: usize,
 }
 
@@ -496,8 +577,8 @@ impl ChangeBuffer {
             if let Some([removed_keys, added_keys]) =
                 index.inverted_change((old, primary_key), (new, primary_key), &eval.text)?
             {
-                self.entries.extend(removed_keys.into_iter().map(|key| (key, None)));
-                self.entries.extend(added_keys.into_iter().map(|key| (key, Some(Bytes::new()))));
+                self.entries.extend(removed_keys.into_iter().map(|key| ((key, None), true)));
+                self.entries.extend(added_keys.into_iter().map(|key| ((key, Some(Bytes::new())), true)));
                 continue;
             }
             let (mut before, mut after) = (Vec::new(), Vec::new());
@@ -506,11 +587,11 @@ impl ChangeBuffer {
             if before != after {
                 keeps_keys = old_kind != EntryKind::Unique && kind != EntryKind::Unique;
                 if old_kind != EntryKind::Absent {
-                    self.entries.push((before.into(), None));
+                    self.entries.push(((before.into(), None), !index.unique));
                 }
                 if kind != EntryKind::Absent {
                     let value = IndexLayout::entry_value(kind, &old_key[PREFIX_LEN..]);
-                    self.entries.push((after.into(), Some(value)));
+                    self.entries.push(((after.into(), Some(value)), !index.unique));
                 }
             }
         }
@@ -541,12 +622,12 @@ impl ChangeBuffer {
                 continue;
             }
             if let Some(keys) = index.inverted_keys(old, &old_key[PREFIX_LEN..], text)? {
-                self.entries.extend(keys.into_iter().map(|key| (key, None)));
+                self.entries.extend(keys.into_iter().map(|key| ((key, None), true)));
                 continue;
             }
             let mut entry = Vec::with_capacity(old_key.len() + 16);
             if index.encode_entry(old, &old_key[PREFIX_LEN..], text, &mut entry)? != EntryKind::Absent {
-                self.entries.push((entry.into(), None));
+                self.entries.push(((entry.into(), None), !index.unique));
             }
         }
         self.rows.push((Bytes::copy_from_slice(old_key), None));
@@ -582,7 +663,8 @@ impl ChangeBuffer {
     fn end_row(&mut self, input: InputRow, logged: Option<Box<QueuedChange>>) {
         let entries = &self.entries[self.details.last().map_or(0, |last| last.entries_end)..];
         let bytes = |(key, value): &Row| key.len() + value.as_ref().map_or(0, Bytes::len);
-        self.bytes += entries.iter().chain(self.rows.last()).map(bytes).sum::<usize>();
+        self.bytes +=
+            entries.iter().map(|(entry, _)| entry).chain(self.rows.last()).map(bytes).sum::<usize>();
         self.details.push(RowDetails { input, entries_end: self.entries.len(), logged });
     }
 
@@ -591,21 +673,21 @@ impl ChangeBuffer {
     }
 
     /// Writes the changes, of which there is at least one, except for the rows that it adds to
-    /// `stale`. Returns the number of written rows.
+    /// `stale` and the entries that it adds to `held`. Returns the number of written rows.
     async fn write(
         self,
         txn: &mut Txn,
         writer: &TableWriter,
         stale: &mut VecDeque<InputRow>,
+        held: &mut HeldEntries,
         text: &TextContext,
     ) -> Result<usize> {
-        let ChangeBuffer { mut rows, details, mut entries, .. } = self;
+        let ChangeBuffer { rows, details, entries, .. } = self;
         let kind = if rows[0].1.is_some() { RowChange::Update } else { RowChange::Delete };
         if rows[0].1.is_none() {
             rows.iter().for_each(|(key, _)| txn.note_deleted_row(writer.table.id, key));
         }
         let changed = if !txn.rechecks_rows() {
-            rows.append(&mut entries);
             txn.update_unchanged(sorted(rows)).await?;
             Vec::new()
         } else {
@@ -623,7 +705,7 @@ impl ChangeBuffer {
                 stale.push_back(input);
                 continue;
             }
-            kept.extend(own);
+            own.for_each(|(entry, may_wait)| if may_wait { held.push(&entry) } else { kept.push(entry) });
             if let Some(change) = logged {
                 writer.log_change(txn, Some(&change.old), change.new.as_deref(), text)?;
             }

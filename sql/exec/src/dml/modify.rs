@@ -137,6 +137,7 @@ pub enum MergeActionPlan {
     Insert(Vec<Program>),
 }
 
+#[expect(clippy::large_enum_variant, reason = "a box would add an allocation to every INSERT")]
 enum ModifyKind {
     Insert(Arc<InsertPlan>, InsertState),
     Change(Arc<ChangePlan>, Box<ChangeState>),
@@ -271,6 +272,14 @@ impl Operator for ModifyTable {
             if self.is_done {
                 return Ok(None);
             }
+            if !self.started
+                && let ModifyKind::Change(plan, _) = &self.kind
+                && self.is_sole_writer
+                && cx.session.is_none()
+                && plan.accepts_any_order()
+            {
+                self.input.prefer_key_order();
+            }
             if !std::mem::replace(&mut self.started, true) && self.kind.writer().triggers.is_some() {
                 let mut state = self.writes.take();
                 self.kind.writer().before_statement(cx, &mut state.events, self.kind.events()).await?;
@@ -281,7 +290,8 @@ impl Operator for ModifyTable {
                 match &mut self.kind {
                     ModifyKind::Insert(plan, insert_state) => insert_state.flush(plan, cx).await?,
                     ModifyKind::Change(plan, changes) => {
-                        changes.write_pending(plan, &mut state, cx, true, &mut output).await?
+                        changes.write_pending(plan, &mut state, cx, true, &mut output).await?;
+                        changes.pending.write_entries(cx.txn).await?
                     }
                     ModifyKind::Merge(..) => {}
                 }
@@ -444,7 +454,7 @@ async fn insert(
             let Some(target) = prepare_insert(cx, &plan.writer, &mut row, row_id).await? else { continue };
             insert_state.bulk.add(target, state, &row, cx, insert_state.rows)?;
             output.push([]);
-            if insert_state.bulk.is_full() {
+            if insert_state.bulk.is_full(cx.memory) {
                 insert_state.flush(plan, cx).await?;
             }
         } else if let Some(target) = insert_row(cx, state, &plan.writer, &mut row, row_id).await? {
@@ -782,6 +792,18 @@ impl ChangeState {
 }
 
 impl ChangePlan {
+    /// Returns whether the order of the input affects neither the output, nor the new values, nor
+    /// whether a unique key is free in time.
+    fn accepts_any_order(&self) -> bool {
+        self.returning.is_none()
+            && self.sequences.is_empty()
+            && self.writer.triggers.is_none()
+            && self.assignments.as_ref().is_none_or(|assignments| {
+                let mut unique = self.writer.table.indexes.iter().filter(|index| index.unique);
+                unique.all(|index| index.is_plain() && !index.positions().any(assigned_columns(assignments)))
+            })
+    }
+
     /// Computes the new row for an input row. Returns `None` for DELETE.
     async fn new_row(&self, cx: &mut Context<'_>, input: &[Datum]) -> Result<Option<Vec<Datum>>> {
         let Some(assignments) = &self.assignments else { return Ok(None) };

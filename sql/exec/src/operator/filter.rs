@@ -50,6 +50,12 @@ impl Operator for Filter {
     fn set_demand(&mut self, rows: usize) {
         self.input.set_demand(rows);
     }
+
+    fn prefer_key_order(&mut self) {
+        if !self.predicate.is_volatile() {
+            self.input.prefer_key_order();
+        }
+    }
 }
 
 /// Computes expressions.
@@ -123,6 +129,12 @@ impl Operator for Project {
     fn set_demand(&mut self, rows: usize) {
         self.row_at_a_time |= rows != ALL_ROWS && self.has_effects;
         self.input.set_demand(rows);
+    }
+
+    fn prefer_key_order(&mut self) {
+        if !self.has_effects {
+            self.input.prefer_key_order();
+        }
     }
 }
 

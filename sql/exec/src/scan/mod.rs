@@ -201,6 +201,8 @@ struct PendingLookups {
     fetched: usize,
     /// Size of the previous fetch under a LIMIT.
     step: usize,
+    /// See [`Operator::prefer_key_order`].
+    sorts: bool,
 }
 
 impl Operator for TableScan {
@@ -317,6 +319,10 @@ impl Operator for TableScan {
 
     fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
         self.filter.add_runtime_filter(filter);
+    }
+
+    fn prefer_key_order(&mut self) {
+        self.pending.sorts = self.plan.limit.is_none();
     }
 }
 
@@ -466,7 +472,8 @@ impl PendingLookups {
         self.fetched == self.keys.len()
     }
 
-    /// Reads the next secondary index entries and collects their row keys.
+    /// Reads the next secondary index entries and collects their row keys. If the order is free, it
+    /// sorts as many as fit in memory, like PostgreSQL's bitmap scan.
     async fn scan(
         &mut self,
         cx: &mut Context<'_>,
@@ -474,11 +481,34 @@ impl PendingLookups {
         plan: &ScanPlan,
         wanted: u64,
     ) -> Result<()> {
-        let wanted = (wanted as usize).min(LOOKUP_ROWS);
+        self.keys.clear();
+        self.fetched = 0;
+        if !self.sorts {
+            return self.add_keys(cx, cursor, plan, (wanted as usize).min(LOOKUP_ROWS)).await;
+        }
+        let (mut bytes, max_bytes) = (0, cx.memory.optional_sort_limit());
+        while bytes <= max_bytes && !cursor.is_done() {
+            cx.check_cancel()?;
+            let before = self.keys.len();
+            self.add_keys(cx, cursor, plan, before + SCAN_ROWS).await?;
+            bytes += self.keys[before..].iter().map(|key| key.len() + size_of::<Bytes>()).sum::<usize>();
+        }
+        if self.keys.len() as u64 >= cx.txn.bulk_threshold_rows() {
+            self.keys.sort_unstable();
+        }
+        Ok(())
+    }
+
+    /// Appends the row keys of one chunk of entries, up to a total of `wanted`.
+    async fn add_keys(
+        &mut self,
+        cx: &mut Context<'_>,
+        cursor: &mut IndexCursor,
+        plan: &ScanPlan,
+        wanted: usize,
+    ) -> Result<()> {
         let index = &plan.layout.indexes[plan.access.index];
         let keys = &mut self.keys;
-        keys.clear();
-        self.fetched = 0;
         let mut failure = None;
         let mut find = |key: &[u8], value: &[u8]| match index.primary_key(&key[PREFIX_LEN..], value) {
             Ok(primary_key) => {
@@ -505,7 +535,8 @@ impl PendingLookups {
     ) -> Result<Batch> {
         self.step = (2 * self.step).clamp(INITIAL_LOOKUP_ROWS, LOOKUP_ROWS);
         let max = if has_limit { self.step } else { LOOKUP_ROWS };
-        let (batch, fetched) = fetch_rows(cx, &self.keys[self.fetched..], decoder, filter, max).await?;
+        let keys = &self.keys[self.fetched..self.keys.len().min(self.fetched + LOOKUP_ROWS)];
+        let (batch, fetched) = fetch_rows(cx, keys, decoder, filter, max).await?;
         self.fetched += fetched;
         Ok(batch)
     }
