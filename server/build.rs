@@ -8,6 +8,15 @@ fn main() {
     if std::env::var("CARGO_CFG_TARGET_OS").is_ok_and(|os| os == "linux") {
         println!("cargo::rustc-link-arg-bins=-Wl,-z,max-page-size=0x200000");
     }
+    // See `kv/rocks/build.rs` for these variables.
+    println!("cargo::rustc-check-cfg=cfg(bundled_rocksdb)");
+    println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
+    println!("cargo::rerun-if-env-changed=CAIRN_ROCKSDB_BUNDLED");
+    if std::env::var_os("ROCKSDB_LIB_DIR").is_none()
+        || std::env::var("CAIRN_ROCKSDB_BUNDLED").is_ok_and(|value| value == "1")
+    {
+        println!("cargo::rustc-cfg=bundled_rocksdb");
+    }
     let mut config = prost_build::Config::new();
     config
         .bytes(["."])

@@ -53,3 +53,46 @@ fn tune_malloc() {
         libc::mallopt(libc::M_MMAP_THRESHOLD, 64 << 10);
     }
 }
+
+/// Replaces C++'s `new[]` and `delete[]`, so that RocksDB's blocks come from mimalloc.
+///
+/// Each miss in a full block cache frees one block and allocates another of a slightly different
+/// size, for which glibc searches long sorted lists under a lock. With one heap, the row and column
+/// caches can also reuse the memory that the block cache gives up. Other builds of RocksDB pass
+/// blocks to `malloc_usable_size`, and must keep glibc.
+#[cfg(all(bundled_rocksdb, target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
+mod block_allocator {
+    use std::ffi::c_void;
+
+    /// Larger arrays are mainly memtables; see [`super::tune_malloc`].
+    const BLOCK_BYTES: std::ops::Range<usize> = (4 << 10)..(64 << 10);
+
+    unsafe extern "C" {
+        safe fn mi_is_in_heap_region(pointer: *const c_void) -> bool;
+    }
+
+    #[unsafe(export_name = "_Znam")]
+    extern "C" fn new_array(bytes: usize) -> *mut c_void {
+        // SAFETY: both functions accept any size.
+        let array = unsafe {
+            if BLOCK_BYTES.contains(&bytes) { libmimalloc_sys::mi_malloc(bytes) } else { libc::malloc(bytes) }
+        };
+        // This aborts the process, as `std::bad_alloc` would, which RocksDB does not catch.
+        assert!(!array.is_null(), "failed to allocate {bytes} bytes for RocksDB");
+        array
+    }
+
+    #[unsafe(export_name = "_ZdaPv")]
+    unsafe extern "C" fn delete_array(array: *mut c_void) {
+        // SAFETY: the array is null or comes from `new_array`, and goes back to its own allocator.
+        unsafe {
+            if mi_is_in_heap_region(array) { libmimalloc_sys::mi_free(array) } else { libc::free(array) }
+        }
+    }
+
+    #[unsafe(export_name = "_ZdaPvm")]
+    unsafe extern "C" fn delete_sized_array(array: *mut c_void, _bytes: usize) {
+        // SAFETY: the caller has the same duties.
+        unsafe { delete_array(array) }
+    }
+}
