@@ -1,5 +1,6 @@
 """Backup and restore against pg_dump and pg_restore, and the cost and lag of a continuous backup."""
 
+import contextlib
 import itertools
 import shutil
 import statistics
@@ -127,10 +128,14 @@ def wait_for_archive(repository, moment):
     Polling with SQL would miss the peaks, and the cluster would not be idle. The names of the
     records are described in sql/src/backup/archive/log.rs.
     """
+    seen = set()
     for _ in range(1200):
-        # An unfinished upload has a suffix that starts with "#".
-        paths = (path for path in repository.glob("log/*/*") if "#" not in path.name)
-        records = sorted(((int(path.name.split("-")[2], 16) >> LOGICAL_BITS) / 1e6, path.stat().st_mtime) for path in paths)
+        # An unfinished upload has a suffix that starts with "#". Merged records repeat others.
+        paths = (path for path in repository.glob("log/*/*") if "#" not in path.name and path.name[-16:-8] != "0" * 8)
+        for path in paths:
+            with contextlib.suppress(FileNotFoundError):
+                seen.add(((int(path.name.split("-")[2], 16) >> LOGICAL_BITS) / 1e6, path.stat().st_mtime))
+        records = sorted(seen)
         if records and records[-1][0] >= max(moment, time.time() - 1):
             return records
         time.sleep(0.1)

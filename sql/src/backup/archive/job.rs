@@ -16,9 +16,10 @@ use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::store::system_key;
 use cairn_sql_parser::ast::JobAction;
 use cairn_sql_types::Oid;
-use cairn_txn::{CancelToken, history_pin};
+use cairn_txn::{CancelToken, history_pin, unless_canceled};
 
 use super::catalog::{CatalogTracker, read_commits};
+use super::compaction::{compact, period_of};
 use super::interval::Exporter;
 use crate::backup::pipeline::Pipeline;
 use crate::backup::snapshot::Snapshot;
@@ -99,6 +100,10 @@ struct Archiver<'a> {
     progress: JobProgress,
     /// The end of the intervals since the checkpoint that had no changes and have no record yet.
     idle_until: Option<u64>,
+    /// The running compaction, if any.
+    compaction: Pipeline<()>,
+    /// The periods of the last compaction that was started.
+    compacted: std::ops::Range<u64>,
 }
 
 impl<'a> Archiver<'a> {
@@ -127,6 +132,8 @@ impl<'a> Archiver<'a> {
             payload,
             exporter,
             catalog,
+            compaction: Pipeline::new(&env(node).runtime),
+            compacted: 0..period_of(checkpoint.archived),
             checkpoint,
             progress: job.progress,
             idle_until: None,
@@ -140,6 +147,7 @@ impl<'a> Archiver<'a> {
         let (mut exports, mut next_poll) = (Pipeline::new(runtime), runtime.sleep(FIRST_POLL_DELAY));
         loop {
             self.start_backup_if_due().await?;
+            self.compact_if_due().await;
             self.write_records(&mut exports, next_poll).await?;
             next_poll = runtime.sleep(POLL_INTERVAL);
             self.claim.check()?;
@@ -209,7 +217,7 @@ impl<'a> Archiver<'a> {
             self.claim.save(&self.checkpoint, self.progress).await?;
             self.exporter
                 .repository
-                .write_record(self.exporter.scope, self.checkpoint.start, &record)
+                .write_record((self.exporter.scope, self.checkpoint.start), &record, false)
                 .await?;
             (self.checkpoint.archived, self.progress.archived_time) =
                 (record.upto, Timestamp(record.upto).micros());
@@ -234,6 +242,24 @@ impl<'a> Archiver<'a> {
             Ok(())
         })
         .await
+    }
+
+    /// Starts a compaction whenever a period has ended. The next one repeats it if it fails.
+    async fn compact_if_due(&mut self) {
+        if self.compaction.is_ready() {
+            match self.compaction.take().await {
+                Ok(_) => self.compacted.start = self.compacted.end,
+                Err(error) => tracing::warn!(job = self.claim.job, %error, "could not compact the archive"),
+            }
+        }
+        let current = period_of(self.checkpoint.archived);
+        if self.compaction.is_empty() && current > self.compacted.end {
+            self.compacted.end = current;
+            let (repository, stop) = (self.exporter.repository.clone(), self.exporter.stop.clone());
+            let (scope, periods) = (self.exporter.scope, self.compacted.clone());
+            self.compaction
+                .start(async move { unless_canceled(&stop, compact(&repository, scope, periods)).await? });
+        }
     }
 
     /// Starts a backup job if one is due. It stays due while another backup uses the repository.

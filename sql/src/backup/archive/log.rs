@@ -3,6 +3,7 @@
 //! The record `log/SCOPE/START-AFTER-UPTO-RANDOM` covers the timestamps in `(AFTER, UPTO]`, and
 //! refers to objects named `changes/SCOPE/T-RANDOM`, which have nothing after T. Its job has
 //! archived everything since `START`, so a reader can tell a lost record from a time without a job.
+//! In a [merged record](super::compaction), the upper 32 bits of `RANDOM` are zero.
 //!
 //! Two owners of a job may write overlapping records. Both are correct, because the history up to a
 //! resolved timestamp never changes. Writers therefore need no fencing, and a reader follows any
@@ -10,8 +11,8 @@
 
 use std::collections::VecDeque;
 
-use cairn_kv::Timestamp;
 use cairn_kv::env::BoxFuture;
+use cairn_kv::{Timestamp, boxed};
 use prost::Message;
 
 use super::take_change;
@@ -24,6 +25,10 @@ use crate::{Result, SqlError, SqlState};
 const LOG: &str = "log";
 const CHANGES: &str = "changes";
 
+/// How often in a row a reader lists the archive again because compaction may have replaced an
+/// object.
+pub(super) const MAX_RELISTINGS: usize = 2;
+
 /// A listing of the archive records in a repository.
 pub struct Archive {
     repository: Repository,
@@ -32,18 +37,21 @@ pub struct Archive {
 }
 
 #[derive(Clone)]
-struct RecordName {
-    name: String,
-    scope: u64,
-    start: u64,
-    after: u64,
-    upto: u64,
+pub(super) struct RecordName {
+    pub name: String,
+    pub scope: u64,
+    pub start: u64,
+    pub after: u64,
+    pub upto: u64,
+    pub is_merged: bool,
 }
 
 /// Reads a chain of records in order, several at a time.
 pub(super) struct RecordReader {
     repository: Repository,
     pending: VecDeque<RecordName>,
+    /// The scope and the end of the chain.
+    target: (u64, u64),
     /// Everything up to this timestamp is in the backup or has been returned.
     covered: u64,
     pipeline: Pipeline<ArchiveRecord>,
@@ -64,17 +72,35 @@ impl Repository {
     }
 
     /// Writes a record, after all objects that it refers to.
-    pub(super) async fn write_record(&self, scope: u64, start: u64, record: &ArchiveRecord) -> Result<()> {
+    pub(super) async fn write_record(
+        &self,
+        (scope, start): (u64, u64),
+        record: &ArchiveRecord,
+        is_merged: bool,
+    ) -> Result<()> {
         let (after, upto, random) = (record.after, record.upto, self.rng.next_u64());
+        let random = if is_merged { random >> 32 } else { random | (1 << 63) };
         let name = format!("{LOG}/{scope:016x}/{start:016x}-{after:016x}-{upto:016x}-{random:016x}");
         self.write(name, record.encode_to_vec()).await.map(drop)
+    }
+
+    /// Starts reading the records of `scope` in `(after, upto]`. Fails with 58P01 if there is a
+    /// hole.
+    #[boxed]
+    pub(super) async fn read_archive(&self, scope: u64, after: u64, upto: u64) -> Result<RecordReader> {
+        let mut chain = find_chain(self, &self.archive().await?.into_records(scope), after, upto);
+        if chain.is_err() {
+            // A listing is not atomic: it can have a new record but not the one before.
+            chain = find_chain(self, &self.archive().await?.into_records(scope), after, upto);
+        }
+        Ok(RecordReader::new(self, chain?, after))
     }
 
     /// Deletes the archive before `oldest`, the oldest backup of its scope.
     pub(in crate::backup) async fn expire_archive(&self, oldest: &BackupManifest) -> Result<()> {
         let scope = self.scope_id(oldest.database.as_deref());
-        let mut records = self.archive().await?.records;
-        records.retain(|record| record.scope == scope && record.upto <= oldest.timestamp);
+        let mut records = self.archive().await?.into_records(scope);
+        records.retain(|record| record.upto <= oldest.timestamp);
         self.delete(records.into_iter().map(|record| record.name).collect()).await?;
         let mut objects = self.list(&format!("{CHANGES}/{scope:016x}")).await?;
         objects.retain(|name| ends_by(name, oldest.timestamp));
@@ -100,16 +126,17 @@ impl Archive {
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let Some(Timestamp(end)) = self.restorable_until(backup) else { return Ok(()) };
-            let mut records = self.read(backup, next.map_or(end, |next| end.min(next.timestamp))).await?;
-            let mut pipeline = Pipeline::new(&self.repository.runtime);
-            while let Some(record) = records.next_record().await? {
-                if !pipeline.has_room() {
-                    pipeline.take().await?;
+            let scope = self.repository.scope_id(backup.database.as_deref());
+            let (upto, mut relistings) = (next.map_or(end, |next| end.min(next.timestamp)), 0);
+            loop {
+                let records = self.repository.read_archive(scope, backup.timestamp, upto).await?;
+                match verify_records(records).await {
+                    Err(error) if error.state() == MISSING_OBJECT && relistings < MAX_RELISTINGS => {
+                        relistings += 1
+                    }
+                    outcome => return outcome,
                 }
-                pipeline.start(verify_record(self.repository.clone(), record));
             }
-            while pipeline.take().await?.is_some() {}
-            Ok(())
         })
     }
 
@@ -135,36 +162,9 @@ impl Archive {
         Ok(())
     }
 
-    /// Starts reading the records from `backup` to `upto`. Fails with 58P01 if there is a hole.
-    pub(super) async fn read(&self, backup: &BackupManifest, upto: u64) -> Result<RecordReader> {
-        let pending = match self.find_chain(backup, upto) {
-            // A listing is not atomic: it can have a new record but not the one before.
-            Err(_) => self.repository.archive().await?.find_chain(backup, upto)?,
-            Ok(chain) => chain,
-        };
-        let repository = self.repository.clone();
-        Ok(RecordReader {
-            pipeline: Pipeline::new(&repository.runtime),
-            repository,
-            pending,
-            covered: backup.timestamp,
-        })
-    }
-
-    fn find_chain(&self, backup: &BackupManifest, upto: u64) -> Result<VecDeque<RecordName>> {
-        let (mut chain, mut end) = (VecDeque::new(), backup.timestamp);
-        for record in self.records_of(backup.database.as_deref()) {
-            if end < upto && record.after <= end && end < record.upto {
-                chain.push_back(record.clone());
-                end = record.upto;
-            }
-        }
-        if end < upto {
-            let (location, time) = (self.repository.location(), format_time(Timestamp(end).micros()));
-            let message = format!("the archive record after {time} is missing from \"{location}\"");
-            return Err(SqlError::new(MISSING_OBJECT, message).hint("A restore up to that time is possible."));
-        }
-        Ok(chain)
+    /// Returns the records of a scope, in the order of their names.
+    pub(super) fn into_records(self, scope: u64) -> Vec<RecordName> {
+        self.records.into_iter().filter(|record| record.scope == scope).collect()
     }
 
     fn records_of(&self, database: Option<&str>) -> impl Iterator<Item = &RecordName> {
@@ -174,18 +174,33 @@ impl Archive {
 }
 
 impl RecordReader {
+    /// Creates a reader for what `chain` has after the timestamp `covered`.
+    pub(super) fn new(repository: &Repository, chain: VecDeque<RecordName>, covered: u64) -> RecordReader {
+        let target = chain.back().map_or((0, covered), |last| (last.scope, last.upto));
+        let (repository, pipeline) = (repository.clone(), Pipeline::new(&repository.runtime));
+        RecordReader { repository, pending: chain, target, covered, pipeline }
+    }
+
+    /// Returns the next record, or the rest of the merged record that has replaced it.
     pub(super) async fn next_record(&mut self) -> Result<Option<ArchiveRecord>> {
+        for _ in 0..MAX_RELISTINGS {
+            match self.next_listed().await {
+                Err(error) if error.state() == MISSING_OBJECT => {}
+                outcome => return outcome,
+            }
+            let relisted = self.repository.read_archive(self.target.0, self.covered, self.target.1).await?;
+            *self = relisted;
+        }
+        self.next_listed().await
+    }
+
+    /// Returns the next record of the chain. Fails with 58P01 if it has been deleted.
+    pub(super) async fn next_listed(&mut self) -> Result<Option<ArchiveRecord>> {
         while self.pipeline.has_room()
-            && let Some(RecordName { name, after, upto, .. }) = self.pending.pop_front()
+            && let Some(name) = self.pending.pop_front()
         {
-            let (repository, object) = (self.repository.clone(), ObjectRef { name, ..ObjectRef::default() });
-            self.pipeline.start(async move {
-                let record: ArchiveRecord = repository.read_message(&object).await?;
-                if (record.after, record.upto) != (after, upto) {
-                    return Err(repository.damaged(&object.name, "it belongs to another time"));
-                }
-                Ok(record)
-            });
+            let repository = self.repository.clone();
+            self.pipeline.start(async move { name.read(&repository).await });
         }
         let Some(mut record) = self.pipeline.take().await? else { return Ok(None) };
         // The objects of the first record may have expired as far as they precede the backup.
@@ -199,9 +214,45 @@ impl RecordReader {
 impl RecordName {
     /// Returns `None` for a foreign object.
     fn parse(name: String) -> Option<RecordName> {
-        let [scope, start, after, upto, _] = numbers_in(&name)?;
-        Some(RecordName { name, scope, start, after, upto })
+        let [scope, start, after, upto, random] = numbers_in(&name)?;
+        Some(RecordName { name, scope, start, after, upto, is_merged: random >> 32 == 0 })
     }
+
+    pub(super) async fn read(&self, repository: &Repository) -> Result<ArchiveRecord> {
+        let object = ObjectRef { name: self.name.clone(), ..ObjectRef::default() };
+        let record: ArchiveRecord = repository.read_message(&object).await?;
+        if (record.after, record.upto) != (self.after, self.upto) {
+            return Err(repository.damaged(&self.name, "it belongs to another time"));
+        }
+        Ok(record)
+    }
+}
+
+/// Chooses the fewest `records` that cover `(after, upto]`. They must be in the order of their
+/// names. Fails with 58P01 if there is a hole.
+pub(super) fn find_chain(
+    repository: &Repository,
+    records: &[RecordName],
+    after: u64,
+    upto: u64,
+) -> Result<VecDeque<RecordName>> {
+    let (mut chain, mut end) = (VecDeque::new(), after);
+    for job in records.chunk_by(|a, b| a.start == b.start) {
+        let mut rest = job;
+        while end < upto {
+            let (begun, later) = rest.split_at(rest.partition_point(|record| record.after <= end));
+            let longest = begun.iter().max_by_key(|record| (record.upto, record.is_merged));
+            let Some(record) = longest.filter(|record| record.upto > end) else { break };
+            chain.push_back(record.clone());
+            (rest, end) = (later, record.upto);
+        }
+    }
+    if end < upto {
+        let (location, time) = (repository.location(), format_time(Timestamp(end).micros()));
+        let message = format!("the archive record after {time} is missing from \"{location}\"");
+        return Err(SqlError::new(MISSING_OBJECT, message).hint("A restore up to that time is possible."));
+    }
+    Ok(chain)
 }
 
 /// Returns whether a change object has nothing after `timestamp`.
@@ -212,6 +263,18 @@ fn ends_by(name: &str, timestamp: u64) -> bool {
 fn numbers_in<const N: usize>(name: &str) -> Option<[u64; N]> {
     let numbers = name.split(['/', '-']).skip(1).map(|digits| u64::from_str_radix(digits, 16).ok());
     numbers.collect::<Option<Vec<u64>>>()?.try_into().ok()
+}
+
+async fn verify_records(mut records: RecordReader) -> Result<()> {
+    let mut pipeline = Pipeline::new(&records.repository.runtime);
+    while let Some(record) = records.next_record().await? {
+        if !pipeline.has_room() {
+            pipeline.take().await?;
+        }
+        pipeline.start(verify_record(records.repository.clone(), record));
+    }
+    while pipeline.take().await?.is_some() {}
+    Ok(())
 }
 
 async fn verify_record(repository: Repository, record: ArchiveRecord) -> Result<()> {

@@ -1,9 +1,11 @@
 //! Continuous backup: the archive of all commits, which extends a backup to any later time.
 //!
 //! `job` follows the change feed, with `catalog` deciding which indexes it covers and `interval`
-//! exporting them. `log` has the stored form, and `replay` combines it with a backup.
+//! exporting them. `log` has the stored form, `compaction` reduces its number of objects, and
+//! `replay` combines it with a backup.
 
 mod catalog;
+mod compaction;
 mod interval;
 pub(crate) mod job;
 mod log;

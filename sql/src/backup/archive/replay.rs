@@ -14,12 +14,13 @@ use cairn_sql_catalog::role::Role;
 use cairn_sql_catalog::rowenc::key::{PREFIX_LEN, index_end, index_prefix};
 use cairn_sql_types::Oid;
 
+use super::log::MAX_RELISTINGS;
 use super::take_change;
 use crate::Result;
 use crate::backup::entries;
 use crate::backup::export::SEGMENT_BYTES;
 use crate::backup::pipeline::{Pipeline, compute};
-use crate::backup::repository::Repository;
+use crate::backup::repository::{MISSING_OBJECT, Repository};
 use crate::jobs::owner::Claim;
 use crate::proto::{BackupContents, BackupManifest, CatalogChange, ChangeFile, Segment, SequencePosition};
 
@@ -34,6 +35,8 @@ pub struct RestorePoint {
     /// The timestamp of each index's segments.
     exported_at: BTreeMap<Oid, Timestamp>,
     files: Vec<ChangeFile>,
+    /// The scope and the timestamp of the backup.
+    origin: (u64, u64),
 }
 
 /// [`BackupContents`] by OID.
@@ -62,6 +65,8 @@ pub struct SegmentParts<'a> {
     /// The remaining segments, each with the key at which it continues.
     pending: VecDeque<(&'a Segment, Bytes)>,
     window: Window,
+    /// Those of `point`, until compaction of the archive replaces one.
+    files: Vec<ChangeFile>,
 }
 
 /// The last change of each key in `[start, end)`.
@@ -85,8 +90,9 @@ impl RestorePoint {
     ) -> Result<RestorePoint> {
         let mut contents: BackupContents = repository.read_message(&backup.contents).await?;
         let mut files = Vec::new();
+        let origin = (repository.scope_id(backup.database.as_deref()), backup.timestamp);
         if timestamp.0 <= backup.timestamp {
-            return Ok(RestorePoint { contents, timestamp, exported_at: BTreeMap::new(), files });
+            return Ok(RestorePoint { contents, timestamp, exported_at: BTreeMap::new(), files, origin });
         }
         // A sequence advances up to its logged position without a write that the archive would see.
         for position in &mut contents.sequences {
@@ -98,7 +104,7 @@ impl RestorePoint {
             written: contents,
             ..CatalogChange::default()
         })?;
-        let mut records = repository.archive().await?.read(backup, timestamp.0).await?;
+        let mut records = repository.read_archive(origin.0, origin.1, timestamp.0).await?;
         while let Some(mut record) = records.next_record().await? {
             record.catalog.retain(|change| change.timestamp <= timestamp.0);
             record.catalog.into_iter().try_for_each(|change| state.apply(change))?;
@@ -113,7 +119,7 @@ impl RestorePoint {
             next_oid: state.next_oid,
             segments: state.indexes.into_values().flat_map(|(_, segments)| segments).collect(),
         };
-        Ok(RestorePoint { contents, timestamp, exported_at, files })
+        Ok(RestorePoint { contents, timestamp, exported_at, files, origin })
     }
 
     /// Returns false if an index is certainly empty.
@@ -163,7 +169,7 @@ impl<'a> SegmentParts<'a> {
             );
             window.indexes.extend(point.exported_at.get_key_value(index));
         }
-        Ok(SegmentParts { point, pending, window })
+        Ok(SegmentParts { point, pending, window, files: point.files.clone() })
     }
 
     pub async fn next_part(&mut self, repository: &Repository, claim: &Claim) -> Result<Option<SegmentPart>> {
@@ -192,9 +198,25 @@ impl<'a> SegmentParts<'a> {
     }
 
     async fn load_window(&mut self, repository: &Repository, claim: &Claim, start: Vec<u8>) -> Result<()> {
-        let end = index_prefix(Oid::MAX).to_vec();
-        let mut window = Window { start, end, bytes: 0, ..std::mem::take(&mut self.window) };
-        let (mut files, mut pipeline) = (self.point.files.iter(), Pipeline::new(&repository.runtime));
+        for _ in 0..MAX_RELISTINGS {
+            match self.read_window(repository, claim, start.clone()).await {
+                Err(error) if error.state() == MISSING_OBJECT => self.files.clear(),
+                outcome => return outcome,
+            }
+            let (scope, after) = self.point.origin;
+            let mut records = repository.read_archive(scope, after, self.point.timestamp.0).await?;
+            while let Some(record) = records.next_record().await? {
+                self.files.extend(record.files);
+            }
+        }
+        self.read_window(repository, claim, start).await
+    }
+
+    async fn read_window(&mut self, repository: &Repository, claim: &Claim, start: Vec<u8>) -> Result<()> {
+        let (end, indexes) = (index_prefix(Oid::MAX).to_vec(), self.window.indexes.clone());
+        let mut window =
+            Window { start, end, indexes, max_bytes: self.window.max_bytes, ..Window::default() };
+        let (mut files, mut pipeline) = (self.files.iter(), Pipeline::new(&repository.runtime));
         loop {
             claim.check()?;
             while pipeline.has_room()

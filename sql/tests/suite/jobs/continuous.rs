@@ -197,6 +197,32 @@ fn a_damaged_archive_is_never_skipped() {
 }
 
 #[test]
+fn compaction_keeps_every_point_and_a_running_restore() {
+    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, storage| {
+        admin.script("BACKUP DATABASE postgres INTO 'b' WITH (continuous)\nCREATE TABLE t (v int)").await;
+        let mut times = Vec::new();
+        for value in 1..=10 {
+            admin.sql(&format!("INSERT INTO t VALUES ({value})")).await;
+            times.push(now(&node, &mut admin).await);
+            sleep_ms(&node, 1500).await;
+        }
+        let (records, files) = (storage.names("b/log/"), storage.names("b/changes/"));
+        assert!(files.len() >= 9, "{files:?}");
+        // The restore chooses these files, and its reads arrive after their deletion.
+        storage.state().change_latency_ms = 260_000;
+        let end_delay = async {
+            sleep_ms(&node, 1000).await;
+            storage.state().change_latency_ms = 0;
+        };
+        let (mut restored, ()) = join(restore(&node, &mut admin, &times[7]), end_delay).await;
+        restored.script("SELECT sum(v) FROM t => 36").await;
+        assert!(storage.names("b/changes/").len() <= 3, "{:?}", storage.names("b/changes/"));
+        assert!(!storage.names("b/log/").contains(&records[5]));
+        restore(&node, &mut admin, &times[2]).await.script("SELECT sum(v) FROM t => 6").await;
+    });
+}
+
+#[test]
 fn a_slow_interval_delays_later_records_but_not_their_export() {
     with_cluster(1, &MemoryStorage::default(), async |node, mut admin, storage| {
         admin.sql("BACKUP INTO 'b' WITH (continuous)").await;

@@ -24,6 +24,8 @@ pub struct State {
     pub objects: Objects,
     /// Latency of the reads and writes of data objects that start from now on.
     pub data_latency_ms: u64,
+    /// Further latency of those that belong to the archive.
+    pub change_latency_ms: u64,
     /// Percentage of requests that fail.
     pub failure_percent: u64,
     /// Failed requests that will still take effect.
@@ -91,6 +93,8 @@ impl Connection {
             (self.clone(), name.starts_with("data/") || name.starts_with("changes/"));
         let key = format!("{location}/{name}");
         let latency = if is_data { service.state().data_latency_ms } else { 0 };
+        let latency =
+            latency + if name.starts_with("changes/") { service.state().change_latency_ms } else { 0 };
         Box::pin(async move {
             env.runtime.sleep(Duration::from_millis(latency + 1 + env.rng.next_u64() % 3)).await;
             let state = &mut *service.state();
