@@ -41,6 +41,7 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
     &[("MAX_KEYS", &[2, 4]), ("MAX_FINGERPRINTED_BLOCKS", &[0, 1])],
     &[("SAMPLE_KEYS", &[2, 4]), ("RESOLVE_KEYS", &[2, 8]), ("MAX_RECORD_SPANS", &[1, 2])],
     &[("MIN_LOCKS_FOR_DELETE_RANGE", &[2])],
+    &[("MAX_ENTRIES", &[4, 16]), ("MAX_UNRESOLVED_COMMITS", &[0, 2])],
     // Commits.
     &[("MAX_POINTS", &[2, 8]), ("MAX_SPANS", &[2, 8])],
     &[("MAX_LATCH_WAITS", &[0]), ("MAX_INLINE_KEYS", &[0, 2]), ("MAX_CACHED_VALUE", &[0])],

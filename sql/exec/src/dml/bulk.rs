@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::boxed;
 use cairn_kv::mvcc::block::Row;
+use cairn_kv::{boxed, tunable};
 use cairn_sql_catalog::activity::{RowChange, TableKey};
 use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch, SortedEntries};
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
@@ -166,7 +166,7 @@ impl InsertBuffer {
 async fn insert_in_batches(txn: &mut Txn, sorted: &SortedEntries) -> std::result::Result<(), TxnError> {
     let mut writes = sorted.writes().into_iter();
     while !writes.as_slice().is_empty() {
-        txn.insert_new(writes.by_ref().take(2 * MAX_ENTRIES).collect()).await?;
+        txn.insert_new(writes.by_ref().take(2 * tunable!(MAX_ENTRIES)).collect()).await?;
     }
     Ok(())
 }
@@ -276,7 +276,7 @@ impl InsertBuffers {
         let mut batches = self.partitions.values().chain([&self.root]).map(|part| &part.entries);
         let (entries, bytes) =
             batches.clone().fold((0, 0), |sum, batch| (sum.0 + batch.len(), sum.1 + batch.bytes()));
-        if entries < MAX_ENTRIES && bytes < MAX_BYTES {
+        if entries < tunable!(MAX_ENTRIES) && bytes < MAX_BYTES {
             return false;
         }
         if !self.has_held && !self.is_loading() && batches.any(EntryBatch::is_scattered) {
@@ -365,7 +365,7 @@ impl HeldEntries {
         let HeldEntries { keys, mut entries } = std::mem::take(self);
         entries.sort_unstable_by_key(|(start, len, _)| &keys[*start..][..*len as usize]);
         let keys = Bytes::from(keys);
-        for batch in entries.chunks(MAX_ENTRIES) {
+        for batch in entries.chunks(tunable!(MAX_ENTRIES)) {
             let mut writes = Vec::with_capacity(batch.len());
             for &(start, len, is_added) in batch {
                 writes.push((keys.slice(start..start + len as usize), is_added.then(Bytes::new)));
@@ -669,7 +669,7 @@ impl ChangeBuffer {
     }
 
     fn is_full(&self) -> bool {
-        self.rows.len() + self.entries.len() >= MAX_ENTRIES || self.bytes >= MAX_BYTES
+        self.rows.len() + self.entries.len() >= tunable!(MAX_ENTRIES) || self.bytes >= MAX_BYTES
     }
 
     /// Writes the changes, of which there is at least one, except for the rows that it adds to

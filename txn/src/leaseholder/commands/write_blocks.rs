@@ -26,7 +26,7 @@ use cairn_kv::effects::{BLOCKS_FORMAT, Effects, RawWrite};
 use cairn_kv::engine::{AscendingReader, Cf, Engine};
 use cairn_kv::mvcc::block::{self, PackedBlock, Row};
 use cairn_kv::mvcc::{self, BLOCK_FORMAT, LockValue, SeqNum, Strength};
-use cairn_kv::{Timestamp, version};
+use cairn_kv::{Timestamp, tunable, version};
 use cairn_raft::{injected, unless_injected};
 use prost::Message;
 
@@ -81,7 +81,7 @@ impl Leaseholder {
         if absent {
             let unresolved = self.intent_holders.committed(first, &end, read_ts);
             // Commits are resolved in order, so this also waits for the earlier ones.
-            if let Some(earlier) = unresolved.into_iter().nth_back(MAX_UNRESOLVED_COMMITS) {
+            if let Some(earlier) = unresolved.into_iter().nth_back(tunable!(MAX_UNRESOLVED_COMMITS)) {
                 let blocker = ReadBlocker::Commit(earlier, WaitCondition::resolved(first, &end));
                 self.wait_for(blocker, read_ts, wait_policy.cancel).await?;
             }
