@@ -16,8 +16,8 @@
 //!
 //! Suggested reading order: [`txn`] (the life of a transaction),
 //! [`leaseholder::concurrency::latch`] (how reads and writes are ordered), [`leaseholder::commit`],
-//! [`gateway::intents`] (large transactions) and [`leaseholder::gc`]. For clusters with several
-//! shards, continue with [`shards`], [`gateway::multi_shard`] and
+//! [`txn::writes::intents`] (large transactions) and [`leaseholder::gc`]. For clusters with several
+//! shards, continue with [`shards`], [`txn::snapshot::multi_shard`] and
 //! [`leaseholder::commit::two_phase`] (two-phase commit).
 
 mod cancel;
@@ -44,15 +44,12 @@ pub use cairn_txn_types::{
 pub use cancel::{CancelToken, unless_canceled};
 pub use client::LOCK_CHECK_INTERVAL;
 pub use config::{DbConfig, SplitPolicy, TestingKnobs};
-pub use gateway::batch::locks::{ExpectedLock, LockKind};
 pub use gateway::catalog::{OpaquePlan, PlanValidator};
-pub use gateway::commit::post_commit::PostCommit;
 pub use gateway::contention_queue::WritePredictor;
 pub use gateway::db::{BroadcastHandler, Db};
-pub use gateway::fragment::FragmentCall;
 pub use gateway::lock_holders::LockHolders;
 pub use gateway::partial_changes::GuardedKeys;
-pub use gateway::read::LockedVersion;
+pub use gateway::post_commit::PostCommit;
 pub use gateway::span_reader::SpanReader;
 pub use leaseholder::catalog_version::CatalogVersion;
 pub use leaseholder::commands::fragment;
@@ -61,4 +58,7 @@ pub use leaseholder::load_sampler::ShardLoad;
 pub use shards::router::Router;
 pub use state::options::{Isolation, TxnOptions};
 pub use state::scan::Scan;
+pub use txn::locks::prefetch::{ExpectedLock, LockKind};
+pub use txn::read::LockedVersion;
+pub use txn::read::fragment::FragmentCall;
 pub use txn::{OuterStatement, ReadView, RowVersion, Savepoint, Txn, Value};

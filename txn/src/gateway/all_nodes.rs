@@ -53,7 +53,7 @@ impl Db {
     }
 
     /// Like [`Db::ask_all_nodes`], but returns the response of each node.
-    pub(super) async fn collect_from_all_nodes(
+    pub(crate) async fn collect_from_all_nodes(
         &self,
         request: &NodeRequest,
         planned: Option<CatalogVersion>,

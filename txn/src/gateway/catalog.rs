@@ -68,16 +68,16 @@ use futures_util::future::BoxFuture;
 
 use super::deadlock::with_deadlock_detection;
 use super::partial_changes::{CommitResolver, PartialState};
+use super::participant::set::{ParticipantHandle, ParticipantState};
 use super::participant::{Participant, RequestContext, TxnParts};
 use crate::config::overlaps_span;
-use crate::gateway::moves::{Attempts, following_moves};
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::rpc::NodeRequest;
 use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
-use crate::txn::{ParticipantHandle, ParticipantState};
+use crate::txn::moves::{Attempts, following_moves};
 use crate::{CancelToken, Db, Isolation, LockEntry, LockStrength, Txn, TxnError};
 
 /// A version that matches no leaseholder and no cached catalog.

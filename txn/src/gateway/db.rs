@@ -10,16 +10,16 @@ use bytes::Bytes;
 use cairn_raft::ShardId;
 use parking_lot::Mutex;
 
+use super::catalog::CoveredVersions;
+use super::contention_queue::ContentionQueues;
+use super::disk_full::DiskFullState;
+use super::partial_changes::PartialChanges;
+use super::read_leases::ReadLeases;
 use crate::client::task_slot::TaskSlot;
 use crate::cluster_version::ClusterVersion;
-use crate::gateway::catalog::CoveredVersions;
-use crate::gateway::contention_queue::ContentionQueues;
-use crate::gateway::disk_full::DiskFullState;
-use crate::gateway::moves::OpenTxnIds;
-use crate::gateway::partial_changes::PartialChanges;
-use crate::gateway::read_leases::ReadLeases;
 use crate::leaseholder::Leaseholder;
-use crate::shards::router::Router;
+use crate::shards::router::{Router, Target};
+use crate::txn::moves::OpenTxnIds;
 use crate::{Txn, TxnOptions};
 
 /// A node's entry point to the transaction layer, and its gateway. It dereferences to the
@@ -28,17 +28,17 @@ pub struct Db {
     pub(crate) router: Arc<Router>,
     cluster_version: AtomicU32,
     pub(crate) open_txns: OpenTxnIds,
-    pub(super) read_leases: ReadLeases,
+    pub(crate) read_leases: ReadLeases,
     /// The catalog versions of other shards that are known to be covered by one of the first shard.
-    pub(super) covered_versions: Mutex<CoveredVersions>,
-    pub(super) partial_changes: PartialChanges,
+    pub(crate) covered_versions: Mutex<CoveredVersions>,
+    pub(crate) partial_changes: PartialChanges,
     /// One shard of each node that held leases when all were last asked; empty if unknown.
-    pub(super) shard_per_node: Mutex<Vec<ShardId>>,
+    pub(crate) shard_per_node: Mutex<Vec<ShardId>>,
     /// Number of upcoming multi-shard commits that propose no timestamp, because one was
     /// rejected recently.
-    pub(super) proposal_backoff: AtomicU64,
-    pub(super) contention_queues: Arc<ContentionQueues>,
-    pub(super) disk_full: DiskFullState,
+    pub(crate) proposal_backoff: AtomicU64,
+    pub(crate) contention_queues: Arc<ContentionQueues>,
+    pub(crate) disk_full: DiskFullState,
     /// Claimed by the task that reports long snapshots.
     pub(crate) snapshot_reporter: TaskSlot,
     /// Keeps former leaseholders until their successors have had time to ask for them.

@@ -23,24 +23,16 @@
 //! - [`counters`]: counters that roll back with savepoints
 
 pub(crate) mod all_nodes;
-pub(crate) mod batch;
 pub(crate) mod catalog;
-pub mod commit;
 pub mod contention_queue;
-pub(crate) mod counters;
 pub(crate) mod db;
 pub(crate) mod deadlock;
 pub mod disk_full;
-pub(crate) mod fragment;
-pub mod intents;
 pub(crate) mod lock_holders;
-pub(crate) mod moves;
-pub(crate) mod multi_shard;
 pub mod partial_changes;
 pub(crate) mod participant;
-pub mod read;
+pub mod post_commit;
 pub(crate) mod read_batch;
 pub(crate) mod read_leases;
-pub(crate) mod references;
 pub(crate) mod snapshots;
 pub mod span_reader;

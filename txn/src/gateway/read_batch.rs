@@ -1,8 +1,8 @@
 //! Reads several keys or short spans at once from a leaseholder on this node.
 //!
 //! A batch handles only the common case: committed versions in one shard, with none of the
-//! transaction's own writes among them. Whatever it leaves out is read by [`super::read`]. For a
-//! remote leaseholder, [`super::batch`] saves round trips instead.
+//! transaction's own writes among them. Whatever it leaves out is read by [`crate::txn::read`]. For
+//! a remote leaseholder, [`crate::txn::batch`] saves round trips instead.
 //!
 //! A caller that cannot hand the rows to its scans, such as a correlated subquery, leaves them with
 //! the transaction ([`Txn::read_ahead`]). They were read after admission, so they remain the
@@ -16,11 +16,11 @@ use cairn_kv::{Timestamp, boxed};
 
 use super::participant::ScanResult;
 use super::participant::local::LocalParticipant;
-use crate::gateway::moves::following_moves;
+use super::participant::set::ParticipantHandle;
 use crate::leaseholder::commands::read::RowCallback;
 use crate::leaseholder::commands::read_batch::{PointBatch, SpanPrefix};
 use crate::leaseholder::concurrency::admit::next_key;
-use crate::txn::ParticipantHandle;
+use crate::txn::moves::following_moves;
 use crate::{Scan, Txn, TxnError};
 
 /// Unused rows are discarded once this many bytes have been read ahead.
@@ -58,7 +58,7 @@ impl Txn {
 
     /// Serves a scan at the participant's snapshot `at` from the rows that were read ahead, if
     /// possible.
-    pub(super) fn scan_read_ahead(
+    pub(crate) fn scan_read_ahead(
         &mut self,
         handle: ParticipantHandle,
         scan: &Scan,
@@ -160,7 +160,7 @@ impl Txn {
 
     /// Reads the leading `keys` into `batch`. Returns their participant and their number, unless
     /// that is zero. The caller must record the reads that it uses.
-    pub(super) async fn read_points(
+    pub(crate) async fn read_points(
         &mut self,
         keys: &[Bytes],
         batch: &mut PointBatch,

@@ -10,22 +10,22 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::engine::{Cf, ColumnCache, ColumnLookup, Engine, ScannedRows};
 use cairn_kv::mvcc::{ScanMode, Scanner};
-use cairn_kv::probe::{self, Event, ObservedRead};
+use cairn_kv::probe::{Event, ObservedRead};
 use cairn_kv::version::in_span;
+use cairn_kv::{Timestamp, probe};
 use futures_util::FutureExt;
 
+use super::participant::set::ParticipantHandle;
 use super::participant::{Participant, TxnParts};
 use crate::client::LeaseholderClient;
 use crate::client::follower::LocalScan;
-use crate::gateway::moves::following_moves;
 use crate::leaseholder::commands::read::{RowCallback, ScanChunk};
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::snapshot_registry::{SnapshotPin, SnapshotRegistry};
 use crate::leaseholder::{Leaseholder, OwnWrites};
-use crate::txn::ParticipantHandle;
+use crate::txn::moves::following_moves;
 use crate::{CancelToken, Scan, Txn, TxnError};
 
 /// Reads a span at a transaction's snapshot.

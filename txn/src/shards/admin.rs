@@ -15,7 +15,7 @@
 //!   because its keys had moved must stay rejected when they return. Open transactions claim their
 //!   state instead ([`crate::leaseholder::lease::handover`]).
 //! - A snapshot that was valid at this shard may be below commits that the other shard had
-//!   acknowledged, so the gateway acquires it again ([`crate::gateway::multi_shard`]).
+//!   acknowledged, so the gateway acquires it again ([`crate::txn::snapshot::multi_shard`]).
 //! - A request for a shard that no longer exists fails at the gateway, with the same error as a
 //!   request for keys that have moved. The outcome of a commit is then queried at the shard that
 //!   now owns its anchor key.

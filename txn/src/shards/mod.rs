@@ -5,13 +5,13 @@
 //!
 //! A cluster starts with one shard that covers all keys.
 //! Once there are more, a transaction may involve several leaseholders
-//! ([`crate::gateway::multi_shard`]). Lock keys outside any range belong to the first shard, except
-//! for locks on catalog objects ([`crate::gateway::catalog`]).
+//! ([`crate::txn::snapshot::multi_shard`]). Lock keys outside any range belong to the first shard,
+//! except for locks on catalog objects ([`crate::gateway::catalog`]).
 //!
 //! A node maps keys to shards using its own replicas and range gossip
 //! ([`crate::shards::range_gossip`]). This information can be stale. A leaseholder knows its own
 //! keys exactly ([`crate::leaseholder::lease::keys`]), so it rejects a misrouted request, and
-//! the transaction follows the keys ([`crate::gateway::moves`]).
+//! the transaction follows the keys ([`crate::txn::moves`]).
 
 pub(crate) mod admin;
 pub(crate) mod balance;

@@ -25,7 +25,7 @@ pub struct TxnOptions {
     pub lock_timeout: Option<Duration>,
     /// Makes the transaction fail where PostgreSQL would, even if it could continue. Its snapshot
     /// does not advance past a concurrent update of a row that it modifies, and it commits above
-    /// other transactions' snapshots if possible ([`crate::gateway::commit::early_conflict`]).
+    /// other transactions' snapshots if possible ([`crate::txn::commit::early_conflict`]).
     pub is_strict: bool,
     /// Makes the transaction's locks survive the end of a lease on this node
     /// ([`crate::leaseholder::lease::resume`]). It then uses RPCs even with a local leaseholder,

@@ -16,63 +16,58 @@
 //! - `savepoint`: savepoints, and deferred work that rolls back with them
 //! - `commit`: commit, restart and rollback
 //!
-//! Reads are in [`crate::gateway::read`], large transactions in [`crate::gateway::intents`], and
-//! routing between shards in [`crate::gateway::multi_shard`].
+//! Reads are in [`crate::txn::read`], large transactions in [`crate::txn::writes::intents`], and
+//! routing between shards in [`crate::txn::snapshot::multi_shard`].
 
-mod commit;
-mod forwarding;
-mod locks;
-mod log;
-mod observe;
-mod participants;
-mod savepoint;
-mod scope;
-mod snapshot;
-mod statement;
-mod write;
+pub(crate) mod batch;
+pub(crate) mod commit;
+pub(crate) mod locks;
+pub(crate) mod moves;
+pub(crate) mod observe;
+pub(crate) mod read;
+pub(crate) mod snapshot;
+pub(crate) mod writes;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
-use cairn_kv::probe::{self, Event, TxnEvent};
+use cairn_kv::probe::{Event, TxnEvent};
+use cairn_kv::{Timestamp, probe};
 use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
 
 use crate::error::leaseholder_changed;
-use crate::gateway::batch::locks::LockPrefetch;
-use crate::gateway::catalog::{DeferredLocks, OpaquePlan, PlanValidator};
-use crate::gateway::commit::post_commit::PostCommit;
+use crate::gateway::catalog::DeferredLocks;
 use crate::gateway::contention_queue::WriteCandidates;
-use crate::gateway::counters::Increment;
-use crate::gateway::intents::Intents;
-use crate::gateway::moves::Moves;
 use crate::gateway::partial_changes::{CommitResolver, PartialState};
 use crate::gateway::participant::Participant;
+use crate::gateway::participant::set::{ParticipantState, Participants};
 use crate::gateway::read_leases::LeasedReads;
-use crate::gateway::references::{ExistenceRequest, VerifiedKeys};
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::state::buffer::{ReadPoints, WriteBuffer};
 use crate::state::forwarding::DeletedKeys;
-use crate::{CancelToken, Db, Isolation, LockStrength, TxnError, TxnOptions};
+use crate::{
+    CancelToken, Db, Isolation, LockStrength, OpaquePlan, PlanValidator, PostCommit, TxnError, TxnOptions,
+};
 pub use commit::SerialPosition;
-pub(crate) use commit::new_txn_id;
-pub use forwarding::RowVersion;
-use log::ChangeLog;
-pub use log::{LogEntry, take_log_record};
-pub(crate) use participants::{ParticipantHandle, ParticipantState, Participants};
-pub use savepoint::Savepoint;
-use savepoint::{DeferredItem, PRUNE_MARKS_THRESHOLD};
-pub(crate) use scope::ScopeKind;
-pub use scope::SnapshotScope;
+use locks::prefetch::LockPrefetch;
+use moves::Moves;
+use read::references::{ExistenceRequest, VerifiedKeys};
 use snapshot::Snapshot;
-use statement::StatementState;
-pub use statement::{OuterStatement, ReadView, SavedReadState};
-pub(crate) use write::check_size;
-pub use write::{MAX_KEY_BYTES, MAX_WRITE_BYTES};
+pub use snapshot::scope::SnapshotScope;
+use snapshot::statement::StatementState;
+pub use snapshot::statement::{OuterStatement, ReadView, SavedReadState};
+use writes::counters::Increment;
+pub use writes::forwarding::RowVersion;
+use writes::intents::Intents;
+use writes::log::ChangeLog;
+pub use writes::log::{LogEntry, take_log_record};
+pub use writes::savepoint::Savepoint;
+use writes::savepoint::{DeferredItem, PRUNE_MARKS_THRESHOLD};
+pub use writes::{MAX_KEY_BYTES, MAX_WRITE_BYTES};
 
 pub type Value = Bytes;
 

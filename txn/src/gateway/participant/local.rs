@@ -19,7 +19,6 @@ use super::{
     add_released_reads, is_in_batch,
 };
 use crate::error::leaseholder_changed;
-use crate::gateway::commit::post_commit::PostCommit;
 use crate::leaseholder::commands::lock::{LockGuard, SkipLockedParams, WaitPolicy};
 use crate::leaseholder::commands::read::{IntentView, RowCallback, ScanChunk};
 use crate::leaseholder::commands::write_blocks::WriteBlocksArgs;
@@ -37,7 +36,7 @@ use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::{HeldLocks, LockRelease};
 use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
-use crate::{LockStrength, Scan, TxnError, TxnOptions};
+use crate::{LockStrength, PostCommit, Scan, TxnError, TxnOptions};
 
 /// A transaction's state at a leaseholder on this node.
 pub(crate) struct LocalParticipant {

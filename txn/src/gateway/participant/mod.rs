@@ -1,5 +1,5 @@
 //! The interface between a transaction and the leaseholder of one shard. A multi-shard transaction
-//! has one participant per shard ([`super::multi_shard`]).
+//! has one participant per shard ([`crate::txn::snapshot::multi_shard`]).
 //!
 //! There are two implementations: [`LocalParticipant`] calls a leaseholder on this node directly,
 //! and [`RemoteParticipant`] sends RPCs. [`Txn`] treats them alike, with one exception: a remote
@@ -9,6 +9,7 @@
 pub(crate) mod local;
 pub(crate) mod remote;
 pub(crate) mod resumable;
+pub(crate) mod set;
 
 use std::sync::Arc;
 
@@ -17,8 +18,6 @@ use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::mvcc::block::Row as BlockRow;
 
-use super::commit::post_commit::PostCommit;
-use super::intents::Intents;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commands::lock::{SkipLockedParams, WaitPolicy};
 use crate::leaseholder::commands::read::RowCallback;
@@ -31,10 +30,11 @@ use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::{HeldLocks, LockRelease};
 use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
-use crate::txn::ParticipantHandle;
-use crate::{Db, Isolation, LockStrength, Scan, Txn, TxnError, TxnOptions};
+use crate::txn::writes::intents::Intents;
+use crate::{Db, Isolation, LockStrength, PostCommit, Scan, Txn, TxnError, TxnOptions};
 use local::LocalParticipant;
 use remote::RemoteParticipant;
+use set::ParticipantHandle;
 
 /// A transaction's connection to the leaseholder of one shard.
 pub(crate) enum Participant {
@@ -58,7 +58,8 @@ pub(crate) struct RequestContext<'a> {
     /// Whether the request is a SKIP LOCKED scan
     /// ([`crate::leaseholder::commands::skip_locked_scan`]).
     pub(crate) is_skip_locked_scan: bool,
-    /// Whether the snapshot must be above the clocks of all leaseholders ([`super::multi_shard`]).
+    /// Whether the snapshot must be above the clocks of all leaseholders
+    /// ([`crate::txn::snapshot::multi_shard`]).
     pub(crate) needs_global_snapshot: bool,
 }
 

@@ -20,7 +20,6 @@ use cairn_kv::mvcc::{ProvisionalValue, RowVisitor, SeqNum};
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{injected, unless_injected};
 
-use self::batch::Prefetched;
 use super::{
     CommitWrites, IntentConditions, LockedReadResult, LockingRead, PointResult, PrepareInput, RequestContext,
     ScanResult, add_released_reads, is_in_batch,
@@ -48,6 +47,7 @@ use crate::state::held_locks::{HeldLocks, LockRelease, ObservedVersion};
 use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
 use crate::{LockStrength, Scan, TxnError, TxnOptions};
+use batch::Prefetched;
 
 /// Maximum number of keys or object locks per request.
 const MAX_KEYS_PER_REQUEST: usize = 256;
@@ -1113,8 +1113,8 @@ impl RemoteParticipant {
 }
 
 /// Fails if the snapshot may miss commits that another shard has acknowledged, possibly a shard
-/// that the gateway does not know of ([`crate::gateway::multi_shard`]). `at` is the read timestamp,
-/// or zero if this request acquired the snapshot.
+/// that the gateway does not know of ([`crate::txn::snapshot::multi_shard`]). `at` is the read
+/// timestamp, or zero if this request acquired the snapshot.
 pub(crate) fn check_snapshot(
     ctx: &RequestContext<'_>,
     at: Timestamp,

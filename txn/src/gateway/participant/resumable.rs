@@ -23,7 +23,7 @@
 //!
 //! Operations that leave no transaction state at the leaseholder still use function calls while it
 //! is on this node: parallel scans ([`crate::gateway::span_reader`]) and early conflict detection
-//! ([`crate::gateway::commit::early_conflict`]).
+//! ([`crate::txn::commit::early_conflict`]).
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -34,6 +34,7 @@ use cairn_kv::boxed;
 use super::Participant;
 use super::local::LocalParticipant;
 use super::remote::RemoteParticipant;
+use super::set::{ParticipantHandle, ParticipantState};
 use crate::client::RemoteTxnHandle;
 use crate::client::open_txns::can_track_locks;
 use crate::leaseholder::Leaseholder;
@@ -42,7 +43,6 @@ use crate::leaseholder::remote_txn::RemoteTxn;
 use crate::leaseholder::snapshot_registry::SnapshotPin;
 use crate::rpc::{EmptyRequest, RequestBody, WireTxnIdentity};
 use crate::state::held_locks::HeldLocks;
-use crate::txn::{ParticipantHandle, ParticipantState};
 use crate::{CancelToken, Db, Txn, TxnOptions};
 
 /// How long to wait for the leaseholder's response. The client's next statement waits too, and

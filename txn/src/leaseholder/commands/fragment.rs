@@ -3,7 +3,7 @@
 //!
 //! The layer above defines what a fragment is, and runs it in a read-only transaction at the
 //! gateway's snapshot. Its reads are thus admitted and confirmed like any others. The gateway
-//! records them as its own ([`crate::gateway::fragment`]).
+//! records them as its own ([`crate::txn::read::fragment`]).
 //!
 //! A request leaves no state, so it can be resent, and the RPC endpoint drops it as soon as its
 //! gateway stops waiting. If the fragment fails for any reason, the leaseholder *declines* the

@@ -5,7 +5,7 @@
 //! the locks and intents in its keys for their transactions, except those that their gateways have
 //! reported ([`super::resume`]). A gateway learns of the move when a request fails. It then sorts
 //! the transaction's state by key, *claims* it at the new leaseholders, and repeats the request
-//! ([`crate::gateway::moves`]).
+//! ([`crate::txn::moves`]).
 //!
 //! # Safety
 //!

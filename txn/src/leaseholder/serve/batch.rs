@@ -1,4 +1,4 @@
-//! The handlers for batch requests ([`crate::gateway::batch`]). Each item runs through the handler
+//! The handlers for batch requests ([`crate::txn::batch`]). Each item runs through the handler
 //! of the corresponding single request.
 
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! The batch requests of a remote participant, and the cache of their responses
-//! ([`crate::gateway::batch`]).
+//! ([`crate::txn::batch`]).
 
 use std::borrow::Borrow;
 use std::hash::Hash;

@@ -1,7 +1,7 @@
 //! Two-phase commit across shards: the participant's side.
 //!
 //! Every shard at which a transaction has writes, reads or locks is a participant, and the gateway
-//! coordinates them ([`crate::gateway::commit::coordinator`]). Each participant takes three steps:
+//! coordinates them ([`crate::txn::commit::coordinator`]). Each participant takes three steps:
 //!
 //! 1. **Prepare** ([`vote`]). It latches and validates its writes, at a timestamp above every read
 //!    and version of their keys.

@@ -14,15 +14,15 @@ use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
 use tokio::sync::oneshot;
 
-use super::participant::TxnParts;
-use super::participant::remote::check_snapshot;
 use crate::client::Reply;
 use crate::fragment::{FragmentRequest, FragmentResponse, FragmentRunner, MAX_FRAGMENT_BYTES};
-use crate::gateway::moves::{following_moves, is_move};
+use crate::gateway::participant::TxnParts;
+use crate::gateway::participant::remote::check_snapshot;
 use crate::rpc::convert::malformed;
 use crate::rpc::{RequestBody, ResponseBody, Span};
 use crate::state::scan::split_by_shard;
-use crate::txn::ScopeKind;
+use crate::txn::moves::{following_moves, is_move};
+use crate::txn::snapshot::scope::ScopeKind;
 use crate::{Db, Isolation, Txn, TxnError};
 
 /// How long [`Txn::share_snapshot`] waits for the first shard.
@@ -135,7 +135,7 @@ impl Txn {
         is_shared: bool,
     ) -> Result<Option<FragmentCall>, TxnError> {
         assert!(fragment.len() <= MAX_FRAGMENT_BYTES);
-        let mut attempts = super::moves::Attempts::default();
+        let mut attempts = crate::txn::moves::Attempts::default();
         loop {
             match self.try_send_fragment(spans, fragment, is_shared).await {
                 Err(error) if is_move(&error) => return Ok(None),

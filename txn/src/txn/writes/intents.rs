@@ -20,26 +20,26 @@ mod changed_rows;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cairn_kv::mvcc::SeqNum;
-use cairn_kv::mvcc::block::{self, Row};
+use cairn_kv::mvcc::block::Row;
+use cairn_kv::mvcc::{SeqNum, block};
 use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::MAX_COMMAND_BYTES;
 use cairn_raft::{Ranges, ShardId, unless_injected};
 use smallvec::smallvec;
 
-use super::deadlock::with_deadlock_detection;
-use super::moves::divide_span;
-use super::participant::{IntentConditions, TxnParts};
+use super::check_size;
 use crate::error::read_write_conflict;
-use crate::gateway::moves::following_moves;
+use crate::gateway::deadlock::with_deadlock_detection;
+use crate::gateway::participant::set::ParticipantHandle;
+use crate::gateway::participant::{IntentConditions, TxnParts};
 use crate::leaseholder::commands::write_intents::intent_bytes;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::state::buffer::{BufferEntry, BufferedValue, Values};
 use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::{HeldLock, LockRelease};
 use crate::state::key_hash::KeyHash;
-use crate::txn::{ParticipantHandle, check_size};
+use crate::txn::moves::{divide_span, following_moves};
 use crate::{ExpectedLock, Isolation, LockKind, LockStrength, Txn, TxnError};
 
 /// Bytes of each command reserved for framing and the transaction record.
@@ -53,7 +53,7 @@ const MIN_BUCKET_BLOCK_ROWS: usize = 512;
 
 /// The precondition for the keys that are written as intents.
 #[derive(Clone, Copy, PartialEq)]
-enum Precondition {
+pub(super) enum Precondition {
     /// The versions observed under their locks are still the newest.
     AsObserved,
     /// None of the keys exists.

@@ -13,8 +13,8 @@ use cairn_kv::boxed;
 use cairn_kv::mvcc::block::Row;
 
 use super::Precondition;
-use crate::gateway::moves::following_moves;
 use crate::state::key_hash::KeyHash;
+use crate::txn::moves::following_moves;
 use crate::{ExpectedLock, LockKind, LockStrength, RetryReason, Txn, TxnError};
 
 /// Fewer rows before an obstacle are cheaper to lock than to write in a command of their own.

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use futures_util::future::join_all;
 
-use super::ShardBatches;
-use crate::gateway::moves::following_moves;
 use crate::gateway::participant::TxnParts;
-use crate::txn::ParticipantHandle;
+use crate::gateway::participant::set::ParticipantHandle;
+use crate::txn::batch::ShardBatches;
+use crate::txn::moves::following_moves;
 use crate::{Scan, Txn, TxnError};
 
 impl Txn {

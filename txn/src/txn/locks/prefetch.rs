@@ -19,14 +19,14 @@ use cairn_kv::{Timestamp, boxed};
 use futures_util::future::join_all;
 use hashbrown::HashMap;
 
-use super::{MAX_BATCH_ITEMS, ShardBatches};
 use crate::gateway::deadlock::with_deadlock_detection;
-use crate::gateway::moves::following_moves;
+use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
 use crate::gateway::participant::{Participant, RequestContext, TxnParts};
 use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
-use crate::txn::{ParticipantHandle, ParticipantState};
+use crate::txn::batch::{MAX_BATCH_ITEMS, ShardBatches};
+use crate::txn::moves::following_moves;
 use crate::{LockStrength, Txn, TxnError};
 
 /// The batch size shrinks by this factor whenever locks have to be requested a second time. This

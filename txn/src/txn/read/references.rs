@@ -25,13 +25,13 @@ use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 use hashbrown::HashTable;
 
-use super::deadlock::with_deadlock_detection;
-use super::participant::TxnParts;
 use crate::error::read_write_conflict;
-use crate::gateway::moves::following_moves;
+use crate::gateway::deadlock::with_deadlock_detection;
+use crate::gateway::participant::TxnParts;
 use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
+use crate::txn::moves::following_moves;
 use crate::{LockStrength, Savepoint, Txn, TxnError};
 
 /// The cache is cleared when it reaches this many keys.

@@ -10,13 +10,12 @@ use cairn_kv::boxed;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::probe::TxnEvent;
 
-use super::Txn;
-use super::statement::Nesting;
-use crate::TxnError;
-use crate::gateway::moves::following_moves;
+use crate::txn::moves::following_moves;
+use crate::txn::snapshot::statement::Nesting;
+use crate::{Txn, TxnError};
 
 /// Number of savepoints and views at which the caller is first asked to prune unused ones.
-pub(super) const PRUNE_MARKS_THRESHOLD: usize = 16;
+pub(crate) const PRUNE_MARKS_THRESHOLD: usize = 16;
 
 /// A point to which writes can be rolled back (invariant `write-sequence-numbers`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,7 +28,7 @@ impl Savepoint {
 
 /// Work that the SQL layer must do before the commit, such as a deferred constraint check. It has a
 /// sequence number, so savepoints roll it back like a write.
-pub(super) struct DeferredItem {
+pub(crate) struct DeferredItem {
     seq: SeqNum,
     /// The sequence number at which the work was done.
     done: Option<SeqNum>,
@@ -54,7 +53,7 @@ impl Txn {
         other.marks.iter().for_each(|point| self.mark(*point));
     }
 
-    pub(super) fn mark(&mut self, point: SeqNum) {
+    pub(crate) fn mark(&mut self, point: SeqNum) {
         self.marks.push(point);
         self.read_points.0.clear();
     }

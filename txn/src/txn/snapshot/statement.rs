@@ -9,12 +9,13 @@ use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 
-use super::{ParticipantState, Savepoint, SnapshotScope, Txn};
+use super::scope::SnapshotScope;
 use crate::error::{concurrent_update, leaseholder_changed};
-use crate::gateway::moves::following_moves;
 use crate::gateway::participant::Participant;
+use crate::gateway::participant::set::ParticipantState;
 use crate::gateway::read_batch::ReadAhead;
-use crate::{Isolation, TxnError};
+use crate::txn::moves::following_moves;
+use crate::{Isolation, Savepoint, Txn, TxnError};
 
 /// The read position of a statement that continues after later statements have run, such as a
 /// portal that is fetched in batches (invariant `write-sequence-numbers`).
@@ -59,21 +60,21 @@ pub(crate) struct StatementState {
     /// Reads see the transaction's own writes up to this sequence number.
     pub(crate) read_seq: SeqNum,
     /// Writes of the statement have sequence numbers above this one.
-    pub(super) start_seq: SeqNum,
+    pub(crate) start_seq: SeqNum,
     /// Whether the statement has read anything at its snapshot.
     pub(crate) has_read: bool,
     /// The outermost statement has called [`Txn::expect_one_shard`].
-    pub(super) may_restart: bool,
+    pub(crate) may_restart: bool,
     /// See [`Txn::end_statement`].
-    pub(super) has_exceeded_scope: bool,
-    pub(super) nesting: Nesting,
+    pub(crate) has_exceeded_scope: bool,
+    pub(crate) nesting: Nesting,
     /// The read sequence numbers of the enclosing statements.
-    pub(super) outer_read_seqs: Vec<SeqNum>,
+    pub(crate) outer_read_seqs: Vec<SeqNum>,
     /// Whether scans are recorded for validation at every isolation level, as foreign key checks
     /// require.
     pub(crate) validates_scans: bool,
     /// Whether reads skip keys that are being committed ([`Txn::set_skip_locked_scan`]).
-    pub(super) is_skip_locked_scan: bool,
+    pub(crate) is_skip_locked_scan: bool,
     /// See [`Txn::set_speculative_reads`].
     pub(crate) reads_speculatively: bool,
     pub(crate) read_ahead: ReadAhead,
@@ -83,7 +84,7 @@ pub(crate) struct StatementState {
 
 /// Whether statements currently run inside another statement, and what they see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub(super) enum Nesting {
+pub(crate) enum Nesting {
     #[default]
     TopLevel,
     /// Each nested statement sees earlier writes and, if the isolation level allows, newer commits.
@@ -267,7 +268,7 @@ impl Txn {
 
     /// Sets the read timestamp at the start or end of a latest read. Does nothing under
     /// SERIALIZABLE: its snapshot is already there, may have advanced further on reaching another
-    /// shard ([`crate::gateway::multi_shard`]), and must never move back.
+    /// shard ([`crate::txn::snapshot::multi_shard`]), and must never move back.
     fn override_read_ts(&mut self, ts: Timestamp, scope: SnapshotScope) {
         if self.options.isolation != Isolation::Serializable {
             (self.snapshot.read_ts, self.snapshot.scope) = (ts, scope);

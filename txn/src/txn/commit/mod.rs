@@ -1,7 +1,10 @@
 //! The end of a transaction: commit, restart after a conflict, and rollback.
 //!
 //! This file chooses the commit protocol and runs the single-shard case. The others are in
-//! [`crate::gateway::intents`] and [`crate::gateway::commit::coordinator`].
+//! [`crate::txn::writes::intents`] and [`crate::txn::commit::coordinator`].
+
+pub(crate) mod coordinator;
+pub(crate) mod early_conflict;
 
 use bytes::Bytes;
 use cairn_kv::mvcc::TxnId;
@@ -10,14 +13,13 @@ use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 use futures_util::future::join_all;
 
-use super::statement::Nesting;
-use super::{ParticipantHandle, Savepoint, Txn};
-use crate::gateway::commit::post_commit::PostCommit;
-use crate::gateway::moves::{following_moves, is_move};
+use super::moves::{following_moves, is_move};
+use super::snapshot::statement::Nesting;
+use crate::gateway::participant::set::ParticipantHandle;
 use crate::gateway::participant::{CommitWrites, Participant, TxnParts};
 use crate::state::buffer::BufferEntry;
 use crate::state::commit::{KeyWrite, TxnIdentity};
-use crate::{Db, Isolation, TxnError};
+use crate::{Db, Isolation, PostCommit, Savepoint, Txn, TxnError};
 
 /// A committed transaction's place in the serial order of SERIALIZABLE transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -306,7 +308,7 @@ impl Txn {
     }
 
     /// Releases all in-memory state.
-    pub(super) fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         let handle = self.last_used();
         self.finished = true;
         self.db.open_txns.stripe(self.id).lock().remove(&self.id);

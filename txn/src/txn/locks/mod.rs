@@ -3,6 +3,9 @@
 //!
 //! Locks on catalog objects may involve several shards ([`crate::gateway::catalog`]).
 
+pub(crate) mod insert;
+pub(crate) mod prefetch;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,16 +14,16 @@ use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 
-use super::{ParticipantHandle, Txn};
+use super::moves::following_moves;
 use crate::error::leaseholder_changed;
 use crate::gateway::deadlock::with_deadlock_detection;
-use crate::gateway::moves::following_moves;
+use crate::gateway::participant::set::ParticipantHandle;
 use crate::gateway::participant::{LockingRead, Participant, TxnParts};
 use crate::leaseholder::commands::lock::SkipLockedParams;
 use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
-use crate::{Isolation, LockStrength, TxnError};
+use crate::{Isolation, LockStrength, Txn, TxnError};
 
 impl Txn {
     /// Locks an object, identified by arbitrary bytes, until the transaction ends. Waits for

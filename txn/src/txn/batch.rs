@@ -14,47 +14,43 @@
 //! - `locks`: prefetches locks, and the values under them
 //! - `insert`: sends the locks of an autocommit INSERT with its commit
 
-mod insert;
-pub(crate) mod locks;
-mod reads;
-
 use std::collections::BTreeMap;
 
 use cairn_kv::Timestamp;
 use cairn_raft::ShardId;
 
-use super::participant::RequestContext;
+use crate::gateway::participant::RequestContext;
+use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
 use crate::shards::router::Target;
-use crate::txn::{ParticipantHandle, ParticipantState};
 use crate::{Txn, TxnError};
 
 /// Maximum number of keys or spans in one batch, over all shards.
-const MAX_BATCH_ITEMS: usize = 4_096;
+pub(crate) const MAX_BATCH_ITEMS: usize = 4_096;
 
 /// A batch accepts no more items once its keys have this many bytes.
 const MAX_BATCH_KEY_BYTES: usize = 512 << 10;
 
 /// The items of one batch, grouped by shard. Each group keeps the caller's order.
-struct ShardBatches<T> {
-    groups: BTreeMap<ShardId, Vec<T>>,
-    items: usize,
+pub(crate) struct ShardBatches<T> {
+    pub(crate) groups: BTreeMap<ShardId, Vec<T>>,
+    pub(crate) items: usize,
     key_bytes: usize,
 }
 
 impl<T> ShardBatches<T> {
-    fn new() -> ShardBatches<T> {
+    pub(crate) fn new() -> ShardBatches<T> {
         ShardBatches { groups: BTreeMap::new(), items: 0, key_bytes: 0 }
     }
 
     /// Adds an item, and returns whether there is room for another.
-    fn push(&mut self, shard_id: ShardId, item: T, key_bytes: usize) -> bool {
+    pub(crate) fn push(&mut self, shard_id: ShardId, item: T, key_bytes: usize) -> bool {
         self.groups.entry(shard_id).or_default().push(item);
         self.items += 1;
         self.key_bytes += key_bytes;
         self.items < MAX_BATCH_ITEMS && self.key_bytes < MAX_BATCH_KEY_BYTES
     }
 
-    fn shard_ids(&self) -> Vec<ShardId> {
+    pub(crate) fn shard_ids(&self) -> Vec<ShardId> {
         self.groups.keys().copied().collect()
     }
 }
@@ -67,7 +63,7 @@ impl Txn {
             || self.db.is_multi_shard() && (self.options.is_resumable || !self.db.leads_all_shards())
     }
 
-    fn is_remote_shard(&self, shard_id: ShardId) -> bool {
+    pub(crate) fn is_remote_shard(&self, shard_id: ShardId) -> bool {
         match self.participant_at(shard_id) {
             Some(state) => state.participant.is_remote(),
             None => {
@@ -76,14 +72,14 @@ impl Txn {
         }
     }
 
-    fn participant_at(&self, shard_id: ShardId) -> Option<&ParticipantState> {
+    pub(crate) fn participant_at(&self, shard_id: ShardId) -> Option<&ParticipantState> {
         self.participants.iter().find(|state| state.shard_id == shard_id)
     }
 
     /// Gives each of the shards a participant, and returns the last one and a snapshot that is
     /// valid at all of them. As in [`Txn::next_read_ts`], zero means that the request acquires the
     /// snapshot; there is then only one shard.
-    pub(super) async fn batch_read_ts(
+    pub(crate) async fn batch_read_ts(
         &mut self,
         shard_ids: &[ShardId],
     ) -> Result<(ParticipantHandle, Timestamp), TxnError> {
@@ -98,7 +94,10 @@ impl Txn {
     }
 
     /// Gives each of the shards a participant, and returns the last one.
-    async fn open_participants(&mut self, shard_ids: &[ShardId]) -> Result<ParticipantHandle, TxnError> {
+    pub(crate) async fn open_participants(
+        &mut self,
+        shard_ids: &[ShardId],
+    ) -> Result<ParticipantHandle, TxnError> {
         let mut handle = self.last_used();
         if self.db.is_multi_shard() {
             for shard_id in shard_ids {
@@ -112,7 +111,7 @@ impl Txn {
 
     /// Like [`Txn::all_participants`], for requests on behalf of the running statement. Only a
     /// request to the given participant may acquire a snapshot.
-    fn batch_participants(
+    pub(crate) fn batch_participants(
         &mut self,
         handle: ParticipantHandle,
     ) -> (RequestContext<'_>, Vec<&mut ParticipantState>) {

@@ -1,23 +1,27 @@
 //! The snapshot: how a transaction acquires its read timestamp, protects it from garbage
 //! collection, and advances it.
 //!
-//! [`crate::gateway::multi_shard`] describes when a snapshot is valid at several shards.
+//! [`crate::txn::snapshot::multi_shard`] describes when a snapshot is valid at several shards.
+
+pub(crate) mod multi_shard;
+pub(crate) mod scope;
+pub(crate) mod statement;
 
 use std::sync::Arc;
 
-use cairn_kv::safeguard;
-use cairn_kv::{Timestamp, boxed};
+use cairn_kv::{Timestamp, boxed, safeguard};
 use cairn_raft::{ShardId, injected};
 
-use super::{ParticipantHandle, ParticipantState, SnapshotScope, Txn};
+use super::moves::following_moves;
 use crate::error::{concurrent_update, store_unavailable};
-use crate::gateway::moves::following_moves;
 use crate::gateway::participant::TxnParts;
+use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::snapshot_registry::SnapshotRegistry;
 use crate::rpc::convert::malformed;
-use crate::{Isolation, TxnError, UnavailableCause};
+use crate::{Isolation, Txn, TxnError, UnavailableCause};
+use scope::SnapshotScope;
 
 /// The timestamp at which a transaction reads, and the conditions under which it may move. Each
 /// participant pins it separately.
@@ -25,7 +29,7 @@ pub(crate) struct Snapshot {
     /// Zero until the first operation.
     pub(crate) read_ts: Timestamp,
     /// The first read timestamp; zero until there is one.
-    pub(super) start_ts: Timestamp,
+    pub(crate) start_ts: Timestamp,
     /// The highest snapshot that a nested statement used before `read_ts` was restored, or at which
     /// [`Txn::lock_latest`] has read a newer version. Only grows.
     pub(crate) max_other_read_ts: Timestamp,
@@ -37,14 +41,14 @@ pub(crate) struct Snapshot {
     pub(crate) is_fixed: bool,
     /// READ COMMITTED: an earlier statement's snapshot is still in use, so the pin must not
     /// advance.
-    pub(super) has_view: bool,
+    pub(crate) has_view: bool,
     /// The catalog version under which new snapshots must be acquired
     /// ([`Txn::expect_catalog_version`]).
     pub(crate) expected_catalog: Option<CatalogVersion>,
 }
 
 impl Snapshot {
-    pub(super) fn new() -> Snapshot {
+    pub(crate) fn new() -> Snapshot {
         Snapshot {
             read_ts: Timestamp::ZERO,
             start_ts: Timestamp::ZERO,
@@ -299,12 +303,12 @@ impl Txn {
 
     /// Returns whether the commit will check for changes since some lock was taken. If so, the pin
     /// must not follow the snapshot, or that history could be collected.
-    pub(super) fn has_locked_reads(&self, handle: ParticipantHandle) -> bool {
+    pub(crate) fn has_locked_reads(&self, handle: ParticipantHandle) -> bool {
         self.participants[handle].locks.iter().any(|lock| lock.observed.is_some())
     }
 
     /// Returns whether any read must be refreshed when the snapshot moves.
-    pub(super) fn has_read(&self) -> bool {
+    pub(crate) fn has_read(&self) -> bool {
         self.participants.iter().any(ParticipantState::has_reads) || !self.leased.is_empty()
     }
 

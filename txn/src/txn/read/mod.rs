@@ -1,17 +1,22 @@
 //! Point reads, locking reads and scans. Each merges the transaction's write buffer with the
 //! participant's result, and records what must be validated later.
 
+pub(crate) mod fragment;
+pub(crate) mod prefetch;
+pub(crate) mod references;
+
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
-use cairn_kv::probe::{self, ObservedRead, TxnEvent};
-use cairn_kv::{Timestamp, boxed};
+use cairn_kv::probe::{ObservedRead, TxnEvent};
+use cairn_kv::{Timestamp, boxed, probe};
 use cairn_raft::injected;
 
-use super::participant::{ScanResult, TxnParts};
+use super::moves::following_moves;
 use crate::error::{as_concurrent_update, concurrent_update_by};
-use crate::gateway::moves::following_moves;
+use crate::gateway::participant::set::ParticipantHandle;
+use crate::gateway::participant::{ScanResult, TxnParts};
 use crate::leaseholder::commands::read::{CHUNK_ROWS, RowCallback};
 use crate::leaseholder::commands::read_batch::PointBatch;
 use crate::rpc::convert::malformed;
@@ -19,7 +24,6 @@ use crate::state::buffer::BufferedValue;
 use crate::state::held_locks::ObservedVersion;
 use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::CheckedSpan;
-use crate::txn::ParticipantHandle;
 use crate::{Isolation, LockStrength, RetryReason, Scan, Txn, TxnError, Value};
 
 /// [`crate::Db::scanned_rows`] omits smaller chunks, so that short scans update no shared counter.
@@ -138,7 +142,7 @@ impl Txn {
     }
 
     /// Marks the following point reads and scans as speculative, or ends that. Speculative reads
-    /// are not recorded, so their results may be used only to predict keys (`gateway::batch`).
+    /// are not recorded, so their results may be used only to predict keys (`txn::batch`).
     pub fn set_speculative_reads(&mut self, enabled: bool) {
         self.statement.reads_speculatively = enabled;
     }
@@ -577,7 +581,7 @@ impl Txn {
     }
 
     /// Counts `rows` as read, and yields to the runtime after every chunk's worth.
-    pub(super) async fn maybe_yield(&mut self, rows: usize) {
+    pub(crate) async fn maybe_yield(&mut self, rows: usize) {
         self.rows_since_yield += rows;
         if self.rows_since_yield >= CHUNK_ROWS {
             self.rows_since_yield = 0;

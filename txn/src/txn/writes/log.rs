@@ -23,10 +23,11 @@ use cairn_kv::changes::Change;
 use cairn_kv::mvcc::{SeqNum, TxnId};
 use cairn_kv::version::LOG_KEY_MARKER;
 
-use super::{MAX_KEY_BYTES, Txn, new_txn_id};
-use crate::TxnError;
+use super::MAX_KEY_BYTES;
 use crate::state::buffer::BufferedValue;
 use crate::state::key_hash::KeyHash;
+use crate::txn::commit::new_txn_id;
+use crate::{Txn, TxnError};
 
 /// Maximum number of bytes of the stream in an entry, and the size at which pending records move to
 /// the write buffer.
@@ -48,7 +49,7 @@ pub struct LogEntry<'a> {
 }
 
 /// The log of an open transaction.
-pub(super) struct ChangeLog {
+pub(crate) struct ChangeLog {
     id: TxnId,
     topic: u64,
     default_anchor: &'static [u8],
@@ -194,12 +195,12 @@ impl Txn {
 
 impl ChangeLog {
     /// Returns whether there are no pending records.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.segments.is_empty()
     }
 
     /// Discards the pending records, and the anchor, with a sequence number above `seq`.
-    pub(super) fn rollback_to(&mut self, seq: SeqNum) {
+    pub(crate) fn rollback_to(&mut self, seq: SeqNum) {
         self.segments.truncate(self.segments.partition_point(|segment| segment.seq <= seq));
         self.pending.truncate(self.segments.last().map_or(0, |last| last.end));
         self.anchor.take_if(|(set_at, _)| *set_at > seq);

@@ -1,7 +1,7 @@
 //! The scope of a snapshot: the keys that a READ COMMITTED statement may read at it.
 //!
 //! A snapshot contains every acknowledged commit only at the leaseholders that were asked for it
-//! ([`crate::gateway::multi_shard`]), and asking all of them costs a message to each node. A
+//! ([`crate::txn::snapshot::multi_shard`]), and asking all of them costs a message to each node. A
 //! statement can therefore declare a narrower scope. Each read checks the scope (invariant
 //! `snapshot-scope`), so a wrong declaration cannot produce a stale result. The read fails instead,
 //! and the statement restarts with a wider scope. The snapshot never moves, so reads need not be
@@ -15,8 +15,8 @@ use cairn_raft::ShardId;
 use smallvec::SmallVec;
 
 use super::statement::Nesting;
-use super::{ParticipantHandle, Txn};
-use crate::{Isolation, RetryReason, TxnError};
+use crate::gateway::participant::set::ParticipantHandle;
+use crate::{Isolation, RetryReason, Txn, TxnError};
 
 /// Where one snapshot is valid.
 #[derive(Clone, Debug, Default)]
@@ -185,7 +185,7 @@ impl Txn {
 
     /// Makes the next read acquire a new, global snapshot.
     #[inline]
-    pub(super) fn renew_snapshot(&mut self) {
+    pub(crate) fn renew_snapshot(&mut self) {
         (self.snapshot.is_pending, self.snapshot.scope) = (true, SnapshotScope::default());
     }
 }

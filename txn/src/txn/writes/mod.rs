@@ -1,6 +1,12 @@
 //! Buffered writes, their size limits, and the lower bound that they put on the commit timestamp.
 //! This file also has the methods that prepare a transaction for a bulk load.
 
+pub(crate) mod counters;
+pub(crate) mod forwarding;
+pub(crate) mod intents;
+pub(crate) mod log;
+pub(crate) mod savepoint;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -9,11 +15,10 @@ use cairn_kv::mvcc::SeqNum;
 use cairn_kv::probe::TxnEvent;
 use cairn_kv::version::in_span;
 
-use super::Txn;
-use crate::TxnError;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::state::buffer::BufferedValue;
 use crate::state::key_hash::KeyHash;
+use crate::{Txn, TxnError};
 
 /// Maximum combined size of a key and its value. A write must fit in one Raft command, including
 /// framing (invariant `command-size-limit`).
@@ -44,7 +49,7 @@ impl Txn {
         self.write(key, BufferedValue::Deleted, false).await
     }
 
-    pub(super) async fn write(
+    pub(crate) async fn write(
         &mut self,
         key: Bytes,
         value: BufferedValue,

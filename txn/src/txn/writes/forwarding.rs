@@ -2,9 +2,10 @@
 //! its snapshot. They play the part of PostgreSQL's `t_ctid` chain.
 //!
 //! A new key looks like a deletion and an insertion. The transaction therefore also stores the new
-//! key beside the old one, in the format of a [change log](super::log) entry. No read sees such an
-//! entry, and it is collected together with the last version under the old key. Its topic and log
-//! ID are zero, which no log uses. Its number orders the key changes of one transaction.
+//! key beside the old one, in the format of a [change log](crate::txn::writes::log) entry. No read
+//! sees such an entry, and it is collected together with the last version under the old key. Its
+//! topic and log ID are zero, which no log uses. Its number orders the key changes of one
+//! transaction.
 //!
 //! Conversely, a deletion and an insertion of one key by one transaction look like an update. The
 //! insertion then writes an entry with an empty new key, which ends the old row. Other deletions
@@ -19,13 +20,13 @@ use cairn_kv::encoding::prefix_end;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 
-use super::{LogEntry, Txn, Value};
+use super::log::LogEntry;
 use crate::cluster_version::ROW_FORWARDING;
 use crate::error::concurrent_update;
 use crate::state::buffer::BufferedValue;
 use crate::state::forwarding::entry_prefix;
 use crate::state::key_hash::KeyHash;
-use crate::{LockStrength, LockedVersion, TxnError};
+use crate::{LockStrength, LockedVersion, Txn, TxnError, Value};
 
 /// The topic and the record count.
 const HEADER: [u8; 12] = [0; 12];
@@ -127,7 +128,7 @@ impl Txn {
     }
 
     /// Returns whether `key` is locked, and its newest version is known to be in the snapshot.
-    pub(super) fn is_observed_at_snapshot(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_observed_at_snapshot(&self, key: &[u8]) -> bool {
         let hash = KeyHash::of(key);
         let seen = self.participants.iter().find_map(|state| state.locks.find(key, hash)?.observed.as_ref());
         // A collected tombstone has no timestamp.

@@ -18,14 +18,14 @@ use cairn_raft::{Ranges, ShardId};
 use hashbrown::HashSet;
 use parking_lot::Mutex;
 
-use super::intents::IntentSpans;
-use super::participant::remote::RemoteParticipant;
-use super::participant::{Participant, TxnParts};
+use super::writes::intents::IntentSpans;
 use crate::error::leaseholder_changed;
+use crate::gateway::participant::remote::RemoteParticipant;
+use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
+use crate::gateway::participant::{Participant, TxnParts};
 use crate::rpc::{ClaimRequest, OpenLock, Origin, Span, TxnKey, WireTxnIdentity};
 use crate::state::held_locks::HeldLock;
 use crate::state::scan::split_by_shard;
-use crate::txn::{ParticipantHandle, ParticipantState};
 use crate::{CatalogVersion, Db, RetryReason, Txn, TxnError};
 
 /// An operation or a claim is attempted at most this often while no new lease begins.
@@ -41,17 +41,15 @@ const STRIPES: usize = 16;
 /// `$may_repeat` holds. The same applies after a catalog change that leaves its plan valid.
 macro_rules! following_moves {
     ($txn:ident, $operation:expr) => {
-        $crate::gateway::moves::following_moves!($txn, $operation, true)
+        $crate::txn::moves::following_moves!($txn, $operation, true)
     };
     ($txn:ident, $operation:expr, $may_repeat:expr) => {{
-        let mut attempts = $crate::gateway::moves::Attempts::default();
+        let mut attempts = $crate::txn::moves::Attempts::default();
         loop {
             let followed = $txn.moves.count;
             match $operation {
                 Err(error)
-                    if $crate::gateway::moves::is_move(&error)
-                        && !$txn.defers_unique_checks()
-                        && $may_repeat =>
+                    if $crate::txn::moves::is_move(&error) && !$txn.defers_unique_checks() && $may_repeat =>
                 {
                     if let Err(error) = $txn.follow_moves().await {
                         break Err(error);
@@ -407,6 +405,6 @@ fn start_of(ranges: &Ranges, shard_id: ShardId) -> Bytes {
 }
 
 /// Like [`split_by_shard`], but assigns a span that `ranges` does not cover to the first shard.
-pub(super) fn divide_span(ranges: &Ranges, start: &Bytes, end: &Bytes) -> Vec<(ShardId, Bytes, Bytes)> {
+pub(crate) fn divide_span(ranges: &Ranges, start: &Bytes, end: &Bytes) -> Vec<(ShardId, Bytes, Bytes)> {
     split_by_shard(ranges, start, end).unwrap_or_else(|| vec![(FIRST_SHARD, start.clone(), end.clone())])
 }

@@ -1,9 +1,9 @@
 //! A transaction's state at each shard that it uses.
 //!
-//! An operation routes its key ([`crate::gateway::multi_shard`]), receives a [`ParticipantHandle`],
-//! and passes that to every step that concerns the shard. An operation without a key, such as a
-//! weak table lock or a request for a snapshot, can run at any shard. It takes the *last used*
-//! participant, so that it adds none to the commit.
+//! An operation routes its key ([`crate::txn::snapshot::multi_shard`]), receives a
+//! [`ParticipantHandle`], and passes that to every step that concerns the shard. An operation
+//! without a key, such as a weak table lock or a request for a snapshot, can run at any shard. It
+//! takes the *last used* participant, so that it adds none to the commit.
 //!
 //! Requests to several shards are sent in *request order*: each participant has a rank, and the
 //! last used one has rank zero. The order depends only on the transaction's own operations, so
@@ -14,8 +14,8 @@ use std::ops::{Index, IndexMut};
 use cairn_raft::ShardId;
 use smallvec::SmallVec;
 
-use crate::gateway::participant::Participant;
-use crate::gateway::participant::remote::RemoteParticipant;
+use super::Participant;
+use super::remote::RemoteParticipant;
 use crate::leaseholder::snapshot_registry::SnapshotPin;
 use crate::state::held_locks::HeldLocks;
 use crate::state::read_set::ReadSet;
@@ -56,7 +56,7 @@ pub(crate) struct ParticipantState {
 
 impl Participants {
     #[inline]
-    pub(super) fn new(first: ParticipantState) -> Participants {
+    pub(crate) fn new(first: ParticipantState) -> Participants {
         Participants { states: SmallVec::from_buf([first]), last_used: 0 }
     }
 
@@ -76,7 +76,7 @@ impl Participants {
     }
 
     /// Returns whether there are several participants.
-    pub(super) fn has_others(&self) -> bool {
+    pub(crate) fn has_others(&self) -> bool {
         self.states.len() > 1
     }
 
@@ -146,7 +146,7 @@ impl Participants {
     }
 
     /// Removes all participants except the last used, and returns them in request order.
-    pub(super) fn drain_others(&mut self) -> impl Iterator<Item = ParticipantState> {
+    pub(crate) fn drain_others(&mut self) -> impl Iterator<Item = ParticipantState> {
         self.states.sort_unstable_by_key(|state| state.rank);
         self.last_used = 0;
         self.states.drain(1..)
@@ -240,7 +240,7 @@ impl ParticipantState {
         self.earlier_reads.append(&mut self.reads);
     }
 
-    pub(super) fn clear_reads(&mut self) {
+    pub(crate) fn clear_reads(&mut self) {
         self.reads.clear();
         self.earlier_reads.clear();
     }

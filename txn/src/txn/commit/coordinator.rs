@@ -14,11 +14,13 @@ use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{FaultPoint, ShardId, unless_injected};
 use futures_util::future::join_all;
 
+use super::new_txn_id;
 use crate::config::overlaps_span;
 use crate::error::{commit_abandoned, leaseholder_changed};
 use crate::gateway::catalog::CatalogNotification;
 use crate::gateway::deadlock::with_deadlock_detection;
 use crate::gateway::partial_changes::{PartialState, highest_mark};
+use crate::gateway::participant::set::ParticipantState;
 use crate::gateway::participant::{CommitWrites, PrepareInput, RequestContext};
 use crate::leaseholder::commit::propose::with_grace;
 use crate::leaseholder::commit::record::RecordSpan;
@@ -28,7 +30,6 @@ use crate::rpc::VoteRequest;
 use crate::state::buffer::BufferEntry;
 use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::HeldLock;
-use crate::txn::{ParticipantState, new_txn_id};
 use crate::{CancelToken, Isolation, RetryReason, Txn, TxnError};
 
 /// Number of commits that propose no timestamp after one was rejected. A rejected attempt has

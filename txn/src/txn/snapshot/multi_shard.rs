@@ -19,7 +19,7 @@
 //!   snapshot, which is above the clocks of all leaseholders. A READ COMMITTED statement can
 //!   declare a narrower scope instead ([`Txn::expect_one_shard`], [`Txn::limit_reads`]).
 //! - For a statement planned without table locks, each leaseholder that issues a timestamp also
-//!   checks its catalog version ([`super::catalog`]).
+//!   checks its catalog version ([`crate::gateway::catalog`]).
 //!
 //! # Global snapshots with unavailable shards
 //!
@@ -32,7 +32,7 @@
 //!
 //! None of this depends on the gateway's range cache being current. Each response states whether
 //! other shards exist and when this shard last gained keys (`check_snapshot` in
-//! [`super::participant::remote`]).
+//! [`crate::gateway::participant::remote`]).
 //!
 //! # Guarantees
 //!
@@ -48,13 +48,14 @@ use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{Ranges, ShardId, Store, injected};
 use futures_util::future::join_all;
 
-use super::moves::following_moves;
-use super::participant::{Participant, RequestContext};
+use super::scope::ScopeKind;
+use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
+use crate::gateway::participant::{Participant, RequestContext};
 use crate::leaseholder::lease::keys::coverage_of;
 use crate::rpc::NodeRequest;
 use crate::state::read_set::ReadSet;
 use crate::state::scan::first_scan_part;
-use crate::txn::{ParticipantHandle, ParticipantState, ScopeKind};
+use crate::txn::moves::following_moves;
 use crate::{Isolation, Scan, Txn, TxnError, unless_canceled};
 
 impl Txn {
