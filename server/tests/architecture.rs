@@ -101,7 +101,8 @@ const TXN_LAYERS: &[&[&str]] = &[
     &["node"],
     &["change_feed"],
     &["history_pin"],
-    &["gateway", "txn"],
+    &["txn"],
+    &["gateway"],
     &["shards"],
     &["client"],
     &["leaseholder"],
@@ -206,6 +207,58 @@ fn txn_method_calls_point_down() {
         }
     }
     assert!(violations.is_empty(), "{violations:#?}");
+}
+
+/// Returns the lines of the `txn` and `gateway` layers, outside `participant/`, that contain any of
+/// `patterns`.
+fn txn_lines_with(patterns: &[&str]) -> Vec<String> {
+    let mut found = Vec::new();
+    for TxnSource { path, layer, code, .. } in txn_sources() {
+        if matches!(TXN_LAYERS[layer], ["txn"] | ["gateway"])
+            && !path.iter().any(|part| part == "participant")
+        {
+            let lines = code.lines().filter(|line| patterns.iter().any(|pattern| line.contains(*pattern)));
+            found.extend(lines.map(|line| format!("{}: {}", path.display(), line.trim())));
+        }
+    }
+    found
+}
+
+#[test]
+fn txn_has_one_read_path() {
+    // The steps of `Txn::record_read`, `Txn::adopt_snapshot` and `Txn::confirm`.
+    for step in [
+        "reads.add_point(",
+        "reads.add_span(",
+        ".add_referenced(",
+        ".add_checked_span(",
+        "start_ts = ts",
+        ".confirm(source",
+    ] {
+        let lines = txn_lines_with(&[step]);
+        assert_eq!(lines.len(), 1, "{step}: {lines:#?}");
+    }
+    let tests = txn_lines_with(&[
+        ".is_remote",
+        ".is_local",
+        "as_remote",
+        "as_local(",
+        "Participant::Local",
+        "Participant::Remote",
+        ".direct_leaseholder",
+    ]);
+    assert!(tests.len() <= 10, "let `Participant` decide what depends on locality: {tests:#?}");
+}
+
+#[test]
+fn txn_has_at_most_80_public_methods() {
+    let (files, mut methods) = (txn_sources(), Vec::new());
+    for file in &files {
+        for block in file.code.split("\nimpl Txn {").skip(1).filter_map(|rest| rest.split("\n}").next()) {
+            methods.extend(names_after(block, "pub fn ").chain(names_after(block, "pub async fn ")));
+        }
+    }
+    assert!(methods.contains(&"commit") && methods.len() <= 80, "{} methods: {methods:?}", methods.len());
 }
 
 /// Returns the identifier after each occurrence of `keyword`.

@@ -4,8 +4,10 @@
 //! The modules form layers. Each may use only those below it:
 //!
 //! - [`node`] assembles the layers, starts and stops leaseholders, and dispatches RPCs.
-//! - The *gateway* ([`txn`], [`gateway`]) runs on the node that the client is connected to. It
-//!   provides the transaction handle, buffers writes, tracks reads and coordinates the commit.
+//! - [`txn`] provides the transaction handle, buffers writes, tracks reads and coordinates the
+//!   commit.
+//! - [`gateway`] has the state that a node's transactions share, and their interface to
+//!   leaseholders.
 //! - [`shards`] routes requests to shards, and splits and merges shards.
 //! - [`client`] sends requests to the leaseholder of one shard.
 //! - The *leaseholder* ([`leaseholder`]) runs on the node that holds a shard's lease. It owns the
@@ -44,12 +46,13 @@ pub use cairn_txn_types::{
 pub use cancel::{CancelToken, unless_canceled};
 pub use client::LOCK_CHECK_INTERVAL;
 pub use config::{DbConfig, SplitPolicy, TestingKnobs};
-pub use gateway::catalog::{OpaquePlan, PlanValidator};
 pub use gateway::contention_queue::WritePredictor;
 pub use gateway::db::{BroadcastHandler, Db};
 pub use gateway::lock_holders::LockHolders;
 pub use gateway::partial_changes::GuardedKeys;
+pub use gateway::participant::set::Participants;
 pub use gateway::post_commit::PostCommit;
+pub use gateway::read::{ExpectedLock, LockKind, Locking, OnNewer, Purpose, Read};
 pub use gateway::span_reader::SpanReader;
 pub use leaseholder::catalog_version::CatalogVersion;
 pub use leaseholder::commands::fragment;
@@ -58,7 +61,13 @@ pub use leaseholder::load_sampler::ShardLoad;
 pub use shards::router::Router;
 pub use state::options::{Isolation, TxnOptions};
 pub use state::scan::Scan;
-pub use txn::locks::prefetch::{ExpectedLock, LockKind};
-pub use txn::read::LockedVersion;
+pub use txn::locks::PendingLocks;
+pub use txn::locks::catalog::{OpaquePlan, PlanValidator};
 pub use txn::read::fragment::FragmentCall;
-pub use txn::{OuterStatement, ReadView, RowVersion, Savepoint, Txn, Value};
+pub use txn::read::locked::LockedVersion;
+pub use txn::snapshot::Snapshot;
+pub use txn::snapshot::statement::{OuterView, ReadView, View};
+pub use txn::writes::Writes;
+pub use txn::writes::forwarding::RowVersion;
+pub use txn::writes::savepoint::Savepoint;
+pub use txn::{Txn, Value};

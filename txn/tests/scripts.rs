@@ -85,16 +85,16 @@ async fn execute(
         }
         TxnOp::Put(key, value) => {
             txn.put(key.into(), value.into()).await?;
-            txn.advance_command();
+            txn.writes.advance_command();
             String::new()
         }
         TxnOp::Delete(key) => {
             txn.delete(key.into()).await?;
-            txn.advance_command();
+            txn.writes.advance_command();
             String::new()
         }
         TxnOp::Savepoint(name) => {
-            savepoints.insert(name, txn.savepoint());
+            savepoints.insert(name, txn.writes.savepoint());
             String::new()
         }
         TxnOp::RollBackTo(name) => {

@@ -16,8 +16,10 @@ use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
 use cairn_kv::engine::Cf;
 use cairn_kv::mvcc;
+use cairn_txn::strength::StrengthSet;
 use cairn_txn::{
-    CancelToken, Db, DbConfig, Isolation, LockStrength, Scan, TestingKnobs, Txn, TxnError, TxnOptions,
+    CancelToken, Db, DbConfig, Isolation, LockStrength, Locking, Scan, TestingKnobs, Txn, TxnError,
+    TxnOptions, View,
 };
 
 use super::support::{self, World};
@@ -111,7 +113,7 @@ fn acknowledged_commit_is_visible_after_post_commit_work() {
             let mut writer = begin(&db);
             writer.lock(&bytes("k"), LockStrength::Exclusive).await.expect("free");
             put(&mut writer, "k", value).await;
-            let post_commit = writer.commit_with_early_ack().await.expect("commit");
+            let post_commit = writer.try_commit(true).await.expect("commit");
             // A remote leaseholder finishes the whole commit before it responds.
             assert_eq!(post_commit.is_none(), support::IS_REMOTE);
             drop(writer);
@@ -150,12 +152,12 @@ fn statements_see_earlier_writes_and_savepoints_undo_them() {
             assert_eq!(get(&mut txn, "a").await.as_deref(), Some("0"), "not its own writes");
             txn.begin_statement().await.expect("begin");
             assert_eq!(get(&mut txn, "a").await.as_deref(), Some("1"));
-            let savepoint = txn.savepoint();
+            let savepoint = txn.writes.savepoint();
             txn.begin_statement().await.expect("begin");
             txn.delete(bytes("b")).await.expect("delete");
             put(&mut txn, "a", "2").await;
             put(&mut txn, "e", "2").await;
-            txn.advance_command();
+            txn.writes.advance_command();
             for limit in [1, 2, 100] {
                 assert_eq!(scan(&mut txn, "a", "z", false, limit).await, "a=2 c=1 d=0 e=2 f=0 ");
                 assert_eq!(scan(&mut txn, "a", "z", true, limit).await, "f=0 e=2 d=0 c=1 a=2 ");
@@ -194,16 +196,16 @@ fn read_view_keeps_the_snapshot_of_its_statement() {
                     db.collect_all_garbage(&CancelToken::default()).await.expect("collect");
                 }
                 for _ in 0..2 {
-                    let left = txn.enter_view(&view);
+                    let left = txn.enter(View::Cursor(&view));
                     assert_eq!(scan(&mut txn, "a", "d", false, 1).await, "a=1 b=0 c=0 ");
                     assert_eq!(scan(&mut txn, "a", "d", true, 2).await, "c=0 b=0 a=1 ");
                     assert_eq!(get(&mut txn, "b").await.as_deref(), Some("0"));
-                    txn.leave_view(left);
+                    txn.leave(left);
                     txn.begin_statement().await.expect("begin");
                     let now = scan(&mut txn, "a", "d", false, 100).await;
                     let c = if isolation == Isolation::ReadCommitted { "other" } else { "0" };
                     assert_eq!(now, format!("a=2 bb=2 c={c} "));
-                    let savepoint = txn.savepoint();
+                    let savepoint = txn.writes.savepoint();
                     txn.begin_statement().await.expect("begin");
                     put(&mut txn, "a", "3").await;
                     txn.rollback_to(savepoint).await.expect("rollback to savepoint");
@@ -410,7 +412,7 @@ fn deadlock_detection_treats_a_session_as_one_waiter() {
         assert!(matches!(outcome, Err(TxnError::Deadlock { .. })), "{outcome:?}");
         assert!(!begin(&db, 3).try_lock(b"b", LockStrength::Share).await.expect("request succeeds"));
         assert!(!first_holder.has_lost_locks());
-        first_holder.unlock(b"a", Some(LockStrength::Share)).await.expect("unlock");
+        first_holder.unlock(b"a", StrengthSet::of(LockStrength::Share)).await.expect("unlock");
         receiver.await.expect("the second transaction continues");
     });
 }
@@ -482,7 +484,7 @@ fn large_transactions_commit_abort_and_are_recovered() {
             assert!(txn.get_for_update(key.as_bytes()).await.expect("free").is_none());
             put(&mut txn, &key, &large).await;
         }
-        txn.advance_command();
+        txn.writes.advance_command();
         assert!(
             rpc.leaseholder().describe_locks().lines().count() < 10,
             "flushed keys need no lock in memory"
@@ -612,11 +614,11 @@ fn historical_cursor_with_nested_statements_unpins_its_snapshot() {
         set(&db, &[("a", "2")]).await;
         let mut txn = db.begin(TxnOptions { as_of: Some(past), ..options(Isolation::ReadCommitted, 1) });
         let view = txn.view().await.expect("view");
-        let left = txn.enter_view(&view);
+        let left = txn.enter(View::Cursor(&view));
         assert_eq!(scan(&mut txn, "a", "z", false, 10).await, "a=1 ");
-        let outer = txn.enter_statement(false);
-        txn.leave_statement(outer);
-        txn.leave_view(left);
+        let outer = txn.enter(View::Nested);
+        txn.leave(outer);
+        txn.leave(left);
         assert_eq!(scan(&mut txn, "a", "z", false, 10).await, "a=1 ");
         drop(txn);
         db.collect_all_garbage(&CancelToken::default()).await.expect("collect");
@@ -674,7 +676,7 @@ fn a_locking_read_whose_intent_is_rolled_back_still_counts_as_read() {
         writer.read_ts().await.expect("a snapshot");
         let mut reader = begin(&db);
         reader.begin_statement().await.expect("begin");
-        let savepoint = reader.savepoint();
+        let savepoint = reader.writes.savepoint();
         assert_eq!(reader.get_for_update(b"a").await.expect("free").as_deref(), Some(&b"0"[..]));
         put(&mut reader, "a", "1").await;
         // This flushes `a` as an intent and releases its in-memory lock.
@@ -704,7 +706,7 @@ fn rollback_to_savepoint_releases_later_row_locks() {
             txn.get_for_update(b"a").await.expect("free");
             put(&mut txn, "a", "1").await;
             txn.lock_row(b"b", LockStrength::Share).await.expect("free");
-            let savepoint = txn.savepoint();
+            let savepoint = txn.writes.savepoint();
             txn.begin_statement().await.expect("begin");
             txn.lock(b"t", LockStrength::Exclusive).await.expect("an object lock, which is kept");
             for key in ["a", "b", "c"] {
@@ -746,14 +748,14 @@ fn snapshot_advanced_in_a_nested_statement_does_not_move_back() {
         txn.begin_statement().await.expect("begin");
         txn.read_ts().await.expect("a snapshot");
         set(&db, &[("a", "1"), ("b", "1")]).await;
-        let outer = txn.enter_statement(false);
+        let outer = txn.enter(View::Nested);
         txn.begin_statement().await.expect("begin");
         let view = txn.view().await.expect("a view");
-        let left = txn.enter_view(&view);
+        let left = txn.enter(View::Cursor(&view));
         assert_eq!(txn.get_for_update(b"a").await.expect("free").as_deref(), Some(&b"1"[..]));
-        txn.leave_view(left);
+        txn.leave(left);
         assert_eq!(get(&mut txn, "b").await.as_deref(), Some("1"), "b was committed together with a");
-        txn.leave_statement(outer);
+        txn.leave(outer);
         txn.commit().await.expect("commit");
     });
 }
@@ -771,7 +773,7 @@ fn read_under_a_released_lock_still_counts_as_read() {
             let mut both = [begin(&db), begin(&db)];
             for (txn, sees) in both.iter_mut().zip(["a", "b"]) {
                 txn.begin_statement().await.expect("begin");
-                let savepoint = txn.savepoint();
+                let savepoint = txn.writes.savepoint();
                 assert_eq!(
                     txn.get_for_update(sees.as_bytes()).await.expect("free").as_deref(),
                     Some(&b"0"[..])
@@ -797,7 +799,7 @@ fn large_intents_can_be_rewritten_repeatedly() {
     world.executor.run(async move {
         let value = |round: u32, row: u32| format!("{round} {row} {}", "v".repeat(100 << 10));
         let mut txn = begin(&db);
-        let savepoint = txn.savepoint();
+        let savepoint = txn.writes.savepoint();
         for round in 0..5 {
             txn.begin_statement().await.expect("begin");
             for row in 0..60 {
@@ -1250,7 +1252,7 @@ fn row_locked_by_an_intent_block_sees_unresolved_commits_below() {
         below.commit().await.expect("commit");
         let mut above = db.begin(options(Isolation::ReadCommitted, 1));
         assert_eq!(get(&mut above, "table1").await.as_deref(), Some("1"));
-        let savepoint = above.savepoint();
+        let savepoint = above.writes.savepoint();
         above.update_unchanged(vec![(bytes("table1"), None)]).await.expect("change");
         above.rollback_to(savepoint).await.expect("nothing was locked");
         let mut waiter = db.begin(options(Isolation::ReadCommitted, 2));
@@ -1377,7 +1379,7 @@ fn referenced_key_may_be_updated_but_not_deleted() {
                 set(&db, &[("b", "0")]).await;
                 assert_eq!(check_references(&mut txn, &["a", "b", "c"]).await, [true, true, deletes]);
                 put(&mut txn, "c", "own").await;
-                txn.advance_command();
+                txn.writes.advance_command();
                 assert_eq!(check_references(&mut txn, &["c"]).await, [true]);
                 put(&mut txn, "row", &"refers ".repeat(50)).await;
                 // Write without locking, which simulates a lost lock.
@@ -1408,7 +1410,7 @@ fn value_of_a_key_that_must_only_exist_may_change() {
             txn.begin_statement().await.expect("begin");
             txn.lock_row(b"key", LockStrength::KEY_SHARE).await.expect("free");
             let mut other = db.begin(options(Isolation::ReadCommitted, 2));
-            other.get_newest(b"key").await.expect("KEY SHARE does not block an update");
+            other.get_locked(b"key", Locking::UPSERT).await.expect("KEY SHARE does not block an update");
             put(&mut other, "key", "2").await;
             assert!(txn.get_to_insert(b"key").await.expect("does not wait").is_some());
             other.commit().await.expect("commit");
@@ -1431,8 +1433,8 @@ fn key_that_prevented_a_large_transactions_insert_must_remain() {
         for key in ["a", "b"] {
             put(&mut txn, key, &"x".repeat(200)).await;
         }
-        let savepoint = txn.savepoint();
-        other.get_newest(b"key").await.expect("free");
+        let savepoint = txn.writes.savepoint();
+        other.get_locked(b"key", Locking::UPSERT).await.expect("free");
         assert!(txn.get_to_insert(b"key").await.expect("does not wait").is_some());
         txn.rollback_to(savepoint).await.expect("rollback to savepoint");
         assert_eq!(get(&mut other, "seen").await, None);
@@ -1456,14 +1458,14 @@ fn reference_is_rechecked_if_the_key_may_have_been_deleted() {
             txn.get_for_update(b"a").await.expect("free");
             txn.delete(bytes("a")).await.expect("deleted");
             assert_eq!(check_references(&mut txn, &["a"]).await, [true], "the statement sees it still");
-            txn.advance_command();
+            txn.writes.advance_command();
             assert_eq!(check_references(&mut txn, &["a"]).await, [false]);
-            let savepoint = txn.savepoint();
+            let savepoint = txn.writes.savepoint();
             put(&mut txn, "b", "0").await;
-            txn.advance_command();
+            txn.writes.advance_command();
             assert_eq!(check_references(&mut txn, &["a", "b"]).await, [false, true]);
             txn.rollback_to(savepoint).await.expect("rollback to savepoint");
-            txn.advance_command();
+            txn.writes.advance_command();
             assert_eq!(check_references(&mut txn, &["a", "b"]).await, [false, false]);
         });
     }
@@ -1485,9 +1487,9 @@ fn checked_span_must_not_change_before_the_commit() {
             other.commit().await.expect("committed");
             // `r` was deleted after the snapshot.
             let now = txn.latest_timestamp().await.expect("nothing that was read has changed");
-            let left = txn.begin_latest_read(now, true);
+            let left = txn.enter(View::Checked(now));
             assert_eq!(scan(&mut txn, "r", "s", false, 10).await, "");
-            txn.end_latest_read(left);
+            txn.leave(left);
             if inserts_child {
                 // Simulate a lost lock.
                 let mut child = begin(&db);
@@ -1508,18 +1510,18 @@ fn rollback_restores_deferred_items() {
     world.executor.run(async move {
         let mut txn = begin(&db);
         let notes = |txn: &Txn| -> Vec<u32> {
-            txn.deferred_items().map(|note| *note.downcast_ref::<u32>().expect("a number")).collect()
+            txn.writes.deferred_items().map(|note| *note.downcast_ref::<u32>().expect("a number")).collect()
         };
         txn.begin_statement().await.expect("begin");
-        txn.defer(Arc::new(1_u32));
-        let savepoint = txn.savepoint();
-        txn.defer(Arc::new(2_u32));
-        txn.mark_deferred_done(|note| note.downcast_ref() == Some(&1_u32));
+        txn.writes.defer(Arc::new(1_u32));
+        let savepoint = txn.writes.savepoint();
+        txn.writes.defer(Arc::new(2_u32));
+        txn.writes.mark_deferred_done(|note| note.downcast_ref() == Some(&1_u32));
         assert_eq!(notes(&txn), [2]);
         txn.rollback_to(savepoint).await.expect("rollback to savepoint");
         assert_eq!(notes(&txn), [1]);
         txn.begin_statement().await.expect("begin");
-        txn.defer(Arc::new(3_u32));
+        txn.writes.defer(Arc::new(3_u32));
         txn.restart_statement().await.expect("nothing was read");
         assert_eq!(notes(&txn), [1]);
         txn.rollback().await;
@@ -1549,7 +1551,7 @@ fn restarted_transaction_keeps_its_locks() {
                 // A blind write, as for an index entry. It forces the commit above the existing
                 // version.
                 put(&mut txn, "c", "never").await;
-                txn.try_commit().await.map(|_| ())
+                txn.try_commit(false).await.map(|_| ())
             } else {
                 txn.get_for_update(b"c").await.map(|_| ())
             };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_txn::{Db, Isolation, LockStrength, Scan, Txn, TxnError, TxnOptions};
+use cairn_txn::{Db, Isolation, LockStrength, Read, Scan, Txn, TxnError, TxnOptions};
 
 use crate::client::{Client, Op, OpError, OpResult, Table};
 
@@ -184,17 +184,17 @@ async fn execute_op(txn: &mut Txn, op: &Op) -> Result<OpResult, StatementError> 
         }
         Op::LockFirst { table } => {
             let span = Scan { start: prefix(table, 0), end: prefix(table, 1), reverse: false };
-            txn.set_skip_locked_scan(true);
-            let rows = scan(txn, span, |key, value| (decode(&key[1..]), decode(value))).await;
-            txn.set_skip_locked_scan(false);
-            let rows = rows?;
+            let read = Read { skips_locked: true, ..Read::PLAIN };
+            let rows = scan(txn, read, span, |key, value| (decode(&key[1..]), decode(value))).await?;
             let keys: Vec<Bytes> = rows.iter().map(|(key, _)| row_key(table, *key)).collect();
-            let locked = txn.lock_skip_locked(&keys, LockStrength::Exclusive, 1).await?;
+            let locked = txn.lock_skip_locked(&keys, LockStrength::Exclusive, 1, None).await?;
             OpResult::Rows(locked.into_iter().map(|index| rows[index]).collect())
         }
         Op::Scan { table } => {
             let span = Scan { start: prefix(table, 0), end: prefix(table, 1), reverse: false };
-            OpResult::Rows(scan(txn, span, |key, value| (decode(&key[1..]), decode(value))).await?)
+            OpResult::Rows(
+                scan(txn, Read::PLAIN, span, |key, value| (decode(&key[1..]), decode(value))).await?,
+            )
         }
         Op::ScanByValue { table, value } => OpResult::Rows(by_value(txn, table, value).await?),
         Op::Sql(ref text) => unreachable!("this client cannot run SQL: {text}"),
@@ -205,10 +205,13 @@ async fn execute_op(txn: &mut Txn, op: &Op) -> Result<OpResult, StatementError> 
 async fn by_value(txn: &mut Txn, table: Table, value: i64) -> Result<Vec<(i64, i64)>, StatementError> {
     if table.is_indexed() {
         let (start, end) = (index_key(table, value, 0), index_key(table, value + 1, 0));
-        return scan(txn, Scan { start, end, reverse: false }, |key, _| (decode(&key[9..]), value)).await;
+        return scan(txn, Read::PLAIN, Scan { start, end, reverse: false }, |key, _| {
+            (decode(&key[9..]), value)
+        })
+        .await;
     }
     let span = Scan { start: prefix(table, 0), end: prefix(table, 1), reverse: false };
-    let mut rows = scan(txn, span, |key, value| (decode(&key[1..]), decode(value))).await?;
+    let mut rows = scan(txn, Read::PLAIN, span, |key, value| (decode(&key[1..]), decode(value))).await?;
     rows.retain(|row| row.1 == value);
     Ok(rows)
 }
@@ -233,12 +236,13 @@ async fn update(
 
 async fn scan(
     txn: &mut Txn,
+    read: Read,
     mut span: Scan,
     row: impl Fn(&[u8], &[u8]) -> (i64, i64) + Send + Sync,
 ) -> Result<Vec<(i64, i64)>, StatementError> {
     let mut rows = Vec::new();
     while let Some(next) = txn
-        .scan(&span, &mut |key, value| {
+        .read_span(&span, read, &mut |key, value| {
             rows.push(row(key, value));
             true
         })

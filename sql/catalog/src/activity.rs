@@ -40,14 +40,15 @@ pub enum RowChange {
 impl RowChange {
     /// Counts `rows` changes of this kind in `txn`.
     pub fn count(self, txn: &mut Txn, key: TableKey, rows: u64) {
-        txn.increment((self as u128) << 64 | u128::from(key.table) << 32 | u128::from(key.storage), rows);
+        txn.writes
+            .increment((self as u128) << 64 | u128::from(key.table) << 32 | u128::from(key.storage), rows);
     }
 }
 
 impl Activity {
     /// Returns what `txn` has changed, as if it committed at `now`. A table may appear repeatedly.
     pub fn of_transaction(txn: &Txn, now: u64) -> impl Iterator<Item = (TableKey, Activity)> {
-        txn.increments().map(move |(counter, rows)| {
+        txn.writes.increments().map(move |(counter, rows)| {
             let key = TableKey { table: (counter >> 32) as Oid, storage: counter as Oid };
             let rows = rows as i64;
             let base = Activity { modified: rows, changed_at: now, ..Activity::default() };

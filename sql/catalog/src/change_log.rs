@@ -108,7 +108,7 @@ impl LogTopic {
     }
 
     /// Logs the change of a row from `old` to `new`. The caller must anchor the log at the row's
-    /// key if it [needs that](Txn::needs_log_anchor).
+    /// key if it [needs that](cairn_txn::Writes::needs_log_anchor).
     ///
     /// Fails with 54000 if no protocol message could carry the change to a slot at `level`.
     /// Fails with 53200 if its values fit in memory only because they share their contents.
@@ -187,7 +187,7 @@ impl LogTopic {
         self.append(txn, LogRecordKind::Descriptor(LoggedDescriptor { id, row }))?;
         // Later rows may be in an index that this transaction creates and drops again. Its span
         // can be cleared at any time.
-        txn.set_log_anchor(&DEFAULT_ANCHOR);
+        txn.writes.set_log_anchor(&DEFAULT_ANCHOR);
         Ok(())
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_sql_types::{Result, SqlError, SqlState};
-use cairn_txn::{Db, Txn, TxnOptions};
+use cairn_txn::{Db, Locking, Txn, TxnOptions};
 use parking_lot::Mutex;
 
 use crate::rowenc::ids;
@@ -141,7 +141,7 @@ pub async fn read(txn: &mut Txn, counter: u64) -> Result<u64> {
 /// its previous value, or 0 if it had none.
 pub async fn advance(txn: &mut Txn, counter: u64, floor: u64, count: u64) -> Result<u64> {
     let key = system_key(ids::COUNTERS, counter);
-    let previous = txn.get_newest(&key).await?.as_deref().map_or(Ok(0), decode)?;
+    let previous = txn.get_locked(&key, Locking::UPSERT).await?.value.as_deref().map_or(Ok(0), decode)?;
     txn.put(key, Bytes::copy_from_slice(&(previous.max(floor) + count).to_le_bytes())).await?;
     Ok(previous)
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_kv::encoding::{self, Direction};
 use cairn_sql_types::{Oid, Result, SqlError};
-use cairn_txn::{Scan, Txn};
+use cairn_txn::{Read, Scan, Txn};
 
 use crate::descriptor::namespace;
 use crate::role::{Role, Roles};
@@ -57,7 +57,7 @@ pub async fn refresh(
     if let Some(changed) = changed {
         let keys: Vec<Bytes> = changed.iter().filter(is_descriptor).cloned().collect();
         let mut values = vec![Bytes::new(); keys.len()];
-        txn.get_many(&keys, &mut |position, value| {
+        txn.get_many(&keys, Read::PLAIN, &mut |position, value| {
             values[position] = Bytes::copy_from_slice(value.unwrap_or_default());
             true
         })

@@ -617,7 +617,7 @@ impl Ddl<'_> {
     /// Fails with 55006 if an open query reads the table, or if the transaction has deferred
     /// trigger events or constraint checks pending on it.
     fn check_not_in_use(&self, table: &ObjectHeader) -> Result<()> {
-        let events = self.txn.deferred_items().filter_map(|note| note.downcast_ref::<DeferredEvent>());
+        let events = self.txn.writes.deferred_items().filter_map(|note| note.downcast_ref::<DeferredEvent>());
         let reason = if self.tables_in_use.contains(&table.id) {
             "is being used by active queries in this session"
         } else if events.into_iter().any(|event| event.table() == table.id) {

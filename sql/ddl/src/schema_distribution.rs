@@ -92,7 +92,7 @@ impl Ddl<'_> {
                 return Err(SqlError::unsupported("distributing the schema \"public\""));
             }
             require_bucket_layouts(self.node, "a distributed schema")?;
-            self.node.db().spread_buckets(&self.txn.cancel_token().clone()).await?;
+            self.node.db().spread_buckets(&self.txn.options.cancel.clone()).await?;
         }
         self.put_object(SchemaDesc { bucket, ..(*schema).clone() }).await?;
         for table in self.tables_of(id) {

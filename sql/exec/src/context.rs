@@ -10,7 +10,7 @@ use cairn_sql_expr::memo::{EvalMemo, EvalRequest};
 use cairn_sql_expr::{EvalContext, Program, ResolvedRoutine, SessionView};
 use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, interrupt};
-use cairn_txn::{CancelToken, Txn};
+use cairn_txn::{CancelToken, Read, Txn};
 use parking_lot::Mutex;
 
 use crate::ExecEnv;
@@ -80,12 +80,35 @@ pub struct Context<'a> {
     pub isolation: cairn_txn::Isolation,
     /// Set when the statement is canceled.
     pub cancel: &'a CancelToken,
+    /// How table and index scans read. It differs from [`Read::PLAIN`] below SKIP LOCKED.
+    pub read: Read,
     /// The session that runs user-defined routines, if the plan calls any. The mutex is never
     /// contended; it only makes the context `Sync`.
     pub session: Option<Mutex<&'a mut dyn RoutineInvoker>>,
 }
 
 impl Context<'_> {
+    /// Returns the context for an input whose scans use `read`.
+    pub(crate) fn with_read(&mut self, read: Read) -> Context<'_> {
+        let Context { node, memory, isolation, cancel, .. } = *self;
+        let session = self.session.as_mut().map(|session| {
+            let session: &mut dyn RoutineInvoker = &mut **session.get_mut();
+            Mutex::new(session)
+        });
+        Context { txn: &mut *self.txn, node, eval: &mut *self.eval, memory, isolation, cancel, read, session }
+    }
+
+    /// Returns false if no locking read has returned a row that needs a recheck.
+    pub(crate) fn may_have_seen_newer(&self) -> bool {
+        self.txn.options.rechecks_rows() && self.txn.snapshot.has_read_later()
+    }
+
+    /// Returns whether a fragment can read as this context does, and there is another node to send
+    /// it to.
+    pub(crate) fn may_send_fragments(&self) -> bool {
+        self.txn.should_prefetch() && self.read == Read::PLAIN && !self.txn.snapshot.validates_scans()
+    }
+
     /// Fails once the statement is canceled, has timed out or has exhausted the memory budget.
     pub fn check_cancel(&self) -> Result<()> {
         if self.cancel.is_canceled() {
@@ -249,7 +272,8 @@ impl MemoryAccount {
     }
 
     /// Returns the number of bytes for a sort that only saves time. It is lower than
-    /// [`MemoryAccount::limit`] if the node is short of memory, so that the statement does not fail.
+    /// [`MemoryAccount::limit`] if the node is short of memory, so that the statement does not
+    /// fail.
     pub fn optional_sort_limit(&self) -> usize {
         use cairn_sql_types::memory::{budget, used};
         /// Such a sort cannot be canceled.

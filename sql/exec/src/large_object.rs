@@ -17,7 +17,7 @@ use cairn_sql_catalog::store::system_key;
 use cairn_sql_catalog::system::{CatalogSource, Row};
 use cairn_sql_expr::func::LargeObjectOp;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState};
-use cairn_txn::{LockStrength, Txn, TxnOptions};
+use cairn_txn::{LockStrength, Locking, Txn, TxnOptions, View};
 use parking_lot::Mutex;
 
 use crate::{Context, ExecEnv};
@@ -119,7 +119,7 @@ pub async fn call_lo_function(
     if call == LargeObjectOp::Get {
         return LargeObjectCall::new(cx, function)?.get(args).await;
     }
-    let outer_statement = cx.txn.enter_statement(false);
+    let outer_statement = cx.txn.enter(View::Nested);
     let result = match cx.txn.begin_statement().await {
         Ok(()) => match LargeObjectCall::new(cx, function) {
             Ok(mut lo_call) => lo_call.execute(call, args).await,
@@ -127,7 +127,7 @@ pub async fn call_lo_function(
         },
         Err(error) => Err(error.into()),
     };
-    cx.txn.leave_statement(outer_statement);
+    cx.txn.leave(outer_statement);
     result
 }
 
@@ -159,7 +159,7 @@ impl LargeObjectCall<'_> {
     /// Reads the latest owner outside the statement's snapshot; `None` if the object was removed.
     #[boxed]
     async fn current_owner(&mut self, object: Oid) -> Result<Option<Oid>> {
-        let cancel = self.objects.txn.cancel_token().clone();
+        let cancel = self.objects.txn.options.cancel.clone();
         let mut txn = self.node.db().begin(TxnOptions { read_only: true, cancel, ..TxnOptions::default() });
         txn.begin_statement().await?;
         let owner = LargeObjects { txn: &mut txn, database: self.objects.database }.owner(object).await;
@@ -230,7 +230,9 @@ impl LargeObjectCall<'_> {
         self.node.refresh_catalog_for(txn).await?;
         // The node's catalog also lacks a role that this transaction has created.
         let is_committed = self.node.catalog().roles.get(role).is_some();
-        if is_committed || txn.get_newest(&system_key(ids::ROLES, role.into())).await?.is_some() {
+        if is_committed
+            || txn.get_locked(&system_key(ids::ROLES, role.into()), Locking::UPSERT).await?.value.is_some()
+        {
             return Ok(role);
         }
         Err(dropped(&self.user))

@@ -7,7 +7,7 @@
 //!
 //! - A statement that locks an object compares the versions after it has acquired the lock.
 //! - A statement that reads without object locks acquires its snapshot on condition that the
-//!   version is unchanged ([`cairn_txn::Txn::expect_catalog_version`]).
+//!   version is unchanged ([`cairn_txn::Snapshot::expect_catalog_version`]).
 //! - Any other statement requests the version from the leaseholder ([`ExecEnv::refresh_catalog`]),
 //!   unless it depends on neither the catalog nor the role
 //!   ([`cairn_sql_planner::plan::catalog_independent`]). So does a statement that fails to find a
@@ -295,9 +295,9 @@ impl ExecEnv {
     /// changes that are committed but not yet published, and reloads the catalog if the transaction
     /// saw a different watch.
     pub async fn refresh_catalog_for(&self, txn: &Txn) -> Result<()> {
-        self.await_publication(txn.cancel_token()).await?;
-        if txn.catalog_version() != self.watch() {
-            self.refresh_catalog(txn.cancel_token()).await?;
+        self.await_publication(&txn.options.cancel).await?;
+        if txn.participants.catalog_version(&txn.db) != self.watch() {
+            self.refresh_catalog(&txn.options.cancel).await?;
         }
         Ok(())
     }
@@ -373,7 +373,7 @@ impl ExecEnv {
         self.publishing.fetch_add(1, Ordering::SeqCst);
         let mut publication = Publication { node: Arc::clone(self), guard: None, done: false };
         let turn = Arc::clone(&self.publication).write_owned();
-        publication.guard = Some(unless_canceled(txn.cancel_token(), turn).await?);
+        publication.guard = Some(unless_canceled(&txn.options.cancel, turn).await?);
         leaving.iter().for_each(|leaving| self.sequences.prepare_commit(leaving));
         let outcome = txn.commit().await;
         match &outcome {

@@ -403,8 +403,8 @@ impl PointRead {
         if !self.access.encode_point_key(&self.layout, cx.eval, &[], key)? {
             return Ok(0);
         }
-        if txn_continues && cx.txn.predict_write(key, &self.write_predictor) {
-            cx.txn.wait_in_contention_queue().await?;
+        if txn_continues {
+            cx.txn.wait_if_contended(key, &self.write_predictor).await?;
         }
         let value = cx.txn.get(key).await?;
         self.counter.add(cx.node, 1, value.is_some().into());
@@ -445,7 +445,7 @@ async fn lock_row(
     if !access.encode_point_key(&writer.layout, cx.eval, &[], key)? {
         return Ok(None);
     }
-    let value = cx.txn.get_locked(key, strength).await?;
+    let value = cx.txn.get_locked(key, strength.into()).await?.value;
     counter.add(cx.node, 1, value.is_some().into());
     let Some(value) = value else { return Ok(None) };
     WriteTarget::table(writer).decode_old_row(cx, (&key[..], &value[..]), row).await?;

@@ -18,6 +18,7 @@ use cairn_kv::boxed;
 use cairn_sql_catalog::rowenc::ADVISORY_LOCK;
 use cairn_sql_expr::func::AsyncOp;
 use cairn_sql_types::Datum;
+use cairn_txn::strength::StrengthSet;
 use cairn_txn::{LockStrength, Txn};
 
 use super::Session;
@@ -155,7 +156,7 @@ impl AdvisoryLocks {
             return Ok(true);
         }
         let lock_txn = self.lock_txn.get_or_insert_with(begin);
-        lock_txn.set_lock_timeout(timeout);
+        lock_txn.options.lock_timeout = timeout;
         if tries {
             if !lock_txn.try_lock(&key, strength).await? {
                 return Ok(false);
@@ -186,7 +187,7 @@ impl AdvisoryLocks {
     /// sends no requests while it only holds locks, so it may not know of the loss.
     async fn verify(&mut self) -> Result<()> {
         let keep = match &mut self.lock_txn {
-            Some(lock_txn) if !self.held.is_empty() => lock_txn.verify_locks().await,
+            Some(lock_txn) if !self.held.is_empty() => lock_txn.check_locks(true).await,
             _ => Ok(()),
         };
         self.check_not_lost()?;
@@ -236,7 +237,8 @@ impl AdvisoryLocks {
         for (key, held) in std::mem::take(&mut self.held) {
             let needed = self.counts.strength(&key);
             // If the unlock fails, it is attempted again after the next statement.
-            let is_done = needed == Some(held) || lock_txn.unlock(&key, needed).await.is_ok();
+            let is_done = needed == Some(held)
+                || lock_txn.unlock(&key, needed.map_or(StrengthSet::NONE, StrengthSet::of)).await.is_ok();
             if let Some(strength) = if is_done { needed } else { Some(held) } {
                 self.held.insert(key, strength);
             }

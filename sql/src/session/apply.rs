@@ -189,7 +189,7 @@ impl ApplySession {
 
     /// Checks the deferred constraints and fires the deferred triggers.
     pub async fn run_deferred(&mut self) -> Result<()> {
-        if self.session.txn.as_ref().is_some_and(|txn| txn.txn.deferred_items().next().is_some()) {
+        if self.session.txn.as_ref().is_some_and(|txn| txn.txn.writes.deferred_items().next().is_some()) {
             let checks: BoxFuture<'_, _> = check_all_deferred(&mut self.session);
             checks.await?;
             self.session.effects.lock().timing = ConstraintTiming::all_deferred();

@@ -41,9 +41,11 @@ impl Session {
             !effects.settings.is_empty() || !effects.notifications.is_empty() || !effects.setvals.is_empty()
         };
         let txn = &mut self.txn.as_deref_mut().expect("the statement ran in a transaction").txn;
-        let mut duplicate = txn.deferred_duplicate();
+        let mut duplicate = txn.participants.deferred_duplicate();
         let checked = match &outcome {
-            Ok(_) if txn.commits_with_locks() && !has_effects => self.commit_before_response().await,
+            Ok(_) if txn.participants.commits_with_locks() && !has_effects => {
+                self.commit_before_response().await
+            }
             // The request for the locks has failed, or would be in vain.
             Err(error)
                 if duplicate.is_some() || error.fields().retryable || ends_lock_wait(error.state()) =>
@@ -55,7 +57,7 @@ impl Session {
         };
         if let Some(txn) = self.txn.as_deref_mut() {
             txn.is_committing = false;
-            duplicate = duplicate.or(txn.txn.deferred_duplicate());
+            duplicate = duplicate.or(txn.txn.participants.deferred_duplicate());
         }
         let duplicate = duplicate.or(self.autocommit_insert.duplicate.take().filter(|_| self.txn.is_none()));
         checked.and(outcome).map_err(|error| {

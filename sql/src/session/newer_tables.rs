@@ -39,7 +39,7 @@ impl Transaction {
             Err(conflict @ TxnError::Retry { .. }) => conflict,
             outcome => return Ok(outcome.map(|()| true)?),
         };
-        let Some(snapshot) = self.txn.current_snapshot() else { return Err(conflict.into()) };
+        let Some(snapshot) = self.txn.snapshot.current() else { return Err(conflict.into()) };
         let key = (table.id, table.version, snapshot);
         let added = match self.newer_tables.get(&key) {
             Some(added) => Some(added.clone()),
@@ -69,7 +69,9 @@ impl Transaction {
             .copied()
             .collect();
         if may_write && !all.is_empty() {
-            self.txn.exempt_from_snapshot(move |key| index_of(key).is_some_and(|index| all.contains(&index)));
+            self.txn
+                .snapshot
+                .exempt_from_snapshot(move |key| index_of(key).is_some_and(|index| all.contains(&index)));
         }
         Ok(is_usable)
     }

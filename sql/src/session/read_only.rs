@@ -36,7 +36,9 @@ impl Session {
         let changes = txn.changes.after_commit();
         let tables = changes.temporary.relations.values().filter_map(Descriptor::as_table);
         let indexes: BTreeSet<Oid> = tables.flat_map(|table| &table.indexes).map(|index| index.id).collect();
-        txn.txn.exempt_from_read_only(move |key| index_of(key).is_some_and(|index| indexes.contains(&index)));
+        txn.txn
+            .writes
+            .exempt_from_read_only(move |key| index_of(key).is_some_and(|index| indexes.contains(&index)));
         Ok(())
     }
 }

@@ -19,7 +19,7 @@ use cairn_sql_parser::parse;
 use cairn_sql_planner::plan::{PlannedStatement, QueryKind, QueryPlan};
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, Oid, TextContext, Type, TypeKind, interrupt, parse_text};
-use cairn_txn::{Isolation, Savepoint, TxnError, TxnOptions};
+use cairn_txn::{Isolation, Read, Savepoint, TxnError, TxnOptions, View};
 use parking_lot::Mutex;
 
 use super::commands::context::CommandContext;
@@ -322,7 +322,7 @@ impl Session {
         let mark = sink.mark();
         let mut tries = 0;
         if let Some(txn) = self.txn.as_deref_mut() {
-            txn.txn.expire_catalog_version();
+            txn.txn.participants.expire_catalog_version();
         }
         if compiled.query.as_ref().is_some_and(|query| query.reads_store) {
             self.refresh_privileges().await?;
@@ -337,7 +337,7 @@ impl Session {
             attempt.has_begun = false;
             let outcome = self.try_query(&mut compiled, prepared, &params, fetch, sink, &mut attempt).await;
             if let Some(txn) = self.txn.as_deref_mut().filter(|_| !self.routines.is_nested())
-                && txn.txn.end_statement()
+                && txn.txn.snapshot.end_statement()
             {
                 predictor.record_restart();
                 attempt.may_restart = false;
@@ -373,7 +373,7 @@ impl Session {
             let first = self
                 .txn
                 .as_ref()
-                .is_some_and(|t| t.is_untouched() && !(keeps_locks && t.txn.rechecks_rows()));
+                .is_some_and(|t| t.is_untouched() && !(keeps_locks && t.txn.options.rechecks_rows()));
             if first {
                 self.restart_transaction().await;
             } else {
@@ -487,7 +487,7 @@ impl Session {
         let runs_to_end = fetch.max_rows == 0 || executable.plan.changes_rows || executable.direct.is_some();
         let scope = (footprint, attempt.may_restart && runs_to_end && !fetch.open_only);
         let mut outcome = self.execute_query((&compiled, &*prepared.text), scope, params, fetch, sink).await;
-        if self.txn.as_ref().is_some_and(|txn| txn.txn.defers_unique_checks()) {
+        if self.txn.as_ref().is_some_and(|txn| txn.txn.locks.defers_unique_checks()) {
             outcome = Box::pin(self.finish_autocommit_insert(executable, outcome, (sink, before_rows))).await;
             if self.txn.is_none() {
                 return outcome;
@@ -536,7 +536,7 @@ impl Session {
     #[boxed]
     async fn check_locks_after_error(&mut self, error: &SqlError) -> Result<()> {
         match self.txn.as_deref_mut().filter(|_| error.state().0.starts_with(b"XX")) {
-            Some(txn) => Ok(txn.txn.check_locks_held().await?),
+            Some(txn) => Ok(txn.txn.check_locks(false).await?),
             None => Ok(()),
         }
     }
@@ -588,13 +588,13 @@ impl Session {
             }
             None => {}
         }
-        if txn.explicit && txn.txn.has_strict_snapshot() {
+        if txn.explicit && txn.txn.options.has_strict_snapshot() {
             // As in PostgreSQL, take the snapshot before waiting for any row, even if no row is
             // read.
             Box::pin(txn.txn.read_ts()).await?;
         }
         if let Some(point) = fetch.read_point {
-            txn.txn.read_as_of(point);
+            txn.txn.writes.read_as_of(point);
         }
         if let Some(direct) = executable.direct.as_ref().filter(|_| !fetch.open_only) {
             if fetch.is_last && txn.can_defer_unique_checks(direct) {
@@ -607,7 +607,7 @@ impl Session {
             let rows = direct.run(&mut cx, txn_continues, &mut self.scratch, &mut output).await?;
             sink.check_rows()?;
             // Take the deferred table locks even if the statement touched no row.
-            if !(txn.txn.defers_unique_checks() && Box::pin(txn.txn.defer_locks_to_commit()).await?) {
+            if !(txn.txn.locks.defers_unique_checks() && Box::pin(txn.txn.defer_locks_to_commit()).await?) {
                 txn.txn.take_deferred_locks(true).await?;
             }
             if txn.needs_snapshot_check() && !plan.changes_rows && !plan.locks_rows {
@@ -776,6 +776,7 @@ impl Session {
                 memory,
                 isolation,
                 cancel: &cancel,
+                read: Read::PLAIN,
                 session: Some(Mutex::new(self)),
             };
             operator.next(&mut cx).await
@@ -799,9 +800,9 @@ impl Session {
         };
         // The command tag counts the rows of one Execute.
         running.returned = 0;
-        let left = txn.txn.enter_view(view);
+        let left = txn.txn.enter(View::Cursor(view));
         let outcome = self.send_rows(running, plan, formats, max_rows, sink).await;
-        self.txn.as_deref_mut().expect("a fetch does not end the transaction").txn.leave_view(left);
+        self.txn.as_deref_mut().expect("a fetch does not end the transaction").txn.leave(left);
         outcome
     }
 
@@ -864,14 +865,19 @@ impl Session {
     /// Must precede an effect that rules out a retry of the outermost statement. Fails with a
     /// retryable error if the statement needs another attempt with a wider snapshot first.
     pub(super) fn forgo_restart(&mut self) -> Result<()> {
-        Ok(self.txn.as_deref_mut().map_or(Ok(()), |txn| txn.txn.forgo_restart())?)
+        Ok(self.txn.as_deref_mut().map_or(Ok(()), |txn| txn.txn.snapshot.forgo_restart())?)
     }
 
     /// If a read-only plan is about to acquire the transaction's snapshot, fixes it so that it does
     /// not move at further shards. A single-row plan touches only one shard and does not need this.
     pub(super) fn fix_first_snapshot(&mut self, executable: &Executable) {
         if !executable.writes && executable.direct.is_none() {
-            self.txn.as_deref_mut().expect("statements run in transactions").txn.fix_first_snapshot();
+            self.txn
+                .as_deref_mut()
+                .expect("statements run in transactions")
+                .txn
+                .snapshot
+                .fix_first_snapshot();
         }
     }
 

@@ -15,6 +15,7 @@ use cairn_sql_ddl::garbage::{IN_USE, temp_owner};
 use cairn_sql_ddl::{SchemaChanges, TempRelations};
 use cairn_sql_exec::node::IndexBuildGuard;
 use cairn_sql_types::Oid;
+use cairn_txn::strength::StrengthSet;
 use cairn_txn::{LockStrength, Txn, TxnOptions};
 
 use super::commands::ddl::DdlEnvironment;
@@ -76,7 +77,7 @@ impl Session {
     pub(super) async fn verify_temp_lock(&mut self) -> Result<()> {
         let Some(guard) = &mut self.temp_guard else { return Ok(()) };
         // The guard's transaction sends no other requests that would reveal the loss.
-        let verified = guard.txn.check_locks_held().await;
+        let verified = guard.txn.check_locks(false).await;
         if !guard.txn.has_lost_locks() {
             return verified.map_err(SqlError::from);
         }
@@ -130,7 +131,7 @@ impl Session {
         let unused = &guard.roles - &self.session_changes.temporary.roles();
         for role in unused {
             guard.roles.remove(&role);
-            if let Err(error) = guard.txn.unlock(&TempRelations::role_lock(role), None).await {
+            if let Err(error) = guard.txn.unlock(&TempRelations::role_lock(role), StrengthSet::NONE).await {
                 tracing::debug!(%error, role, "could not release the role of a temporary object");
             }
         }
@@ -161,9 +162,9 @@ impl Session {
         let ddl_env = DdlEnvironment::new(self);
         let txn = self.txn.as_deref_mut().expect("a transaction is committing");
         txn.txn.begin_statement().await?;
-        txn.txn.set_read_only(false);
+        txn.txn.options.read_only = false;
         let outcome = ddl_env.ddl(&self.node, txn, "COMMIT").run_on_commit_actions(&tables).await;
-        txn.txn.set_read_only(txn.options.read_only);
+        txn.txn.options.read_only = txn.options.read_only;
         outcome
     }
 
@@ -178,9 +179,9 @@ impl Session {
         let txn = self.txn.as_deref_mut().expect("just opened");
         txn.txn.begin_statement().await?;
         txn.statements += 1;
-        txn.txn.set_read_only(false);
+        txn.txn.options.read_only = false;
         let outcome = ddl_env.ddl(&self.node, txn, "DISCARD TEMP").drop_temporary().await;
-        txn.txn.set_read_only(txn.options.read_only);
+        txn.txn.options.read_only = txn.options.read_only;
         outcome
     }
 }

@@ -27,7 +27,8 @@ use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql_types::{Datum, Oid};
 use cairn_txn::strength::StrengthSet;
 use cairn_txn::{
-    CancelToken, Isolation, LockStrength, OpaquePlan, PlanValidator, Savepoint, Txn, TxnError, TxnOptions,
+    CancelToken, Isolation, LockStrength, OpaquePlan, PlanValidator, Read, Savepoint, Txn, TxnError,
+    TxnOptions,
 };
 
 use super::commands::analyze::report_row_changes;
@@ -111,7 +112,16 @@ impl Transaction {
         cancel: &'a CancelToken,
     ) -> Context<'a> {
         let isolation = self.options.isolation;
-        Context { txn: &mut self.txn, node: node.env(), eval, memory, isolation, cancel, session: None }
+        Context {
+            txn: &mut self.txn,
+            node: node.env(),
+            eval,
+            memory,
+            isolation,
+            cancel,
+            read: Read::PLAIN,
+            session: None,
+        }
     }
 
     /// Returns whether nothing observable has happened yet, so that a new transaction could replace
@@ -122,7 +132,7 @@ impl Transaction {
 
     /// Returns whether the transaction holds locks that the client may rely on.
     pub(super) fn has_client_locks(&self) -> bool {
-        self.has_explicit_locks || self.txn.has_locked_rows()
+        self.has_explicit_locks || self.txn.participants.has_locked_rows()
     }
 
     pub(super) fn savepoint_count(&self) -> usize {
@@ -143,7 +153,7 @@ impl Transaction {
         let may_write = !self.options.read_only && (!self.failed || !self.savepoints.is_empty());
         self.options.isolation == Isolation::Serializable
             && may_write
-            && self.txn.current_snapshot().is_some()
+            && self.txn.snapshot.current().is_some()
     }
 
     /// Returns whether the transaction is SERIALIZABLE READ ONLY DEFERRABLE and has not read or
@@ -337,7 +347,7 @@ impl Session {
         // An expression can use the transaction without a statement, as for a large object.
         let is_unused = txn.is_new_in_procedure
             && self.routines.is_nested()
-            && txn.txn.current_snapshot().is_none()
+            && txn.txn.snapshot.current().is_none()
             && !txn.txn.has_writes();
         let has_begun = txn.statements > 0 && !is_unused;
         if txn.statements > 0 && as_of.is_some() {
@@ -369,7 +379,7 @@ impl Session {
             txn.pending_detach = pending_detach_for(&self.node, isolation);
             // A new transaction would lack the locks, or the procedure's running statement.
             if txn.has_explicit_locks || is_unused {
-                txn.txn.set_isolation(isolation);
+                txn.txn.options.isolation = isolation;
             } else {
                 txn.replace_txn(self.node.db().begin(txn.options.clone()));
             }
@@ -385,7 +395,7 @@ impl Session {
     pub(super) fn apply_modes(&mut self, modes: TxnModes) {
         let Some(txn) = self.txn.as_deref_mut() else { return };
         (txn.modes, txn.options.read_only) = (modes, modes.read_only);
-        txn.txn.set_read_only(modes.read_only);
+        txn.txn.options.read_only = modes.read_only;
         self.settings.publish_modes(modes);
     }
 
@@ -397,10 +407,10 @@ impl Session {
         let Some(txn) = self.txn.as_deref_mut() else { return };
         txn.deadline_nanos = deadline;
         txn.options.is_strict = !self.settings.flag("cairn.retry_conflicts");
-        txn.txn.set_strict(txn.options.is_strict);
+        txn.txn.options.is_strict = txn.options.is_strict;
         if txn.options.lock_timeout != timeout {
             txn.options.lock_timeout = timeout;
-            txn.txn.set_lock_timeout(timeout);
+            txn.txn.options.lock_timeout = timeout;
         }
     }
 
@@ -444,13 +454,11 @@ impl Session {
         let allocated_at = self.finish_sequences().await;
         self.check_advisory().await?;
         let Some(mut txn) = self.txn.take() else { return Ok(()) };
-        txn.txn.commit_no_earlier_than(allocated_at);
+        txn.txn.writes.commit_no_earlier_than(allocated_at);
         let is_quiet = !self.has_advisory && !self.notifications.is_committing();
-        let outcome = if !txn.changes.has_shared_changes() && early_ack && is_quiet {
-            let committed = txn.txn.commit_with_early_ack().await;
+        let outcome = if !txn.changes.has_shared_changes() {
+            let committed = txn.txn.try_commit(early_ack && is_quiet).await;
             committed.map(|post_commit| self.post_commit = post_commit).map_err(SqlError::from)
-        } else if !txn.changes.has_shared_changes() {
-            txn.txn.try_commit().await.map(|_| ()).map_err(SqlError::from)
         } else {
             Box::pin(self.node.commit_changes(&mut txn.txn, &txn.changes)).await.map(|_| ())
         };
@@ -463,7 +471,7 @@ impl Session {
             self.cursors.commit();
             self.last_commit = txn.txn.serial_position();
         } else {
-            self.autocommit_insert.duplicate = txn.txn.deferred_duplicate();
+            self.autocommit_insert.duplicate = txn.txn.participants.deferred_duplicate();
         }
         self.end_portals();
         self.finish_changes(&txn);
@@ -522,7 +530,7 @@ impl Session {
         let ddl_env = DdlEnvironment::new(self);
         let txn = self.txn.as_deref_mut().expect("a transaction is committing");
         // The transaction may have become READ ONLY after it made the change.
-        txn.txn.set_read_only(false);
+        txn.txn.options.read_only = false;
         txn.txn.begin_statement().await?;
         let mut ddl = ddl_env.ddl(&self.node, txn, "COMMIT");
         // Roles come last, so that none stays locked while the commit waits for a schema.
@@ -554,7 +562,7 @@ impl Session {
     }
 
     fn has_queued_events(&self) -> bool {
-        self.txn.as_ref().is_some_and(|txn| txn.txn.deferred_items().next().is_some())
+        self.txn.as_ref().is_some_and(|txn| txn.txn.writes.deferred_items().next().is_some())
     }
 
     async fn run_deferred_checks(&mut self) -> Result<()> {
@@ -625,7 +633,7 @@ impl Session {
             return self.rollback().await;
         }
         txn.has_reported_error = true;
-        if txn.txn.current_snapshot().is_some() {
+        if txn.txn.snapshot.current().is_some() {
             // The statement has read data. Count it, or a later SET TRANSACTION could restart the
             // transaction and forget those reads.
             txn.statements = txn.statements.max(1);
@@ -656,7 +664,7 @@ impl Session {
         let advisory = self.advisory.try_lock().map_or(0, |advisory| advisory.xact_lock_count());
         let timing = self.effects.lock().timing.clone();
         let txn = self.txn.as_deref_mut().expect("savepoints require a transaction");
-        let point = txn.txn.savepoint();
+        let point = txn.txn.writes.savepoint();
         let (changes, modes) = (txn.changes.clone(), txn.modes);
         let name = name.to_owned();
         txn.savepoints.push(NamedSavepoint {
@@ -739,7 +747,7 @@ impl Session {
     /// Returns the current write position of the open transaction.
     pub(super) fn current_write_point(&mut self) -> Savepoint {
         match &mut self.txn {
-            Some(txn) if txn.txn.has_writes() => txn.txn.savepoint(),
+            Some(txn) if txn.txn.has_writes() => txn.txn.writes.savepoint(),
             // `START` stays valid after a restart, which renumbers the writes.
             _ => Savepoint::START,
         }
@@ -749,7 +757,7 @@ impl Session {
     /// that it can drop write versions that only others would see. `read_point` is that of the
     /// statement about to run.
     pub(super) fn prune_read_points(&mut self, read_point: Option<Savepoint>) {
-        let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.txn.has_many_marks()) else { return };
+        let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.txn.writes.has_many_marks()) else { return };
         let of_portals = self.portals.values().flat_map(|portal| {
             let view = match &portal.state {
                 PortalState::Running(running) => running.view.as_ref().map(|view| view.point()),
@@ -761,7 +769,7 @@ impl Session {
         let of_portals = of_portals.chain(self.cursors.read_points());
         let of_routines = self.routines.read_points();
         let points: Vec<Savepoint> = of_portals.chain(named).chain(read_point).chain(of_routines).collect();
-        txn.txn.retain_marks(&points);
+        txn.txn.writes.retain_marks(&points);
     }
 
     /// Tries to run a plan from catalog `version` without locking its tables. Returns true if that
@@ -793,7 +801,7 @@ impl Session {
             return false;
         }
         txn.prepare_read(executable);
-        txn.txn.expect_catalog_version(watch);
+        txn.txn.snapshot.expect_catalog_version(watch);
         txn.begin_unlocked_plan(executable, version, self.derived.as_ref());
         txn.is_watched = true;
         true
@@ -809,7 +817,7 @@ impl Session {
     pub(super) async fn check_unlocked_plan(&mut self, executable: &Executable) -> Result<()> {
         let Some(txn) = self.txn.as_deref_mut() else { return Ok(()) };
         let Some(plan) = txn.unlocked.take() else { return Ok(()) };
-        let snapshot = Some(txn.txn.current_snapshot().unwrap_or(Timestamp::ZERO));
+        let snapshot = Some(txn.txn.snapshot.current().unwrap_or(Timestamp::ZERO));
         if plan.validated_at != snapshot
             && !executable.tables.is_empty()
             && (self.node.is_publishing() || self.node.catalog_version() != plan.version)
@@ -883,7 +891,7 @@ impl Session {
         let cannot_defer = executable.may_leak()
             || executable.plan.needs_fresh_privileges
             || executable.tables.is_empty() && executable.needs_catalog_check;
-        let is_fresh = txn.txn.has_fresh_catalog_version();
+        let is_fresh = txn.txn.participants.has_fresh_catalog_version();
         let must_refresh = executable.reads_catalog
             || (sends_no_request || cannot_defer && !is_fresh) && !self.routines.is_nested();
         // Responses that arrive after this point are not compared with the plan below.
@@ -896,7 +904,7 @@ impl Session {
         if txn.is_watched && txn.options.isolation == Isolation::ReadCommitted {
             // An earlier statement used a different snapshot. If the snapshot is the same, it
             // cannot move past a change to what that statement read.
-            txn.txn.expect_catalog_version(node.watch());
+            txn.txn.snapshot.expect_catalog_version(node.watch());
         }
         if txn.changes.version(node.catalog_version()) != version {
             let catalog = txn.changes.apply(&node.catalog());
@@ -911,7 +919,7 @@ impl Session {
         }
         let txn = self.txn.as_deref_mut().expect("it is still open");
         if txn.options.isolation == Isolation::ReadCommitted
-            && (txn.txn.current_snapshot().is_none() || !self.routines.is_nested())
+            && (txn.txn.snapshot.current().is_none() || !self.routines.is_nested())
         {
             // The statement's snapshot will be later than all known changes.
             return Ok(true);
@@ -933,13 +941,14 @@ impl Session {
     /// local ones.
     pub(super) fn try_defer_table_locks(&mut self, executable: &Arc<Executable>, version: u64) -> bool {
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
-        let can_defer = executable.locks_first(txn.txn.bulk_threshold_rows()) && txn.txn.should_defer_locks();
+        let can_defer =
+            executable.locks_first(txn.txn.db.bulk_threshold_rows()) && txn.txn.should_defer_locks();
         if !can_defer || txn.historical_catalog.is_some() || !txn.changes.is_empty() {
             return false;
         }
         // The statement may have to restart with a new snapshot, which REPEATABLE READ does not
         // allow. A snapshot that is not acquired yet will be later than all known changes.
-        if let Some(read_ts) = txn.txn.current_snapshot()
+        if let Some(read_ts) = txn.txn.snapshot.current()
             && (txn.options.isolation == Isolation::RepeatableRead
                 || executable.tables.iter().any(|table| table.layout_changed_at > read_ts))
         {
@@ -963,7 +972,7 @@ impl Session {
     pub(super) async fn restart_transaction(&mut self) {
         if let Some(txn) = &mut self.txn {
             let mut next = self.node.db().begin(txn.options.clone());
-            next.inherit_savepoints(&txn.txn);
+            next.writes.inherit_savepoints(&txn.txn.writes);
             txn.txn.rollback().await;
             txn.replace_txn(next);
             txn.changes.reset_for_retry();
@@ -977,7 +986,7 @@ impl Transaction {
     /// because it can always be retried.
     fn prepare_read(&mut self, executable: &Executable) {
         if self.options.read_only && (self.shared || executable.direct.is_none()) {
-            self.txn.fix_first_snapshot();
+            self.txn.snapshot.fix_first_snapshot();
         }
     }
 
@@ -992,7 +1001,7 @@ impl Transaction {
             derived.filter(|derived| derived.version == version).map(|derived| derived.view.clone());
         // If the snapshot is already watched, an earlier plan relies on the catalog version too.
         let validator = planned_with.clone().filter(|_| !self.is_watched);
-        self.txn.set_plan_validator(
+        self.txn.locks.set_plan_validator(
             validator.map(|view| (view as Arc<dyn PlanValidator>, executable.clone() as OpaquePlan)),
         );
         self.unlocked = Some(UnlockedPlan { version, planned_with, validated_at: None });
@@ -1000,7 +1009,7 @@ impl Transaction {
 
     /// Returns whether the statement runs without table locks and has no snapshot yet.
     pub(super) fn needs_snapshot_check(&self) -> bool {
-        self.unlocked.is_some() && self.txn.current_snapshot().is_none()
+        self.unlocked.is_some() && self.txn.snapshot.current().is_none()
     }
 
     /// Returns whether `plan`, as the last statement, is an INSERT that makes up the whole
@@ -1037,7 +1046,7 @@ impl Transaction {
             {
                 continue;
             }
-            self.txn.set_read_only(false);
+            self.txn.options.read_only = false;
             self.txn.begin_statement().await?;
             if let Some(descriptor) = cairn_sql_catalog::store::touch(&mut self.txn, *relation).await? {
                 self.changes.descriptors.insert(*relation, Some(descriptor));
@@ -1064,7 +1073,7 @@ impl Transaction {
     pub(super) fn reset_for_retry(&mut self, changes: SchemaChanges, has_locks: bool) {
         self.modes = self.first_modes;
         self.options.read_only = self.modes.read_only;
-        self.txn.set_read_only(self.modes.read_only);
+        self.txn.options.read_only = self.modes.read_only;
         (self.explicit, self.shared, self.failed, self.is_committing) = (false, false, false, false);
         // Restarting a first statement would release the kept locks, so count one statement. After
         // LOCK TABLE alone the count stays 0: no such restart happens then, and the modes can still

@@ -66,7 +66,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// which forces another heartbeat.
 const HEARTBEAT_LOST: (u64, u64) = (u64::MAX, u64::MAX);
 
-/// Maximum age of the confirmation that [`crate::Txn::check_locks_held`] relies on.
+/// Maximum age of the confirmation that [`crate::Txn::check_locks`] relies on.
 pub const LOCK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long to wait for a node that did not answer the previous request. Usually enough if the node

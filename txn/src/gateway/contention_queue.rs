@@ -26,8 +26,8 @@ use cairn_kv::env::Runtime;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::Db;
 use crate::state::key_hash::KeyHash;
-use crate::{Txn, TxnError, unless_canceled};
 
 /// Maximum number of reads tracked per transaction. A transaction that reads more is unlikely to
 /// update each row.
@@ -183,6 +183,30 @@ struct WriteCandidate {
 pub(crate) struct WriteCandidates(Vec<WriteCandidate>);
 
 impl WriteCandidates {
+    /// Tracks a read, and returns whether the transaction should wait in the queue of its key.
+    pub(crate) fn track(&mut self, key: KeyHash, predictor: &Arc<WritePredictor>) -> bool {
+        if self.0.len() >= MAX_TRACKED_READS || self.0.iter().any(|candidate| candidate.key == key) {
+            return false;
+        }
+        self.0.push(WriteCandidate {
+            key,
+            predictor: Arc::clone(predictor),
+            is_written: false,
+            ticket: None,
+        });
+        predictor.predicts_write()
+    }
+
+    /// Waits in the queue of the key that was tracked last.
+    #[boxed]
+    pub(crate) async fn wait(&mut self, db: &Db, has_locked_rows: bool) {
+        let may_block_others = has_locked_rows || self.0.iter().any(|candidate| candidate.ticket.is_some());
+        let last = self.0.last_mut().expect("a read was tracked");
+        let (runtime, max_wait) =
+            (&*db.store().env().runtime, Duration::from_micros(db.config.contention_wait_micros));
+        last.ticket = db.contention_queues.acquire(runtime, last.key, max_wait, may_block_others).await;
+    }
+
     /// Records that the transaction locks a key for writing.
     #[inline]
     pub(crate) fn will_write(&mut self, key: KeyHash) {
@@ -203,52 +227,6 @@ impl WriteCandidates {
     /// Leaves all queues.
     pub(crate) fn clear(&mut self) {
         self.0.drain(..).for_each(|candidate| drop(candidate.ticket));
-    }
-}
-
-impl Txn {
-    /// Tracks a read whose result goes to the client, which may then update the row. Returns true
-    /// if the statement's `predictor` expects that; the caller must then call
-    /// [`Txn::wait_in_contention_queue`] before reading.
-    pub fn predict_write(&mut self, key: &[u8], predictor: &Arc<WritePredictor>) -> bool {
-        // At the other levels, a transaction either does not validate its reads or cannot move its
-        // snapshot.
-        if self.db.config.contention_wait_micros == 0 || self.options.read_only || !self.tracks_reads() {
-            return false;
-        }
-        let (hash, known) = (KeyHash::of(key), &self.write_candidates.0);
-        if known.len() >= MAX_TRACKED_READS
-            || known.iter().any(|candidate| candidate.key == hash)
-            || self.participants[self.last_used()].locks.find(key, hash).is_some()
-            || self.buffered(key).is_some()
-        {
-            return false;
-        }
-        let candidate =
-            WriteCandidate { key: hash, predictor: Arc::clone(predictor), is_written: false, ticket: None };
-        self.write_candidates.0.push(candidate);
-        predictor.predicts_write()
-    }
-
-    /// Waits in the queue of the key last passed to [`Txn::predict_write`].
-    #[boxed]
-    pub async fn wait_in_contention_queue(&mut self) -> Result<(), TxnError> {
-        let Some(key) = self.write_candidates.0.last().map(|candidate| candidate.key) else { return Ok(()) };
-        let (db, max_wait) =
-            (Arc::clone(&self.db), Duration::from_micros(self.db.config.contention_wait_micros));
-        let may_block_others = self.has_locked_rows()
-            || self.write_candidates.0.iter().any(|candidate| candidate.ticket.is_some());
-        let taken = db.contention_queues.acquire(&*db.store().env().runtime, key, max_wait, may_block_others);
-        let ticket = unless_canceled(&self.options.cancel, taken).await?;
-        if let Some(candidate) = self.write_candidates.0.last_mut() {
-            candidate.ticket = ticket;
-        }
-        // Advance the snapshot to see the predecessors' commits. If that conflicts with an earlier
-        // read, keep the old snapshot. Any other error will resurface in the read itself.
-        if !self.snapshot.is_pending {
-            let _ = self.advance_snapshot(self.last_used(), None).await;
-        }
-        Ok(())
     }
 }
 

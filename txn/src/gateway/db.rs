@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cairn_raft::ShardId;
+use hashbrown::HashSet;
 use parking_lot::Mutex;
 
 use super::catalog::CoveredVersions;
@@ -16,11 +17,10 @@ use super::disk_full::DiskFullState;
 use super::partial_changes::PartialChanges;
 use super::read_leases::ReadLeases;
 use crate::client::task_slot::TaskSlot;
-use crate::cluster_version::ClusterVersion;
+use crate::cluster_version::{ClusterVersion, ROW_FORWARDING};
 use crate::leaseholder::Leaseholder;
-use crate::shards::router::{Router, Target};
-use crate::txn::moves::OpenTxnIds;
-use crate::{Txn, TxnOptions};
+use crate::rpc::TxnKey;
+use crate::shards::router::Router;
 
 /// A node's entry point to the transaction layer, and its gateway. It dereferences to the
 /// [`Router`], which administers the shards and owns the leaseholders on this node.
@@ -54,6 +54,19 @@ pub struct Db {
 /// Handles a [`Db::broadcast`] from another node. Must not block.
 pub type BroadcastHandler = Box<dyn Fn(Bytes) -> Bytes + Send + Sync>;
 
+const STRIPES: usize = 16;
+
+/// The ids of a gateway's open transactions.
+#[derive(Default)]
+pub(crate) struct OpenTxnIds([Mutex<HashSet<u64>>; STRIPES]);
+
+impl OpenTxnIds {
+    #[inline]
+    pub(crate) fn stripe(&self, id: u64) -> &Mutex<HashSet<u64>> {
+        &self.0[id as usize % STRIPES]
+    }
+}
+
 impl Db {
     pub(crate) fn new(router: Router) -> Arc<Db> {
         Arc::new(Db {
@@ -75,9 +88,29 @@ impl Db {
         })
     }
 
-    /// Begins a transaction. Its read timestamp is chosen by the first operation, not here.
-    pub fn begin(self: &Arc<Db>, options: TxnOptions) -> Txn {
-        Txn::new(Arc::clone(self), options)
+    /// Returns the cluster-wide name of this gateway's transaction `id`.
+    pub(crate) fn txn_key(&self, id: u64) -> TxnKey {
+        self.node_state.txn_key(id)
+    }
+
+    /// Returns those of `txns` that are open at this gateway.
+    pub(crate) fn retain_open(&self, mut txns: Vec<TxnKey>) -> Vec<TxnKey> {
+        txns.retain(|txn| {
+            *txn == self.txn_key(txn.id) && self.open_txns.stripe(txn.id).lock().contains(&txn.id)
+        });
+        txns
+    }
+
+    /// Returns the number of rows from which a statement should use [`crate::Txn::insert_new`] and
+    /// [`crate::Txn::update_unchanged`].
+    #[inline]
+    pub fn bulk_threshold_rows(&self) -> u64 {
+        self.config.bulk_threshold_rows
+    }
+
+    /// Returns whether every gateway of the cluster writes forwarding entries.
+    pub fn can_follow_rows(&self) -> bool {
+        self.cluster_version() >= ROW_FORWARDING
     }
 
     /// Returns the newest version that this node knows to be active. It never decreases.

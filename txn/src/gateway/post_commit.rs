@@ -18,7 +18,7 @@ use cairn_kv::env::{BoxFuture, Runtime};
 use parking_lot::Mutex;
 
 /// The remaining work of a commit; see
-/// [`Txn::commit_with_early_ack`](crate::Txn::commit_with_early_ack).
+/// [`Txn::try_commit`](crate::Txn::try_commit).
 #[must_use = "other transactions may be waiting for its latches"]
 pub struct PostCommit {
     /// Accessed only through `&mut`; the mutex merely makes the transaction `Sync`.

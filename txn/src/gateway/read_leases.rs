@@ -17,24 +17,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
-use cairn_kv::mvcc::RowVisitor;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::ShardId;
 use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-use super::moves::divide_span;
+use super::participant::RequestContext;
+use crate::client::Reply;
 use crate::client::task_slot::TaskSlot;
 use crate::error::leaseholder_changed;
-use crate::leaseholder::commands::read::{RowCallback, merge, overlay_write};
+use crate::leaseholder::commands::read::{RowCallback, ScanChunk};
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::rpc::{
     HandedTxn, KeyValue, OpenLock, ReadLeaseIds, ReadLeaseReturn, RequestBody, ResponseBody, Span,
 };
-use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
-use crate::{CancelToken, Db, LockStrength, Scan, Txn, TxnError};
+use crate::{CancelToken, Db, LockStrength, Scan, TxnError};
 
 /// A node asks for a lease after this many reads by transactions of other shards.
 const READS_BEFORE_REQUEST: u32 = 8;
@@ -82,11 +81,11 @@ struct Demand {
 
 /// A copy of one table or index.
 pub(crate) struct ReadLease {
-    shard_id: ShardId,
+    pub(crate) shard_id: ShardId,
     /// The sequence number of the shard's lease, and the id of the grant under it.
     grant: (u64, u64),
     /// The rows are those at every timestamp from here to [`LeaseState::until`].
-    valid_from: Timestamp,
+    pub(crate) valid_from: Timestamp,
     rows: Vec<KeyValue>,
     state: Mutex<LeaseState>,
     commit_ended: Notify,
@@ -108,10 +107,10 @@ struct LeaseState {
 
 /// What a transaction has read and locked under one lease.
 pub(crate) struct LeasedReads {
-    lease: Arc<ReadLease>,
-    txn_id: u64,
+    pub(crate) lease: Arc<ReadLease>,
+    pub(crate) txn_id: u64,
     /// Under SERIALIZABLE all reads, and at every level the referenced keys.
-    reads: ReadSet,
+    pub(crate) reads: ReadSet,
 }
 
 /// Counts a commit at the leases that it relies on.
@@ -126,6 +125,48 @@ pub(crate) struct LeasedCommit {
 impl ReadLease {
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Bytes> {
         self.rows.binary_search_by(|row| row.key[..].cmp(key)).ok().map(|position| &self.rows[position].value)
+    }
+
+    /// Passes the rows of `scan`, merged with the buffered writes, to `row`.
+    pub(crate) fn scan(
+        &self,
+        ctx: &RequestContext<'_>,
+        scan: &Scan,
+        row: &mut RowCallback<'_>,
+    ) -> Result<ScanChunk, TxnError> {
+        let position = |key: &Bytes| self.rows.partition_point(|row| row.key < key);
+        let mut rows = self.rows[position(&scan.start)..position(&scan.end)].iter();
+        let rows = std::iter::from_fn(|| if scan.reverse { rows.next_back() } else { rows.next() });
+        let rows = rows.map(|row| (&row.key[..], &row.value[..]));
+        ctx.merge_buffered((&scan.start, &scan.end), scan.reverse, rows, row)
+    }
+
+    /// Returns whether `key` exists `now`, and if so takes its existence lock `lock` for a
+    /// transaction. Returns `None` if the lease cannot tell, or cannot hold the lock.
+    pub(crate) fn lock_existing(
+        &self,
+        (txn_id, session): (u64, u64),
+        key: &[u8],
+        lock: &Bytes,
+        now: Timestamp,
+    ) -> Option<bool> {
+        let mut state = self.state.lock();
+        if !self.covers(&mut state, now) {
+            return None;
+        }
+        if self.get(key).is_none() {
+            return Some(false);
+        }
+        let (_, locks) = state.locks.entry(txn_id).or_insert((session, Vec::new()));
+        if locks.len() == MAX_LOCKS {
+            return None;
+        }
+        locks.push(lock.clone());
+        Some(true)
+    }
+
+    pub(crate) fn locks_of(&self, txn_id: u64) -> Vec<Bytes> {
+        self.state.lock().locks.get(&txn_id).map_or_else(Vec::new, |(_, keys)| keys.clone())
     }
 
     /// Returns whether the copy is valid at `ts`, which the node's clock must have reached.
@@ -164,7 +205,7 @@ impl Db {
     }
 
     #[inline]
-    fn read_lease_of(&self, key: &[u8]) -> Option<Arc<ReadLease>> {
+    pub(crate) fn read_lease_of(&self, key: &[u8]) -> Option<Arc<ReadLease>> {
         if !self.read_leases.is_any.load(Ordering::Relaxed) {
             return None;
         }
@@ -173,6 +214,26 @@ impl Db {
         let is_held = !state.has_ended && self.store().hlc().reading() < state.until;
         drop(state);
         is_held.then_some(lease)
+    }
+
+    /// Counts a read of `key` by a transaction of another shard. Returns the prefix of its table or
+    /// index if the caller must now call [`request_lease`] and [`install_lease`].
+    pub(crate) fn count_foreign_read(&self, key: &[u8]) -> Option<Bytes> {
+        let start =
+            Bytes::copy_from_slice(key.get(..INDEX_PREFIX_LEN).filter(|_| !self.has_read_lease(key))?);
+        let (mut all, now) = (self.read_leases.demand.lock(), self.store().env().clock.monotonic_nanos());
+        if all.len() >= MAX_COUNTED_SPANS {
+            all.retain(|_, demand| demand.is_requested);
+        }
+        let demand = all.entry(start.clone()).or_default();
+        demand.reads = demand.reads.saturating_add(1);
+        if demand.reads < READS_BEFORE_REQUEST || now < demand.next_request || demand.is_requested {
+            return None;
+        }
+        let interval = (demand.interval * 2).clamp(MIN_REQUEST_INTERVAL, MAX_REQUEST_INTERVAL);
+        let next_request = now + interval.as_nanos() as u64;
+        *demand = Demand { reads: 0, next_request, interval, is_requested: true, is_recalled: false };
+        Some(start)
     }
 
     /// Serves the recall of the lease on the span that starts at `start`.
@@ -211,195 +272,12 @@ impl Db {
     }
 }
 
-impl Txn {
-    /// Returns the lease under which to read `key`, unless its shard is the last used one.
-    #[inline]
-    pub(crate) fn read_lease_for(&self, key: &[u8]) -> Option<Arc<ReadLease>> {
-        let lease = self.db.read_lease_of(key)?;
-        let is_plain =
-            self.options.as_of.is_none() && !self.statement.validates_scans && !self.is_skip_locked_scan();
-        // A lease that was granted after a partial change must not hide it.
-        let is_usable = is_plain && self.intents.is_none() && self.partial.is_current(&self.db);
-        (is_usable && lease.shard_id != self.last_used().shard_id()).then_some(lease)
-    }
-
-    /// Returns whether `lease` covers the snapshot, which is acquired if necessary. The copy has
-    /// every acknowledged commit, so the snapshot's scope does not matter.
-    async fn may_read_copy(&mut self, lease: &ReadLease) -> Result<bool, TxnError> {
-        if self.snapshot.is_pending {
-            self.snapshot(self.last_used()).await?;
-        }
-        let is_valid = lease.is_valid_at(self.snapshot.read_ts);
-        self.statement.has_read |= is_valid && !self.statement.reads_speculatively;
-        Ok(is_valid)
-    }
-
-    fn leased_reads(&mut self, lease: &Arc<ReadLease>) -> &mut ReadSet {
-        let position = self.leased.iter().position(|leased| Arc::ptr_eq(&leased.lease, lease));
-        let position = position.unwrap_or_else(|| {
-            self.leased.push(LeasedReads {
-                lease: Arc::clone(lease),
-                txn_id: self.id,
-                reads: ReadSet::default(),
-            });
-            self.leased.len() - 1
-        });
-        &mut self.leased[position].reads
-    }
-
-    /// Reads `key` into the scratch buffer, and returns whether it exists. Returns `None` if the
-    /// lease does not cover the snapshot.
-    #[boxed]
-    pub(crate) async fn read_copy(
-        &mut self,
-        lease: Arc<ReadLease>,
-        key: &[u8],
-    ) -> Result<Option<bool>, TxnError> {
-        if !self.may_read_copy(&lease).await? {
-            return Ok(None);
-        }
-        if self.tracks_reads() && !self.statement.reads_speculatively {
-            self.leased_reads(&lease).add_point(key, KeyHash::of(key), SlotVersion::UNKNOWN);
-        }
-        self.scratch.clear();
-        Ok(Some(lease.get(key).map(|value| self.scratch.extend_from_slice(value)).is_some()))
-    }
-
-    /// Like [`Txn::scan`]. Returns `None` if the lease does not cover the snapshot or the span.
-    #[boxed]
-    pub(crate) async fn scan_copy(
-        &mut self,
-        lease: Arc<ReadLease>,
-        scan: &Scan,
-        row: &mut RowCallback<'_>,
-    ) -> Result<Option<Option<Bytes>>, TxnError> {
-        let Scan { start, end, reverse } = scan;
-        if end.is_empty()
-            || *end > prefix_end(&start[..INDEX_PREFIX_LEN])
-            || !self.may_read_copy(&lease).await?
-        {
-            return Ok(None);
-        }
-        let position = |key: &Bytes| lease.rows.partition_point(|row| row.key < key);
-        let mut rows = lease.rows[position(start)..position(end)].iter();
-        let show = |visit: &mut RowVisitor<'_>| {
-            let mut next = || if *reverse { rows.next_back() } else { rows.next() };
-            Ok(std::iter::from_fn(&mut next).all(|row| visit(&row.key, &row.value, Timestamp::ZERO)))
-        };
-        let buffered = self.buffer.range(start, end, self.statement.read_seq);
-        let merged = match reverse {
-            true => merge((start, end), true, buffered.rev().map(overlay_write), row, show)?,
-            false => merge((start, end), false, buffered.map(overlay_write), row, show)?,
-        };
-        self.rows_since_yield += merged.rows;
-        if self.tracks_reads() && !self.statement.reads_speculatively {
-            let (start, end) = scan.part_before(merged.resume.as_ref());
-            self.leased_reads(&lease).add_span(start, end);
-        }
-        Ok(Some(merged.resume))
-    }
-
-    /// Checks a foreign key like [`Txn::check_references`], with the existence lock `lock`. Returns
-    /// `None` if no lease covers `key` now.
-    pub(crate) fn check_reference_in_copy(&mut self, key: &Bytes, lock: &Bytes) -> Option<bool> {
-        let lease = self.read_lease_for(key).filter(|_| self.buffered(key).is_none())?;
-        let mut state = lease.state.lock();
-        if !lease.covers(&mut state, self.db.store().hlc().reading()) {
-            return None;
-        }
-        if lease.get(key).is_none() {
-            return Some(false);
-        }
-        let (_, locks) = state.locks.entry(self.id).or_insert((self.options.session, Vec::new()));
-        if locks.len() == MAX_LOCKS {
-            return None;
-        }
-        locks.push(lock.clone());
-        drop(state);
-        self.leased_reads(&lease).add_referenced(key, KeyHash::of(key), SlotVersion::UNKNOWN);
-        self.commit_no_earlier_than(lease.valid_from);
-        self.report_reference(key, lease.valid_from, lease.get(key).map(|value| &value[..]));
-        Some(true)
-    }
-
-    /// Counts a read of `key` without a lease, and asks for one if such reads are frequent.
-    #[inline]
-    pub(crate) fn note_unleased_read(&self, key: &[u8]) {
-        if self.db.is_multi_shard()
-            && self.db.config.user_data_start.as_ref().is_some_and(|start| *start <= key)
-            // A bucket has only a part of a table, and belongs with the transactions that write it.
-            && !self.db.config.buckets.contains(&key[0])
-        {
-            self.count_foreign_read(key);
-        }
-    }
-
-    fn count_foreign_read(&self, key: &[u8]) {
-        let (db, shard_id) = (&self.db, self.shard_of(key));
-        let mut others = self.participants.iter().filter(|state| state.shard_id != shard_id);
-        let Some(prefix) = key.get(..INDEX_PREFIX_LEN) else { return };
-        if !others.any(|state| state.has_locks() || state.participant.has_begun()) || db.has_read_lease(key) {
-            return;
-        }
-        let (mut all, now) = (db.read_leases.demand.lock(), db.store().env().clock.monotonic_nanos());
-        if all.len() >= MAX_COUNTED_SPANS {
-            all.retain(|_, demand| demand.is_requested);
-        }
-        let start = Bytes::copy_from_slice(prefix);
-        let demand = all.entry(start.clone()).or_default();
-        demand.reads = demand.reads.saturating_add(1);
-        if demand.reads >= READS_BEFORE_REQUEST && now >= demand.next_request && !demand.is_requested {
-            let interval = (demand.interval * 2).clamp(MIN_REQUEST_INTERVAL, MAX_REQUEST_INTERVAL);
-            let next_request = now + interval.as_nanos() as u64;
-            *demand = Demand { reads: 0, next_request, interval, is_requested: true, is_recalled: false };
-            db.store().env().runtime.spawn("request a read lease", request_lease(Arc::downgrade(db), start));
-        }
-    }
-
-    /// Turns the reads and locks under the leases that match `condition` into ordinary ones.
-    #[inline]
-    pub(crate) async fn surrender_leases(
-        &mut self,
-        condition: impl Fn(&ReadLease) -> bool + Send,
-    ) -> Result<(), TxnError> {
-        while let Some(position) = self.leased.iter().position(|leased| condition(&leased.lease)) {
-            self.surrender_lease(position).await?;
-        }
-        Ok(())
-    }
-
-    #[boxed]
-    async fn surrender_lease(&mut self, position: usize) -> Result<(), TxnError> {
-        let (previous, LeasedReads { lease, reads, .. }) =
-            (self.last_used().shard_id(), &self.leased[position]);
-        let locks = lease.state.lock().locks.get(&self.id).map_or_else(Vec::new, |(_, keys)| keys.clone());
-        let parts = reads
-            .partition(|key| self.shard_of(key), |start, end| divide_span(&self.moves.ranges, start, end));
-        if !locks.is_empty() {
-            // After a recall they are reserved, and need no waiting.
-            self.release_unused_locks().await?;
-            self.lock_by_shard(locks.into_iter().map(|key| (key, LockStrength::Share)).collect()).await?;
-        }
-        for (shard_id, mut part) in parts {
-            let handle = self.route_to_shard(shard_id)?;
-            self.participants[handle].earlier_reads.append(&mut part);
-        }
-        self.leased.swap_remove(position);
-        self.route_to_shard(previous).map(drop)
-    }
-
-    /// Surrenders the leases that a commit at only `shard_id` cannot rely on.
-    pub(crate) async fn keep_leases_for(&mut self, shard_id: ShardId) -> Result<(), TxnError> {
-        let now = self.db.store().hlc().reading();
-        // The commit may write the leased span, and its recall would wait for the commit.
-        self.surrender_leases(|lease| lease.shard_id == shard_id || !lease.is_valid_at(now)).await
-    }
-
+impl LeasedCommit {
     /// Registers a commit with the leases that the transaction relies on. Fails if one has ended.
     #[inline]
-    pub(crate) fn begin_leased_commit(&self) -> Result<LeasedCommit, TxnError> {
+    pub(crate) fn begin(leased: &[LeasedReads]) -> Result<LeasedCommit, TxnError> {
         let mut commit = LeasedCommit { leases: Vec::new(), deadline: Timestamp::ZERO, is_decided: true };
-        for LeasedReads { lease, .. } in &self.leased {
+        for LeasedReads { lease, .. } in leased {
             let mut state = lease.state.lock();
             if state.has_ended {
                 drop(state);
@@ -416,25 +294,18 @@ impl Txn {
 }
 
 /// Asks for a lease on the table or index with the key prefix `start`.
-#[boxed]
-async fn request_lease(weak_db: Weak<Db>, start: Bytes) {
-    let Some(db) = weak_db.upgrade() else { return };
-    let (end, leases) = (Bytes::from(prefix_end(&start)), &db.read_leases);
-    let (shard_id, mut reply) = (db.shard_id_of(&start), None);
-    if db.is_in_one_shard(&start, &end) && leases.held.read().len() < MAX_LEASES {
-        let request = RequestBody::GrantReadLease(Span { start: start.clone(), end });
-        reply = db
-            .shard(shard_id)
-            .client
-            .send_idempotent(None, request, None, &CancelToken::default())
-            .await
-            .ok();
-        // Readers of the copy do not see the leaseholder's mark.
-        let mark = db.shard(shard_id).partial_change_at();
-        if reply.is_some() && db.learn_partial_changes(mark, &CancelToken::default()).await.is_err() {
-            reply = None;
-        }
+pub(crate) async fn request_lease(db: &Db, shard_id: ShardId, start: Bytes) -> Option<Reply> {
+    let end = Bytes::from(prefix_end(&start));
+    if !db.is_in_one_shard(&start, &end) || db.read_leases.held.read().len() >= MAX_LEASES {
+        return None;
     }
+    let request = RequestBody::GrantReadLease(Span { start, end });
+    db.shard(shard_id).client.send_idempotent(None, request, None, &CancelToken::default()).await.ok()
+}
+
+/// Takes the result of [`request_lease`].
+pub(crate) fn install_lease(db: &Arc<Db>, shard_id: ShardId, start: Bytes, reply: Option<Reply>) {
+    let leases = &db.read_leases;
     let mut all = leases.demand.lock();
     let demand = all.entry(start.clone()).or_default();
     demand.is_requested = false;
@@ -465,7 +336,7 @@ async fn request_lease(weak_db: Weak<Db>, start: Bytes) {
     held.insert(start, Arc::new(lease));
     leases.is_any.store(true, Ordering::Relaxed);
     if leases.renewer.try_claim() {
-        db.store().env().runtime.spawn("read lease renewal", renew_leases(weak_db));
+        db.store().env().runtime.spawn("read lease renewal", renew_leases(Arc::downgrade(db)));
     }
 }
 

@@ -6,7 +6,6 @@
 //! read at the old snapshot remain correct. The transaction's own later writes are invisible to the
 //! scanning statement anyway.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,16 +16,13 @@ use cairn_kv::version::in_span;
 use cairn_kv::{Timestamp, probe};
 use futures_util::FutureExt;
 
-use super::participant::set::ParticipantHandle;
-use super::participant::{Participant, TxnParts};
 use crate::client::LeaseholderClient;
 use crate::client::follower::LocalScan;
+use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commands::read::{RowCallback, ScanChunk};
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::snapshot_registry::{SnapshotPin, SnapshotRegistry};
-use crate::leaseholder::{Leaseholder, OwnWrites};
-use crate::txn::moves::following_moves;
-use crate::{CancelToken, Scan, Txn, TxnError};
+use crate::{CancelToken, Scan, TxnError};
 
 /// Reads a span at a transaction's snapshot.
 pub struct SpanReader {
@@ -41,7 +37,7 @@ pub struct SpanReader {
 }
 
 /// Where the rows are read.
-enum ReadSource {
+pub(crate) enum ReadSource {
     /// The leaseholder on this node.
     Leaseholder(Arc<Leaseholder>),
     /// This node's replicas, which have caught up with a remote leaseholder.
@@ -64,90 +60,24 @@ impl ReadSource {
     }
 }
 
-impl Txn {
-    /// Creates a reader for the remainder of a scan. Returns `None` if the transaction must scan by
-    /// itself: its own writes must be merged in, the span crosses shards, local replicas cannot
-    /// serve it, or a foreign key check depends on the result.
-    pub async fn span_reader(&mut self, scan: &Scan) -> Result<Option<SpanReader>, TxnError> {
-        following_moves!(self, self.span_reader_once(scan).await)
-    }
-
-    async fn span_reader_once(&mut self, scan: &Scan) -> Result<Option<SpanReader>, TxnError> {
-        self.check_running()?;
-        let has_written = self.buffer.range(&scan.start, &scan.end, self.statement.read_seq).next().is_some();
-        if has_written || self.statement.validates_scans || self.read_lease_for(&scan.start).is_some() {
-            return Ok(None);
-        }
-        let (handle, part) = self.route_scan(scan)?;
-        if part.is_some_and(|part| part != *scan) {
-            return Ok(None);
-        }
-        let Some(source) = self.choose_read_source(handle, scan).await? else { return Ok(None) };
-        let read_ts = self.snapshot.read_ts;
-        self.statement.has_read = true;
-        if self.tracks_reads() {
-            self.participants[handle].reads.add_span(&scan.start, &scan.end);
-        }
+impl SpanReader {
+    /// `source` must have admitted `scan` at `read_ts`.
+    pub(crate) fn new(
+        source: ReadSource,
+        scan: &Scan,
+        read_ts: Timestamp,
+        client: Arc<LeaseholderClient>,
+        cancel: CancelToken,
+    ) -> Result<SpanReader, TxnError> {
         let is_bulk = source.engine().is_bulk_span(&scan.start, &scan.end)?;
         let mode = if is_bulk { ScanMode::Bulk } else { ScanMode::Forward };
         let pin = source.snapshot_registry().pin_at(read_ts);
         let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?;
-        let (client, cancel) =
-            (Arc::clone(&self.db.shard(handle.shard_id()).client), self.options.cancel.clone());
-        Ok(Some(SpanReader { source, read_ts, mode, pin: Some(pin), cancel, client }))
+        Ok(SpanReader { source, read_ts, mode, pin: Some(pin), cancel, client })
     }
 
-    /// Chooses where a [`SpanReader`] can read `scan`, acquiring the snapshot if necessary.
-    async fn choose_read_source(
-        &mut self,
-        handle: ParticipantHandle,
-        scan: &Scan,
-    ) -> Result<Option<ReadSource>, TxnError> {
-        if let Some(local) = self.participants[handle].participant.as_local() {
-            if local.holder().is_some_and(|holder| holder.may_overlap(&scan.start, &scan.end)) {
-                return Ok(None);
-            }
-            let leaseholder = Arc::clone(&local.leaseholder);
-            let read_ts = self.snapshot_for(handle, &scan.start, &scan.end).await?;
-            let TxnParts { participant, ctx, .. } = self.parts(handle);
-            if let Participant::Local(local) = participant {
-                local.admit_scan(&ctx, scan, read_ts).await?;
-            }
-            return Ok(Some(ReadSource::Leaseholder(leaseholder)));
-        }
-        if let Some(leaseholder) = self.direct_leaseholder(handle).map(Cow::into_owned)
-            && !self.has_intents_at(handle.shard_id())
-        {
-            let read_ts = self.snapshot_for(handle, &scan.start, &scan.end).await?;
-            // The keys may have belonged to another shard at the snapshot, or may now. Leave that
-            // to a normal request.
-            if read_ts <= leaseholder.keys_gained_at
-                || leaseholder.check_span(&scan.start, &scan.end).is_err()
-            {
-                return Ok(None);
-            }
-            let cancel = &self.options.cancel;
-            return match leaseholder
-                .admit_scan(&scan.start, &scan.end, read_ts, OwnWrites::default(), cancel)
-                .await
-            {
-                Err(_) if self.can_continue_without(handle, &leaseholder) => Ok(None),
-                admitted => admitted.map(|()| Some(ReadSource::Leaseholder(leaseholder))),
-            };
-        }
-        if self.intents.is_some() || self.snapshot.is_pending || self.options.as_of.is_some() {
-            return Ok(None);
-        }
-        let read_ts = self.snapshot_for(handle, &scan.start, &scan.end).await?;
-        let Some(remote) = self.participants[handle].participant.as_remote() else { return Ok(None) };
-        let local_scan = remote.take_local_scan(scan, read_ts)?;
-        Ok(local_scan.map(|local_scan| ReadSource::LocalReplicas(Arc::clone(remote.client()), local_scan)))
-    }
-}
-
-impl SpanReader {
-    /// Scans part of the span like [`Txn::scan`], and returns the resume key. The caller must call
-    /// [`SpanReader::confirm`] before using the rows.
+    /// Scans part of the span like [`crate::Txn::scan`], and returns the resume key. The caller
+    /// must call [`SpanReader::confirm`] before using the rows.
     pub fn scan(
         &self,
         start: &Bytes,

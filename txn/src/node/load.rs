@@ -24,8 +24,8 @@ impl Db {
     /// - If `check_duplicates` is set, earlier loads may have written some of the keys.
     ///   [`TxnError::Exists`] then names a duplicate.
     /// - `at` is the snapshot of a transaction that must see the keys
-    ///   ([`crate::Txn::prepare_bulk_load`]). Combining it with `check_duplicates` works only on
-    ///   the leaseholder's node.
+    ///   ([`crate::Participants::prepare_bulk_load`]). Combining it with `check_duplicates` works
+    ///   only on the leaseholder's node.
     ///
     /// After an error, any of the keys may be present or may still appear, so the span must be
     /// discarded.

@@ -9,7 +9,7 @@ use cairn_kv::env::BoxFuture;
 use crate::leaseholder::node::{LocalGateway, LoggedValues};
 use crate::rpc::{NodeId, RequestBody, ResponseBody, TxnKey, TxnKeys};
 use crate::sequence::Sequence;
-use crate::{CancelToken, Db, Scan, TxnError, TxnOptions, history_pin};
+use crate::{CancelToken, Db, Locking, Scan, TxnError, TxnOptions, history_pin};
 
 impl LocalGateway for Db {
     fn filter_open_txns(&self, node: NodeId, txns: Vec<TxnKey>) -> BoxFuture<'_, Option<Vec<TxnKey>>> {
@@ -59,7 +59,8 @@ impl LocalGateway for Db {
             let mut txn =
                 self.begin(TxnOptions { lock_timeout, cancel: cancel.clone(), ..TxnOptions::default() });
             txn.begin_statement().await?;
-            let before = sequence.decode(txn.get_newest(&sequence.key).await?.as_deref())?;
+            let before =
+                sequence.decode(txn.get_locked(&sequence.key, Locking::UPSERT).await?.value.as_deref())?;
             let mut after = before;
             let count = sequence.advance(&mut after, count);
             txn.put(sequence.key.clone(), after.encode()).await?;

@@ -100,7 +100,7 @@
 //!
 //! Every response carries the catalog version. A gateway can request a snapshot on the condition
 //! that it is unchanged ([`crate::leaseholder::catalog_version`],
-//! [`crate::Txn::expect_catalog_version`]). A gateway can also long-poll for commits to the
+//! [`crate::Snapshot::expect_catalog_version`]). A gateway can also long-poll for commits to the
 //! subscribed span. That request waits for at most 30 s, and a new leaseholder answers it
 //! immediately ([`crate::leaseholder::commands::subscription`],
 //! [`crate::Db::wait_for_span_commit`]).

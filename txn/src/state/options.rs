@@ -21,7 +21,7 @@ pub struct TxnOptions {
     pub session: u64,
     /// Cancels the session's running statement.
     pub cancel: CancelToken,
-    /// `lock_timeout`. `None` waits indefinitely; deadlocks are still detected.
+    /// `lock_timeout`. `None` waits indefinitely; deadlocks are still detected. Zero never waits.
     pub lock_timeout: Option<Duration>,
     /// Makes the transaction fail where PostgreSQL would, even if it could continue. Its snapshot
     /// does not advance past a concurrent update of a row that it modifies, and it commits above
@@ -31,6 +31,32 @@ pub struct TxnOptions {
     /// ([`crate::leaseholder::lease::resume`]). It then uses RPCs even with a local leaseholder,
     /// which is slower.
     pub is_resumable: bool,
+}
+
+impl TxnOptions {
+    /// Returns whether the transaction is strict and uses one snapshot for all its statements.
+    pub fn has_strict_snapshot(&self) -> bool {
+        self.is_strict && self.isolation != Isolation::ReadCommitted
+    }
+
+    /// Returns whether statements go on with the newest version of a row that has changed since
+    /// their snapshot ([`crate::OnNewer::Recheck`]).
+    #[inline]
+    pub fn rechecks_rows(&self) -> bool {
+        self.isolation == Isolation::ReadCommitted
+    }
+
+    /// Returns whether reads are recorded, to be refreshed when the timestamp moves.
+    #[inline]
+    pub fn tracks_reads(&self) -> bool {
+        self.isolation == Isolation::Serializable && self.as_of.is_none()
+    }
+
+    /// Returns whether each statement acquires a snapshot of its own.
+    #[inline]
+    pub(crate) fn has_statement_snapshots(&self) -> bool {
+        self.isolation == Isolation::ReadCommitted && self.as_of.is_none()
+    }
 }
 
 /// SQL's isolation levels (READ UNCOMMITTED is READ COMMITTED).

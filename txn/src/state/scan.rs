@@ -15,6 +15,10 @@ pub struct Scan {
 }
 
 impl Scan {
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.end.is_empty() && self.start >= self.end
+    }
+
     /// Returns the part that has been read if the scan continues at `resume`.
     pub(crate) fn part_before<'a>(&'a self, resume: Option<&'a Bytes>) -> (&'a Bytes, &'a Bytes) {
         match resume {

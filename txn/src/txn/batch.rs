@@ -10,18 +10,15 @@
 //! uses the result does both. A wrong prediction therefore costs requests, but cannot change a
 //! result.
 //!
-//! - `reads`: prefetches keys and spans
-//! - `locks`: prefetches locks, and the values under them
-//! - `insert`: sends the locks of an autocommit INSERT with its commit
+//! [`super::read::prefetch`] does this for keys and spans, and [`super::locks::prefetch`] for
+//! locks.
 
 use std::collections::BTreeMap;
 
-use cairn_kv::Timestamp;
 use cairn_raft::ShardId;
 
-use crate::gateway::participant::RequestContext;
-use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
-use crate::shards::router::Target;
+use crate::gateway::participant::set::ParticipantHandle;
+use crate::gateway::read::ReadTime;
 use crate::{Txn, TxnError};
 
 /// Maximum number of keys or spans in one batch, over all shards.
@@ -63,34 +60,21 @@ impl Txn {
             || self.db.is_multi_shard() && (self.options.is_resumable || !self.db.leads_all_shards())
     }
 
-    pub(crate) fn is_remote_shard(&self, shard_id: ShardId) -> bool {
-        match self.participant_at(shard_id) {
-            Some(state) => state.participant.is_remote(),
-            None => {
-                self.options.is_resumable || matches!(self.db.shard(shard_id).target(), Target::Remote(_))
-            }
-        }
-    }
-
-    pub(crate) fn participant_at(&self, shard_id: ShardId) -> Option<&ParticipantState> {
-        self.participants.iter().find(|state| state.shard_id == shard_id)
-    }
-
-    /// Gives each of the shards a participant, and returns the last one and a snapshot that is
-    /// valid at all of them. As in [`Txn::next_read_ts`], zero means that the request acquires the
-    /// snapshot; there is then only one shard.
-    pub(crate) async fn batch_read_ts(
+    /// Gives each of the shards a participant, and returns the last one and a time that is valid at
+    /// all of them. It is [`ReadTime::New`] only if there is one shard.
+    pub(crate) async fn batch_read_time(
         &mut self,
         shard_ids: &[ShardId],
-    ) -> Result<(ParticipantHandle, Timestamp), TxnError> {
-        let first =
-            if self.db.is_multi_shard() { self.route_for_access(shard_ids[0])? } else { self.last_used() };
+    ) -> Result<(ParticipantHandle, ReadTime), TxnError> {
+        let first = self.route_for_access(shard_ids[0])?;
         if shard_ids.len() == 1 {
-            return Ok((first, self.next_read_ts(first).await?));
+            return Ok((first, self.read_time(first).await?));
         }
         let last = self.open_participants(shard_ids).await?;
-        self.validate_snapshot_at(last, shard_ids).await?;
-        Ok((last, self.snapshot.read_ts))
+        if self.snapshot.is_pending() || shard_ids.iter().any(|shard_id| self.must_move_for(*shard_id)) {
+            self.acquire_snapshot(last, shard_ids).await?;
+        }
+        Ok((last, self.snapshot.time()))
     }
 
     /// Gives each of the shards a participant, and returns the last one.
@@ -107,16 +91,5 @@ impl Txn {
             }
         }
         Ok(handle)
-    }
-
-    /// Like [`Txn::all_participants`], for requests on behalf of the running statement. Only a
-    /// request to the given participant may acquire a snapshot.
-    pub(crate) fn batch_participants(
-        &mut self,
-        handle: ParticipantHandle,
-    ) -> (RequestContext<'_>, Vec<&mut ParticipantState>) {
-        let RequestContext { expected_catalog, is_skip_locked_scan, .. } = self.parts(handle).ctx;
-        let (ctx, participants) = self.all_participants();
-        (RequestContext { expected_catalog, is_skip_locked_scan, ..ctx }, participants)
     }
 }

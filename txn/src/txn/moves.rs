@@ -13,28 +13,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
-use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{Ranges, ShardId};
-use hashbrown::HashSet;
-use parking_lot::Mutex;
 
-use super::writes::intents::IntentSpans;
+use super::routing::TxnParts;
 use crate::error::leaseholder_changed;
-use crate::gateway::participant::remote::RemoteParticipant;
+use crate::gateway::intents::{IntentSpans, divide_span};
 use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
-use crate::gateway::participant::{Participant, TxnParts};
-use crate::rpc::{ClaimRequest, OpenLock, Origin, Span, TxnKey, WireTxnIdentity};
+use crate::rpc::{ClaimRequest, OpenLock, Origin, Span, WireTxnIdentity};
 use crate::state::held_locks::HeldLock;
-use crate::state::scan::split_by_shard;
-use crate::{CatalogVersion, Db, RetryReason, Txn, TxnError};
+use crate::{CatalogVersion, Db, Read, RetryReason, Txn, TxnError};
 
 /// An operation or a claim is attempted at most this often while no new lease begins.
 const MAX_ATTEMPTS: u32 = 20;
 
 /// Bytes of locks in one claim.
 const MAX_CLAIM_BYTES: usize = 1 << 20;
-
-const STRIPES: usize = 16;
 
 /// Evaluates an operation of the transaction `$txn`, and evaluates it again after each move that
 /// has made it fail. It must route again each time, and be repeatable after a failure for which
@@ -49,7 +42,9 @@ macro_rules! following_moves {
             let followed = $txn.moves.count;
             match $operation {
                 Err(error)
-                    if $crate::txn::moves::is_move(&error) && !$txn.defers_unique_checks() && $may_repeat =>
+                    if $crate::txn::moves::is_move(&error)
+                        && !$txn.locks.defers_unique_checks()
+                        && $may_repeat =>
                 {
                     if let Err(error) = $txn.follow_moves().await {
                         break Err(error);
@@ -111,32 +106,6 @@ impl Attempts {
     }
 }
 
-/// The ids of a gateway's open transactions.
-#[derive(Default)]
-pub(crate) struct OpenTxnIds([Mutex<HashSet<u64>>; STRIPES]);
-
-impl OpenTxnIds {
-    #[inline]
-    pub(crate) fn stripe(&self, id: u64) -> &Mutex<HashSet<u64>> {
-        &self.0[id as usize % STRIPES]
-    }
-}
-
-impl Db {
-    /// Returns the cluster-wide name of this gateway's transaction `id`.
-    pub(crate) fn txn_key(&self, id: u64) -> TxnKey {
-        self.node_state.txn_key(id)
-    }
-
-    /// Returns those of `txns` that are open at this gateway.
-    pub(crate) fn retain_open(&self, mut txns: Vec<TxnKey>) -> Vec<TxnKey> {
-        txns.retain(|txn| {
-            *txn == self.txn_key(txn.id) && self.open_txns.stripe(txn.id).lock().contains(&txn.id)
-        });
-        txns
-    }
-}
-
 /// Returns whether an error may be due to a move.
 #[inline]
 pub(crate) fn is_move(error: &TxnError) -> bool {
@@ -156,6 +125,32 @@ impl Moves {
 }
 
 impl Txn {
+    /// Makes the transaction survive the end of this node's leases. Its requests then cost almost
+    /// as much as from another node. It counts as idle until its next operation.
+    ///
+    /// Does nothing on a single-node cluster, if the lease is in doubt or over, if the transaction
+    /// has not begun, or if it holds too many locks to be resumed. Returns false if a later attempt
+    /// may succeed.
+    #[boxed]
+    pub async fn make_resumable(&mut self) -> bool {
+        if self.finished || self.db.store().is_alone() || !self.has_begun() {
+            return true;
+        }
+        self.set_active(false);
+        self.options.is_resumable = true;
+        let mut is_done = true;
+        for rank in 0..self.participants.count() {
+            is_done &= self.convert_participant(self.participants.at_rank(rank)).await;
+        }
+        is_done
+    }
+
+    async fn convert_participant(&mut self, handle: ParticipantHandle) -> bool {
+        let ranges = Arc::clone(&self.moves.ranges);
+        let (ctx, participants, _) = self.split(None, Read::PLAIN);
+        participants[handle].make_resumable(&ctx, &ranges).await
+    }
+
     /// Calls [`Txn::follow_moves`] if the range cache has changed or claims are outstanding. This
     /// keeps a transaction from meeting its own reservations at a shard that is new to it.
     #[inline]
@@ -232,13 +227,8 @@ impl Txn {
             // it.
             let pin = pinned.and_then(|ts| db.first_shard.client.snapshots.pin_at(ts).ok());
             pins.push((home.clone(), pinned, pin));
-            state.unpin();
-            let client = Arc::clone(&db.shard(shard_id).client);
-            let fresh = RemoteParticipant::new(client, &self.options, db.txn_key(self.id));
-            // The former participant is not closed, because its lock table may still be handed
-            // over.
-            let mut former = std::mem::replace(&mut state.participant, Participant::Remote(Box::new(fresh)));
-            deferred.extend(former.as_remote().into_iter().flat_map(RemoteParticipant::take_unsent_locks));
+            let mut former = state.detach(&db, &self.options, self.id);
+            deferred.extend(former.cancel_deferred_locks(|_| true));
             let intents = self.intents.as_mut().and_then(|intents| intents.spans.remove(&shard_id));
             let (locks, intents, (origin, request_seq)) =
                 (state.locks.take(), intents.unwrap_or_default(), former.origin());
@@ -309,10 +299,8 @@ impl Txn {
         for (position, shard_id) in shard_ids.iter().enumerate().rev() {
             let is_last = position == 0 || shard_ids[position - 1] != *shard_id;
             let handle = self.route_to_shard(*shard_id)?;
-            if !self.participants[handle].participant.is_remote() {
-                // It was opened under the new lease, before the move was known.
-                self.convert_participant(handle).await;
-            }
+            // It is local if it was opened under the new lease, before the move was known.
+            self.convert_participant(handle).await;
             let handle = self.route_and_pin(*shard_id, pinned)?;
             self.claim_last(handle, is_last).await?;
         }
@@ -330,8 +318,7 @@ impl Txn {
         let coverage = self.routed_coverage(handle);
         for request in requests {
             let TxnParts { participant, ctx, .. } = self.parts(handle);
-            let remote = participant.as_remote().ok_or_else(leaseholder_changed)?;
-            if !remote.claim(&ctx, request, coverage).await? {
+            if !participant.claim(&ctx, request, coverage).await? {
                 self.moves.is_lost = true;
                 return Err(leaseholder_changed());
             }
@@ -402,9 +389,4 @@ impl Unclaimed {
 
 fn start_of(ranges: &Ranges, shard_id: ShardId) -> Bytes {
     ranges.of_shard(shard_id).next().map(|range| range.start.clone()).unwrap_or_default()
-}
-
-/// Like [`split_by_shard`], but assigns a span that `ranges` does not cover to the first shard.
-pub(crate) fn divide_span(ranges: &Ranges, start: &Bytes, end: &Bytes) -> Vec<(ShardId, Bytes, Bytes)> {
-    split_by_shard(ranges, start, end).unwrap_or_else(|| vec![(FIRST_SHARD, start.clone(), end.clone())])
 }

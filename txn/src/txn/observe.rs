@@ -1,12 +1,11 @@
 //! Reports a transaction's results to the simulator's model ([`cairn_kv::probe`]). Reads are
 //! reported as the caller receives them, so the check is the same for every replica and cache.
 
-use cairn_kv::Timestamp;
 use cairn_kv::mvcc::block::Row;
-use cairn_kv::probe::{self, Event, Freshness, ObservedRead, ReadUse, TxnEvent};
+use cairn_kv::probe::{Event, Freshness, ObservedRead, ReadUse, TxnEvent};
+use cairn_kv::{Timestamp, probe};
 
-use super::{ScopeKind, Txn};
-use crate::Isolation;
+use crate::{Isolation, Purpose, Read, Txn};
 
 impl Txn {
     #[inline]
@@ -14,22 +13,27 @@ impl Txn {
         probe::observe(|| Event::Txn(self.db.node, self.id, event()));
     }
 
-    /// Reports a read at the snapshot, which `read` receives.
+    /// Reports a read. `rows` receives its timestamp.
     #[inline]
-    pub(crate) fn report_read(&self, read: impl FnOnce(Timestamp) -> ObservedRead) {
+    pub(crate) fn report_read(&self, read: Read, rows: impl FnOnce(Timestamp) -> ObservedRead) {
         self.report(|| {
-            let is_partial = self.statement.reads_speculatively || self.statement.is_skip_locked_scan;
-            let is_global = self.options.isolation != Isolation::Serializable
-                && matches!(self.snapshot.scope.kind, ScopeKind::Global)
-                && self.snapshot.read_ts > self.snapshot.max_other_read_ts;
+            let seq = self.writes.visible_seq(read.sees_all_writes);
+            if let Purpose::Reference(ts) = read.purpose {
+                return TxnEvent::Read(ObservedRead { usage: ReadUse::Existence, ..rows(ts) }, seq);
+            }
+            let is_prediction = read.purpose == Purpose::Prediction;
+            let is_global =
+                self.options.isolation != Isolation::Serializable && self.snapshot.is_newest_and_unscoped();
             let freshness = match is_global {
-                _ if self.options.as_of.is_some() || self.statement.reads_speculatively => Freshness::None,
+                _ if self.options.as_of.is_some() || is_prediction || read.purpose == Purpose::Dependent => {
+                    Freshness::None
+                }
                 true => Freshness::All,
                 false => Freshness::Keys,
             };
+            let is_partial = is_prediction || read.skips_locked && !self.options.tracks_reads();
             let usage = if is_partial { ReadUse::Candidates } else { ReadUse::Rows };
-            let read = ObservedRead { freshness, usage, ..read(self.snapshot.read_ts) };
-            TxnEvent::Read(read, self.statement.read_seq)
+            TxnEvent::Read(ObservedRead { freshness, usage, ..rows(self.snapshot.read_ts()) }, seq)
         });
     }
 
@@ -37,16 +41,12 @@ impl Txn {
     #[inline]
     pub(crate) fn report_writes(&self, rows: &[Row], is_certain: bool) {
         for (key, value) in rows {
-            self.report(|| TxnEvent::Write { key, value: value.as_ref(), seq: self.write_seq, is_certain });
+            self.report(|| TxnEvent::Write {
+                key,
+                value: value.as_ref(),
+                seq: self.writes.seq(),
+                is_certain,
+            });
         }
-    }
-
-    /// Reports the check of a referenced key at `ts`.
-    #[inline]
-    pub(crate) fn report_reference(&self, key: &[u8], ts: Timestamp, value: Option<&[u8]>) {
-        self.report(|| {
-            let read = ObservedRead { usage: ReadUse::Existence, ..ObservedRead::point(key, ts, value) };
-            TxnEvent::Read(read, self.statement.read_seq)
-        });
     }
 }

@@ -9,7 +9,7 @@ use cairn_raft::FaultPoint;
 use cairn_txn::LockStrength::{AccessShare, RowExclusive, SchemaChange, Share, ShareUpdateExclusive};
 use cairn_txn::{
     CancelToken, CatalogVersion, Db, DbConfig, Isolation, LockStrength, TestingKnobs, Txn, TxnError,
-    TxnOptions,
+    TxnOptions, View,
 };
 
 use super::bytes;
@@ -60,7 +60,7 @@ async fn begin_schema_change(db: &Arc<Db>, strength: Option<LockStrength>) -> Re
 /// Reads a row as SQL does, with a plan built at catalog version `plan_version`.
 async fn select(db: &Arc<Db>, isolation: Isolation, plan_version: CatalogVersion) -> Result<(), TxnError> {
     let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
-    txn.expect_catalog_version(plan_version);
+    txn.snapshot.expect_catalog_version(plan_version);
     txn.begin_statement().await?;
     txn.expect_one_shard();
     txn.get(b"m").await?;
@@ -131,9 +131,9 @@ fn are_changes_detected(faults: TestingKnobs, max_buffer_bytes: usize) -> bool {
                 }
                 let mut txn = begin(db, 1);
                 lock_at(&mut txn, "m", TABLE, AccessShare).await.expect("free");
-                all_detected &= txn.catalog_version() != plan_version;
+                all_detected &= txn.participants.catalog_version(&txn.db) != plan_version;
                 let now = db.fetch_catalog_version().await.expect("catalog version");
-                assert!(now > plan_version && txn.catalog_version() == now);
+                assert!(now > plan_version && txn.participants.catalog_version(&txn.db) == now);
                 txn.rollback().await;
                 update(db, Isolation::Serializable, now).await.expect("current");
             }
@@ -164,11 +164,11 @@ fn schema_change_commits_above_reads_with_older_plans() {
             let plan_version = current_version(&dbs[1]).await;
             cluster.set_clock_offset(nodes[1], MAX_CLOCK_SKEW_MICROS);
             let mut reader = begin(&dbs[1], 1);
-            reader.expect_catalog_version(plan_version);
+            reader.snapshot.expect_catalog_version(plan_version);
             reader.get(b"m").await.expect("current");
             let changed =
                 begin_schema_change(&dbs[0], None).await.expect("free").commit().await.expect("commit");
-            assert!(reader.current_snapshot().is_some_and(|read| read < changed), "seed {seed}");
+            assert!(reader.snapshot.current().is_some_and(|read| read < changed), "seed {seed}");
         });
     }
 }
@@ -187,7 +187,7 @@ fn lease_transfer_costs_a_version_check_but_fails_no_running_read() {
         ));
         assert_eq!(dbs[0].fetch_catalog_version().await.expect("catalog version"), plan_version);
         let mut txn = begin(&dbs[0], 1);
-        txn.expect_catalog_version(plan_version);
+        txn.snapshot.expect_catalog_version(plan_version);
         txn.get(b"m").await.expect("covered");
         txn.get(b"t").await.expect("first contact with this shard, and the catalog is unchanged");
     });
@@ -347,7 +347,7 @@ fn abandoned_multi_shard_schema_change_is_seen_by_the_next_lock_holder() {
         let ((), locked) =
             futures_util::join!(abandon_commit, lock_at(&mut writer, "b", TABLE, RowExclusive));
         locked.expect("it has waited");
-        assert_ne!(writer.catalog_version(), plan_version);
+        assert_ne!(writer.participants.catalog_version(&writer.db), plan_version);
         assert_eq!(writer.get(b"a").await.expect("readable"), Some(bytes("changed")));
     });
 }
@@ -447,7 +447,7 @@ fn strong_lock_applies_to_a_shard_that_is_created_under_it() {
                     outcome => outcome.expect("commit"),
                 };
                 writer.lock(TABLE.as_bytes(), RowExclusive).await.expect("released");
-                assert_ne!(writer.catalog_version(), plan_version);
+                assert_ne!(writer.participants.catalog_version(&writer.db), plan_version);
             });
         }
     }
@@ -626,7 +626,7 @@ fn table_lock_is_validated_if_only_a_nested_statement_has_read() {
         let db = cluster.db(first).expect("node is running");
         let mut txn = db.begin(TxnOptions { isolation: Isolation::ReadCommitted, ..TxnOptions::default() });
         txn.begin_statement().await.expect("begins");
-        let outer = txn.enter_statement(false);
+        let outer = txn.enter(View::Nested);
         txn.lock(TABLE.as_bytes(), AccessShare).await.expect("free");
         txn.begin_statement().await.expect("begins");
         // The next leaseholder gets no handover.
@@ -636,7 +636,7 @@ fn table_lock_is_validated_if_only_a_nested_statement_has_read() {
         cluster.sleep_ms(200).await;
         txn.expect_one_shard();
         assert_eq!(txn.get(b"m").await.expect("get"), None);
-        txn.leave_statement(outer);
+        txn.leave(outer);
         let committed = txn.commit().await;
         assert!(matches!(committed, Err(TxnError::Retry { .. })), "{committed:?}");
     });

@@ -223,7 +223,7 @@ fn resumable_local_transaction_survives_lease_changes() {
                 txn.insert_new(rows.collect()).await.expect("new");
             }
             assert_eq!(txn.get_for_update(b"b").await.expect("free"), Some(bytes("1")));
-            let savepoint = txn.savepoint();
+            let savepoint = txn.writes.savepoint();
             assert_eq!(txn.get_for_update(b"d").await.expect("free"), None);
             let is_free = async |key: &[u8], strength| {
                 let mut rival = other.begin(options(Isolation::ReadCommitted));
@@ -387,7 +387,7 @@ fn transaction_is_not_made_resumable_after_its_lease_ended() {
             assert_eq!(cluster.now_ms(), began, "nothing is waited for");
             cluster.network.heal();
             cluster.sleep_ms(1_000).await;
-            let lock_check = txn.check_locks_held().await;
+            let lock_check = txn.check_locks(false).await;
             assert!(matches!(lock_check, Err(TxnError::Retry { .. })), "{lock_check:?}");
         });
     }
@@ -413,7 +413,7 @@ fn transaction_not_resumed_by_one_leaseholder_is_not_resumed_by_the_next() {
         between.rollback().await;
         cluster.sleep_ms(1_000).await;
         move_lease(&cluster, next).await;
-        let lock_check = txn.check_locks_held().await;
+        let lock_check = txn.check_locks(false).await;
         assert!(matches!(lock_check, Err(TxnError::Retry { .. })), "{lock_check:?}");
     });
 }
@@ -434,7 +434,7 @@ fn lock_check_fails_on_an_isolated_node() {
             "",
             "the gateway was declared dead"
         );
-        assert!(txn.check_locks_held().await.is_err());
+        assert!(txn.check_locks(false).await.is_err());
     });
 }
 
@@ -454,7 +454,7 @@ fn bulk_inserts_survive_a_lease_change() {
                     let rows = (0..3).map(|row| (bytes(&format!("m{part:03}{row}")), bytes("1")));
                     txn.insert_new(rows.collect()).await.expect("no duplicate keys");
                 }
-                let savepoint = txn.savepoint();
+                let savepoint = txn.writes.savepoint();
                 let again = txn.insert_new(vec![(bytes("m0000"), bytes("2"))]).await;
                 assert!(matches!(again, Err(TxnError::Exists { .. })), "seed {seed} {how:?}: {again:?}");
                 txn.rollback_to(savepoint).await.expect("nothing was locked");
@@ -524,7 +524,7 @@ fn intent_blocks_survive_a_lease_change() {
             txn.begin_statement().await.expect("transaction is resumed");
             assert_eq!(txn.get(b"table050").await.expect("get"), Some(bytes("1")), "seed {seed} {how:?}");
             for again in [row("loose", 7), row("table", 50)] {
-                let savepoint = txn.savepoint();
+                let savepoint = txn.writes.savepoint();
                 let again = txn.insert_new(vec![again]).await;
                 assert!(matches!(again, Err(TxnError::Exists { .. })), "seed {seed} {how:?}: {again:?}");
                 txn.rollback_to(savepoint).await.expect("nothing was locked");
@@ -756,7 +756,7 @@ fn remote_transaction_sees_entries_loaded_for_it() {
             let leader = cluster.start_all().await;
             let db = cluster.db((leader + 1 + seed as usize % 2) % NODES).expect("node is running");
             let mut txn = db.begin(options(Isolation::Serializable));
-            txn.prepare_bulk_load();
+            txn.participants.prepare_bulk_load();
             let at = txn.read_ts().await.expect("a snapshot");
             let loads = async {
                 for part in 0..100 {
@@ -1297,14 +1297,14 @@ fn gateway_learns_of_catalog_commits_by_others() {
                 // request is.
                 let reads = async |expected: CatalogVersion, how: u64| {
                     let mut txn = other.begin(TxnOptions::default());
-                    txn.expect_catalog_version(expected);
+                    txn.snapshot.expect_catalog_version(expected);
                     match how {
                         0 => txn.get(b"a").await.map(|_| ()),
                         1 => txn.get_for_update(b"a").await.map(|_| ()),
                         2 => txn.read_ts().await.map(|_| ()),
                         _ => {
                             txn.lock(b"o", LockStrength::Share).await.expect("free");
-                            let reported = txn.catalog_version();
+                            let reported = txn.participants.catalog_version(&txn.db);
                             assert_eq!(reported, CatalogVersion { count: known[1].count + 1, ..known[1] });
                             txn.get(b"a").await.map(|_| ())
                         }
@@ -1320,7 +1320,7 @@ fn gateway_learns_of_catalog_commits_by_others() {
                 }
                 // At READ COMMITTED, each new statement acquires a snapshot and is checked again.
                 let mut txn = other.begin(options(Isolation::ReadCommitted));
-                txn.expect_catalog_version(now);
+                txn.snapshot.expect_catalog_version(now);
                 txn.get(b"a").await.expect("as expected");
                 put(db, "m", "2").await.expect("inside");
                 txn.get(b"a").await.expect("it has its snapshot");
@@ -1332,7 +1332,7 @@ fn gateway_learns_of_catalog_commits_by_others() {
             move_lease(&cluster, leader).await;
             assert!(remote.fetch_catalog_version().await.expect("catalog version").lease > known.lease);
             let mut txn = remote.begin(TxnOptions::default());
-            txn.expect_catalog_version(known);
+            txn.snapshot.expect_catalog_version(known);
             assert!(matches!(txn.get(b"a").await, Err(TxnError::StaleCatalog)));
         });
     }
@@ -1366,13 +1366,13 @@ fn catalog_version_check_waits_for_in_flight_commits() {
                 let mut seen = get(&reader, "m").await.expect("get");
                 while seen != Some(bytes("3")) {
                     let mut txn = reader.begin(TxnOptions::default());
-                    txn.expect_catalog_version(known);
+                    txn.snapshot.expect_catalog_version(known);
                     match txn.get(b"m").await {
                         Ok(found) => assert_eq!(found, seen, "seed {seed}: {known:?}"),
                         Err(TxnError::StaleCatalog) => {
                             known = reader.fetch_catalog_version().await.expect("catalog version");
                             let mut catch_up = reader.begin(TxnOptions::default());
-                            catch_up.expect_catalog_version(known);
+                            catch_up.snapshot.expect_catalog_version(known);
                             match catch_up.get(b"m").await {
                                 Ok(found) => seen = found,
                                 Err(_) => known = CatalogVersion::default(),
@@ -1499,7 +1499,7 @@ fn canceled_catalog_commit_is_reported_to_the_next_lock_holder() {
                     cluster.sleep_ms(10).await;
                     let mut txn = other.begin(TxnOptions::default());
                     let is_notified = match txn.lock(b"o", LockStrength::Share).await {
-                        Ok(()) => txn.catalog_version() != known,
+                        Ok(()) => txn.participants.catalog_version(&txn.db) != known,
                         Err(_) => true,
                     };
                     txn.rollback().await;

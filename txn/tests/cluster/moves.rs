@@ -348,7 +348,7 @@ fn claim_outlasts_any_number_of_moves() {
             increment(&mut txn, &keys).await.unwrap();
             let client = async {
                 while !is_done.get() {
-                    txn.verify_locks().await.unwrap_or_else(|error| panic!("{pause_ms} ms: {error}"));
+                    txn.check_locks(true).await.unwrap_or_else(|error| panic!("{pause_ms} ms: {error}"));
                 }
                 txn.commit().await.unwrap_or_else(|error| panic!("{pause_ms} ms: {error}"));
             };

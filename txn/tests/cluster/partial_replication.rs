@@ -10,7 +10,7 @@ use cairn_kv::sim::Link;
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::store::FIRST_SHARD;
 use cairn_txn::{
-    CancelToken, Db, DbConfig, Isolation, LockStrength, Scan, TestingKnobs, TxnError, TxnOptions,
+    CancelToken, Db, DbConfig, Isolation, LockStrength, Read, Scan, TestingKnobs, TxnError, TxnOptions,
 };
 
 use super::nodes::{Cluster, MAX_CLOCK_SKEW_MICROS, id, is_retryable};
@@ -537,7 +537,7 @@ fn large_transaction_whose_first_key_was_rejected_must_retry() {
         {
             let mut txn = cluster.db(node).expect("node is running").begin(TxnOptions::default());
             assert_eq!(txn.get_for_update(b"a").await.expect("free"), Some(bytes("1")));
-            let savepoint = txn.savepoint();
+            let savepoint = txn.writes.savepoint();
             assert!(is_retryable(&txn.insert_new(vec![(bytes("l"), bytes("2"))]).await));
             txn.rollback_to(savepoint).await.expect("the transaction is still open");
             if let Some(key) = written {
@@ -573,11 +573,13 @@ fn local_leaseholder_rejects_keys_of_an_unknown_shard() {
         assert!(is_retryable(&begin().get(b"k").await));
         assert!(is_retryable(&begin().get_for_update(b"k").await));
         assert!(is_retryable(&begin().lock_row(b"k", LockStrength::Share).await));
-        assert!(is_retryable(&begin().lock_skip_locked(&[bytes("k")], LockStrength::Exclusive, 1).await));
+        assert!(is_retryable(
+            &begin().lock_skip_locked(&[bytes("k")], LockStrength::Exclusive, 1, None).await
+        ));
         for skip_locked in [false, true] {
             let (mut txn, scan) = (begin(), Scan { start: bytes("k"), end: bytes("l"), reverse: false });
-            txn.set_skip_locked_scan(skip_locked);
-            assert!(is_retryable(&txn.scan(&scan, &mut |_, _| true).await), "{skip_locked}");
+            let read = Read { skips_locked: skip_locked, ..Read::PLAIN };
+            assert!(is_retryable(&txn.read_span(&scan, read, &mut |_, _| true).await), "{skip_locked}");
         }
         let mut txn = begin();
         txn.put(bytes("k"), bytes("2")).await.expect("buffered");
@@ -614,7 +616,7 @@ fn lock_check_fails_on_a_node_isolated_with_the_leaseholder() {
         let begin = |node: usize| cluster.db(node).expect("node is running").begin(TxnOptions::default());
         let mut txn = begin(3);
         txn.lock(b"x", LockStrength::Exclusive).await.expect("free");
-        txn.check_locks_held().await.expect("locks are held");
+        txn.check_locks(false).await.expect("locks are held");
         cluster.isolate(first);
         cluster.isolate(3);
         for (from, to) in [(first, 3), (3, first)] {
@@ -623,7 +625,7 @@ fn lock_check_fails_on_a_node_isolated_with_the_leaseholder() {
         cluster.sleep_ms(3_000).await;
         let mut other = begin((first + 1) % 3);
         assert!(other.try_lock(b"x", LockStrength::Exclusive).await.expect("request succeeds"));
-        assert!(txn.check_locks_held().await.is_err());
+        assert!(txn.check_locks(false).await.is_err());
     });
 }
 

@@ -34,7 +34,7 @@ fn a_read_outside_the_scope_restarts_the_statement() {
                 matches!(outcome, Err(TxnError::Retry { reason: RetryReason::SnapshotTooNarrow, .. })),
                 "{outcome:?}"
             );
-            assert!(txn.end_statement());
+            assert!(txn.snapshot.end_statement());
             txn.restart_statement().await.unwrap();
             txn.get(b"a").await.unwrap();
             assert_eq!(txn.get(b"m").await.unwrap(), Some(bytes("1")));

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cairn_kv::sim::Link;
 use cairn_raft::FaultPoint;
 use cairn_txn::{
-    CancelToken, Db, DbConfig, Isolation, LockStrength, TestingKnobs, Txn, TxnError, TxnOptions,
+    CancelToken, Db, DbConfig, Isolation, LockStrength, TestingKnobs, Txn, TxnError, TxnOptions, View,
 };
 use tokio::sync::Notify;
 
@@ -550,9 +550,9 @@ fn snapshot_advanced_during_a_latest_read_does_not_move_back() {
         txn.get(b"a").await.expect("readable");
         let now = txn.latest_timestamp().await.expect("nothing has changed");
         put_blindly(cluster.db(writer).expect("node is running"), &["t"]).await.expect("no conflict");
-        let left = txn.begin_latest_read(now, true);
+        let left = txn.enter(View::Checked(now));
         let latest_value = txn.get(b"t").await.expect("readable");
-        txn.end_latest_read(left);
+        txn.leave(left);
         assert_eq!(txn.get(b"t").await.expect("readable"), latest_value);
     });
 }
@@ -810,7 +810,7 @@ fn transaction_with_lost_state_cannot_commit_after_a_savepoint_rollback() {
             }
         }
         cluster.network.heal();
-        let savepoint = txn.savepoint();
+        let savepoint = txn.writes.savepoint();
         assert!(is_retryable(&txn.put(bytes("t"), bytes("new")).await));
         assert!(is_retryable(&txn.rollback_to(savepoint).await));
         cluster.sleep_ms(2_000).await;
@@ -951,10 +951,10 @@ fn cleanup_of_a_lost_first_request_spares_later_intents() {
         // Keys this short get individual intents instead of a block.
         let row = |key: &str| (bytes(key), bytes("new"));
         let mut txn = db.begin(TxnOptions::default());
-        let cancel = txn.cancel_token().clone();
+        let cancel = txn.options.cancel.clone();
         txn.insert_new(vec![row("m")]).await.expect("free");
         txn.get(b"t").await.expect("its snapshot can be read there");
-        let savepoint = txn.savepoint();
+        let savepoint = txn.writes.savepoint();
         {
             cluster.network.set_link(id(other), id(gateway), delayed(20));
             let mut first = txn.insert_new(vec![row("u"), row("w")]);
@@ -1067,7 +1067,10 @@ async fn can_lock_without_waiting(db: &Arc<Db>, skip_locked: bool) -> bool {
     let mut txn = db.begin(TxnOptions::default());
     if skip_locked {
         let keys = [bytes("t")];
-        return txn.lock_skip_locked(&keys, LockStrength::Exclusive, 1).await.expect("request succeeds")
+        return txn
+            .lock_skip_locked(&keys, LockStrength::Exclusive, 1, None)
+            .await
+            .expect("request succeeds")
             == [0];
     }
     txn.try_lock(b"t", LockStrength::Exclusive).await.expect("request succeeds")
@@ -1138,8 +1141,9 @@ fn nowait_does_not_wait_beyond_a_failed_commit() {
             cluster.sleep_ms(20).await;
             can_lock_without_waiting(&worker, false).await
         };
-        let both = async { futures_util::join!(txn.try_commit(), tries) };
+        let both = async { futures_util::join!(txn.try_commit(false), tries) };
         let (outcome, found) = within_a_second(&cluster, both).await;
+        let outcome = outcome.map(drop);
         assert!(is_retryable(&outcome) && !found, "{outcome:?}, {found}");
     });
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
 use cairn_kv::env::Runtime;
-use cairn_txn::{CancelToken, Db, DbConfig, Scan, Txn, TxnError, TxnOptions};
+use cairn_txn::{CancelToken, Db, DbConfig, Read, Scan, Txn, TxnError, TxnOptions};
 
 use super::support::{RESEND_DELAY, RpcFault, TestRuntime, World};
 
@@ -339,7 +339,7 @@ fn large_read_set_is_sent_ahead_of_the_commit() {
                 found += usize::from(value.is_some());
                 true
             };
-            assert_eq!(txn.get_many(&keys, &mut count).await.expect("get"), keys.len());
+            assert_eq!(txn.get_many(&keys, Read::PLAIN, &mut count).await.expect("get"), keys.len());
             assert_eq!(found, 0);
             if is_changed {
                 let mut other = db.begin(TxnOptions::default());

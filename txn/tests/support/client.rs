@@ -16,7 +16,7 @@ use bytes::Bytes;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::env::Runtime;
 use cairn_kv::{Timestamp, local_keys, mvcc};
-use cairn_txn::{CancelToken, Db, DbConfig, LockStrength, Savepoint, Scan, Txn, TxnError, TxnOptions};
+use cairn_txn::{CancelToken, Db, DbConfig, LockStrength, Read, Savepoint, Scan, Txn, TxnError, TxnOptions};
 
 use super::history::{self, CommittedTxn, Contents, Event, Predicate, Row, Version, Violation};
 use super::support::SeededRng;
@@ -295,7 +295,7 @@ impl Client {
         for _ in 0..1 + self.rng.below(4) {
             self.pause().await;
             if !reads_only && self.rng.below(5) == 0 {
-                let savepoint = running.txn.savepoint();
+                let savepoint = running.txn.writes.savepoint();
                 running.savepoints.push(savepoint);
                 running.events.push(Event::Savepoint);
             }
@@ -366,7 +366,7 @@ impl Client {
                     values[position] = value.map(Bytes::copy_from_slice);
                     true
                 };
-                running.txn.get_many(&rows.map(key), &mut found).await?;
+                running.txn.get_many(&rows.map(key), Read::PLAIN, &mut found).await?;
                 for (row, value) in rows.into_iter().zip(values) {
                     running.record_read(row, value.as_deref());
                 }
@@ -423,7 +423,7 @@ impl Client {
             running.record_read(row, None);
             running.events.push(Event::Write { row, contents: Some(contents) });
         }
-        running.txn.advance_command();
+        running.txn.writes.advance_command();
         Ok(())
     }
 
@@ -460,7 +460,7 @@ impl Client {
         for (row, contents) in changed {
             running.events.push(Event::Write { row, contents });
         }
-        running.txn.advance_command();
+        running.txn.writes.advance_command();
         Ok(())
     }
 
@@ -485,7 +485,7 @@ impl Client {
         }
         running.events.push(Event::Write { row, contents });
         // Make the write visible to the rest of the statement.
-        running.txn.advance_command();
+        running.txn.writes.advance_command();
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use cairn_kv::env::Runtime;
-use cairn_txn::{Db, DbConfig, Isolation, LockStrength, Scan, Txn, TxnError, TxnOptions};
+use cairn_txn::{Db, DbConfig, Isolation, LockStrength, Read, Scan, Txn, TxnError, TxnOptions};
 
 use super::bytes;
 use super::support::{IS_REMOTE, SeededRng, TestRuntime, World};
@@ -42,7 +42,7 @@ async fn remove(txn: &mut Txn, job: u32) -> Result<(), TxnError> {
 /// Locks the first job that no other transaction has locked.
 async fn take(txn: &mut Txn) -> Result<Option<u32>, TxnError> {
     txn.begin_statement().await?;
-    txn.set_skip_locked_scan(true);
+    let read = Read { skips_locked: true, ..Read::PLAIN };
     let mut jobs: Vec<u32> = Vec::new();
     let mut span = Scan { start: bytes("index/"), end: bytes("index0"), reverse: false };
     let mut find = |key: &[u8], _: &[u8]| {
@@ -50,7 +50,7 @@ async fn take(txn: &mut Txn) -> Result<Option<u32>, TxnError> {
         jobs.push(number.parse().expect("a number"));
         true
     };
-    while let Some(next) = txn.scan(&span, &mut find).await? {
+    while let Some(next) = txn.read_span(&span, read, &mut find).await? {
         span.start = next;
     }
     let (mut found, keys) = (Vec::new(), jobs.iter().map(|job| bytes(&row_key(*job))).collect::<Vec<_>>());
@@ -58,10 +58,9 @@ async fn take(txn: &mut Txn) -> Result<Option<u32>, TxnError> {
         found.extend(value.map(|_| position));
         true
     };
-    txn.get_many(&keys, &mut collect_row).await?;
-    txn.set_skip_locked_scan(false);
+    txn.get_many(&keys, read, &mut collect_row).await?;
     let rows: Vec<_> = found.iter().map(|position| keys[*position].clone()).collect();
-    let locked = txn.lock_skip_locked(&rows, LockStrength::Exclusive, 1).await?;
+    let locked = txn.lock_skip_locked(&rows, LockStrength::Exclusive, 1, None).await?;
     Ok(locked.first().map(|at| jobs[found[*at]]))
 }
 
@@ -87,7 +86,7 @@ fn skip_locked_waits_only_for_acknowledged_commits() {
             remove(&mut worker, job).await.expect("locked");
             add(&mut worker, job + 2).await;
             {
-                let mut committing = std::pin::pin!(worker.commit_with_early_ack());
+                let mut committing = std::pin::pin!(worker.try_commit(true));
                 let first_poll = std::future::poll_fn(|context| match committing.as_mut().poll(context) {
                     Poll::Ready(post_commit) => Poll::Ready(Some(post_commit)),
                     Poll::Pending => Poll::Ready(None),
@@ -168,7 +167,7 @@ async fn work(db: Arc<Db>, state: Arc<Mutex<QueueState>>, rng: SeededRng, runtim
         }
         remove(&mut txn, job).await.expect("it is locked");
         txn.put(bytes(&format!("done/{job:04}")), bytes("")).await.expect("put");
-        let post_commit = match txn.commit_with_early_ack().await {
+        let post_commit = match txn.try_commit(true).await {
             // SERIALIZABLE validates the scan, and other workers have changed the queue.
             Err(TxnError::Retry { .. }) if isolation == Isolation::Serializable => {
                 txn.rollback().await;
@@ -208,7 +207,7 @@ fn each_job_is_done_once_and_none_is_forgotten() {
             for job in 0..JOBS {
                 let mut client = begin(&db);
                 add(&mut client, job).await;
-                let post_commit = client.commit_with_early_ack().await.expect("commit");
+                let post_commit = client.try_commit(true).await.expect("commit");
                 state.lock().unwrap().waiting.insert(job);
                 match post_commit {
                     Some(post_commit) if rng.below(2) == 0 => post_commit.await,

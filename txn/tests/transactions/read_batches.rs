@@ -1,9 +1,15 @@
 //! Batches of point reads and of short scans must behave like the single reads that they replace.
 
+use cairn_txn::Read;
+
 use super::*;
 
 fn key(number: usize) -> String {
     format!("k{number:03}")
+}
+
+fn span((start, end): (usize, usize)) -> (Scan, u32) {
+    (Scan { start: bytes(&key(start)), end: bytes(&key(end)), reverse: false }, 64)
 }
 
 async fn set_range(txn: &mut Txn, numbers: impl Iterator<Item = usize>, value: &str) {
@@ -20,16 +26,16 @@ async fn get_many(txn: &mut Txn, numbers: &[usize], limit: usize) -> Vec<Option<
         values.push(value.map(|value| value.escape_ascii().to_string()));
         values.len() < limit
     };
-    assert_eq!(txn.get_many(&keys, &mut row).await.expect("get"), limit.min(keys.len()));
+    assert_eq!(txn.get_many(&keys, Read::PLAIN, &mut row).await.expect("get"), limit.min(keys.len()));
     values
 }
 
 /// Formats the rows of each span as [`scan`] does. Also counts the spans that needed no such scan.
 async fn scan_many(txn: &mut Txn, spans: &[(usize, usize)]) -> (Vec<String>, usize) {
-    let bounds: Vec<_> = spans.iter().map(|(start, end)| (bytes(&key(*start)), bytes(&key(*end)))).collect();
-    let prefixes = txn.scan_prefixes(&bounds, usize::MAX).await.expect("scan");
+    let bounds: Vec<_> = spans.iter().copied().map(span).collect();
+    let prefixes = txn.read_spans(&bounds, Read::PLAIN).await.expect("scan");
     let (mut texts, mut complete) = (Vec::new(), 0);
-    for (((start, _), (_, end)), prefix) in bounds.into_iter().zip(spans).zip(prefixes) {
+    for (((Scan { start, .. }, _), (_, end)), prefix) in bounds.into_iter().zip(spans).zip(prefixes) {
         let (mut text, mut rest) = (String::new(), Some(start));
         if let Some(mut prefix) = prefix {
             let mut row = |key: &[u8], value: &[u8]| {
@@ -68,7 +74,7 @@ fn batches_see_what_single_reads_see() {
             later.commit().await.expect("commit");
             set_range(&mut reader, 150..170, "own").await;
             reader.delete(bytes(&key(171))).await.expect("delete");
-            reader.advance_command();
+            reader.writes.advance_command();
 
             let numbers: Vec<usize> = (0..420).chain((0..420).map(|number| number * 37 % 420)).collect();
             let values = get_many(&mut reader, &numbers, usize::MAX).await;
@@ -108,7 +114,7 @@ fn batches_record_their_reads_and_no_others() {
             let mut reader = db.begin(options(Isolation::Serializable, 1));
             if is_scan {
                 let (_, complete) = scan_many(&mut reader, &[(20, 25), (0, 5), (5, 10)]).await;
-                assert_eq!(complete, if support::IS_REMOTE { 0 } else { 3 });
+                assert_eq!(complete, 3);
             } else {
                 get_many(&mut reader, &[1, 2, 3, 4, 5, 6, 7], 5).await;
             }
@@ -139,13 +145,13 @@ fn rows_read_ahead_yield_to_own_writes_and_newer_snapshots() {
             reader.begin_statement().await.expect("begin");
             get(&mut reader, "a").await;
             let spans = [(0, 2), (10, 12), (20, 40), (50, 52), (60, 190)];
-            let bounds = spans.map(|(start, end)| (bytes(&key(start)), bytes(&key(end))));
+            let bounds = spans.map(span);
             let rows = |range: std::ops::Range<usize>, value: &str| -> String {
                 range.map(|number| format!("{}={value} ", key(number))).collect()
             };
-            reader.read_ahead(&bounds, 64).await.expect("scan");
+            reader.prefetch_spans(&bounds, u32::MAX, Read::PLAIN).await.expect("scan");
             set_range(&mut reader, 20..40, "own").await;
-            reader.advance_command();
+            reader.writes.advance_command();
             assert_eq!(scan(&mut reader, &key(20), &key(40), false, 99).await, rows(20..40, "own"));
             assert_eq!(scan(&mut reader, &key(0), &key(1), false, 99).await, rows(0..1, "old"));
             assert_eq!(scan(&mut reader, &key(10), &key(12), false, 1).await, rows(10..12, "old"));
@@ -167,8 +173,8 @@ fn rows_read_ahead_are_recorded_only_when_they_are_used() {
         world.executor.run(async move {
             let mut reader = db.begin(options(Isolation::Serializable, 1));
             get(&mut reader, "a").await;
-            let bounds = [(0, 5), (20, 25)].map(|(start, end)| (bytes(&key(start)), bytes(&key(end))));
-            reader.read_ahead(&bounds, 64).await.expect("scan");
+            let bounds = [(0, 5), (20, 25)].map(span);
+            reader.prefetch_spans(&bounds, u32::MAX, Read::PLAIN).await.expect("scan");
             scan(&mut reader, &key(0), &key(5), false, 9).await;
             let mut writer = db.begin(options(Isolation::Serializable, 2));
             get(&mut writer, "other").await;

@@ -49,8 +49,9 @@ pub enum TxnError {
     /// The request cannot be served at the moment (57P03 for most causes).
     #[error("{0}")]
     Unavailable(UnavailableCause),
-    /// The catalog version that a plan was built under (`cairn_txn::Txn::expect_catalog_version`)
-    /// has changed. The statement must be planned again.
+    /// The catalog version that a plan was built under
+    /// (`cairn_txn::Snapshot::expect_catalog_version`) has changed. The statement must be planned
+    /// again.
     #[error("the catalog has changed")]
     StaleCatalog,
     /// The feature is not supported (0A000).

@@ -13,7 +13,7 @@ use cairn_kv::boxed;
 use cairn_sql_expr::func::{BuiltinRoutine, lookup_function};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState, StoredDefinition, TypeKind};
 use cairn_txn::sequence::{Block, MOVED, Operation, Sequence, Version};
-use cairn_txn::{Db, Txn, TxnOptions};
+use cairn_txn::{Db, Read, Txn, TxnOptions};
 use parking_lot::Mutex;
 
 use crate::counter::retry_after;
@@ -84,7 +84,7 @@ impl Sequences {
         let stored = sequence.decode(txn.get_for_update(&sequence.key).await?.as_deref())?;
         txn.put(sequence.key.clone(), Bytes::from_static(MOVED)).await?;
         let guard = Arc::new(SuspensionGuard { state_id: desc.state_id });
-        let response = db.sequence(&sequence, Operation::Suspend(()), txn.cancel_token()).await?;
+        let response = db.sequence(&sequence, Operation::Suspend(()), &txn.options.cancel).await?;
         let Some(block) = response.block else { return Ok((stored, guard)) };
         self.suspended.lock().insert(sequence.id, (block.version, Arc::downgrade(&guard)));
         Ok((block.position, guard))
@@ -139,7 +139,7 @@ pub async fn copy_position(
 pub async fn snapshot_position(db: &Db, reader: &mut Txn, from: &SequenceDesc) -> Result<SequenceState> {
     let from = from.counter();
     let stored = from.decode(reader.get(&from.key).await?.as_deref())?;
-    let response = db.sequence(&from, Operation::Read(()), reader.cancel_token()).await?;
+    let response = db.sequence(&from, Operation::Read(()), &reader.options.cancel).await?;
     // The exact position avoids a gap, but only applies if the snapshot has the counter's last
     // write.
     let is_in_snapshot = response.logged_at <= reader.read_ts().await?.0;
@@ -161,7 +161,7 @@ pub async fn read_positions(
             sequences.iter().map(|sequence| sequence.request(Operation::Read(()))).collect();
         let keys: Vec<Bytes> = sequences.iter().map(|sequence| sequence.key.clone()).collect();
         let mut stored = Vec::with_capacity(keys.len());
-        txn.get_many(&keys, &mut |index, value| {
+        txn.get_many(&keys, Read::PLAIN, &mut |index, value| {
             stored.push(sequences[index].decode(value));
             true
         })

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use cairn_kv::encoding::{self, Direction};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
-use cairn_txn::{Scan, Txn};
+use cairn_txn::{Locking, Scan, Txn};
 
 use super::key;
 use crate::FIRST_USER_OID;
@@ -62,7 +62,7 @@ impl LargeObjects<'_> {
 
     pub async fn set_owner(&mut self, object: Oid, owner: Oid) -> Result<()> {
         let key = self.key(object, METADATA_PAGE);
-        self.txn.get_newest(&key).await?;
+        self.txn.get_locked(&key, Locking::UPSERT).await?;
         self.txn.put(key, Bytes::copy_from_slice(&owner.to_be_bytes())).await?;
         Ok(())
     }
@@ -169,7 +169,7 @@ impl LargeObjects<'_> {
             let (page, first) = (offset / PAGE_BYTES, (offset % PAGE_BYTES) as usize);
             let part = &data[(offset - from) as usize..(end.min((page + 1) * PAGE_BYTES) - from) as usize];
             let key = self.key(object, page);
-            let before = self.txn.get_newest(&key).await?;
+            let before = self.txn.get_locked(&key, Locking::UPSERT).await?.value;
             let mut contents = before.map_or_else(Vec::new, |value| value.to_vec());
             contents.resize(contents.len().max(first + part.len()), 0);
             contents[first..first + part.len()].copy_from_slice(part);
@@ -193,7 +193,7 @@ impl LargeObjects<'_> {
         // The last page determines the object's length, so write it even if it was missing or
         // shorter.
         let key = self.key(object, page_count - 1);
-        let last = self.txn.get_newest(&key).await?;
+        let last = self.txn.get_locked(&key, Locking::UPSERT).await?.value;
         let mut last = last.map_or_else(Vec::new, |value| value.to_vec());
         last.resize((length - (page_count - 1) * PAGE_BYTES) as usize, 0);
         self.txn.put(key, last.into()).await?;

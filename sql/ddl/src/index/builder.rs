@@ -136,7 +136,7 @@ pub async fn begin_filling(
     // again, in a separate transaction, would wait for this one.
     let unmarked: Vec<Oid> = ids.iter().copied().filter(|id| !is_marked(id)).collect();
     begin_building(node, txn, changes, &unmarked).await?;
-    txn.prepare_bulk_load();
+    txn.participants.prepare_bulk_load();
     let building = changes.building.iter().filter(|mark| ids.contains(&mark.index())).cloned().collect();
     Ok(BulkLoader::new(node.clone(), building))
 }
@@ -150,7 +150,7 @@ async fn insert(txn: &mut Txn, entries: Bytes, may_exist: bool) -> std::result::
         writes.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         Ok(())
     })?;
-    if may_exist || writes.len() as u64 >= txn.bulk_threshold_rows() {
+    if may_exist || writes.len() as u64 >= txn.db.bulk_threshold_rows() {
         return txn.insert_new(writes).await;
     }
     for (key, value) in writes {
@@ -258,7 +258,7 @@ impl<'a> IndexBuilder<'a> {
         self.write_spilled(txn).await?;
         if matches!(self.destination, Destination::Transaction) {
             // The rest of the statement may read the entries.
-            txn.advance_command();
+            txn.writes.advance_command();
         }
         self.wait_for_all().await
     }
@@ -394,7 +394,7 @@ impl<'a> IndexBuilder<'a> {
     /// Builds a segment from the rows that `vector_indexes[index]` holds, and starts writing it.
     async fn write_segment(&mut self, txn: &mut Txn, index: usize) -> Result<()> {
         let built = self.vector_indexes[index].1.finish(self.node.db().store().env());
-        let cancel = txn.cancel_token().clone();
+        let cancel = txn.options.cancel.clone();
         let mut entries = cairn_txn::unless_canceled(&cancel, built).await??.into_iter().peekable();
         let (run, mut chunk) = (Arc::new(SortedRun { parts: Vec::new(), rows: None }), Vec::new());
         while let Some((key, value)) = entries.next() {

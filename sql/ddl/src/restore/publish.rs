@@ -146,7 +146,7 @@ impl RestorePlan {
         for (key, strength) in locks {
             txn.lock(&key, strength).await?;
         }
-        node.refresh_catalog(txn.cancel_token()).await?;
+        node.refresh_catalog(&txn.options.cancel).await?;
         let target = node.catalog();
         if !is_cluster && names.iter().any(|(schema, name)| is_name_taken(&target, *schema, name)) {
             return Err(TxnError::StaleCatalog.into());

@@ -66,7 +66,7 @@ impl Ddl<'_> {
             change(self, &mut role)?;
             return self.put_role(role).await;
         }
-        self.node.refresh_catalog(self.txn.cancel_token()).await?;
+        self.node.refresh_catalog(&self.txn.options.cancel).await?;
         let mut old = Role::clone(&*self.role(id)?);
         let mut new = old.clone();
         change(self, &mut new)?;

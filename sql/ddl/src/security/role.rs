@@ -18,7 +18,8 @@ use cairn_sql_catalog::{Descriptor, DescriptorKind, FIRST_USER_OID, ObjectHeader
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_parser::ast::{Ident, Password, RoleName, RoleOptions, RoleStatement};
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, Type, TypeKind, parse_text};
-use cairn_txn::{LockStrength, TxnError};
+use cairn_txn::strength::StrengthSet;
+use cairn_txn::{LockStrength, TxnError, View};
 
 use crate::{Ddl, TempRelations};
 
@@ -183,15 +184,15 @@ impl Ddl<'_> {
             return Ok(());
         }
         let key = TempRelations::role_lock(role.id);
-        let timeout = self.txn.set_lock_timeout(Some(SESSION_EXIT_WAIT));
+        let timeout = self.txn.options.lock_timeout.replace(SESSION_EXIT_WAIT);
         let locked = self.txn.lock(&key, LockStrength::Exclusive).await;
-        self.txn.set_lock_timeout(timeout);
+        self.txn.options.lock_timeout = timeout;
         match locked {
             Err(TxnError::LockTimeout) => Err(has_dependents(role)
                 .detail("temporary objects of another session")
                 .hint("Drop the objects in that session, or end it.")),
             Err(error) => Err(error.into()),
-            Ok(()) => Ok(self.txn.unlock(&key, None).await?),
+            Ok(()) => Ok(self.txn.unlock(&key, StrengthSet::NONE).await?),
         }
     }
 
@@ -330,9 +331,9 @@ impl Ddl<'_> {
             // The snapshot lacks the objects of transactions that the lock has waited for.
             let now = self.txn.latest_timestamp().await?;
             for database in databases {
-                let before = self.txn.begin_latest_read(now, false);
+                let before = self.txn.enter(View::Latest(now));
                 let owned = self.large_objects_of(database, &[role.id]).await;
-                self.txn.end_latest_read(before);
+                self.txn.leave(before);
                 objects.extend(owned?.into_iter().map(|object| (database, object)));
             }
             self.check_role_unused(&role, &objects)?;

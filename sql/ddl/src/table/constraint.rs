@@ -19,7 +19,7 @@ use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_planner::plan::{NewCheck, PlanSettings};
 use cairn_sql_types::batch::BATCH_BYTES;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState};
-use cairn_txn::{Scan, Txn};
+use cairn_txn::{Scan, Txn, View};
 
 use super::inheritance::{check_mergeable, invalid};
 use super::recursion::{Effect, Step};
@@ -69,14 +69,14 @@ impl LatestRowScan {
         buffer: &mut VecDeque<(Bytes, Bytes)>,
     ) -> Result<Option<(Bytes, Bytes)>> {
         while let Some(scan) = self.remaining.take_if(|_| buffer.is_empty()) {
-            let before = txn.begin_latest_read(self.read_ts, false);
+            let before = txn.enter(View::Latest(self.read_ts));
             let next = txn
                 .scan(&scan, &mut |key, value| {
                     buffer.push_back((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
                     true
                 })
                 .await;
-            txn.end_latest_read(before);
+            txn.leave(before);
             self.remaining = continue_scan(scan, next?);
         }
         Ok(buffer.pop_front())
@@ -87,14 +87,14 @@ impl LatestRowScan {
     pub async fn has_any(mut self, txn: &mut Txn) -> Result<bool> {
         let mut has_any = false;
         while let Some(scan) = self.remaining.take().filter(|_| !has_any) {
-            let before = txn.begin_latest_read(self.read_ts, false);
+            let before = txn.enter(View::Latest(self.read_ts));
             let next = txn
                 .scan(&scan, &mut |_, _| {
                     has_any = true;
                     false
                 })
                 .await;
-            txn.end_latest_read(before);
+            txn.leave(before);
             self.remaining = continue_scan(scan, next?);
         }
         Ok(has_any)
@@ -103,9 +103,9 @@ impl LatestRowScan {
     /// Returns the next chunk of rows, or `None` at the end.
     pub async fn next(&mut self, txn: &mut Txn) -> Result<Option<Vec<Vec<Datum>>>> {
         let Some(scan) = self.remaining.take() else { return Ok(None) };
-        let before = txn.begin_latest_read(self.read_ts, false);
+        let before = txn.enter(View::Latest(self.read_ts));
         let rows = self.read_rows(txn, scan).await;
-        txn.end_latest_read(before);
+        txn.leave(before);
         rows.map(Some)
     }
 

@@ -133,7 +133,7 @@ impl Ddl<'_> {
     /// cheap to move.
     async fn prepare_buckets(&mut self, table: &TableDesc) -> Result<()> {
         if table.distribution_column().is_some() {
-            self.node.db().spread_buckets(&self.txn.cancel_token().clone()).await?;
+            self.node.db().spread_buckets(&self.txn.options.cancel.clone()).await?;
         }
         Ok(())
     }

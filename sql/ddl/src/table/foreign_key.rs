@@ -14,6 +14,7 @@ use cairn_sql_planner::lower::TableChanges;
 use cairn_sql_planner::plan::WriteConstraints;
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, Type};
+use cairn_txn::View;
 
 use super::constraint::{LatestRowScan, undefined_constraint};
 use super::persistence::check_reference;
@@ -345,14 +346,14 @@ impl Ddl<'_> {
         };
         let mut rows = LatestRowScan::new(table, self.txn).await?;
         while let Some(chunk) = rows.next(self.txn).await? {
-            let before = self.txn.begin_latest_read(rows.read_ts, false);
+            let before = self.txn.enter(View::Latest(rows.read_ts));
             let mut checked = current.check_rows(table, self.txn, &chunk, self.eval).await;
             if let Some(previous) = &previous
                 && is_violation(&checked)
             {
                 checked = self.check_new_violations(table, &chunk, previous, &current).await;
             }
-            self.txn.end_latest_read(before);
+            self.txn.leave(before);
             checked?;
         }
         Ok(())

@@ -19,7 +19,7 @@ use cairn_sql_types::batch::Batch;
 use cairn_sql_types::binary::validate_utf8;
 use cairn_sql_types::encoding::ConversionDirection;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TextContext, interrupt, parse_text, read_binary};
-use cairn_txn::{CancelToken, Isolation, Txn};
+use cairn_txn::{CancelToken, Isolation, Read, Txn};
 
 use super::binary::BinaryRowReader;
 use super::fields::{LineFields, LineReader};
@@ -332,7 +332,16 @@ impl CopyIn {
         txn: &'a mut Txn,
     ) -> (Context<'a>, &'a mut StatementEvents) {
         let CopyIn { eval, memory, isolation, cancel, state, .. } = self;
-        let cx = Context { txn, node, eval, memory, isolation: *isolation, cancel, session: None };
+        let cx = Context {
+            txn,
+            node,
+            eval,
+            memory,
+            isolation: *isolation,
+            cancel,
+            read: Read::PLAIN,
+            session: None,
+        };
         (cx, &mut state.events)
     }
 
@@ -348,7 +357,16 @@ impl CopyIn {
         self.queued_bytes = 0;
         for (line, member, row) in std::mem::take(&mut self.queued) {
             let CopyIn { writer, state, eval, memory, isolation, cancel, .. } = self;
-            let mut cx = Context { txn, node, eval, memory, isolation: *isolation, cancel, session: None };
+            let mut cx = Context {
+                txn,
+                node,
+                eval,
+                memory,
+                isolation: *isolation,
+                cancel,
+                read: Read::PLAIN,
+                session: None,
+            };
             let written = finish_insert(&mut cx, state, WriteTarget::new(writer, member)?, &row).await;
             written.map_err(|error| error.context(self.error_context_at(line)))?;
         }
@@ -452,7 +470,7 @@ impl CopyIn {
             let written = self.insert_or_buffer(node, txn).await;
             written.map_err(|error| error.context(self.error_context()))?;
             self.rows += 1;
-            if self.rows == txn.bulk_threshold_rows() || self.queued_bytes >= bulk::BULK_THRESHOLD_BYTES {
+            if self.rows == txn.db.bulk_threshold_rows() || self.queued_bytes >= bulk::BULK_THRESHOLD_BYTES {
                 Box::pin(self.write_queued(node, txn)).await?;
             }
             let is_full = self.bulk.is_full(&self.memory);
@@ -464,7 +482,8 @@ impl CopyIn {
                 let (cx, events) = self.context_and_events(node, txn);
                 events.spill_if_full(&cx)?;
             }
-            if self.rows == txn.bulk_threshold_rows().max(tunable!(MIN_PARALLEL_ROWS)) && self.start_workers()
+            if self.rows == txn.db.bulk_threshold_rows().max(tunable!(MIN_PARALLEL_ROWS))
+                && self.start_workers()
             {
                 break;
             }
@@ -476,9 +495,18 @@ impl CopyIn {
     async fn insert_or_buffer(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn) -> Result<()> {
         let line = self.line_number();
         let CopyIn { writer, row, row_id, rows, state, bulk, eval, memory, isolation, cancel, .. } = self;
-        let mut cx = Context { txn, node, eval, memory, isolation: *isolation, cancel, session: None };
+        let mut cx = Context {
+            txn,
+            node,
+            eval,
+            memory,
+            isolation: *isolation,
+            cancel,
+            read: Read::PLAIN,
+            session: None,
+        };
         let target = prepare_insert(&mut cx, writer, row, *row_id).await?.expect("only triggers skip rows");
-        if *rows >= cx.txn.bulk_threshold_rows() || (target.position.is_none() && bulk.is_loading()) {
+        if *rows >= cx.txn.db.bulk_threshold_rows() || (target.position.is_none() && bulk.is_loading()) {
             bulk.add(target, state, row, &mut cx, line)?;
         } else {
             self.queued_bytes += row.iter().map(Datum::heap_size).sum::<usize>();

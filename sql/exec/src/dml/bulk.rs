@@ -171,7 +171,7 @@ async fn insert_in_batches(txn: &mut Txn, sorted: &SortedEntries) -> std::result
     Ok(())
 }
 
-/// Calls [`Txn::end_row`] for the new rows that may have taken the key of a deleted one.
+/// Calls [`Txn::forward_row`] for the new rows that may have taken the key of a deleted one.
 #[boxed]
 async fn end_replaced_rows(
     txn: &mut Txn,
@@ -179,8 +179,8 @@ async fn end_replaced_rows(
     sorted: &SortedEntries,
 ) -> std::result::Result<(), TxnError> {
     for entry in sorted.entries() {
-        if entry.index() == 0 && txn.may_have_deleted_row(writer.table.id, sorted.key(entry)) {
-            txn.end_row(sorted.key(entry)).await?;
+        if entry.index() == 0 && txn.writes.may_have_deleted_row(writer.table.id, sorted.key(entry)) {
+            txn.forward_row(sorted.key(entry), &[]).await?;
         }
     }
     Ok(())
@@ -500,7 +500,7 @@ impl PendingChanges {
     }
 
     fn is_queue_full(&self, txn: &Txn) -> bool {
-        self.queued.len() as u64 >= txn.bulk_threshold_rows().max(1) || self.bytes >= BULK_THRESHOLD_BYTES
+        self.queued.len() as u64 >= txn.db.bulk_threshold_rows().max(1) || self.bytes >= BULK_THRESHOLD_BYTES
     }
 
     async fn try_switch_to_bulk(&mut self, cx: &mut Context<'_>, writer: &TableWriter) -> Result<()> {
@@ -685,9 +685,9 @@ impl ChangeBuffer {
         let ChangeBuffer { rows, details, entries, .. } = self;
         let kind = if rows[0].1.is_some() { RowChange::Update } else { RowChange::Delete };
         if rows[0].1.is_none() {
-            rows.iter().for_each(|(key, _)| txn.note_deleted_row(writer.table.id, key));
+            rows.iter().for_each(|(key, _)| txn.writes.note_deleted_row(writer.table.id, key));
         }
-        let changed = if !txn.rechecks_rows() {
+        let changed = if !txn.options.rechecks_rows() {
             txn.update_unchanged(sorted(rows)).await?;
             Vec::new()
         } else {

@@ -14,7 +14,7 @@ use cairn_sql_catalog::rowenc::layout::EntryKind;
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{Datum, Result};
-use cairn_txn::{ExpectedLock, LockKind, LockStrength, Txn};
+use cairn_txn::{ExpectedLock, LockKind, LockStrength, Purpose, Read, Txn};
 
 use super::modify::{Assignments, InsertPlan, MergeActionPlan, MergePlan, assigned_columns, row_key};
 use super::pipeline::RowModification;
@@ -334,9 +334,7 @@ async fn find_conflicts(txn: &mut Txn, inserts: &mut [ExpectedInsert<'_>]) -> Re
         }
         true
     };
-    txn.set_speculative_reads(true);
-    let read = txn.get_many(&keys, &mut visit).await;
-    txn.set_speculative_reads(false);
+    let read = txn.get_many(&keys, Read::PLAIN.with_purpose(Purpose::Prediction), &mut visit).await;
     read?;
     Ok(())
 }

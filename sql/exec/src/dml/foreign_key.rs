@@ -43,7 +43,7 @@ use cairn_sql_planner::plan::{IncomingForeignKey, OutgoingForeignKey, TableConst
 use cairn_sql_types::{
     Datum, Oid, Result, SqlError, SqlState, TextContext, TypeKind, is_equal, text_for_message, text_of,
 };
-use cairn_txn::{Isolation, LockStrength, Scan, Txn};
+use cairn_txn::{Isolation, LockStrength, Locking, Read, Scan, Txn, View};
 
 use self::exclusion::KeyIndex;
 use self::prefetch::prefetch_children;
@@ -544,7 +544,7 @@ impl TableKeyConstraints {
                 missing = value.is_none().then(|| keys[position].1);
                 missing.is_none()
             };
-            txn.get_many(&lookup, &mut visit).await?;
+            txn.get_many(&lookup, Read::PLAIN, &mut visit).await?;
         }
         match missing {
             None => Ok(()),
@@ -566,7 +566,7 @@ impl TableKeyConstraints {
         for keys in keys.chunks(tunable!(CHECK_BATCH_KEYS)) {
             let locks = keys.iter().map(|key| existence_lock(key)).collect();
             let found = txn.check_references(keys, locks).await?;
-            if txn.has_strict_snapshot() {
+            if txn.options.has_strict_snapshot() {
                 newer.extend(keys_after_snapshot(txn, keys, &found).await?);
             }
             absent.extend(keys.iter().zip(found).filter(|(_, exists)| !exists).map(|(key, _)| key.clone()));
@@ -582,7 +582,7 @@ impl TableKeyConstraints {
         // it as absent. Commit would not detect this if the referencing row is later rolled back,
         // so fail now.
         let is_inconsistent = |r: &ReferenceCheck| newer.binary_search(&r.key).is_ok() && !is_too_new(r);
-        if !newer.is_empty() && txn.tracks_reads() && references.iter().any(is_inconsistent) {
+        if !newer.is_empty() && txn.options.tracks_reads() && references.iter().any(is_inconsistent) {
             return Err(concurrent_update_error());
         }
         let is_missing =
@@ -603,7 +603,7 @@ async fn keys_after_snapshot(txn: &mut Txn, keys: &[Bytes], found: &[bool]) -> R
         was_deleted = value.is_some() && !found[position];
         !was_deleted
     };
-    txn.get_many(keys, &mut visit).await?;
+    txn.get_many(keys, Read::PLAIN, &mut visit).await?;
     if was_deleted { Err(concurrent_update_error()) } else { Ok(newer) }
 }
 
@@ -634,8 +634,9 @@ impl OutboundForeignKey {
         Ok(if exists { key.into() } else { Bytes::new() })
     }
 
-    /// Returns the index that would have the key that a row references, and that key as a row of the
-    /// index's table. The key includes all partition key columns, so it determines the partition.
+    /// Returns the index that would have the key that a row references, and that key as a row of
+    /// the index's table. The key includes all partition key columns, so it determines the
+    /// partition.
     fn locate(&self, row: &[Datum], eval: &EvalContext) -> Result<Option<(KeyIndex<'_>, Vec<Datum>)>> {
         let index = &self.layout.indexes[self.access.index];
         let Some(values) = self.access.key_values(&index.columns, eval, row)? else { return Ok(None) };
@@ -809,7 +810,7 @@ impl ForeignKeyChecks {
     #[boxed]
     async fn run_all_checks(&self, cx: &mut Context<'_>, events: &mut StatementEvents) -> Result<()> {
         // Make the statement's writes visible.
-        cx.txn.advance_command();
+        cx.txn.writes.advance_command();
         if events.early_references > 0 && !events.parent_changes.is_empty() {
             // PostgreSQL handles events in order: a new row whose parent a later operation deletes
             // violates the constraint, instead of being removed by the cascade.
@@ -960,13 +961,13 @@ impl ForeignKeyChecks {
             if let Some(writer) = triggered {
                 Box::pin(writer.before_statement(cx, events, &[removed.event()])).await?;
                 // The search must see any referencing rows that the triggers wrote.
-                cx.txn.advance_command();
+                cx.txn.writes.advance_command();
             }
-            let command = cx.txn.command_seq();
+            let command = cx.txn.writes.seq();
             let changed = self.act_on_children(cx, removed, now, None, events).await?;
             if !changed.is_empty() {
                 // These rows are locked now, so a second search sees their final versions.
-                cx.txn.forget_latest_reads(now, command);
+                cx.txn.participants.forget_latest_reads(now, command);
                 let later = cx.txn.latest_timestamp().await?;
                 if !self.act_on_children(cx, removed, later, Some(&changed), events).await?.is_empty() {
                     return Err(concurrent_update_error());
@@ -979,7 +980,7 @@ impl ForeignKeyChecks {
                     Some(removed.foreign_key.child.owner),
                 );
             }
-            cx.txn.advance_command();
+            cx.txn.writes.advance_command();
         }
         Ok(())
     }
@@ -1041,10 +1042,16 @@ impl ForeignKeyChecks {
             if is_deferrable && cx.eval.session.is_deferred(key.id, key.deferred)? {
                 let mut parent_change = removed.change.clone();
                 parent_change.parent.constraint = Some(key.id);
-                cx.txn.defer(Arc::new(DeferredEvent::ParentChange(parent_change)));
+                cx.txn.writes.defer(Arc::new(DeferredEvent::ParentChange(parent_change)));
             } else if key.is_temporal {
                 self.check_removed_period(cx, removed).await?;
-            } else if cx.txn.lock_latest(&removed.key, LockStrength::Exclusive).await?.value.is_none() {
+            } else if cx
+                .txn
+                .get_locked(&removed.key, Locking::rechecked(LockStrength::Exclusive))
+                .await?
+                .value
+                .is_none()
+            {
                 left.push(removed);
             }
         }
@@ -1101,7 +1108,7 @@ impl ForeignKeyChecks {
             let Some(reference) = writer.foreign_key(reference_check.constraint) else { continue };
             let key = &reference.key;
             if key.deferrable && cx.eval.session.is_deferred(key.id, key.deferred)? {
-                cx.txn.defer(Arc::new(DeferredEvent::Reference(reference_check)));
+                cx.txn.writes.defer(Arc::new(DeferredEvent::Reference(reference_check)));
             } else if let Some(reference_check) =
                 writer.refresh_reference(cx.txn, reference_check, cx.eval).await?
             {
@@ -1144,7 +1151,7 @@ impl ForeignKeyChecks {
             if deferrable.deferrable
                 && cx.eval.session.is_deferred(key_check.constraint, deferrable.deferred)?
             {
-                cx.txn.defer(Arc::new(DeferredEvent::KeyConflict(key_check)));
+                cx.txn.writes.defer(Arc::new(DeferredEvent::KeyConflict(key_check)));
             } else {
                 due.push((key_check, position, writer));
             }
@@ -1159,9 +1166,9 @@ impl ForeignKeyChecks {
             if keys.len() > 1 && cx.txn.should_prefetch() {
                 let scans: Vec<_> =
                     keys.iter().map(|key| (prefix_scan(key), CONFLICT_PREFETCH_ENTRIES)).collect();
-                let saved = cx.txn.begin_latest_read(now, false);
-                let prefetched = cx.txn.prefetch_scans(&scans, u32::MAX).await;
-                cx.txn.end_latest_read(saved);
+                let saved = cx.txn.enter(View::Latest(now));
+                let prefetched = cx.txn.prefetch_spans(&scans, u32::MAX, Read::PLAIN).await;
+                cx.txn.leave(saved);
                 prefetched?;
             }
             for (key_check, position, writer) in due {
@@ -1257,7 +1264,7 @@ impl ChildRowScan {
 
     /// Returns the next rows, reading at timestamp `now`.
     async fn next(&mut self, cx: &mut Context<'_>, now: Timestamp) -> Result<Option<Vec<Vec<Datum>>>> {
-        let left = cx.txn.begin_latest_read(now, self.is_index_lookup);
+        let left = cx.txn.enter(if self.is_index_lookup { View::Checked(now) } else { View::Latest(now) });
         let mut inner = Context {
             txn: &mut *cx.txn,
             node: cx.node,
@@ -1265,10 +1272,11 @@ impl ChildRowScan {
             memory: cx.memory,
             isolation: cx.isolation,
             cancel: cx.cancel,
+            read: Read::PLAIN,
             session: None,
         };
         let batch = self.operator.next(&mut inner).await;
-        cx.txn.end_latest_read(left);
+        cx.txn.leave(left);
         let Some(batch) = batch? else { return Ok(None) };
         let batch = batch.compact();
         let rows = (0..batch.rows).map(|i| {
@@ -1305,10 +1313,15 @@ async fn apply_action(
         Some(assignments) => (writer.update_lock_strength(assigned_columns(assignments)), "updated"),
         None => (LockStrength::Exclusive, "deleted"),
     };
-    let found = cx.txn.lock_latest(key, strength).await?;
+    let found = cx.txn.get_locked(key, Locking::rechecked(strength)).await?;
     if found.changed_at.is_some_and(|ts| ts > now) {
         let key = Bytes::copy_from_slice(key);
-        changed.extend(cx.txn.follow_row(key.clone(), now, strength, &|_| true).await?.map(|row| row.key));
+        changed.extend(
+            cx.txn
+                .follow_row(key.clone(), now, Locking::rechecked(strength), &|_| true)
+                .await?
+                .map(|row| row.key),
+        );
         changed.insert(key);
         return Ok(());
     }

@@ -9,7 +9,7 @@ use cairn_sql_catalog::rowenc::large_value::{self, Reference, StoredRow, has_ref
 use cairn_sql_catalog::rowenc::row::RowLayout;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_types::{Datum, Result};
-use cairn_txn::{Txn, TxnError};
+use cairn_txn::{Txn, TxnError, View};
 
 use super::writer::TableWriter;
 
@@ -49,9 +49,9 @@ pub(super) async fn decode_locked(
     row: &mut Vec<Datum>,
     is_needed: impl Fn(usize) -> bool,
 ) -> Result<()> {
-    let saved = txn.begin_locked_read();
+    let saved = txn.enter(View::Locked);
     let decoded = large_value::decode_columns(txn, layout, entry, row, is_needed).await;
-    txn.end_locked_read(saved);
+    txn.leave(saved);
     decoded
 }
 
@@ -130,7 +130,7 @@ impl TableWriter {
                 continue;
             }
             for (number, chunk_key) in value.reference.chunk_keys(key).enumerate() {
-                if txn.cancel_token().is_canceled() {
+                if txn.options.cancel.is_canceled() {
                     return Err(TxnError::Canceled.into());
                 }
                 txn.put(chunk_key, value.chunk(number)).await?;

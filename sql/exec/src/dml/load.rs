@@ -41,7 +41,7 @@ impl BulkLoader {
     /// Returns whether this many entries are cheaper as ordinary writes, which are sent with the
     /// commit.
     pub fn should_buffer(&self, txn: &Txn, entries: usize) -> bool {
-        !self.has_loaded && (entries as u64) < txn.bulk_threshold_rows()
+        !self.has_loaded && (entries as u64) < txn.db.bulk_threshold_rows()
     }
 
     /// Writes new entries, whose keys must be distinct. The transaction sees them after
@@ -59,7 +59,7 @@ impl BulkLoader {
         }
         // If the transaction lost its locks, the table's data could be garbage collected, and
         // entries loaded after that would never be removed.
-        txn.check_locks_held().await?;
+        txn.check_locks(false).await?;
         self.has_loaded = true;
         let read_ts = txn.read_ts().await?;
         let mut rest = EntryMerge::new(std::slice::from_ref(entries));

@@ -14,7 +14,7 @@ use cairn_sql_expr::{Program, SequenceRef};
 use cairn_sql_planner::plan::PolicyEvent;
 use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
-use cairn_txn::LockStrength;
+use cairn_txn::{LockStrength, Locking};
 
 use super::bulk::{InputRow, InsertBuffers, PendingChanges};
 use super::expected_locks::{expect_changes, expect_inserts, expect_merges};
@@ -414,7 +414,7 @@ async fn insert(
     let mut output = ReturningBuffer::new(plan.returning.as_ref().map(|_| kinds()));
     let may_buffer = plan.returning.is_none() && !has_observers(&plan.writer, state, cx);
     let locked_rows = if may_buffer && plan.on_conflict.is_none() {
-        batch.rows.min(cx.txn.bulk_threshold_rows().saturating_sub(insert_state.rows + 1) as usize)
+        batch.rows.min(cx.txn.db.bulk_threshold_rows().saturating_sub(insert_state.rows + 1) as usize)
     } else {
         batch.rows
     };
@@ -450,7 +450,7 @@ async fn insert(
             output.push(
                 target.root_row(&row).iter().chain([&Datum::Oid(target.writer.table.id), &xmax]).chain(old),
             );
-        } else if may_buffer && insert_state.rows >= cx.txn.bulk_threshold_rows() {
+        } else if may_buffer && insert_state.rows >= cx.txn.db.bulk_threshold_rows() {
             let Some(target) = prepare_insert(cx, &plan.writer, &mut row, row_id).await? else { continue };
             insert_state.bulk.add(target, state, &row, cx, insert_state.rows)?;
             output.push([]);
@@ -505,13 +505,14 @@ async fn insert_on_conflict(
     if conflict.lock_strength(target) == LockStrength::Exclusive {
         cx.txn.lock_row(&key, LockStrength::Exclusive).await?;
     }
-    let Some(value) = cx.txn.get_latest(&key).await? else {
+    let Some(value) = cx.txn.get_locked(&key, Locking::RECHECKED_UPSERT).await?.value else {
         return Err(crate::scan::dangling_entry_error(&key));
     };
     // The statement sees another version if one of its functions, triggers or data-modifying CTEs
     // has written the row.
     if (cx.session.is_some() || state.is_shared)
-        && cx.txn.lock_latest(&key, LockStrength::NO_KEY_UPDATE).await?.value.as_ref() != Some(&value)
+        && cx.txn.get_locked(&key, Locking::rechecked(LockStrength::NO_KEY_UPDATE)).await?.value.as_ref()
+            != Some(&value)
     {
         return Err(affected_twice_error());
     }
@@ -548,7 +549,9 @@ async fn insert_on_conflict(
         return Ok(None);
     }
     let may_have_changed = writes.is_some() || cx.session.is_some();
-    if may_have_changed && cx.txn.get_latest(&key).await?.as_ref() != Some(&value) {
+    if may_have_changed
+        && cx.txn.get_locked(&key, Locking::RECHECKED_UPSERT).await?.value.as_ref() != Some(&value)
+    {
         return Err(already_modified_error("updated"));
     }
     let lock = RowLock::Newest { member: target.position, stored: &value };
@@ -724,7 +727,7 @@ impl ChangeState {
         output.rows += self.pending.take_written();
         if is_final {
             for InputRow { batch, index } in std::mem::take(&mut self.repeats) {
-                if cx.txn.may_have_seen_newer() {
+                if cx.may_have_seen_newer() {
                     self.change_row(plan, state, cx, &mut batch.row(index), output).await?;
                 }
             }
@@ -757,7 +760,10 @@ impl ChangeState {
         let new = plan.new_row(cx, input).await?;
         let found = cx
             .txn
-            .lock_latest(&key, row_lock_strength(writer, &key, &input[..width], new.as_deref())?)
+            .get_locked(
+                &key,
+                Locking::rechecked(row_lock_strength(writer, &key, &input[..width], new.as_deref())?),
+            )
             .await?;
         match found.changed_at {
             Some(_) => self.recheck_row(plan, state, cx, input, output).await,
@@ -785,7 +791,10 @@ impl ChangeState {
         let new = plan.new_row(cx, &input).await?;
         let found = cx
             .txn
-            .lock_latest(&key, row_lock_strength(writer, &key, &input[..width], new.as_deref())?)
+            .get_locked(
+                &key,
+                Locking::rechecked(row_lock_strength(writer, &key, &input[..width], new.as_deref())?),
+            )
             .await?;
         plan.write_locked_row(state, cx, (&key, &mut input), new, found.value, output).await
     }
@@ -915,7 +924,7 @@ async fn merge(
                 }
                 _ => (LockStrength::Exclusive, PolicyEvent::MergeDelete),
             };
-            let found = cx.txn.lock_latest(key, strength).await?;
+            let found = cx.txn.get_locked(key, Locking::rechecked(strength)).await?;
             if found.changed_at.is_some() && scanned_key.is_none() {
                 state.unmark_changed(key);
                 let rows = rechecker.recheck_target(cx, state, key, &input).await?;

@@ -27,7 +27,7 @@ use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_sql_planner::plan::PolicyEvent;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, is_equal};
-use cairn_txn::LockStrength;
+use cairn_txn::{LockStrength, Locking};
 
 use super::bulk::{InputRow, PendingChanges};
 use super::large_values::LockedRow;
@@ -195,7 +195,10 @@ pub(super) async fn lock_and_write(
     writer: &TableWriter,
     change: RowModification<'_>,
 ) -> Result<bool> {
-    let found = cx.txn.lock_latest(change.key, writer.change_lock_strength(change.old, change.new)).await?;
+    let found = cx
+        .txn
+        .get_locked(change.key, Locking::rechecked(writer.change_lock_strength(change.old, change.new)))
+        .await?;
     if found.changed_at.is_none() {
         write_change(cx, state, WriteTarget::table(writer), change, found.value.as_ref()).await?;
     }

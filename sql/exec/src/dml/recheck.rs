@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
@@ -20,7 +19,7 @@ use cairn_sql_planner::plan::physical::Node;
 use cairn_sql_planner::plan::recheck::{JoinSide, Recheck, RecheckExpr, RecheckStep, RecheckTable};
 use cairn_sql_types::range::Range;
 use cairn_sql_types::{Datum, Oid, Result, TextContext, TypeKind};
-use cairn_txn::{RetryReason, RowVersion, TxnError};
+use cairn_txn::{Locking, RetryReason, RowVersion, TxnError, View};
 
 use super::foreign_key::{existence_lock, is_identical};
 use super::large_values::decode_locked;
@@ -180,12 +179,7 @@ impl Rechecker {
         }
         let mut versions = Vec::new();
         for table in &self.plan.recheck.tables {
-            let timeout =
-                (table.wait != LockWait::Block).then(|| cx.txn.set_lock_timeout(Some(Duration::ZERO)));
             let version = lock_version(cx, table, self.plan.key_in(input, table)).await;
-            if let Some(timeout) = timeout {
-                cx.txn.set_lock_timeout(timeout);
-            }
             versions.push(match (version, table.wait) {
                 (Err(TxnError::LockTimeout), LockWait::SkipLocked) => None,
                 (Err(TxnError::LockTimeout), LockWait::NoWait) => {
@@ -292,9 +286,9 @@ impl Rechecker {
             self.cached_results.entry(expr).or_insert_with(|| subqueries.iter().map(|_| None).collect());
         match evaluate(program, subqueries, cached, &run.variables, &self.exec_state, cx).await? {
             Datum::Bytea(key) if commit_timestamp_key(&run.plan.recheck.exprs[expr].value).is_some() => {
-                let saved = cx.txn.begin_locked_read();
+                let saved = cx.txn.enter(View::Locked);
                 let found = cx.txn.commit_timestamps(&[Bytes::copy_from_slice(&key)]).await;
-                cx.txn.end_locked_read(saved);
+                cx.txn.leave(saved);
                 Ok(found?[0].map_or(Datum::Null, |ts| Datum::Int8(ts.0.cast_signed())))
             }
             value => Ok(value),
@@ -361,13 +355,14 @@ async fn lock_version(
     let is_in_table =
         |key: &[u8]| member_of(table, key).is_some() || index_of(key) == Some(table.table.indexes[0].id);
     let (read_ts, strength) = (cx.txn.read_ts().await?, lock_strength(table.strength));
-    let version = cx.txn.follow_row(key.clone(), read_ts, strength, &is_in_table).await?;
+    let lock = Locking { waits: table.wait == LockWait::Block, ..Locking::rechecked(strength) };
+    let version = cx.txn.follow_row(key.clone(), read_ts, lock, &is_in_table).await?;
     if let Some(moved) = version.as_ref().filter(|version| version.key != key) {
         if table.strength == RowLock::Update && !table.table.referenced_by.is_empty() {
-            cx.txn.lock(&existence_lock(&moved.key), strength).await?;
+            cx.txn.lock(&existence_lock(&moved.key), lock).await?;
         } else if table.strength == RowLock::KeyShare {
             // This lock has no observed version for the commit to validate.
-            cx.txn.exists_now(&moved.key).await?;
+            cx.txn.check_references(std::slice::from_ref(&moved.key), Vec::new()).await?;
         }
     }
     Ok(version)
@@ -377,7 +372,7 @@ async fn lock_version(
 /// statement. ALTER TYPE ... ADD VALUE does not wait for table locks.
 pub(super) fn check_enum_labels(cx: &Context<'_>, table: &TableDesc, row: &[Datum]) -> Result<()> {
     let mut values = row.iter().zip(table.columns.iter());
-    if cx.txn.rechecks_rows()
+    if cx.txn.options.rechecks_rows()
         && values.any(|(value, column)| has_unknown_label(value, column.ty.kind, &cx.eval.text))
     {
         return Err(TxnError::StaleCatalog.into());

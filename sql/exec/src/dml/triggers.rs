@@ -22,6 +22,7 @@ use cairn_sql_planner::plan::variables::TransitionTableRef;
 use cairn_sql_planner::plan::{OutputColumn, TableConstraints};
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TypeKind};
+use cairn_txn::Locking;
 
 use super::event_queue::{EventQueue, QueuedEvent};
 use super::foreign_key::{DeferredEvent, StatementEvents};
@@ -339,7 +340,7 @@ async fn fire_after_row_triggers(
                 let (old, new) = (old.clone(), new.clone());
                 if trigger.deferrable && cx.eval.session.is_deferred(trigger.id, trigger.deferred)? {
                     let (table, trigger) = (triggers.table.id, trigger.id);
-                    cx.txn.defer(Arc::new(DeferredEvent::Trigger(DeferredTrigger {
+                    cx.txn.writes.defer(Arc::new(DeferredEvent::Trigger(DeferredTrigger {
                         table,
                         trigger,
                         role,
@@ -492,7 +493,7 @@ impl TableWriter {
         }
         // Lock the row, so that no other transaction changes it while the triggers run.
         let strength = self.change_lock_strength(old, new.as_deref().map(|new| &new[..]));
-        let seen = cx.txn.lock_latest(key, strength).await?.value;
+        let seen = cx.txn.get_locked(key, Locking::rechecked(strength)).await?.value;
         // PostgreSQL says "updated" here even for a deletion.
         check_unmodified(cx, key, seen.as_ref(), "updated").await?;
         // The triggers see NULL in generated columns. The old values are then put back, because
@@ -508,7 +509,7 @@ impl TableWriter {
         if let Some(new) = new {
             generated().for_each(|at| new[at] = old[at].clone());
         }
-        if cx.txn.get_latest(key).await? != seen {
+        if cx.txn.get_locked(key, Locking::RECHECKED_UPSERT).await?.value != seen {
             return Err(already_modified_error(verb));
         }
         Ok(true)

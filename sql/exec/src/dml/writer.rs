@@ -23,7 +23,7 @@ use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_planner::plan::physical::Assignment;
 use cairn_sql_planner::plan::{PolicyEvent, WriteConstraints};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TextContext, TypeKind, is_equal, text_for_message};
-use cairn_txn::{LockStrength, Txn};
+use cairn_txn::{LockStrength, Locking, Txn};
 use hashbrown::HashSet;
 use parking_lot::Mutex;
 
@@ -666,14 +666,14 @@ impl TableWriter {
                 &eval.text,
             )?;
         }
-        if txn.may_have_deleted_row(self.table.id, &key) {
-            txn.end_row(&key).await?;
+        if txn.writes.may_have_deleted_row(self.table.id, &key) {
+            txn.forward_row(&key, &[]).await?;
         }
         self.log_change(txn, None, Some(row), &eval.text)?;
         txn.put(key, value.into()).await?;
         RowChange::Insert.count(txn, TableKey::of(&self.table), 1);
         if !state.reads_own_table {
-            txn.advance_command();
+            txn.writes.advance_command();
         }
         Ok(())
     }
@@ -789,7 +789,7 @@ impl TableWriter {
             if old_entry == entry {
                 if moved && kind == EntryKind::Unique {
                     let value = IndexLayout::entry_value(kind, &key[PREFIX_LEN..]);
-                    txn.lock_latest(&entry, LockStrength::Exclusive).await?;
+                    txn.get_locked(&entry, Locking::rechecked(LockStrength::Exclusive)).await?;
                     if !self.owns_entry(txn, position, &entry, &old_key[PREFIX_LEN..]).await? {
                         return Err(self.unique_violation(position, new, &eval.text));
                     }
@@ -807,8 +807,8 @@ impl TableWriter {
             }
             (state.old_entry, state.entry) = (old_entry, entry);
         }
-        if moved && txn.may_have_deleted_row(self.table.id, &key) {
-            txn.end_row(&key).await?;
+        if moved && txn.writes.may_have_deleted_row(self.table.id, &key) {
+            txn.forward_row(&key, &[]).await?;
         }
         if moved || changes_key {
             txn.forward_row(old_key, &key).await?;
@@ -877,7 +877,7 @@ impl TableWriter {
             key_constraints.queue_parent_change(&self.table, &mut state.events, old, new);
         }
         self.log_change(txn, Some(old), None, text)?;
-        txn.note_deleted_row(self.table.id, old_key);
+        txn.writes.note_deleted_row(self.table.id, old_key);
         txn.delete(Bytes::copy_from_slice(old_key)).await?;
         RowChange::Delete.count(txn, TableKey::of(&self.table), 1);
         Ok(())
@@ -895,10 +895,10 @@ impl TableWriter {
     ) -> Result<()> {
         let Some(topic) = self.log_topic else { return Ok(()) };
         topic.append_row(txn, self.log_level, &self.table, old, new, text)?;
-        if txn.needs_log_anchor() {
+        if txn.writes.needs_log_anchor() {
             let mut key = Vec::new();
             self.layout.row_key(new.or(old).expect("a change has a row"), &mut key)?;
-            txn.set_log_anchor(&key);
+            txn.writes.set_log_anchor(&key);
         }
         Ok(())
     }
@@ -946,7 +946,7 @@ impl TableWriter {
             // Lock the unique key like the row, because other transactions may be waiting to insert
             // the same value.
             EntryKind::Unique => {
-                txn.lock_latest(entry, LockStrength::Exclusive).await?;
+                txn.get_locked(entry, Locking::rechecked(LockStrength::Exclusive)).await?;
                 if !self.owns_entry(txn, position, entry, primary_key).await? {
                     return Ok(());
                 }
@@ -969,7 +969,11 @@ impl TableWriter {
         if !self.table.indexes[position].is_incomplete {
             return Ok(true);
         }
-        Ok(txn.get_latest(entry).await?.is_none_or(|owner| owner[..] == *primary_key))
+        Ok(txn
+            .get_locked(entry, Locking::RECHECKED_UPSERT)
+            .await?
+            .value
+            .is_none_or(|owner| owner[..] == *primary_key))
     }
 
     /// Returns the error for a duplicate key in the index at `position`.
@@ -1076,11 +1080,16 @@ async fn delete_all(txn: &mut Txn, keys: impl IntoIterator<Item = Bytes>) -> Res
 /// Returns the latest value of a unique key, regardless of which transaction wrote it. Locks the
 /// key if it is absent, or if `will_update` says that the caller will update the row.
 async fn read_unique_key(txn: &mut Txn, key: &[u8], will_update: bool) -> Result<Option<Bytes>> {
-    let found = if will_update { txn.get_latest(key).await } else { txn.get_to_insert(key).await };
+    let found = if will_update {
+        txn.get_locked(key, Locking::RECHECKED_UPSERT).await.map(|found| found.value)
+    } else {
+        txn.get_to_insert(key).await
+    };
     match found.map_err(SqlError::from) {
-        Err(mut error) if error.fields().retryable && txn.has_strict_snapshot() => {
+        Err(mut error) if error.fields().retryable && txn.options.has_strict_snapshot() => {
             // In PostgreSQL, a key that was deleted after the snapshot is free.
-            error.fields_mut().is_spurious = !txn.exists_now(key).await?;
+            error.fields_mut().is_spurious =
+                txn.check_references(&[Bytes::copy_from_slice(key)], Vec::new()).await? == [false];
             Err(error)
         }
         found => found,

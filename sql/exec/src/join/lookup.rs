@@ -18,6 +18,7 @@ use cairn_sql_planner::plan::access::AccessPlan;
 use cairn_sql_planner::plan::physical::JoinKind;
 use cairn_sql_types::batch::{BATCH_BYTES, Batch, Column};
 use cairn_sql_types::{Datum, Result, TypeKind};
+use cairn_txn::Read;
 
 use super::hash::{NO_ROW, join_rows};
 use crate::scan::decode::{BatchDecoder, scan_column_kind};
@@ -272,7 +273,7 @@ impl LookupBatch {
         if !points.is_empty() {
             let entries: Vec<Bytes> = points.iter().map(|(_, key)| key.clone()).collect();
             cx.txn
-                .get_many(&entries, &mut |position, value| {
+                .get_many(&entries, Read::PLAIN, &mut |position, value| {
                     if let Some(primary_key) = value {
                         left.push(points[position].0);
                         keys.push(plan.layout.key_of_row(primary_key));

@@ -183,10 +183,10 @@ impl Operator for RuleSequence {
                     let Some((plan, is_result)) = self.pending.pop_front() else { return Ok(None) };
                     // Make the writes of the earlier plans visible. If they have replaced versions
                     // above the snapshot, it still has index entries that match no row.
-                    if cx.txn.may_have_seen_newer() {
+                    if cx.may_have_seen_newer() {
                         cx.txn.begin_substatement();
                     } else {
-                        cx.txn.advance_command();
+                        cx.txn.writes.advance_command();
                     }
                     self.current = Some((plan.open(&self.exec_state), is_result));
                 }

@@ -7,11 +7,10 @@
 //! Rows are locked only as the consumer demands them ([`Operator::set_demand`]). SKIP LOCKED skips
 //! rows that other transactions have locked, and tries many rows in one request. At
 //! isolation levels below SERIALIZABLE, its scan also does not wait for commits in flight
-//! ([`cairn_txn::Txn::set_skip_locked_scan`]).
+//! ([`cairn_txn::Read::skips_locked`]).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
@@ -20,7 +19,7 @@ use cairn_sql_parser::ast::{LockWait, RowLock};
 use cairn_sql_types::batch::{Batch, ColumnValues};
 use cairn_sql_types::{Result, SqlError, SqlState};
 use cairn_txn::strength::StrengthSet;
-use cairn_txn::{ExpectedLock, Isolation, LockKind, LockStrength, RetryReason, TxnError};
+use cairn_txn::{ExpectedLock, Isolation, LockKind, LockStrength, Locking, Read, RetryReason, TxnError};
 
 use super::limit::slice;
 use crate::dml::expected_locks::ExpectedLocks;
@@ -107,7 +106,7 @@ pub(crate) fn lock_strength(mode: RowLock) -> LockStrength {
 
 /// Returns whether FOR KEY SHARE looks up key changes. SERIALIZABLE validates its reads instead.
 fn follows_keys(cx: &Context<'_>) -> bool {
-    cx.isolation != Isolation::Serializable && cx.txn.can_follow_rows()
+    cx.isolation != Isolation::Serializable && cx.txn.db.can_follow_rows()
 }
 
 impl LockRowsPlan {
@@ -125,7 +124,7 @@ impl LockRowsPlan {
     /// Removes the rows that the transaction itself has updated or deleted since the query began.
     /// The query cannot see their new versions, and must not return old ones as locked.
     async fn omit_self_modified(&self, cx: &mut Context<'_>, batch: Batch) -> Result<Batch> {
-        if !self.omits_self_modified || !cx.txn.may_have_hidden_writes() {
+        if !self.omits_self_modified || !cx.txn.writes.may_have_hidden_writes() {
             return Ok(batch);
         }
         let (rows, keys): (Vec<usize>, Vec<Bytes>) =
@@ -159,8 +158,9 @@ impl LockRowsPlan {
         locks
     }
 
-    /// Locks up to `max_rows` rows starting at `from`, and waits for conflicting locks. Returns the
-    /// index of the next row, and adds the keys of the rows that need a recheck to `changed`.
+    /// Locks up to `max_rows` rows starting at `from`, and waits for conflicting locks unless that
+    /// is ruled out by NOWAIT. Returns the index of the next row, and adds the keys of the rows
+    /// that need a recheck to `changed`.
     async fn lock_all(
         &self,
         cx: &mut Context<'_>,
@@ -181,11 +181,12 @@ impl LockRowsPlan {
             cx.txn.expect_locks(expected);
         }
         for ExpectedLock { key, strength, kind } in locks {
+            let lock = Locking { waits: self.wait == LockWait::Block, ..Locking::rechecked(strength) };
             match kind {
-                LockKind::Object => cx.txn.lock(&key, strength).await?,
-                LockKind::Row => cx.txn.lock_row(&key, strength).await?,
+                LockKind::Object => cx.txn.lock(&key, lock).await?,
+                LockKind::Row => cx.txn.lock_row(&key, lock).await?,
                 LockKind::RowWithValue => {
-                    changed.extend(cx.txn.lock_latest(&key, strength).await?.changed_at.map(|_| key))
+                    changed.extend(cx.txn.get_locked(&key, lock).await?.changed_at.map(|_| key))
                 }
             }
         }
@@ -196,8 +197,10 @@ impl LockRowsPlan {
                 // A key that exists may belong to another row by now. Other updates are ignored.
                 *changed = self.changed_rows(cx, keys).await?;
             } else if let Some(deleted) = exist.iter().position(|exists| !exists) {
-                let (reason, key) =
-                    (RetryReason::ConcurrentUpdate, cx.txn.rechecks_rows().then(|| keys[deleted].clone()));
+                let (reason, key) = (
+                    RetryReason::ConcurrentUpdate,
+                    cx.txn.options.rechecks_rows().then(|| keys[deleted].clone()),
+                );
                 return Err(TxnError::Retry { reason, key, other_session: None }.into());
             }
         }
@@ -224,24 +227,6 @@ impl LockRowsPlan {
         Ok(changed)
     }
 
-    /// Like [`LockRowsPlan::lock_all`], but fails instead of waiting (NOWAIT).
-    async fn lock_nowait(
-        &self,
-        cx: &mut Context<'_>,
-        batch: &Batch,
-        from: usize,
-        max_rows: usize,
-        changed: &mut BTreeSet<Bytes>,
-    ) -> Result<usize> {
-        let timeout = cx.txn.set_lock_timeout(Some(Duration::ZERO));
-        let outcome = self.lock_all(cx, batch, from, max_rows, changed).await;
-        cx.txn.set_lock_timeout(timeout);
-        outcome.map_err(|error| match error.state() {
-            SqlState::LOCK_NOT_AVAILABLE => row_locked_error(&self.table),
-            _ => error,
-        })
-    }
-
     /// Locks up to `max_rows` rows starting at `from`, skipping those that other transactions have
     /// locked. Returns the indexes of the locked rows, and that of the first row not tried.
     async fn lock_skip_locked(
@@ -257,10 +242,10 @@ impl LockRowsPlan {
         let (rows, keys): (Vec<usize>, Vec<Bytes>) = rows.unzip();
         let locks_existence = self.strength == RowLock::Update && self.is_referenced;
         let mut held_before = Vec::new();
-        if locks_existence && cx.txn.has_locked_rows() {
-            held_before.extend(keys.iter().map(|key| cx.txn.held_strengths(key)));
+        if locks_existence && cx.txn.participants.has_locked_rows() {
+            held_before.extend(keys.iter().map(|key| cx.txn.participants.held_strengths(key)));
         }
-        let acquired = cx.txn.lock_skip_locked_since(&keys, self.lock_strength(), max_rows, since).await?;
+        let acquired = cx.txn.lock_skip_locked(&keys, self.lock_strength(), max_rows, since).await?;
         let to = acquired.get(max_rows - 1).map_or(end, |last| rows[*last] + 1);
         let mut locked = Vec::with_capacity(acquired.len());
         if locks_existence && acquired.len() > 1 {
@@ -276,7 +261,7 @@ impl LockRowsPlan {
             } else {
                 // A foreign key check holds the existence lock.
                 let retained = held_before.get(index).copied().unwrap_or(StrengthSet::NONE);
-                cx.txn.restore_row_lock(&keys[index], retained).await?;
+                cx.txn.unlock(&keys[index], retained).await?;
             }
         }
         cx.txn.finish_expected_locks().await?;
@@ -293,11 +278,11 @@ impl LockRows {
         locked: Batch,
         changed: &BTreeSet<Bytes>,
     ) -> Result<Batch> {
-        if !changed.is_empty() && !cx.txn.rechecks_rows() {
+        if !changed.is_empty() && !cx.txn.options.rechecks_rows() {
             return Err(concurrent_update_error());
         }
         let Some(rechecker) = &mut self.rechecker else { return Ok(locked) };
-        let checks_others = rechecker.is_shared() && cx.txn.may_have_seen_newer();
+        let checks_others = rechecker.is_shared() && cx.may_have_seen_newer();
         if changed.is_empty() && !checks_others {
             return Ok(locked);
         }
@@ -314,13 +299,11 @@ impl LockRows {
     }
 
     async fn read(&mut self, cx: &mut Context<'_>) -> Result<Option<Batch>> {
-        if !self.plan.is_skip_locked_scan || cx.txn.tracks_reads() {
+        if !self.plan.is_skip_locked_scan || cx.txn.options.tracks_reads() {
             return self.input.next(cx).await;
         }
-        cx.txn.set_skip_locked_scan(true);
-        let batch = self.input.next(cx).await;
-        cx.txn.set_skip_locked_scan(false);
-        self.read_ts = cx.txn.current_snapshot();
+        let batch = self.input.next(&mut cx.with_read(Read { skips_locked: true, ..Read::PLAIN })).await;
+        self.read_ts = cx.txn.snapshot.current();
         batch
     }
 }
@@ -330,7 +313,7 @@ impl Operator for LockRows {
         Box::pin(async move {
             let max_rows = self.demand;
             loop {
-                if self.read_ts.is_some() && self.read_ts != cx.txn.current_snapshot() {
+                if self.read_ts.is_some() && self.read_ts != cx.txn.snapshot.current() {
                     // The read timestamp has advanced, and the scan's results are not known to be
                     // valid at the new one.
                     return Err(concurrent_update_error());
@@ -346,11 +329,11 @@ impl Operator for LockRows {
                 let mut since = self.search_start;
                 let (locked, to) = match plan.wait {
                     LockWait::SkipLocked => {
-                        if since.is_none() && cx.txn.rechecks_rows() && cx.txn.can_follow_rows() {
+                        if since.is_none() && cx.txn.options.rechecks_rows() && cx.txn.db.can_follow_rows() {
                             since = Some(cx.node.db().now().await?);
                         }
                         let (acquired, to) = plan.lock_skip_locked(cx, &batch, from, max_rows, since).await?;
-                        if cx.txn.may_have_seen_newer() && since.is_some()
+                        if cx.may_have_seen_newer() && since.is_some()
                             || plan.strength == RowLock::KeyShare && follows_keys(cx)
                         {
                             let keys = acquired.iter().filter_map(|i| plan.key(&batch, *i)).collect();
@@ -360,12 +343,11 @@ impl Operator for LockRows {
                         (Batch { selection: Some(selection), ..batch.clone() }, to)
                     }
                     wait => {
-                        let to = match wait {
-                            LockWait::NoWait => {
-                                plan.lock_nowait(cx, &batch, from, max_rows, &mut changed).await?
-                            }
-                            _ => plan.lock_all(cx, &batch, from, max_rows, &mut changed).await?,
-                        };
+                        let locked = plan.lock_all(cx, &batch, from, max_rows, &mut changed).await;
+                        let to = locked.map_err(|error| match (wait, error.state()) {
+                            (LockWait::NoWait, SqlState::LOCK_NOT_AVAILABLE) => row_locked_error(&plan.table),
+                            _ => error,
+                        })?;
                         (slice(batch.clone(), from, to), to)
                     }
                 };

@@ -226,7 +226,7 @@ impl GatherPlan {
         let (start, end) = self.table.storage_of(&self.table.indexes[self.access.index]).bounds();
         let spans_buckets = self.access.spans_buckets(&self.table);
         // All nodes can share the work on a distributed table, even if this one has replicas.
-        let prefers_local_copies = !spans_buckets || cx.txn.is_historical();
+        let prefers_local_copies = !spans_buckets || cx.txn.options.as_of.is_some();
         if prefers_local_copies && cx.txn.has_local_copy(&start, &end) {
             return Ok(None);
         }
@@ -309,7 +309,7 @@ impl GatherPlan {
                     }
                 }
             }
-            if !looked_up.is_empty() && cx.txn.tracks_reads() && lookups < MIN_UNRECORDED_LOOKUPS {
+            if !looked_up.is_empty() && cx.txn.options.tracks_reads() && lookups < MIN_UNRECORDED_LOOKUPS {
                 return None;
             }
             spans.extend(looked_up.into_iter().map(|(start, end)| Span { start, end }));
@@ -363,7 +363,7 @@ impl Operator for Chooser {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         match self.chosen.take() {
             Some(chosen) => self.chosen.insert(chosen).next(cx),
-            None if !cx.txn.may_send_fragments() => self.adopt(self.plan.ordinary.open(&self.state)).next(cx),
+            None if !cx.may_send_fragments() => self.adopt(self.plan.ordinary.open(&self.state)).next(cx),
             None => Box::pin(async move {
                 let chosen = self.plan.choose(cx, &self.state).await?;
                 self.adopt(chosen).next(cx).await

@@ -124,7 +124,7 @@ impl RowPushdown {
         counter: &ScanCounter,
     ) -> Result<Option<Batch>> {
         if matches!(self, RowPushdown::Unstarted)
-            && cx.txn.may_send_fragments()
+            && cx.may_send_fragments()
             && cursor.entries_in_buckets().is_none_or(|entries| entries >= MIN_ENTRIES_IN_BUCKETS)
         {
             *self = Box::pin(plan.start(cx, cursor)).await?;

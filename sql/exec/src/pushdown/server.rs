@@ -11,7 +11,7 @@ use cairn_sql_planner::plan::access::Span;
 use cairn_sql_planner::plan::physical::Op;
 use cairn_sql_types::{Result, SqlError, SqlState, TypeKind, memory};
 use cairn_txn::fragment::{FragmentResponse, FragmentRunner, FragmentWork, MAX_RESULT_BYTES};
-use cairn_txn::{CancelToken, Isolation, TxnOptions};
+use cairn_txn::{CancelToken, Isolation, Read, TxnOptions};
 
 use super::fragment::{CompiledFragment, Fragment};
 use super::wire::{encode_batch, encode_node_rows};
@@ -74,6 +74,7 @@ async fn run(node: &Arc<ExecEnv>, work: FragmentWork) -> Option<FragmentResponse
         memory: &memory,
         isolation,
         cancel: &cancel,
+        read: Read::PLAIN,
         session: None,
     };
     let mut spans: Vec<Span> = work.spans.into_iter().map(|(start, end)| Span { start, end }).collect();

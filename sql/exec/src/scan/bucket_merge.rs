@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cairn_sql_catalog::rowenc::bucket::{BucketSet, with_first_byte};
 use cairn_sql_planner::plan::access::Span;
 use cairn_sql_types::Result;
-use cairn_txn::Scan;
+use cairn_txn::{Read, Scan};
 
 use crate::Context;
 
@@ -94,7 +94,8 @@ impl BucketMerge {
             if self.prefetched == 0 && self.unread.len() > 1 && cx.txn.should_prefetch() {
                 let rests = self.unread.iter().rev().filter_map(|part| self.parts[*part].rest.clone());
                 let scans: Vec<(Scan, u32)> = rests.map(|scan| (scan, initial)).collect();
-                self.prefetched = cx.txn.prefetch_scans(&scans, initial * self.parts.len() as u32).await?;
+                self.prefetched =
+                    cx.txn.prefetch_spans(&scans, initial * self.parts.len() as u32, cx.read).await?;
             }
             self.parts[position].read(cx, initial).await?;
             self.unread.pop();
@@ -119,14 +120,14 @@ impl Part {
     async fn read(&mut self, cx: &mut Context<'_>, initial: u32) -> Result<()> {
         let Some(scan) = self.rest.take() else { return Ok(()) };
         self.read_ahead = (2 * self.read_ahead).max(initial).min(MAX_READ_AHEAD);
-        cx.txn.expect_scan_rows(&scan, self.read_ahead)?;
+        let read = Read { expected_rows: self.read_ahead, ..cx.read };
         let (entries, wanted, mut bytes) = (&mut self.entries, self.read_ahead as usize, 0);
         let mut add = |key: &[u8], value: &[u8]| {
             entries.push_back((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             bytes += key.len() + value.len();
             entries.len() < wanted && bytes < MAX_READ_AHEAD_BYTES
         };
-        self.rest = cx.txn.scan(&scan, &mut add).await?.map(|resume| match scan.reverse {
+        self.rest = cx.txn.read_span(&scan, read, &mut add).await?.map(|resume| match scan.reverse {
             true => Scan { end: resume, ..scan },
             false => Scan { start: resume, ..scan },
         });

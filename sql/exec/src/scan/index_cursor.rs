@@ -18,7 +18,7 @@ use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::access::{AccessPlan, Span};
 use cairn_sql_types::batch::Column;
 use cairn_sql_types::{Datum, Result, TypeKind};
-use cairn_txn::{Scan, SpanPrefix, Txn};
+use cairn_txn::{Read, Scan, SpanPrefix, Txn};
 
 use super::bucket_merge::BucketMerge;
 use crate::Context;
@@ -141,14 +141,15 @@ impl IndexCursor {
             if let Some(span) = cursor.spans.front()
                 && !(cursor.key_columns > 0 && is_point_span(span, cursor.key_columns))
             {
-                spans.push((span.start.clone(), span.end.clone()));
+                let scan = Scan { start: span.start.clone(), end: span.end.clone(), reverse: false };
+                spans.push((scan, u32::try_from(max_entries).unwrap_or(u32::MAX)));
                 readers.push(cursor);
             }
         }
         if spans.len() < 2 {
             return Ok(());
         }
-        for (cursor, prefix) in readers.into_iter().zip(txn.scan_prefixes(&spans, max_entries).await?) {
+        for (cursor, prefix) in readers.into_iter().zip(txn.read_spans(&spans, Read::PLAIN).await?) {
             let Some(mut prefix) = prefix else { continue };
             match prefix.resume.take() {
                 Some(resume) => cursor.spans[0].start = resume,
@@ -329,7 +330,7 @@ impl IndexCursor {
             if !keys.is_empty() {
                 let read = cx
                     .txn
-                    .get_many(&keys, &mut |position, value| {
+                    .get_many(&keys, cx.read, &mut |position, value| {
                         keep_going = value.is_none_or(|value| row(&keys[position], value));
                         keep_going
                     })
@@ -344,12 +345,10 @@ impl IndexCursor {
             }
             let Some(Span { start, end }) = self.pop_span() else { break };
             let scan = Scan { start, end, reverse: self.reverse };
-            if self.expected_entries > 0 {
-                cx.txn.expect_scan_rows(&scan, self.expected_entries)?;
-            }
+            let read = Read { expected_rows: self.expected_entries, ..cx.read };
             let next = cx
                 .txn
-                .scan(&scan, &mut |key, value| {
+                .read_span(&scan, read, &mut |key, value| {
                     keep_going = row(key, value);
                     keep_going
                 })
@@ -396,7 +395,7 @@ impl IndexCursor {
             .take(MAX_LOOKUP_KEYS)
             .filter_map(|(scan, is_point)| (!is_point).then_some((scan, self.expected_entries)))
             .collect();
-        Ok(cx.txn.prefetch_scans(&scans, self.expected_entries).await?)
+        Ok(cx.txn.prefetch_spans(&scans, self.expected_entries, cx.read).await?)
     }
 
     fn pop_span(&mut self) -> Option<Span> {

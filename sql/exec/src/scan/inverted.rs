@@ -199,7 +199,7 @@ impl Operator for InvertedIndexScan {
                     None => (&*self.decoder, &self.plan.filter),
                 };
                 // Under SKIP LOCKED, it is the fetch that leaves out the locked rows.
-                let (mut batch, fetched) = if decoder.reads_values() || cx.txn.is_skip_locked_scan() {
+                let (mut batch, fetched) = if decoder.reads_values() || cx.read.skips_locked {
                     fetch_rows(cx, &self.matches, decoder, filter, LOOKUP_ROWS).await?
                 } else {
                     let mut rows = decoder.start(self.matches.len());

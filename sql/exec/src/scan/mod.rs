@@ -493,7 +493,7 @@ impl PendingLookups {
             self.add_keys(cx, cursor, plan, before + SCAN_ROWS).await?;
             bytes += self.keys[before..].iter().map(|key| key.len() + size_of::<Bytes>()).sum::<usize>();
         }
-        if self.keys.len() as u64 >= cx.txn.bulk_threshold_rows() {
+        if self.keys.len() as u64 >= cx.txn.db.bulk_threshold_rows() {
             self.keys.sort_unstable();
         }
         Ok(())
@@ -553,7 +553,7 @@ pub(crate) async fn fetch_rows(
     filter: &ScanFilter,
     max: usize,
 ) -> Result<(Batch, usize)> {
-    let (mut rows, may_miss) = (decoder.start(keys.len().min(max)), cx.txn.is_skip_locked_scan());
+    let (mut rows, may_miss) = (decoder.start(keys.len().min(max)), cx.read.skips_locked);
     warm::warm_row_cache(cx, &keys[..keys.len().min(max)]);
     let fetched = fetch_keys(cx, keys, |position, value| {
         let bytes = match value {
@@ -590,7 +590,7 @@ pub async fn fetch_keys(
             false
         }
     };
-    let fetched = cx.txn.get_many(keys, &mut take).await?;
+    let fetched = cx.txn.get_many(keys, cx.read, &mut take).await?;
     failure.map_or(Ok(fetched), Err)
 }
 

@@ -18,13 +18,15 @@ use cairn_sql_planner::plan::access::AccessPlan;
 use cairn_sql_planner::plan::physical::{Node, Op, children};
 use cairn_sql_types::Result;
 use cairn_sql_types::batch::Batch;
-use cairn_txn::{Scan, Txn};
+use cairn_txn::{Purpose, Read, Scan, Txn};
 
 use super::decode::BatchDecoder;
 use super::index_cursor::IndexCursor;
 use super::{SCAN_ROWS, read_row};
 use crate::Context;
 use crate::join::nested_loop::set_slots;
+
+const PREDICTION: Read = Read { purpose: Purpose::Prediction, ..Read::PLAIN };
 
 /// Limits on one prefetch: its keys and spans, the index entries found, and the bytes of rows.
 const MAX_LOOKUPS: usize = 4096;
@@ -84,11 +86,12 @@ impl PrefetchProgress {
     /// Returns whether the caller must prefetch from `row` on and then set `end`. A SERIALIZABLE
     /// snapshot moves on reaching another shard, which invalidates the earlier results.
     pub(crate) fn is_due(&mut self, row: usize, txn: &Txn) -> bool {
-        let before = std::mem::replace(&mut self.snapshot, txn.current_snapshot());
+        let before = std::mem::replace(&mut self.snapshot, txn.snapshot.current());
         if row >= self.end {
             return true;
         }
-        let is_stale = txn.tracks_reads() && before != self.snapshot && self.refetches < MAX_REFETCHES;
+        let is_stale =
+            txn.options.tracks_reads() && before != self.snapshot && self.refetches < MAX_REFETCHES;
         self.refetches += u8::from(is_stale);
         is_stale
     }
@@ -180,13 +183,9 @@ impl<'p> LookupPrefetch<'p> {
     /// table rows that were fetched, by outer row.
     #[boxed]
     pub(crate) async fn run(mut self, txn: &mut Txn) -> Result<(usize, Vec<PrefetchedRow>)> {
-        txn.set_speculative_reads(true);
-        let rows = match self.fetch_entries(txn).await {
-            Ok(row_keys) => self.fetch_rows(txn, row_keys).await,
-            Err(error) => Err(error),
-        };
-        txn.set_speculative_reads(false);
-        Ok((self.end, rows?))
+        let row_keys = self.fetch_entries(txn).await?;
+        let rows = self.fetch_rows(txn, row_keys).await?;
+        Ok((self.end, rows))
     }
 
     /// Fetches the index entries. Returns the keys of the rows to fetch, with their outer rows.
@@ -199,8 +198,8 @@ impl<'p> LookupPrefetch<'p> {
             bytes += value.map_or(0, <[u8]>::len);
             bytes < MAX_ROW_BYTES
         };
-        let keys_read = txn.get_many(&self.keys, &mut visit).await?;
-        let mut scans_read = txn.prefetch_scans(&self.scans, MAX_ENTRIES as u32).await?;
+        let keys_read = txn.get_many(&self.keys, PREDICTION, &mut visit).await?;
+        let mut scans_read = txn.prefetch_spans(&self.scans, MAX_ENTRIES as u32, PREDICTION).await?;
         for (position, (scan, max_entries)) in self.scans[..scans_read].iter().enumerate() {
             let (outer_row, Some(lookup)) = self.scan_sources[position] else { continue };
             if row_keys.len() >= MAX_ENTRIES {
@@ -212,7 +211,7 @@ impl<'p> LookupPrefetch<'p> {
                 row_keys.extend(lookup.row_key(key, value).map(|key| (outer_row, key)));
                 row_keys.len() < max_len
             };
-            txn.scan(scan, &mut visit).await?;
+            txn.read_span(scan, PREDICTION, &mut visit).await?;
         }
         for (outer_row, _) in
             self.key_sources.get(keys_read).into_iter().chain(self.scan_sources.get(scans_read))
@@ -241,7 +240,7 @@ impl<'p> LookupPrefetch<'p> {
             }
             bytes < MAX_ROW_BYTES
         };
-        let read = txn.get_many(&keys, &mut visit).await?;
+        let read = txn.get_many(&keys, PREDICTION, &mut visit).await?;
         self.end = outer_rows.get(read).map_or(self.end, |outer_row| self.end.min(*outer_row));
         Ok(rows)
     }
@@ -259,51 +258,26 @@ pub(crate) async fn prefetch_correlated(
     if lookups.is_empty() || !is_predictable || batch.rows - first < 2 {
         return Ok(batch.rows);
     }
-    if !cx.txn.should_prefetch() {
-        return read_ahead_locally(cx, (lookups, slots), batch, first).await;
+    let is_remote = cx.txn.should_prefetch();
+    let is_short_scan = |lookup: &IndexLookup| !lookup.access.unique && !lookup.access.reverse;
+    if !is_remote && (lookups.len() > MAX_LOCAL_LOOKUPS || !lookups.iter().any(is_short_scan)) {
+        return Ok(batch.rows);
     }
     let (mut prefetch, mut row) = (LookupPrefetch::default(), Vec::new());
     for i in first..batch.rows {
         read_row(batch, i, &mut row);
-        if set_slots(slots, cx, &row).is_err() || !prefetch.add(i, lookups, cx.eval) {
+        if set_slots(slots, cx, &row).is_err()
+            || !prefetch.add(i, lookups, cx.eval)
+            || !is_remote && prefetch.scans.len() >= MAX_LOCAL_SPANS
+        {
             break;
         }
     }
-    Ok(prefetch.run(cx.txn).await?.0)
-}
-
-/// Implements [`prefetch_correlated`] if the leaseholders are on this node.
-async fn read_ahead_locally(
-    cx: &mut Context<'_>,
-    (lookups, slots): (&[IndexLookup], &[(usize, Program)]),
-    batch: &Batch,
-    first: usize,
-) -> Result<usize> {
-    let scans = || lookups.iter().filter(|lookup| !lookup.access.unique && !lookup.access.reverse);
-    let max_entries = scans().map(|lookup| lookup.max_entries as usize).max();
-    let Some(max_entries) = max_entries.filter(|_| lookups.len() <= MAX_LOCAL_LOOKUPS) else {
-        return Ok(batch.rows);
-    };
-    let (mut spans, mut row, mut end) = (Vec::new(), Vec::new(), first);
-    while end < batch.rows && spans.len() < MAX_LOCAL_SPANS {
-        read_row(batch, end, &mut row);
-        end += 1;
-        // The row reports an error when its turn comes.
-        if set_slots(slots, cx, &row).is_err() {
-            break;
-        }
-        for lookup in scans() {
-            if let Ok(cursor) = IndexCursor::open(&lookup.access, &lookup.layout, cx.eval, &[])
-                && let Some((scan, false)) = cursor.upcoming().next()
-            {
-                spans.push((scan.start, scan.end));
-            }
-        }
+    if is_remote {
+        return Ok(prefetch.run(cx.txn).await?.0);
     }
-    if spans.len() > 1 {
-        cx.txn.read_ahead(&spans, max_entries).await?;
-    }
-    Ok(end)
+    cx.txn.prefetch_spans(&prefetch.scans, u32::MAX, PREDICTION).await?;
+    Ok(prefetch.end)
 }
 
 /// Returns whether an expression may be evaluated an extra time, ahead of its row.

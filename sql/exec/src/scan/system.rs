@@ -232,7 +232,7 @@ impl SystemScan {
             let has_more = reader.next_batch(&mut chunk)?;
             Ok((chunk, has_more.then_some(reader)))
         };
-        let (rows, reader) = compute(&*runtime, "inspection", cx.txn.cancel_token().clone(), read).await?;
+        let (rows, reader) = compute(&*runtime, "inspection", cx.txn.options.cancel.clone(), read).await?;
         self.state = reader.map_or(SystemScanState::Done, SystemScanState::Reading);
         Ok(self.plan.view.batch(&self.plan.columns, &rows))
     }

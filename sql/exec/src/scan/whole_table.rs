@@ -12,7 +12,7 @@ use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::access::Span;
 use cairn_sql_types::Result;
 use cairn_sql_types::batch::Batch;
-use cairn_txn::{Scan, Txn};
+use cairn_txn::{Read, Scan, Txn, View};
 
 use super::ScanChunk;
 use super::decode::BatchDecoder;
@@ -61,12 +61,12 @@ impl FullTableReader {
         let span = Span { start: start.clone(), end: end.clone() };
         let eval = EvalContext::constant();
         let read_ts = txn.latest_timestamp().await?;
-        let saved_view = txn.begin_latest_read(read_ts, false);
+        let saved_view = txn.enter(View::Latest(read_ts));
         let parallel = match storage.is_bucketed {
             true => Ok(None),
             false => ParallelScan::start((txn, node), &eval, pipeline, &span, sample, PARALLEL_WORKERS).await,
         };
-        txn.end_latest_read(saved_view);
+        txn.leave(saved_view);
         let parallel = parallel?;
         let remaining = parallel.is_none().then_some(Scan { start, end, reverse: false });
         Ok(FullTableReader { decoder, remaining, parallel, order: None, read_ts })
@@ -95,9 +95,9 @@ impl FullTableReader {
     /// Returns the next batch, or `None` at the end.
     pub async fn next(&mut self, txn: &mut Txn) -> Result<Option<Batch>> {
         if let Some(order) = &mut self.order {
-            let saved_view = txn.begin_latest_read(self.read_ts, false);
+            let saved_view = txn.enter(View::Latest(self.read_ts));
             let batch = order.next(txn, &mut self.remaining, &self.decoder).await;
-            txn.end_latest_read(saved_view);
+            txn.leave(saved_view);
             return batch;
         }
         if let Some(parallel) = &mut self.parallel {
@@ -113,10 +113,10 @@ impl FullTableReader {
         let Some(scan) = self.remaining.take() else { return Ok(None) };
         let filter = ScanFilter::default();
         let mut chunk = ScanChunk::new(&self.decoder, &filter, usize::MAX);
-        let saved_view = txn.begin_latest_read(self.read_ts, false);
+        let saved_view = txn.enter(View::Latest(self.read_ts));
         let next = txn.scan(&scan, &mut |key, value| chunk.add(key, value)).await;
         let loaded = if next.is_ok() { chunk.load(txn, &EvalContext::constant()).await } else { Ok(()) };
-        txn.end_latest_read(saved_view);
+        txn.leave(saved_view);
         loaded?;
         self.remaining = continue_scan(scan, next?);
         chunk.finish(&EvalContext::constant()).map(Some)
@@ -149,7 +149,7 @@ impl IndexOrderReader {
         let (filter, keys) = (ScanFilter::default(), &self.keys);
         let mut chunk = ScanChunk::new(decoder, &filter, usize::MAX);
         let mut add = |at: usize, value: Option<&[u8]>| value.is_none_or(|value| chunk.add(&keys[at], value));
-        let read = txn.get_many(keys, &mut add).await?;
+        let read = txn.get_many(keys, Read::PLAIN, &mut add).await?;
         self.keys.drain(..read);
         chunk.load(txn, &EvalContext::constant()).await?;
         chunk.finish(&EvalContext::constant()).map(Some)

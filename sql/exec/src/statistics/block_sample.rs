@@ -68,7 +68,7 @@ impl BlockSample {
         for span in row_spans(table) {
             for (mut scan, weight) in self.windows(db, span)? {
                 while scan.start < scan.end {
-                    if reader.cancel_token().is_canceled() {
+                    if reader.options.cancel.is_canceled() {
                         return Err(TxnError::Canceled.into());
                     }
                     let mut failure = None;

@@ -35,7 +35,7 @@ async fn count_leading_values(reader: &mut Txn, index: Oid) -> Result<u64> {
     let end = Bytes::copy_from_slice(&key::index_end(index));
     let mut next = Some(Bytes::copy_from_slice(&key::index_prefix(index)));
     while let Some(start) = next {
-        if reader.cancel_token().is_canceled() {
+        if reader.options.cancel.is_canceled() {
             return Err(TxnError::Canceled.into());
         }
         next = reader.scan(&Scan { start, end: end.clone(), reverse: false }, &mut visit).await?;

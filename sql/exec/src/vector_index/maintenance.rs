@@ -171,9 +171,10 @@ impl Merger<'_> {
     /// whether another merge may be due.
     async fn merge(&mut self, txn: &mut Txn, part: IndexPrefix) -> Result<(Vec<Entry>, bool)> {
         // This lock only avoids duplicate work. No entry has this key.
-        let timeout = txn.set_lock_timeout((!self.options.waits).then_some(Duration::ZERO));
+        let patience = (!self.options.waits).then_some(Duration::ZERO);
+        let timeout = std::mem::replace(&mut txn.options.lock_timeout, patience);
         txn.lock_row(&part, LockStrength::Exclusive).await?;
-        txn.set_lock_timeout(timeout);
+        txn.options.lock_timeout = timeout;
         txn.begin_statement().await?;
         let (mut pending, is_complete) = self.reader.pending(txn, part, self.builder.max_rows()).await?;
         if pending.len() < tunable!(MIN_PENDING) {

@@ -11,7 +11,7 @@ use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::vector::{VectorKey, header_span, pending_span};
 use cairn_sql_types::batch::{BATCH_BYTES, Batch};
 use cairn_sql_types::{Datum, Oid, Result};
-use cairn_txn::{Scan, Txn};
+use cairn_txn::{Read, Scan, Txn};
 use prost::Message;
 
 use super::build::MAX_KEY_BYTES;
@@ -69,7 +69,7 @@ impl IndexReader {
         if parts.len() > 1 {
             let spans = parts.iter().flat_map(|part| [pending_span(*part), header_span(*part)]);
             let scans: Vec<(Scan, u32)> = spans.map(|span| (span, PREFETCHED_ENTRIES)).collect();
-            txn.prefetch_scans(&scans, PREFETCHED_ENTRIES * scans.len() as u32).await?;
+            txn.prefetch_spans(&scans, PREFETCHED_ENTRIES * scans.len() as u32, Read::PLAIN).await?;
         }
         Ok(())
     }
@@ -124,7 +124,7 @@ impl IndexReader {
                 }
                 outcome.is_ok() && bytes < BATCH_BYTES
             };
-            done += txn.get_many(keys, &mut take).await?;
+            done += txn.get_many(keys, Read::PLAIN, &mut take).await?;
             outcome?;
             rows.load(txn).await?;
             for (position, value) in

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cairn_sql_catalog::rowenc::key::IndexPrefix;
 use cairn_sql_catalog::rowenc::vector::VectorKey;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState, memory};
-use cairn_txn::Txn;
+use cairn_txn::{Read, Txn};
 use lru::LruCache;
 use parking_lot::Mutex;
 use prost::Message;
@@ -131,7 +131,7 @@ impl Segment {
             }
             is_valid
         };
-        txn.get_many(&keys, &mut store).await?;
+        txn.get_many(&keys, Read::PLAIN, &mut store).await?;
         if is_valid { Ok(()) } else { Err(corrupt(self.index)) }
     }
 

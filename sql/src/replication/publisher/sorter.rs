@@ -7,7 +7,7 @@ use cairn_sql_exec::{Context, Operator, SortColumn, sort_operator};
 use cairn_sql_expr::EvalContext;
 use cairn_sql_types::batch::{BATCH_BYTES, BATCH_ROWS, Batch, Column};
 use cairn_sql_types::{Datum, TypeKind};
-use cairn_txn::{Isolation, Txn, TxnOptions};
+use cairn_txn::{Isolation, Read, Txn, TxnOptions};
 
 use super::decoder::DecoderOptions;
 use crate::Result;
@@ -105,6 +105,7 @@ impl ExecutorState {
             memory: &options.memory,
             isolation,
             cancel: &options.stop,
+            read: Read::PLAIN,
             session: None,
         }
     }

@@ -73,7 +73,7 @@ pub(crate) fn report_row_changes(
     temporary: &TempRelations,
     txn: &Txn,
 ) {
-    if txn.increments().len() == 0 {
+    if txn.writes.increments().len() == 0 {
         return;
     }
     let now = node.db().store().env().clock.wall_micros();

@@ -121,7 +121,7 @@ async fn run_concurrent_step(
         session.ensure_transaction();
         let txn = session.txn.as_deref_mut().expect("just opened");
         txn.options.lock_timeout = Some(wait);
-        txn.txn.set_lock_timeout(Some(wait));
+        txn.txn.options.lock_timeout = Some(wait);
         let outcome = match step {
             ConcurrentStep::Change(utility) => {
                 run_blocking_ddl(session, utility, &QueryInputs::default(), sink).await
@@ -138,7 +138,7 @@ async fn run_concurrent_step(
             session.sync_txn_settings();
             return outcome;
         }
-        let refused = session.txn.as_deref().and_then(|txn| txn.txn.timed_out_lock());
+        let refused = session.txn.as_deref().and_then(|txn| txn.txn.locks.timed_out_lock());
         session.rollback().await;
         if unless_canceled(&session.cancel, env.runtime.sleep(wait * PAUSE_FACTOR)).await.is_err() {
             break;

@@ -147,12 +147,12 @@ async fn run_due_events_once(session: &mut Session) -> Result<bool> {
         !found.is_some_and(|(id, _, deferred)| timing.is_deferred(id, deferred))
     };
     let Some(txn) = session.txn.as_deref_mut() else { return Ok(false) };
-    let queued = txn.txn.deferred_items().filter_map(|note| note.downcast_ref::<DeferredEvent>());
+    let queued = txn.txn.writes.deferred_items().filter_map(|note| note.downcast_ref::<DeferredEvent>());
     let due: Vec<DeferredEvent> = queued.filter(|event| is_due(event)).cloned().collect();
     if due.is_empty() {
         return Ok(false);
     }
-    txn.txn.mark_deferred_done(|note| note.downcast_ref::<DeferredEvent>().is_some_and(is_due));
+    txn.txn.writes.mark_deferred_done(|note| note.downcast_ref::<DeferredEvent>().is_some_and(is_due));
     let fk_checks = build_foreign_key_checks(session, &catalog, due.iter().map(DeferredEvent::table))?;
     let (mut eval, memory) = (session.eval_context(Arc::new([]), 0), session.memory());
     // Keep the queue order, and process consecutive events of the same kind together.

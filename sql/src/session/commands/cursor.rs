@@ -20,6 +20,7 @@ use cairn_sql_parser::ast::{self, CursorDirection, Statement};
 use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, QueryPlan};
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, TypeKind};
+use cairn_txn::View;
 use parking_lot::Mutex;
 
 use super::current_of::CursorRow;
@@ -487,11 +488,11 @@ async fn read_cursor_batch(session: &mut Session, cursor: &mut Cursor) -> Result
             "cannot read from a cursor whose transaction has ended",
         ));
     };
-    let remaining = txn.txn.enter_view(running.view.as_ref().expect("a cursor has a read view"));
+    let remaining = txn.txn.enter(View::Cursor(running.view.as_ref().expect("a cursor has a read view")));
     session.refresh_query_context(running);
     let batch = session.next_checked_batch(running).await;
     let txn = session.txn.as_deref_mut().expect("a fetch does not end the transaction");
-    txn.txn.leave_view(remaining);
+    txn.txn.leave(remaining);
     let Some(batch) = batch? else {
         cursor.end = Some(cursor.rows.count());
         return Ok(false);

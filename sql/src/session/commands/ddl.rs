@@ -256,7 +256,7 @@ pub(crate) async fn run_blocking_ddl(
         session.undo_statement(&error, tries).await?;
         let txn = session.txn.as_deref_mut().expect("the statement ran in a transaction");
         txn.options.lock_timeout = lock_timeout;
-        txn.txn.set_lock_timeout(lock_timeout);
+        txn.txn.options.lock_timeout = lock_timeout;
         if txn.is_untouched() {
             session.restart_transaction().await;
         } else if txn.txn.restart_statement().await.is_err() {

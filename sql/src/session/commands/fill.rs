@@ -100,7 +100,7 @@ pub(crate) async fn fill_table(
     }
     if !bulk.is_empty() {
         let txn = session.txn.as_deref_mut().expect("the caller opened one");
-        if count < txn.txn.bulk_threshold_rows() {
+        if count < txn.txn.db.bulk_threshold_rows() {
             bulk.prefer_write_buffer();
         }
         bulk.flush(&mut txn.txn, &writer, &eval.text).await.map_err(|(_, error)| error)?;

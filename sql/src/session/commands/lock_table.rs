@@ -125,7 +125,7 @@ async fn lock_relation(
         true => txn.options.lock_timeout,
         false => Some(Duration::ZERO),
     };
-    txn.txn.set_lock_timeout(timeout);
+    txn.txn.options.lock_timeout = timeout;
     txn.has_explicit_locks = true;
     let mut locked = Ok(());
     for id in all {
@@ -133,7 +133,7 @@ async fn lock_relation(
             locked = txn.lock_relation(id, mode.strength).await;
         }
     }
-    txn.txn.set_lock_timeout(txn.options.lock_timeout);
+    txn.txn.options.lock_timeout = txn.options.lock_timeout;
     if !mode.waits && matches!(&locked, Err(error) if error.state() == SqlState::LOCK_NOT_AVAILABLE) {
         let message = format!("could not obtain lock on relation \"{}\"", relation.name);
         return Err(SqlError::new(SqlState::LOCK_NOT_AVAILABLE, message));

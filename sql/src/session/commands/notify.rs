@@ -99,7 +99,7 @@ impl NotifyQueue<'_> {
     }
 
     fn push(&mut self, action: Arc<NotifyAction>) {
-        self.txn.txn.defer(action);
+        self.txn.txn.writes.defer(action);
         // Count this as a statement. Otherwise a later statement could restart the transaction and
         // lose the action.
         self.txn.statements += 1;
@@ -137,7 +137,7 @@ impl Notifications {
         txn: &mut Txn,
     ) -> Result<()> {
         let (mut messages, mut changes) = (Vec::new(), Vec::new());
-        for action in txn.deferred_items().filter_map(|note| note.downcast_ref::<NotifyAction>()) {
+        for action in txn.writes.deferred_items().filter_map(|note| note.downcast_ref::<NotifyAction>()) {
             match action {
                 NotifyAction::Notify(message) => messages.push(message.clone()),
                 NotifyAction::Listen(change) => changes.push(change.clone()),
@@ -152,7 +152,7 @@ impl Notifications {
         if !messages.is_empty() {
             let from = NotifySender { session, database };
             // NOTIFY is allowed in a read-only transaction: it does not change user data.
-            txn.set_read_only(false);
+            txn.options.read_only = false;
             queue::write(txn, node.db(), from, &messages).await?;
         }
         Ok(())

@@ -23,6 +23,7 @@ use cairn_sql_planner::plan::OutputColumn;
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_system::cairn_internal::objects::StoreObjects;
 use cairn_sql_types::{Datum, Oid, Type, TypeKind};
+use cairn_txn::strength::StrengthSet;
 use cairn_txn::{Db, LockStrength, Txn, TxnError, TxnOptions};
 
 use super::context::CommandContext;
@@ -103,7 +104,7 @@ async fn lock_for_shard_change(view: &SessionContext, table: Oid) -> Result<Txn>
                 if lock.strength >= LockStrength::Share && first <= lock.key && lock.key < end {
                     // One at a time, so that this wait cannot be part of a deadlock.
                     txn.lock(&lock.key, LockStrength::RowExclusive).await?;
-                    txn.unlock(&lock.key, None).await?;
+                    txn.unlock(&lock.key, StrengthSet::NONE).await?;
                 }
             }
             txn.lock(&object_lock(table), LockStrength::RowExclusive).await

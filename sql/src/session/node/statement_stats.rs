@@ -166,10 +166,10 @@ impl Session {
         self.node.statement_stats.record(&entry, millis, rows, is_cross_shard);
     }
 
-    /// Returns [`cairn_txn::Txn::cross_shard_accesses`], or 0 outside a transaction. A statement
-    /// crosses shards if this grows while it runs.
+    /// Returns [`cairn_txn::Participants::cross_shard_accesses`], or 0 outside a transaction. A
+    /// statement crosses shards if this grows while it runs.
     pub(crate) fn cross_shard_accesses(&self) -> u64 {
-        self.txn.as_ref().map_or(0, |open| open.txn.cross_shard_accesses())
+        self.txn.as_ref().map_or(0, |open| open.txn.participants.cross_shard_accesses())
     }
 
     fn stats_owner(&mut self) -> (Oid, Oid) {

@@ -67,7 +67,7 @@ impl Session {
     ) -> Result<()> {
         let txn = self.txn.as_deref().expect("statements run in transactions");
         let sees_new_rows = txn.options.isolation == Isolation::ReadCommitted;
-        if txn.txn.has_fresh_catalog_version() {
+        if txn.txn.participants.has_fresh_catalog_version() {
             self.node.refresh_catalog_for(&txn.txn).await?;
         } else {
             self.node.refresh_catalog(&self.cancel).await?;
@@ -78,7 +78,7 @@ impl Session {
         // A table may have changed because the transaction lost its lock. A new plan would hide
         // that.
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
-        txn.txn.verify_locks().await?;
+        txn.txn.check_locks(true).await?;
         Err(TxnError::StaleCatalog.into())
     }
 

@@ -109,7 +109,7 @@ impl Session {
             error.fields().conflict.as_ref().filter(|conflict| conflict.is_write_conflict && tries > 1);
         let Some(index) = conflict.and_then(|conflict| index_of(&conflict.key)) else { return Ok(()) };
         let catalog = self.derived().view.catalog.clone();
-        let txn = self.txn.as_deref_mut().filter(|txn| txn.txn.rechecks_rows());
+        let txn = self.txn.as_deref_mut().filter(|txn| txn.txn.options.rechecks_rows());
         let (Some(txn), Some((table, _))) = (txn, catalog.index_by_id(index)) else { return Ok(()) };
         let may_wait = txn.is_untouched() && txn.locked.is_empty();
         let runtime = self.node.db().store().env().runtime.clone();

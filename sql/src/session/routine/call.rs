@@ -19,7 +19,7 @@ use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_planner::plan::{OutputColumn, Utility};
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, Field, Record, TypeKind};
-use cairn_txn::Txn;
+use cairn_txn::{Txn, View};
 
 use super::frame::{Frame, RuntimeType};
 use super::{CompiledRoutine, MAX_DEPTH, StatementStartState};
@@ -34,7 +34,7 @@ struct OuterState {
     statements: u64,
     shared: bool,
     savepoints: usize,
-    around: cairn_txn::OuterStatement,
+    around: cairn_txn::OuterView,
 }
 
 impl Session {
@@ -66,7 +66,7 @@ impl Session {
             statements: txn.statements,
             shared: txn.shared,
             savepoints: txn.savepoint_count(),
-            around: txn.txn.enter_statement(uses_caller_snapshot),
+            around: txn.txn.enter(if uses_caller_snapshot { View::Frozen } else { View::Nested }),
         };
         (txn.statements, txn.shared) = (txn.statements.max(1), true);
         txn.is_new_in_procedure = false;
@@ -138,7 +138,7 @@ impl Session {
         self.routines.depth -= 1;
         self.release_savepoints_from(before.savepoints);
         let txn = self.txn.as_deref_mut().expect("routines run in transactions");
-        txn.txn.leave_statement(before.around);
+        txn.txn.leave(before.around);
         (txn.statements, txn.shared) = (before.statements, before.shared);
     }
 
@@ -542,7 +542,7 @@ impl Session {
         if let Some(around) = self.routines.enclosing_statement.take() {
             self.release_savepoints_from(savepoints);
             let txn = self.txn.as_deref_mut().expect("a transaction is open while its statement is");
-            txn.txn.leave_statement(around);
+            txn.txn.leave(around);
             (txn.statements, txn.shared) = (statements, shared);
         }
         self.routines.enclosing_statement = outer;
@@ -636,7 +636,7 @@ impl Session {
         }
         let txn = self.txn.as_deref_mut().expect("just opened");
         txn.txn.begin_statement().await?;
-        self.routines.enclosing_statement = Some(txn.txn.enter_statement(false));
+        self.routines.enclosing_statement = Some(txn.txn.enter(View::Nested));
         (txn.statements, txn.shared, txn.is_new_in_procedure) = (1, true, true);
         Ok(())
     }

@@ -6,7 +6,7 @@
 //! transaction for each call.
 //!
 //! Nested statements are part of the outermost statement: if one loses a conflict, the outermost
-//! statement is retried as a whole ([`cairn_txn::Txn::enter_statement`]). The exception is COPY,
+//! statement is retried as a whole ([`cairn_txn::View::Nested`]). The exception is COPY,
 //! whose input is gone ([`RoutineState::retries_nested`]). Each nested statement locks its own
 //! tables, because the outer plan does not know them.
 
@@ -30,7 +30,7 @@ use cairn_sql_expr::Program;
 use cairn_sql_planner::plpgsql::RoutineCode;
 use cairn_sql_types::record::RecordTypes;
 use cairn_sql_types::{Field, Oid, Type};
-use cairn_txn::{OuterStatement, Savepoint};
+use cairn_txn::{OuterView, Savepoint};
 
 use super::commands::constraints::ConstraintTiming;
 use super::notice_queue::NoticeQueue;
@@ -56,7 +56,7 @@ pub struct RoutineState {
     /// Nesting depth of the running statement; 0 at top level.
     depth: u32,
     /// For a top-level CALL or DO, the statement that encloses the procedure's statements.
-    enclosing_statement: Option<OuterStatement>,
+    enclosing_statement: Option<OuterView>,
     /// The session state at the start of the outermost statement. Saved once it calls a routine, or
     /// if it is DDL.
     statement_start: Option<Box<StatementStartState>>,

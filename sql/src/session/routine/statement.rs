@@ -14,6 +14,7 @@ use cairn_sql_parser::ast::{Execute, Statement};
 use cairn_sql_planner::plan::variables::Variables;
 use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, Utility};
 use cairn_sql_types::{Datum, Field, TextContext, Type};
+use cairn_txn::View;
 
 use super::frame::Frame;
 use super::prepare::PreparedFragment;
@@ -332,9 +333,10 @@ impl Session {
             let Some(running) = &mut rows.running else { return Ok(None) };
             self.refresh_query_context(running);
             let view = running.view.as_ref().expect("an open query has a read view");
-            let saved = self.txn.as_deref_mut().expect("routines run in transactions").txn.enter_view(view);
+            let saved =
+                self.txn.as_deref_mut().expect("routines run in transactions").txn.enter(View::Cursor(view));
             let batch = self.next_checked_batch(running).await;
-            self.txn.as_deref_mut().expect("a read does not end the transaction").txn.leave_view(saved);
+            self.txn.as_deref_mut().expect("a read does not end the transaction").txn.leave(saved);
             let batch = batch.map_err(|error| match &rows.statement_text {
                 Some(text) => add_statement_context(error, text),
                 None => error,

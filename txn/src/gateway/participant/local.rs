@@ -14,9 +14,10 @@ use cairn_kv::{Timestamp, boxed};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::confirm::{Condition, Unconfirmed};
 use super::{
-    CommitWrites, IntentConditions, LockedReadResult, PointResult, PrepareInput, RequestContext, ScanResult,
-    add_released_reads, is_in_batch,
+    BatchedScan, CommitWrites, IntentConditions, LockedReadResult, PointResult, PrepareInput, RequestContext,
+    Scanned, add_released_reads, is_in_batch,
 };
 use crate::error::leaseholder_changed;
 use crate::leaseholder::commands::lock::{LockGuard, SkipLockedParams, WaitPolicy};
@@ -31,12 +32,12 @@ use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::leaseholder::intents::holder::IntentHolder;
 use crate::leaseholder::{Leaseholder, OwnWrites};
 use crate::rpc::{TxnKey, VoteRequest};
-use crate::state::buffer::{BufferEntry, ReadPoints, WriteBuffer};
+use crate::state::buffer::{BufferEntry, ReadPoints};
 use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::{HeldLocks, LockRelease};
 use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
-use crate::{LockStrength, PostCommit, Scan, TxnError, TxnOptions};
+use crate::{ExpectedLock, LockStrength, PostCommit, Scan, SpanPrefix, TxnError, TxnOptions};
 
 /// A transaction's state at a leaseholder on this node.
 pub(crate) struct LocalParticipant {
@@ -113,7 +114,7 @@ impl LocalParticipant {
     }
 
     #[inline]
-    pub(crate) async fn read(
+    pub(crate) async fn get(
         &self,
         ctx: &RequestContext<'_>,
         key: &[u8],
@@ -123,17 +124,16 @@ impl LocalParticipant {
     ) -> Result<PointResult, TxnError> {
         self.leaseholder.check_key(key)?;
         self.leaseholder.record_read(self.requester.node, key);
-        let (commit_ts, slot_version) = (Timestamp::ZERO, SlotVersion(0));
         if let Some(exists) = self.own_intent(ctx, key, out)? {
-            return Ok(PointResult { exists, commit_ts, slot_version, is_own: true, read_ts: at });
+            return Ok(PointResult { exists, is_own: true, ..PointResult::ABSENT });
         }
-        if ctx.is_skip_locked_scan && self.leaseholder.is_skipped(key, hash, at) {
-            return Ok(PointResult { exists: false, commit_ts, slot_version, is_own: false, read_ts: at });
+        if ctx.skips_locked && self.leaseholder.is_skipped(key, hash, at) {
+            return Ok(PointResult::ABSENT);
         }
         let cancel = &ctx.options.cancel;
         let found = self.leaseholder.read_point(key, hash, at, self.own(), cancel, out).await?;
         let (exists, commit_ts, slot_version) = (found.exists, found.commit_ts, found.slot_version);
-        Ok(PointResult { exists, commit_ts, slot_version, is_own: false, read_ts: at })
+        Ok(PointResult { exists, commit_ts, slot_version, is_own: false })
     }
 
     /// Records the whole span in the timestamp cache, even if the scan stops early, so that further
@@ -163,12 +163,11 @@ impl LocalParticipant {
         ctx: &RequestContext<'_>,
         scan: &Scan,
         read_ts: Timestamp,
-        buffer: &WriteBuffer,
         row: &mut RowCallback<'_>,
-    ) -> Result<ScanResult, TxnError> {
+    ) -> Result<Unconfirmed<Scanned>, TxnError> {
         let cancel = &ctx.options.cancel;
         self.leaseholder.record_read(self.requester.node, &scan.start);
-        let skipped = if ctx.is_skip_locked_scan {
+        let skipped = if ctx.skips_locked {
             self.leaseholder.check_span(&scan.start, &scan.end)?;
             let (span, own) = ((&scan.start[..], &scan.end[..]), self.holder.as_ref());
             Some(Box::pin(self.leaseholder.admit_skip_locked_scan(span, read_ts, own, cancel)).await?)
@@ -177,16 +176,54 @@ impl LocalParticipant {
             None
         };
         let _admitted = self.leaseholder.enter(&self.leaseholder.local_scans, cancel).await?;
-        let ScanChunk { rows, resume } = match skipped {
+        let chunk = match skipped {
             Some(skipped) => {
                 let mut row = |key: &[u8], value: &[u8]| skipped.contains(key) || row(key, value);
-                self.scan_admitted(ctx, scan, read_ts, buffer, &mut row)?
+                self.scan_admitted(ctx, scan, read_ts, &mut row)?
             }
-            None => self.scan_admitted(ctx, scan, read_ts, buffer, row)?,
+            None => self.scan_admitted(ctx, scan, read_ts, row)?,
         };
+        // These rows cannot be taken back, so confirm them while a lease transfer still waits for
+        // the scan.
         let confirmed = self.leaseholder.confirm_read(read_ts, cancel).await;
-        self.has_unconfirmed_rows = confirmed.is_err() && rows > 0;
-        confirmed.map(|()| ScanResult { rows, resume, read_ts })
+        self.has_unconfirmed_rows = confirmed.is_err() && chunk.rows > 0;
+        confirmed.map(|()| Unconfirmed::new(Scanned::Passed(chunk), Condition::None))
+    }
+
+    pub(crate) fn may_have_intents_in(&self, scan: &Scan) -> bool {
+        self.holder.as_ref().is_some_and(|holder| holder.may_overlap(&scan.start, &scan.end))
+    }
+
+    pub(super) fn scan_batch(
+        &self,
+        ctx: &RequestContext<'_>,
+        scans: &[BatchedScan<'_>],
+        at: Timestamp,
+    ) -> Result<Vec<Option<SpanPrefix>>, TxnError> {
+        let mut order: Vec<(&Scan, usize)> = scans.iter().map(|(_, scan, _)| &**scan).zip(0..).collect();
+        order.sort_unstable_by_key(|&(scan, index)| (&scan.start, index));
+        let mut previous_end: &[u8] = &[];
+        order.retain(|&(scan, _)| {
+            let is_plain = !scan.reverse && !scan.end.is_empty() && !ctx.skips_locked;
+            let is_included = is_plain
+                && previous_end <= &scan.start[..]
+                && self.leaseholder.owns_span(&scan.start, &scan.end)
+                && !self.may_have_intents_in(scan);
+            if is_included {
+                previous_end = &scan.end[..];
+            }
+            is_included
+        });
+        let spans: Vec<_> = order.iter().map(|&(scan, _)| (&scan.start, &scan.end)).collect();
+        let max_keys = scans.iter().map(|(.., rows)| *rows as usize).max().unwrap_or(0);
+        let prefixes = self.leaseholder.scan_prefixes(&spans, max_keys, at, self.own())?;
+        let mut results = vec![None; scans.len()];
+        for ((scan, index), prefix) in order.into_iter().zip(prefixes) {
+            self.leaseholder.record_read(self.requester.node, &scan.start);
+            // Without progress, the scan would return its own start as the resume key.
+            results[index] = (prefix.resume.as_ref() != Some(&scan.start)).then_some(prefix);
+        }
+        Ok(results)
     }
 
     /// Passes rows of an admitted span to `row`.
@@ -195,11 +232,10 @@ impl LocalParticipant {
         ctx: &RequestContext<'_>,
         scan: &Scan,
         read_ts: Timestamp,
-        buffer: &WriteBuffer,
         row: &mut RowCallback<'_>,
     ) -> Result<ScanChunk, TxnError> {
         let (span, own) = ((&scan.start, &scan.end), self.own_intents(ctx, ctx.seq));
-        let buffered = buffer.range(&scan.start, &scan.end, ctx.seq);
+        let buffered = ctx.buffer.range(&scan.start, &scan.end, ctx.seq);
         if scan.reverse {
             self.leaseholder.scan_chunk(span, ScanMode::Reverse, read_ts, own, buffered.rev(), row)
         } else {
@@ -227,13 +263,8 @@ impl LocalParticipant {
 
     /// Locks a key if that needs no waiting. Returns false instead of an error, which
     /// [`LocalParticipant::lock`] will report if the lock is needed.
-    pub(crate) async fn try_lock(
-        &self,
-        ctx: &RequestContext<'_>,
-        key: &Bytes,
-        hash: KeyHash,
-        strength: LockStrength,
-    ) -> bool {
+    pub(crate) async fn try_lock(&self, ctx: &RequestContext<'_>, lock: &ExpectedLock) -> bool {
+        let (key, hash, strength) = (&lock.key, KeyHash::of(&lock.key), lock.strength);
         let no_wait = WaitPolicy { timeout: Some(Duration::ZERO), ..ctx.wait_policy() };
         let lock = self.leaseholder.lock(self.requester, self.holder.as_ref(), key, hash, strength, no_wait);
         self.leaseholder.owns_key(key)
@@ -256,7 +287,7 @@ impl LocalParticipant {
         Ok(locked.into_iter().map(|(position, _)| position).collect())
     }
 
-    pub(crate) async fn read_locked(
+    pub(crate) fn read_locked(
         &self,
         ctx: &RequestContext<'_>,
         key: &[u8],
@@ -275,12 +306,10 @@ impl LocalParticipant {
                 newer: false,
                 writer: None,
                 is_own: true,
-                read_ts,
                 is_recorded: true,
             });
         }
         let found = self.leaseholder.read_locked(key, hash, read_ts, out)?;
-        self.leaseholder.confirm_lease(&ctx.options.cancel).await?;
         Ok(LockedReadResult {
             ts: found.ts,
             exists: found.exists,
@@ -288,7 +317,6 @@ impl LocalParticipant {
             newer: found.newer,
             writer: if found.newer { self.leaseholder.committers.find(found.ts) } else { None },
             is_own: false,
-            read_ts,
             is_recorded: true,
         })
     }

@@ -2,39 +2,49 @@
 //! has one participant per shard ([`crate::txn::snapshot::multi_shard`]).
 //!
 //! There are two implementations: [`LocalParticipant`] calls a leaseholder on this node directly,
-//! and [`RemoteParticipant`] sends RPCs. [`Txn`] treats them alike, with one exception: a remote
-//! leaseholder acquires the snapshot as part of the first read, which saves a round trip. Such a
-//! read is requested at timestamp zero.
+//! and [`RemoteParticipant`] sends RPCs. [`crate::Txn`] treats them alike, with one exception: a
+//! remote leaseholder acquires the snapshot as part of the first read, which saves a round trip.
+//! The result of every read is [`Unconfirmed`].
 
+pub(crate) mod cache;
+pub(crate) mod confirm;
 pub(crate) mod local;
 pub(crate) mod remote;
 pub(crate) mod resumable;
 pub(crate) mod set;
 
+use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
-use cairn_kv::mvcc::SeqNum;
 use cairn_kv::mvcc::block::Row as BlockRow;
+use cairn_kv::mvcc::{RowVisitor, SeqNum};
+use cairn_kv::{Timestamp, boxed};
+use cairn_raft::ShardId;
+use cairn_raft::store::FIRST_SHARD;
 
+use super::deadlock::with_deadlock_detection;
+use super::intents::Intents;
+use super::read::ReadTime;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commands::lock::{SkipLockedParams, WaitPolicy};
-use crate::leaseholder::commands::read::RowCallback;
+use crate::leaseholder::commands::read::{RowCallback, ScanChunk, merge, overlay_write};
+use crate::leaseholder::commands::read_batch::PointBatch;
 use crate::leaseholder::commit::two_phase::Outcome;
 use crate::leaseholder::snapshot_registry::SnapshotRegistry;
-use crate::rpc::{Origin, VoteRequest};
+use crate::rpc::{GetResult, Origin, VoteRequest};
 use crate::shards::router::Target;
 use crate::state::buffer::{BufferEntry, ReadPoints, WriteBuffer};
 use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::{HeldLocks, LockRelease};
 use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
-use crate::txn::writes::intents::Intents;
-use crate::{Db, Isolation, LockStrength, PostCommit, Scan, Txn, TxnError, TxnOptions};
+use crate::{Db, ExpectedLock, Isolation, LockStrength, PostCommit, Scan, SpanPrefix, TxnError, TxnOptions};
+use cache::{ReadCache, Visibility};
+use confirm::{Condition, Unconfirmed};
 use local::LocalParticipant;
 use remote::RemoteParticipant;
-use set::ParticipantHandle;
 
 /// A transaction's connection to the leaseholder of one shard.
 pub(crate) enum Participant {
@@ -50,6 +60,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) db: &'a Arc<Db>,
     pub(crate) options: &'a TxnOptions,
     pub(crate) intents: Option<&'a Intents>,
+    pub(crate) buffer: &'a WriteBuffer,
     /// The request sees the transaction's own writes up to this sequence number.
     pub(crate) seq: SeqNum,
     /// The catalog version that the leaseholder must have if this request acquires or moves the
@@ -57,56 +68,32 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) expected_catalog: Option<CatalogVersion>,
     /// Whether the request is a SKIP LOCKED scan
     /// ([`crate::leaseholder::commands::skip_locked_scan`]).
-    pub(crate) is_skip_locked_scan: bool,
-    /// Whether the snapshot must be above the clocks of all leaseholders
-    /// ([`crate::txn::snapshot::multi_shard`]).
-    pub(crate) needs_global_snapshot: bool,
+    pub(crate) skips_locked: bool,
+    pub(crate) lock_timeout: Option<Duration>,
 }
 
 impl<'a> RequestContext<'a> {
     #[inline]
     pub(crate) fn wait_policy(&self) -> WaitPolicy<'a> {
-        WaitPolicy { cancel: &self.options.cancel, timeout: self.options.lock_timeout }
+        WaitPolicy { cancel: &self.options.cancel, timeout: self.lock_timeout }
     }
-}
 
-/// Disjoint borrows of a transaction's fields, for making a request.
-pub(crate) struct TxnParts<'a> {
-    pub(crate) participant: &'a mut Participant,
-    pub(crate) ctx: RequestContext<'a>,
-    pub(crate) buffer: &'a WriteBuffer,
-    pub(crate) read_points: &'a ReadPoints,
-    pub(crate) locks: &'a mut HeldLocks,
-    pub(crate) earlier_reads: &'a mut ReadSet,
-    pub(crate) reads: &'a mut ReadSet,
-    pub(crate) scratch: &'a mut Vec<u8>,
-}
-
-impl Txn {
-    #[inline]
-    pub(crate) fn parts(&mut self, handle: ParticipantHandle) -> TxnParts<'_> {
-        let ctx = RequestContext {
-            db: &self.db,
-            options: &self.options,
-            intents: self.intents.as_deref(),
-            seq: self.statement.read_seq,
-            expected_catalog: self
-                .snapshot
-                .expected_catalog
-                .map(|planned| self.db.expected_version_at(handle.shard_id(), planned)),
-            is_skip_locked_scan: self.is_skip_locked_scan(),
-            needs_global_snapshot: self.needs_global_snapshot(),
-        };
-        let state = &mut self.participants[handle];
-        TxnParts {
-            participant: &mut state.participant,
-            ctx,
-            buffer: &self.buffer,
-            read_points: &self.read_points,
-            locks: &mut state.locks,
-            earlier_reads: &mut state.earlier_reads,
-            reads: &mut state.reads,
-            scratch: &mut self.scratch,
+    /// Passes the `stored` rows of a span, in scan order and merged with the buffered writes, to
+    /// `row`.
+    pub(crate) fn merge_buffered<'r>(
+        &self,
+        span: (&Bytes, &Bytes),
+        reverse: bool,
+        mut stored: impl Iterator<Item = (&'r [u8], &'r [u8])>,
+        row: &mut RowCallback<'_>,
+    ) -> Result<ScanChunk, TxnError> {
+        let buffered = self.buffer.range(span.0, span.1, self.seq).map(overlay_write);
+        let show =
+            |visit: &mut RowVisitor<'_>| Ok(stored.all(|(key, value)| visit(key, value, Timestamp::ZERO)));
+        if reverse {
+            merge(span, true, buffered.rev(), row, show)
+        } else {
+            merge(span, false, buffered, row, show)
         }
     }
 }
@@ -122,14 +109,29 @@ pub(crate) struct PointResult {
     pub(crate) slot_version: SlotVersion,
     /// Whether the result is the transaction's own intent.
     pub(crate) is_own: bool,
-    pub(crate) read_ts: Timestamp,
+}
+
+impl PointResult {
+    pub(crate) const ABSENT: PointResult = PointResult {
+        exists: false,
+        commit_ts: Timestamp::ZERO,
+        slot_version: SlotVersion(0),
+        is_own: false,
+    };
+
+    /// Converts a response, and copies its value into `out`.
+    pub(crate) fn unpack(found: &GetResult, out: &mut Vec<u8>) -> PointResult {
+        found.value.as_deref().unwrap_or_default().clone_into(out);
+        let (commit_ts, slot_version) = (Timestamp(found.commit_ts), SlotVersion(found.slot_version));
+        PointResult { exists: found.value.is_some(), commit_ts, slot_version, is_own: found.is_own }
+    }
 }
 
 /// Parameters of a read that is combined with a lock request.
 #[derive(Clone, Copy)]
 pub(crate) struct LockingRead {
-    /// The snapshot. Zero means that one is acquired after the lock is granted.
-    pub(crate) at: Timestamp,
+    /// A new snapshot is acquired after the lock is granted.
+    pub(crate) at: ReadTime,
     /// Whether to acquire a new snapshot if the key has a newer version.
     pub(crate) may_move: bool,
 }
@@ -148,19 +150,20 @@ pub(crate) struct LockedReadResult {
     pub(crate) writer: Option<u64>,
     /// Whether the result is the transaction's own intent.
     pub(crate) is_own: bool,
-    pub(crate) read_ts: Timestamp,
     /// Whether the read is final. A remote leaseholder does not record a newer version as observed,
     /// so the key must then be read again at a later snapshot.
     pub(crate) is_recorded: bool,
 }
 
 /// The result of scanning one chunk.
-pub(crate) struct ScanResult {
-    pub(crate) rows: usize,
-    /// The key at which to continue, or `None` at the end of the span.
-    pub(crate) resume: Option<Bytes>,
-    pub(crate) read_ts: Timestamp,
+pub(crate) enum Scanned {
+    /// The callback has received the rows, straight from the engine.
+    Passed(ScanChunk),
+    Fetched(SpanPrefix),
 }
+
+/// A scan of a batch: its position, its part within one shard, and the maximum number of rows.
+pub(crate) type BatchedScan<'a> = (usize, Cow<'a, Scan>, u32);
 
 /// The conditions under which keys are written as intents.
 pub(crate) struct IntentConditions {
@@ -229,14 +232,14 @@ impl Participant {
     }
 
     #[inline]
-    pub(crate) fn as_local(&self) -> Option<&LocalParticipant> {
+    pub(super) fn as_local(&self) -> Option<&LocalParticipant> {
         match self {
             Participant::Local(local) => Some(local),
             Participant::Remote(_) => None,
         }
     }
 
-    pub(crate) fn as_remote(&mut self) -> Option<&mut RemoteParticipant> {
+    pub(super) fn as_remote(&mut self) -> Option<&mut RemoteParticipant> {
         match self {
             Participant::Local(_) => None,
             Participant::Remote(remote) => Some(remote),
@@ -254,12 +257,6 @@ impl Participant {
             Participant::Local(local) => local.holder().is_some(),
             Participant::Remote(remote) => remote.has_begun(),
         }
-    }
-
-    /// Returns whether object locks are waiting to be sent with the next sequenced request.
-    #[inline]
-    pub(crate) fn has_deferred_locks(&self) -> bool {
-        matches!(self, Participant::Remote(remote) if remote.has_deferred_locks())
     }
 
     /// Returns whether the leaseholder has lost the transaction's state.
@@ -330,34 +327,129 @@ impl Participant {
         }
     }
 
-    /// Reads a key at `at`.
-    #[inline]
-    pub(crate) async fn read(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        (key, hash): (&[u8], KeyHash),
-        at: Timestamp,
-        out: &mut Vec<u8>,
-    ) -> Result<PointResult, TxnError> {
+    /// Returns whether a transaction without state at `shard_id` should look up the leaseholder
+    /// again.
+    pub(crate) fn is_outdated(&self, db: &Db, shard_id: ShardId) -> bool {
         match self {
-            Participant::Local(local) => local.read(ctx, key, hash, at, out).await,
-            Participant::Remote(remote) => remote.read(ctx, key, at, out).await,
+            Participant::Local(local) => local.leaseholder.has_lost_lease(),
+            Participant::Remote(_) => shard_id == FIRST_SHARD && db.has_lease(),
         }
     }
 
-    /// Passes the rows of a span at `at` to `row`, merged with the transaction's own writes, until
-    /// `row` returns false or the chunk ends.
+    /// Returns whether the last scan has failed after passing on rows, and so cannot be repeated.
+    pub(crate) fn has_unconfirmed_rows(&self) -> bool {
+        self.as_local().is_some_and(|local| local.has_unconfirmed_rows)
+    }
+
+    /// Lets a commit on this node return before it is applied.
+    pub(crate) fn set_early_ack(&mut self, early_ack: bool) {
+        if let Participant::Local(local) = self {
+            local.early_ack = early_ack;
+        }
+    }
+
+    /// Fails if a local leaseholder has lost its lease, or does not have the `expected` catalog
+    /// version. A remote one checks this with each request.
+    #[inline]
+    pub(crate) fn check_catalog_version(
+        &self,
+        db: &Db,
+        expected: Option<CatalogVersion>,
+    ) -> Result<(), TxnError> {
+        let Participant::Local(LocalParticipant { leaseholder, .. }) = self else { return Ok(()) };
+        leaseholder.lease()?;
+        leaseholder.check_catalog_version(db.node, expected)
+    }
+
+    /// Fails if the locks may be lost; see [`crate::Txn::check_locks`].
+    pub(crate) async fn check_alive(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        is_forced: bool,
+    ) -> Result<(), TxnError> {
+        match self {
+            // A partitioned leaseholder keeps running until it learns of its successor. Use the
+            // clock reading, not the last timestamp issued, which is old if the process was paused.
+            Participant::Local(local) => {
+                local.leaseholder.confirm_read(ctx.db.store().hlc().reading(), &ctx.options.cancel).await
+            }
+            Participant::Remote(remote) => remote.check_alive(ctx, locks, is_forced).await,
+        }
+    }
+
+    pub(crate) fn visibility(&self, ctx: &RequestContext<'_>, read_ts: Timestamp) -> Visibility {
+        match self {
+            Participant::Local(_) => Visibility { read_ts, ..Visibility::default() },
+            Participant::Remote(remote) => remote.visibility(ctx, read_ts),
+        }
+    }
+
+    /// Reads a key into `out`.
+    #[inline]
+    pub(crate) async fn get(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        (key, hash): (&[u8], KeyHash),
+        at: ReadTime,
+        out: &mut Vec<u8>,
+    ) -> Result<Unconfirmed<PointResult>, TxnError> {
+        match self {
+            Participant::Local(local) => {
+                let found = local.get(ctx, key, hash, at.local(), out).await?;
+                Ok(Unconfirmed::new(found, Condition::Lease(at.local())))
+            }
+            Participant::Remote(remote) => remote.get(ctx, key, at, out).await,
+        }
+    }
+
+    /// Reads the leading `keys` of a local participant into `batch`, as far as they have no intents
+    /// and need no waiting. Returns their number.
+    pub(crate) fn get_run(
+        &self,
+        keys: &[Bytes],
+        at: Timestamp,
+        batch: &mut PointBatch,
+    ) -> Result<Unconfirmed<usize>, TxnError> {
+        let local = self.as_local().expect("remote keys are prefetched instead");
+        let keys = &keys[..keys.iter().take_while(|key| !self.may_hold(key)).count()];
+        let count =
+            if keys.len() < 2 { 0 } else { local.leaseholder.read_points(keys, at, local.own(), batch)? };
+        keys[..count].iter().for_each(|key| local.leaseholder.record_read(local.requester().node, key));
+        Ok(Unconfirmed::new(count, Condition::Lease(at)))
+    }
+
+    /// Reads the leading rows of a prefix of `scans`, with one request or one iterator. The result
+    /// is `None` for a scan that must be read by itself.
+    #[boxed]
+    pub(crate) async fn scan_batch(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        scans: &[BatchedScan<'_>],
+        max_rows: u32,
+        at: ReadTime,
+    ) -> Result<Unconfirmed<Vec<Option<SpanPrefix>>>, TxnError> {
+        match self {
+            Participant::Local(local) => {
+                Ok(Unconfirmed::new(local.scan_batch(ctx, scans, at.local())?, Condition::Lease(at.local())))
+            }
+            Participant::Remote(remote) => remote.scan_batch(ctx, scans, max_rows, at).await,
+        }
+    }
+
+    /// Reads one chunk of a span. A local participant passes the rows to `row`, merged with the
+    /// transaction's own writes, until that returns false.
     pub(crate) async fn scan(
         &mut self,
         ctx: &RequestContext<'_>,
         scan: &Scan,
-        at: Timestamp,
-        buffer: &WriteBuffer,
+        at: ReadTime,
+        expected_rows: u32,
         row: &mut RowCallback<'_>,
-    ) -> Result<ScanResult, TxnError> {
+    ) -> Result<Unconfirmed<Scanned>, TxnError> {
         match self {
-            Participant::Local(local) => local.scan(ctx, scan, at, buffer, row).await,
-            Participant::Remote(remote) => remote.scan(ctx, scan, at, buffer, row).await,
+            Participant::Local(local) => local.scan(ctx, scan, at.local(), row).await,
+            Participant::Remote(remote) => remote.scan(ctx, scan, at, expected_rows).await,
         }
     }
 
@@ -372,13 +464,37 @@ impl Participant {
         (key, hash): (&Bytes, KeyHash),
         strength: LockStrength,
         reads: Option<LockingRead>,
-    ) -> Result<Timestamp, TxnError> {
+    ) -> Result<Unconfirmed<Option<Timestamp>>, TxnError> {
         match self {
             Participant::Local(local) => {
                 local.lock(ctx, key, hash, strength).await?;
-                Ok(Timestamp::ZERO)
+                Ok(Unconfirmed::new(None, Condition::None))
             }
             Participant::Remote(remote) => Box::pin(remote.lock(ctx, locks, key, strength, reads)).await,
+        }
+    }
+
+    /// Takes the leading `locks` that need no waiting, and returns their number. The caller must
+    /// record them even if the confirmation fails.
+    pub(crate) async fn lock_batch(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        held: &mut HeldLocks,
+        locks: &[(usize, ExpectedLock)],
+        at: ReadTime,
+    ) -> Result<(usize, Unconfirmed<()>), TxnError> {
+        match self {
+            Participant::Local(local) => {
+                let mut granted = 0;
+                while granted < locks.len() && local.try_lock(ctx, &locks[granted].1).await {
+                    granted += 1;
+                }
+                Ok((granted, Unconfirmed::new((), Condition::None)))
+            }
+            // The request may carry table locks, which do wait.
+            Participant::Remote(remote) => {
+                with_deadlock_detection(ctx.db, ctx.options, remote.lock_batch(ctx, held, locks, at)).await
+            }
         }
     }
 
@@ -426,10 +542,10 @@ impl Participant {
         ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         objects: Vec<(Bytes, LockStrength)>,
-        keys: &[Bytes],
+        (keys, cache): (&[Bytes], &mut ReadCache),
     ) -> Result<Timestamp, TxnError> {
         if let Participant::Remote(remote) = self {
-            return Box::pin(remote.lock_to_read(ctx, locks, objects, keys)).await;
+            return Box::pin(remote.lock_to_read(ctx, locks, objects, keys, cache)).await;
         }
         self.lock_objects(ctx, locks, objects).await?;
         // The current time is above every commit of the previous lock holders.
@@ -442,11 +558,14 @@ impl Participant {
         ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         (key, hash): (&[u8], KeyHash),
-        at: Timestamp,
+        at: ReadTime,
         out: &mut Vec<u8>,
-    ) -> Result<LockedReadResult, TxnError> {
+    ) -> Result<Unconfirmed<LockedReadResult>, TxnError> {
         match self {
-            Participant::Local(local) => local.read_locked(ctx, key, hash, at, out).await,
+            Participant::Local(local) => {
+                let found = local.read_locked(ctx, key, hash, at.local(), out)?;
+                Ok(Unconfirmed::new(found, Condition::Lease(ctx.db.store().hlc().last())))
+            }
             Participant::Remote(remote) => {
                 Box::pin(remote.read_locked(ctx, locks, (key, hash), at, out)).await
             }

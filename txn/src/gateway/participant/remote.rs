@@ -2,46 +2,44 @@
 //! [`super::Participant`] into RPCs ([`crate::rpc`]). The state needed to resume the
 //! transaction after a lease change is kept separately ([`crate::client::open_txns`]).
 //!
-//! To save round trips, responses include data that is likely to be needed next, which is cached
-//! here: further rows of a scan, the results of batch requests, and the value of a key that was
-//! locked for reading.
+//! A lock request can also read its key. The value is kept here while the lock protects it.
 
 mod batch;
+mod deferred;
 mod local_reads;
 
-use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::mvcc::block::Row as BlockRow;
-use cairn_kv::mvcc::{ProvisionalValue, RowVisitor, SeqNum};
+use cairn_kv::mvcc::{ProvisionalValue, SeqNum};
 use cairn_kv::{Timestamp, boxed};
-use cairn_raft::{injected, unless_injected};
+use cairn_raft::injected;
 
+use super::cache::{ReadCache, Visibility};
+use super::confirm::{Condition, Unconfirmed};
 use super::{
-    CommitWrites, IntentConditions, LockedReadResult, LockingRead, PointResult, PrepareInput, RequestContext,
-    ScanResult, add_released_reads, is_in_batch,
+    CommitWrites, IntentConditions, LockedReadResult, LockingRead, Participant, PointResult, PrepareInput,
+    RequestContext, Scanned, add_released_reads, is_in_batch,
 };
 use crate::client::follower::LocalScan;
 use crate::client::{CommitStatus, LeaseholderClient, RemoteTxnHandle, Reply};
 use crate::error::leaseholder_changed;
-use crate::fragment::FragmentResponse;
+use crate::gateway::read::ReadTime;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commands::lock::SkipLockedParams;
-use crate::leaseholder::commands::read::{CHUNK_ROWS, RowCallback, merge, overlay_write};
+use crate::leaseholder::commands::read::CHUNK_ROWS;
 use crate::leaseholder::commit::two_phase::Outcome;
 use crate::rpc::convert::{encode_reads, encode_seq_ranges, malformed};
 use crate::rpc::{
-    AddReadsRequest, ClaimRequest, CommitIntentsRequest, CommitRequest, EmptyRequest, GetRequest, GetResult,
-    LockRequest, LockResponse, LockSkipLockedRequest, LockSkipLockedResponse, LockedKey, ObjectLock,
-    ObjectLocks, OwnIntentView, PrepareRequest, ReadLocked, Reads, RefreshRequest, ReleaseRequest,
-    ReleasedLock, RequestBody, ResponseBody, ScanRequest, ScanResponse, SlotVersions, Span, TxnKey,
-    VoteRequest, WireCatalogVersion, WireIsolation, Write, WriteIntentsRequest,
+    AddReadsRequest, ClaimRequest, CommitIntentsRequest, CommitRequest, EmptyRequest, GetRequest,
+    GetResponse, GetResult, LockRequest, LockResponse, LockSkipLockedRequest, LockSkipLockedResponse,
+    LockedKey, ObjectLock, ObjectLocks, OwnIntentView, PrepareRequest, ReadLocked, Reads, RefreshRequest,
+    ReleaseRequest, ReleasedLock, RequestBody, ResponseBody, ScanRequest, ScanResponse, SlotVersions, Span,
+    TxnKey, VoteRequest, WireCatalogVersion, WireIsolation, Write, WriteIntentsRequest,
 };
-use crate::state::buffer::{BufferEntry, ReadPoints as SeenPoints, WriteBuffer};
+use crate::state::buffer::{BufferEntry, ReadPoints as SeenPoints};
 use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::{HeldLocks, LockRelease, ObservedVersion};
 use crate::state::key_hash::{KeyHash, SlotVersion};
@@ -69,10 +67,12 @@ pub(crate) struct RemoteParticipant {
     slot_version_lease: Option<u64>,
     /// The catalog version in the last response.
     catalog_version: Option<CatalogVersion>,
-    /// Whether a response has arrived since [`crate::Txn::expire_catalog_version`].
-    pub(crate) is_catalog_version_fresh: bool,
-    /// Prefetched rows of a scan.
-    rows: Option<FetchedRows>,
+    /// Whether a response has arrived since [`crate::Participants::expire_catalog_version`].
+    pub(super) is_catalog_version_fresh: bool,
+    /// From the last response.
+    is_multi_shard: bool,
+    /// From the last response to a read. Reads on local replicas rely on such a response too.
+    keys_gained_at: Timestamp,
     /// The start key and row count for the next chunk of the scan.
     next_chunk: (Bytes, u32),
     /// Set if the scan can continue on local replicas.
@@ -114,30 +114,6 @@ impl PendingObjectLocks {
     }
 }
 
-/// The part of a scan chunk that has not been consumed yet.
-struct FetchedRows {
-    /// The remainder of the span.
-    remaining: Scan,
-    visibility: Visibility,
-    rows: VecDeque<crate::rpc::KeyValue>,
-    /// The end of the chunk, or `None` if it reaches the end of the span.
-    resume: Option<Bytes>,
-}
-
-/// Everything that determines what a read sees. Prefetched data is valid only while this is
-/// unchanged.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Visibility {
-    read_ts: Timestamp,
-    read_seq: SeqNum,
-    /// Number of intent batches written.
-    flushes: u64,
-    /// The most recent range of rolled-back sequence numbers.
-    ignored: Option<(SeqNum, SeqNum)>,
-    /// Whether rows that are being committed may be omitted.
-    is_skip_locked_scan: bool,
-}
-
 impl RemoteParticipant {
     pub(crate) fn new(
         client: Arc<LeaseholderClient>,
@@ -177,7 +153,8 @@ impl RemoteParticipant {
             slot_version_lease: Some(0),
             catalog_version: None,
             is_catalog_version_fresh: false,
-            rows: None,
+            is_multi_shard: false,
+            keys_gained_at: Timestamp::ZERO,
             next_chunk: (Bytes::new(), 0),
             local_scan: None,
             prefetched: Prefetched::default(),
@@ -189,11 +166,6 @@ impl RemoteParticipant {
             has_prepared: false,
             former_local: Weak::new(),
         }
-    }
-
-    /// Sets `lock_timeout` for subsequent requests.
-    pub(crate) fn set_lock_timeout(&mut self, timeout: Option<Duration>) {
-        self.handle.set_lock_timeout(timeout);
     }
 
     pub(crate) fn client(&self) -> &Arc<LeaseholderClient> {
@@ -213,7 +185,7 @@ impl RemoteParticipant {
     /// Discards all prefetched data for a retry. Returns false if the leaseholder no longer has the
     /// locks.
     pub(crate) fn restart(&mut self) -> bool {
-        (self.rows, self.locked, self.deferred, self.slot_version_lease) = (None, None, None, Some(0));
+        (self.deferred, self.slot_version_lease) = (None, Some(0));
         self.discard_batches();
         // A shard that was merged away has no leaseholder to report the loss.
         !self.handle.has_ended() && !self.client().is_shard_gone()
@@ -239,7 +211,7 @@ impl RemoteParticipant {
 
     /// Discards prefetched data and the permission to scan local replicas.
     pub(crate) fn discard_prefetched(&mut self) {
-        (self.rows, self.local_scan) = (None, None);
+        self.local_scan = None;
         self.discard_batches();
     }
 
@@ -260,11 +232,11 @@ impl RemoteParticipant {
         Some(OwnIntentView { seq, ignored: encode_seq_ranges(&intents.ignored) })
     }
 
-    fn visibility(&self, ctx: &RequestContext<'_>, read_ts: Timestamp) -> Visibility {
+    pub(super) fn visibility(&self, ctx: &RequestContext<'_>, read_ts: Timestamp) -> Visibility {
         let ignored = ctx.intents.and_then(|intents| intents.ignored.last().copied());
         // All sequence numbers above the last intent's see the same intents.
-        let (read_seq, is_skip_locked_scan) = (ctx.seq.min(self.max_intent_seq), ctx.is_skip_locked_scan);
-        Visibility { read_ts, read_seq, flushes: self.flushes, ignored, is_skip_locked_scan }
+        let (read_seq, skips_locked) = (ctx.seq.min(self.max_intent_seq), ctx.skips_locked);
+        Visibility { read_ts, read_seq, flushes: self.flushes, ignored, skips_locked }
     }
 
     /// Sends a sequenced request, together with any deferred object locks.
@@ -289,6 +261,7 @@ impl RemoteParticipant {
         planned: Option<CatalogVersion>,
     ) -> Result<Reply, TxnError> {
         self.locked = None;
+        self.handle.set_lock_timeout(ctx.lock_timeout);
         let objects = self.deferred.as_ref().map(|deferred| deferred.to_wire(planned));
         let cancel = &ctx.options.cancel;
         let is_catalog_lock =
@@ -297,6 +270,7 @@ impl RemoteParticipant {
             self.handle.send_sequenced(body, is_catalog_lock, objects, ctx.expected_catalog, cancel).await;
         let response = response.inspect_err(|error| self.note_duplicate(error))?;
         (self.catalog_version, self.is_catalog_version_fresh) = (Some(response.catalog_version), true);
+        self.is_multi_shard = response.is_multi_shard;
         for lock in self.deferred.take().into_iter().flat_map(|deferred| deferred.locks) {
             let (hash, strength) = (KeyHash::of(&lock.key), lock.strength()?);
             locks.record_lock(lock.key, hash, strength, 0);
@@ -336,72 +310,63 @@ impl RemoteParticipant {
             false => self.client().send_idempotent(None, body, expected, &ctx.options.cancel).await?,
         };
         (self.catalog_version, self.is_catalog_version_fresh) = (Some(response.catalog_version), true);
+        (self.is_multi_shard, self.keys_gained_at) = (response.is_multi_shard, response.keys_gained_at);
         Ok(response)
     }
 
-    /// Requests a snapshot from the leaseholder.
-    #[boxed]
-    pub(crate) async fn acquire_snapshot(&mut self, ctx: &RequestContext<'_>) -> Result<Timestamp, TxnError> {
-        let response = self.send_idempotent(ctx, RequestBody::GetTimestamp(EmptyRequest {}), true).await?;
-        check_snapshot(ctx, Timestamp::ZERO, &response)?;
-        match response.body {
-            ResponseBody::Timestamp(ts) => Ok(Timestamp(ts)),
-            _ => Err(malformed()),
+    /// Wraps the result of a read that was requested at `at` and made at `read_ts`.
+    fn unconfirmed<T>(&self, value: T, at: ReadTime, read_ts: u64) -> Unconfirmed<T> {
+        let condition = match at {
+            ReadTime::At(at) => Condition::SameKeys { at, keys_gained_at: self.keys_gained_at },
+            ReadTime::New => {
+                Condition::NewSnapshot { ts: Timestamp(read_ts), is_multi_shard: self.is_multi_shard }
+            }
+        };
+        Unconfirmed::new(value, condition)
+    }
+
+    /// Likewise for a locking read. It returns the newest version regardless of the snapshot, so
+    /// only a new snapshot needs checking.
+    fn unconfirmed_locked<T>(&self, value: T, at: ReadTime, read_ts: u64) -> Unconfirmed<T> {
+        match at {
+            ReadTime::At(_) => Unconfirmed::new(value, Condition::None),
+            ReadTime::New => self.unconfirmed(value, at, read_ts),
         }
     }
 
     #[boxed]
-    pub(crate) async fn read(
+    pub(super) async fn get(
         &mut self,
         ctx: &RequestContext<'_>,
         key: &[u8],
-        at: Timestamp,
+        at: ReadTime,
         out: &mut Vec<u8>,
-    ) -> Result<PointResult, TxnError> {
-        let (read_ts, found) = match self.prefetched.points.get(self.visibility(ctx, at), key) {
-            Some(found) => (at, found.clone()),
-            None => {
-                let (read_ts, mut found) =
-                    self.fetch_points(ctx, vec![Bytes::copy_from_slice(key)], at).await?;
-                (read_ts, found.swap_remove(0))
-            }
-        };
-        out.clear();
-        out.extend_from_slice(found.value.as_deref().unwrap_or_default());
-        let (exists, slot_version) = (found.value.is_some(), SlotVersion(found.slot_version));
-        Ok(PointResult {
-            exists,
-            commit_ts: Timestamp(found.commit_ts),
-            slot_version,
-            is_own: found.is_own,
-            read_ts,
-        })
+    ) -> Result<Unconfirmed<PointResult>, TxnError> {
+        let found = self.fetch_points(ctx, vec![Bytes::copy_from_slice(key)], at).await?;
+        Ok(self.unconfirmed(PointResult::unpack(&found.points[0], out), at, found.read_ts))
     }
 
-    /// Reads a prefix of `keys` that is not empty. Also returns the snapshot used.
+    /// Reads a prefix of `keys` that is not empty, from local replicas if they have been admitted.
     async fn fetch_points(
         &mut self,
         ctx: &RequestContext<'_>,
         keys: Vec<Bytes>,
-        at: Timestamp,
-    ) -> Result<(Timestamp, Vec<GetResult>), TxnError> {
-        if let Some(found) = self.read_points_locally(ctx, &keys, at).await? {
-            return Ok((at, found));
+        at: ReadTime,
+    ) -> Result<GetResponse, TxnError> {
+        let read_ts = at.to_wire();
+        if let Some(admitted) = self.admitted_index(ctx, &keys[0], at).await?
+            && let Some(points) = self.client().read_local_points(&admitted, &keys)?
+        {
+            return Ok(GetResponse { points, read_ts });
         }
-        let (own, is_skip_locked_scan) = (self.own_view(ctx, ctx.seq), ctx.is_skip_locked_scan);
-        let points = GetRequest { keys, read_ts: at.0, own, is_skip_locked_scan };
-        let response = self.send_idempotent(ctx, RequestBody::Get(points), at.is_zero()).await?;
-        check_snapshot(ctx, at, &response)?;
-        self.accept_points(response, at)
+        let (own, is_skip_locked_scan) = (self.own_view(ctx, ctx.seq), ctx.skips_locked);
+        let request = RequestBody::Get(GetRequest { keys, read_ts, own, is_skip_locked_scan });
+        let response = self.send_idempotent(ctx, request, at == ReadTime::New).await?;
+        self.accept_points(response)
     }
 
-    /// Unpacks the response to a [`GetRequest`] at `at`, and records the lease of its slot
-    /// versions.
-    fn accept_points(
-        &mut self,
-        response: Reply,
-        at: Timestamp,
-    ) -> Result<(Timestamp, Vec<GetResult>), TxnError> {
+    /// Unpacks the response to a [`GetRequest`], and records the lease of its slot versions.
+    fn accept_points(&mut self, response: Reply) -> Result<GetResponse, TxnError> {
         let ResponseBody::Get(found) = response.body else { return Err(malformed()) };
         if found.points.is_empty() {
             return Err(malformed());
@@ -409,79 +374,24 @@ impl RemoteParticipant {
         if found.points.iter().any(|point| !point.is_own) {
             self.note_slot_version_lease(response.lease);
         }
-        Ok((if at.is_zero() { Timestamp(found.read_ts) } else { at }, found.points))
+        Ok(found)
     }
 
     #[boxed]
-    pub(crate) async fn scan(
+    pub(super) async fn scan(
         &mut self,
         ctx: &RequestContext<'_>,
         scan: &Scan,
-        at: Timestamp,
-        buffer: &WriteBuffer,
-        row: &mut RowCallback<'_>,
-    ) -> Result<ScanResult, TxnError> {
-        let visibility = self.visibility(ctx, at);
-        let mut fetched = match self.rows.take() {
-            Some(fetched) if fetched.remaining == *scan && fetched.visibility == visibility => fetched,
-            _ => self.fetch(ctx, scan, at).await?,
-        };
-        let read_ts = fetched.visibility.read_ts;
-        let FetchedRows { remaining, rows, resume, .. } = &mut fetched;
-        // Merge buffered writes only up to the end of the chunk.
-        let (start, end) = match (&*resume, scan.reverse) {
-            (None, _) => (scan.start.clone(), scan.end.clone()),
-            (Some(at), false) => (scan.start.clone(), at.clone()),
-            (Some(at), true) => (at.clone(), scan.end.clone()),
-        };
-        let buffered = buffer.range(&start, &end, ctx.seq);
-        let show = |visit: &mut RowVisitor<'_>| {
-            Ok(rows.iter().all(|row| visit(&row.key, &row.value, Timestamp::ZERO)))
-        };
-        let span = (&start, &end);
-        let merged = if scan.reverse {
-            merge(span, true, buffered.rev().map(overlay_write), row, show)?
-        } else {
-            merge(span, false, buffered.map(overlay_write), row, show)?
-        };
-        if let Some(at) = &merged.resume {
-            let is_done =
-                |row: &crate::rpc::KeyValue| if scan.reverse { row.key >= *at } else { row.key < *at };
-            while rows.front().is_some_and(is_done) {
-                rows.pop_front();
-            }
-            if scan.reverse {
-                remaining.end = at.clone();
-            } else {
-                remaining.start = at.clone();
-            }
-            self.rows = Some(fetched);
-        }
-        let resume = match merged.resume {
-            Some(at) => Some(at),
-            None if scan.reverse => (start != scan.start).then_some(start),
-            None => (end != scan.end).then_some(end),
-        };
-        Ok(ScanResult { rows: merged.rows, resume, read_ts })
-    }
-
-    async fn fetch(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        scan: &Scan,
-        at: Timestamp,
-    ) -> Result<FetchedRows, TxnError> {
-        let visibility = self.visibility(ctx, at);
-        if let Some(ScanResponse { rows, resume, .. }) = self.prefetched.scans.get(visibility, scan).cloned()
-        {
-            return Ok(FetchedRows { remaining: scan.clone(), visibility, rows: rows.into(), resume });
-        }
+        at: ReadTime,
+        expected_rows: u32,
+    ) -> Result<Unconfirmed<Scanned>, TxnError> {
         let from = if scan.reverse { &scan.end } else { &scan.start };
-        let (next, rows) = &self.next_chunk;
-        let max_rows = if next == from && *rows > 0 { *rows } else { ctx.db.config.remote_scan_rows };
+        let ((next, rows), min_rows) = (&self.next_chunk, ctx.db.config.remote_scan_rows);
+        let first_rows = expected_rows.clamp(min_rows, min_rows * CHUNK_GROWTH * CHUNK_GROWTH);
+        let max_rows = if next == from && *rows > 0 { *rows } else { first_rows };
         let span = Span { start: scan.start.clone(), end: scan.end.clone() };
         let own = self.own_view(ctx, ctx.seq);
-        let (reverse, read_ts, is_skip_locked_scan) = (scan.reverse, at.0, ctx.is_skip_locked_scan);
+        let (reverse, read_ts, is_skip_locked_scan) = (scan.reverse, at.to_wire(), ctx.skips_locked);
         let may_scan_locally = self.may_read_replicas(ctx);
         let chunk = ScanRequest {
             span,
@@ -498,7 +408,7 @@ impl RemoteParticipant {
             local_scan = self.admitted_index(ctx, &scan.start, at).await?;
             found = self.client().read_local_chunk(&mut local_scan, &chunk)?;
         }
-        let ScanResponse { rows, resume, read_ts, .. } = match found {
+        let found = match found {
             Some(rows) => rows,
             None => {
                 let candidate = if may_scan_locally && local_scan.is_none() {
@@ -513,14 +423,9 @@ impl RemoteParticipant {
         };
         self.local_scan = local_scan;
         let limit = u32::try_from(CHUNK_ROWS).expect("the chunk size fits in u32");
-        self.next_chunk = (resume.clone().unwrap_or_default(), (max_rows * CHUNK_GROWTH).min(limit));
-        let read_ts = if at.is_zero() { Timestamp(read_ts) } else { at };
-        Ok(FetchedRows {
-            remaining: scan.clone(),
-            visibility: self.visibility(ctx, read_ts),
-            rows: rows.into(),
-            resume,
-        })
+        self.next_chunk = (found.resume.clone().unwrap_or_default(), (max_rows * CHUNK_GROWTH).min(limit));
+        let read_ts = found.read_ts;
+        Ok(self.unconfirmed(Scanned::Fetched(found.into()), at, read_ts))
     }
 
     /// Returns whether local replicas have all that a read sees, once it has been admitted.
@@ -528,7 +433,7 @@ impl RemoteParticipant {
         (ctx.intents.is_none() || !self.has_intents())
             && ctx.options.as_of.is_none()
             // A skipped commit may not have been applied on any replica yet.
-            && !ctx.is_skip_locked_scan
+            && !ctx.skips_locked
     }
 
     /// Requests a chunk. Also returns `candidate` if it may serve the rest of the span.
@@ -538,10 +443,9 @@ impl RemoteParticipant {
         chunk: ScanRequest,
         candidate: Option<LocalScan>,
     ) -> Result<(ScanResponse, Option<LocalScan>), TxnError> {
-        let at = Timestamp(chunk.read_ts);
+        let is_new = chunk.read_ts == ReadTime::New.to_wire();
         let chunk = ScanRequest { may_scan_locally: candidate.is_some(), ..chunk };
-        let response = self.send_idempotent(ctx, RequestBody::Scan(chunk), at.is_zero()).await?;
-        check_snapshot(ctx, at, &response)?;
+        let response = self.send_idempotent(ctx, RequestBody::Scan(chunk), is_new).await?;
         let ResponseBody::Scan(mut rows) = response.body else { return Err(malformed()) };
         let required = std::mem::take(&mut rows.applied);
         let candidate = candidate.filter(|_| !required.is_empty());
@@ -549,18 +453,6 @@ impl RemoteParticipant {
             if injected!(ctx.db.config.faults, read_lagging_replica) { Vec::new() } else { required };
         let admitted = candidate.map(|candidate| candidate.admitted(rows.read_ts, required));
         Ok((rows, admitted))
-    }
-
-    /// Sends a fragment whose request also acquires the snapshot.
-    pub(crate) async fn run_first_fragment(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        request: RequestBody,
-    ) -> Result<FragmentResponse, TxnError> {
-        let response = self.send_idempotent(ctx, request, true).await?;
-        check_snapshot(ctx, Timestamp::ZERO, &response)?;
-        let ResponseBody::Fragment(response) = response.body else { return Err(malformed()) };
-        Ok(response)
     }
 
     /// Takes the local scan state if it covers the remainder of the scan at `read_ts` and the
@@ -588,21 +480,17 @@ impl RemoteParticipant {
         key: &Bytes,
         strength: LockStrength,
         reads: Option<LockingRead>,
-    ) -> Result<Timestamp, TxnError> {
+    ) -> Result<Unconfirmed<Option<Timestamp>>, TxnError> {
         let own = self.own_view(ctx, ctx.seq);
-        let read = reads.map(|LockingRead { at, may_move }| ReadLocked { read_ts: at.0, own, may_move });
+        let read =
+            reads.map(|LockingRead { at, may_move }| ReadLocked { read_ts: at.to_wire(), own, may_move });
         let body = RequestBody::Lock(LockRequest { key: key.clone(), strength: strength.to_wire(), read });
         let response = self.send_sequenced(ctx, locks, body).await?;
-        let Some(LockingRead { at, .. }) = reads else { return Ok(Timestamp::ZERO) };
-        // A locking read returns the newest version regardless of the snapshot, so only a new
-        // snapshot needs checking.
-        if at.is_zero() {
-            check_snapshot(ctx, at, &response)?;
-        }
+        let Some(LockingRead { at, .. }) = reads else { return Ok(Unconfirmed::new(None, Condition::None)) };
         let ResponseBody::Locked(locked) = response.body else { return Err(malformed()) };
         let read_ts = Timestamp(locked.read_ts);
         self.locked = Some((key.clone(), self.visibility(ctx, read_ts), locked));
-        Ok(read_ts)
+        Ok(self.unconfirmed_locked(Some(read_ts), at, read_ts.0))
     }
 
     pub(crate) async fn read_locked(
@@ -610,38 +498,38 @@ impl RemoteParticipant {
         ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         (key, hash): (&[u8], KeyHash),
-        at: Timestamp,
+        at: ReadTime,
         out: &mut Vec<u8>,
-    ) -> Result<LockedReadResult, TxnError> {
-        let mut read_ts = at;
-        if let Some((then, value)) = self.prefetched.key_shared.remove(key)
-            && then.read_ts == at
-            && !value.is_own
-            && then.flushes == self.visibility(ctx, at).flushes
-            && !locks.covers(key, hash, LockStrength::Share)
-        {
-            self.locked = Some((Bytes::copy_from_slice(key), self.visibility(ctx, at), value));
-        }
-        if self.locked_value(ctx, key, at).is_none() {
-            let held = locks.find(key, hash).and_then(|lock| lock.taken.last());
-            let strength = held.map_or(LockStrength::Share, |(strength, _)| *strength);
-            let key = Bytes::copy_from_slice(key);
-            read_ts =
-                self.lock(ctx, locks, &key, strength, Some(LockingRead { at, may_move: false })).await?;
-        }
-        let locked = self.locked_value(ctx, key, read_ts).ok_or_else(malformed)?.clone();
+    ) -> Result<Unconfirmed<LockedReadResult>, TxnError> {
+        let key_shared = self.prefetched.key_shared.remove(key).filter(|(then, value)| {
+            let is_current = at == ReadTime::At(then.read_ts) && then.flushes == self.flushes;
+            is_current && !value.is_own && !locks.covers(key, hash, LockStrength::Share)
+        });
+        let known = key_shared.map(|(_, value)| value).or_else(|| self.locked_value(ctx, key, at).cloned());
+        let locked = match known {
+            Some(locked) => locked,
+            None => {
+                let held = locks.find(key, hash).and_then(|lock| lock.taken.last());
+                let strength = held.map_or(LockStrength::Share, |(strength, _)| *strength);
+                let (key, reads) = (Bytes::copy_from_slice(key), LockingRead { at, may_move: false });
+                // The result below has the same condition.
+                let _ = self.lock(ctx, locks, &key, strength, Some(reads)).await?;
+                self.locked.as_ref().expect("the request has read the key").2.clone()
+            }
+        };
         if !locks.covers(key, hash, LockStrength::Share) {
             // Other transactions may change the value.
             self.locked = None;
         }
-        let LockResponse { value, ts, newer, is_own, writer, .. } = locked;
+        let LockResponse { value, ts, newer, is_own, writer, read_ts, .. } = locked;
         out.clear();
         out.extend_from_slice(value.as_deref().unwrap_or_default());
         // The leaseholder keeps the observed version. The gateway only needs to know that there is
         // one.
         let (ts, slot_version) = (Timestamp(ts), SlotVersion(0));
         let exists = value.is_some();
-        Ok(LockedReadResult { ts, exists, slot_version, newer, writer, is_own, read_ts, is_recorded: !newer })
+        let found = LockedReadResult { ts, exists, slot_version, newer, writer, is_own, is_recorded: !newer };
+        Ok(self.unconfirmed_locked(found, at, read_ts))
     }
 
     pub(crate) async fn lock_skip_locked(
@@ -681,34 +569,6 @@ impl RemoteParticipant {
         Ok(locked.into_iter().map(|locked| locked.position).collect())
     }
 
-    /// Takes over locks and intents that the leaseholder has reserved. Returns false if they were
-    /// lost. `coverage` is that of the shard's keys.
-    pub(crate) async fn claim(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        claim: ClaimRequest,
-        coverage: u64,
-    ) -> Result<bool, TxnError> {
-        let has_intents = claim.intent_identity.is_some();
-        if has_intents {
-            self.handle.set_intent_coverage(coverage);
-        }
-        let body = RequestBody::Claim(claim);
-        let response = self.handle.send_sequenced(body, false, None, None, &ctx.options.cancel).await?;
-        let ResponseBody::Claimed(is_claimed) = response.body else { return Err(malformed()) };
-        self.catalog_version = Some(response.catalog_version);
-        if has_intents {
-            (self.flushes, self.max_intent_seq) = (self.flushes + 1, SeqNum::MAX);
-        }
-        Ok(is_claimed)
-    }
-
-    /// Removes and returns the object locks that have not been requested yet.
-    pub(crate) fn take_unsent_locks(&mut self) -> Vec<(Bytes, LockStrength)> {
-        let locks = self.deferred.take().into_iter().flat_map(|deferred| deferred.locks);
-        locks.filter_map(|lock| Some((lock.key.clone(), lock.strength().ok()?))).collect()
-    }
-
     /// Queues object locks for the next sequenced request, which was planned under the catalog
     /// version `expected`.
     pub(crate) fn defer_locks(
@@ -723,29 +583,6 @@ impl RemoteParticipant {
         });
         deferred.locks.extend(objects.into_iter().map(|(key, strength)| ObjectLock::new(key, strength)));
         deferred.expected = expected;
-    }
-
-    /// Withdraws the deferred locks whose keys match `condition`, and returns those keys.
-    pub(crate) fn cancel_deferred_locks(&mut self, condition: impl Fn(&[u8]) -> bool) -> Vec<Bytes> {
-        let Some(deferred) = &mut self.deferred else { return Vec::new() };
-        deferred.locks.extract_if(.., |lock| condition(&lock.key)).map(|lock| lock.key).collect()
-    }
-
-    pub(crate) fn has_deferred_locks(&self) -> bool {
-        self.deferred.is_some()
-    }
-
-    /// Takes the deferred locks with a request of their own. `check_version` indicates that the
-    /// plan has been executed, so its catalog version must still be current.
-    pub(crate) async fn take_deferred_locks(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        locks: &mut HeldLocks,
-        check_version: bool,
-    ) -> Result<(), TxnError> {
-        let Some(deferred) = &self.deferred else { return Ok(()) };
-        let planned = check_version.then_some(deferred.expected);
-        self.send_with_catalog_check(ctx, locks, noop_request(), planned).await.map(|_| ())
     }
 
     /// Confirms the lease, and sends an empty request if the transaction may have been lost
@@ -798,6 +635,7 @@ impl RemoteParticipant {
         locks: &mut HeldLocks,
         objects: Vec<(Bytes, LockStrength)>,
         keys: &[Bytes],
+        cache: &mut ReadCache,
     ) -> Result<Timestamp, TxnError> {
         let objects = not_held(locks, objects);
         if objects.is_empty() || objects.len() > MAX_KEYS_PER_REQUEST {
@@ -808,9 +646,11 @@ impl RemoteParticipant {
         let own = self.own_view(ctx, ctx.seq);
         let points = GetRequest { keys: keys.clone(), read_ts: 0, own, is_skip_locked_scan: false };
         let response = self.send_with_locks(ctx, locks, &objects, RequestBody::Get(points)).await?;
-        let (read_ts, points) = self.accept_points(response, Timestamp::ZERO)?;
-        self.cache_points(ctx, keys, points, read_ts);
-        Ok(read_ts)
+        // The leaseholder has issued this timestamp for these keys, and it does not become the
+        // snapshot.
+        let found = self.accept_points(response)?;
+        cache.add_points(self.visibility(ctx, Timestamp(found.read_ts)), keys, found.points);
+        Ok(Timestamp(found.read_ts))
     }
 
     pub(crate) async fn release_locks(
@@ -894,6 +734,7 @@ impl RemoteParticipant {
         locks: &mut HeldLocks,
         reads: &ReadSet,
     ) -> Result<Reads, TxnError> {
+        self.handle.set_lock_timeout(ctx.lock_timeout);
         // Any deferred locks belong to a failed statement.
         self.deferred = None;
         let mut pieces = encode_reads(reads, self.read_set_lease(), MAX_BATCH_BYTES).into_iter();
@@ -1107,32 +948,80 @@ impl RemoteParticipant {
     /// Ends the remote transaction in the background.
     pub(crate) fn close(&mut self) {
         self.handle.close();
-        (self.rows, self.locked, self.deferred) = (None, None, None);
+        self.deferred = None;
         self.discard_batches();
     }
 }
 
-/// Fails if the snapshot may miss commits that another shard has acknowledged, possibly a shard
-/// that the gateway does not know of ([`crate::txn::snapshot::multi_shard`]). `at` is the read
-/// timestamp, or zero if this request acquired the snapshot.
-pub(crate) fn check_snapshot(
-    ctx: &RequestContext<'_>,
-    at: Timestamp,
-    response: &Reply,
-) -> Result<(), TxnError> {
-    if !ctx.needs_global_snapshot {
-        // The keys may have belonged to another shard when the snapshot was acquired. The statement
-        // is retried with a later one.
-        let may_miss = !at.is_zero() && at <= response.keys_gained_at && ctx.options.as_of.is_none();
-        let may_miss = unless_injected!(ctx.db.faults(), snapshot_misses_shard, may_miss);
-        return if may_miss { Err(leaseholder_changed()) } else { Ok(()) };
+/// The requests that only a remote leaseholder receives.
+impl Participant {
+    /// Sends a request for a timestamp or a fragment, with [`ReadTime::New`].
+    #[boxed]
+    pub(crate) async fn request_snapshot(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        request: RequestBody,
+    ) -> Result<Unconfirmed<ResponseBody>, TxnError> {
+        let remote = self.as_remote().expect("a local snapshot needs no request");
+        let body = remote.send_idempotent(ctx, request, true).await?.body;
+        let read_ts = match &body {
+            ResponseBody::Timestamp(ts) => *ts,
+            ResponseBody::Fragment(response) => response.read_ts,
+            _ => return Err(malformed()),
+        };
+        Ok(remote.unconfirmed(body, ReadTime::New, read_ts))
     }
-    if unless_injected!(ctx.db.faults(), snapshot_misses_shard, at.is_zero() && response.is_multi_shard) {
-        // The gateway assumed that this was the only shard. The next snapshot will be a global one.
-        ctx.db.is_multi_shard.store(true, Ordering::SeqCst);
-        return Err(leaseholder_changed());
+
+    /// Reads a prefix of `keys` in one request. A local participant reads none, because it has no
+    /// round trips to save.
+    #[boxed]
+    pub(crate) async fn get_batch(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        keys: Vec<Bytes>,
+        at: ReadTime,
+    ) -> Result<Unconfirmed<Vec<GetResult>>, TxnError> {
+        let Some(remote) = self.as_remote() else { return Ok(Unconfirmed::new(Vec::new(), Condition::None)) };
+        let found = remote.fetch_points(ctx, keys, at).await?;
+        Ok(remote.unconfirmed(found.points, at, found.read_ts))
     }
-    Ok(())
+
+    /// Returns whether a read of the locked `key` needs no request.
+    pub(crate) fn has_locked_value(
+        &self,
+        ctx: &RequestContext<'_>,
+        key: &[u8],
+        strength: LockStrength,
+        at: ReadTime,
+    ) -> bool {
+        let Participant::Remote(remote) = self else { return true };
+        remote.locked_value(ctx, key, at).is_some()
+            || strength == LockStrength::KEY_SHARE && remote.prefetched.key_shared.contains_key(key)
+    }
+
+    /// Takes over locks and intents that the leaseholder has reserved. Returns false if they were
+    /// lost. `coverage` is that of the shard's keys.
+    pub(crate) async fn claim(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        claim: ClaimRequest,
+        coverage: u64,
+    ) -> Result<bool, TxnError> {
+        let remote = self.as_remote().ok_or_else(leaseholder_changed)?;
+        remote.handle.set_lock_timeout(ctx.lock_timeout);
+        let has_intents = claim.intent_identity.is_some();
+        if has_intents {
+            remote.handle.set_intent_coverage(coverage);
+        }
+        let body = RequestBody::Claim(claim);
+        let response = remote.handle.send_sequenced(body, false, None, None, &ctx.options.cancel).await?;
+        let ResponseBody::Claimed(is_claimed) = response.body else { return Err(malformed()) };
+        remote.catalog_version = Some(response.catalog_version);
+        if has_intents {
+            (remote.flushes, remote.max_intent_seq) = (remote.flushes + 1, SeqNum::MAX);
+        }
+        Ok(is_claimed)
+    }
 }
 
 /// Filters out the locks that are already held.

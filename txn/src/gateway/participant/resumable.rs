@@ -25,89 +25,99 @@
 //! is on this node: parallel scans ([`crate::gateway::span_reader`]) and early conflict detection
 //! ([`crate::txn::commit::early_conflict`]).
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::boxed;
+use cairn_kv::Timestamp;
+use cairn_raft::Ranges;
 
-use super::Participant;
 use super::local::LocalParticipant;
 use super::remote::RemoteParticipant;
-use super::set::{ParticipantHandle, ParticipantState};
+use super::set::ParticipantState;
+use super::{Participant, RequestContext};
 use crate::client::RemoteTxnHandle;
 use crate::client::open_txns::can_track_locks;
-use crate::leaseholder::Leaseholder;
+use crate::gateway::span_reader::ReadSource;
 use crate::leaseholder::lease::keys::coverage_of;
 use crate::leaseholder::remote_txn::RemoteTxn;
 use crate::leaseholder::snapshot_registry::SnapshotPin;
+use crate::leaseholder::{Leaseholder, OwnWrites};
 use crate::rpc::{EmptyRequest, RequestBody, WireTxnIdentity};
 use crate::state::held_locks::HeldLocks;
-use crate::{CancelToken, Db, Txn, TxnOptions};
+use crate::{CancelToken, Db, Scan, TxnError, TxnOptions};
 
 /// How long to wait for the leaseholder's response. The client's next statement waits too, and
 /// without liveness support the response can take seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 
-impl Txn {
-    /// Makes the transaction survive the end of this node's leases. Its requests then cost almost
-    /// as much as from another node. It counts as idle until its next operation.
-    ///
-    /// Does nothing on a single-node cluster, if the lease is in doubt or over, if the transaction
-    /// has not begun, or if it holds too many locks to be resumed. Returns false if a later attempt
-    /// may succeed.
-    #[boxed]
-    pub async fn make_resumable(&mut self) -> bool {
-        if self.finished || self.db.store().is_alone() || !self.has_begun() {
-            return true;
-        }
-        self.set_active(false);
-        self.options.is_resumable = true;
-        let mut is_done = true;
-        for rank in 0..self.participants.count() {
-            is_done &= self.convert_participant(self.participants.at_rank(rank)).await;
-        }
-        is_done
-    }
-
-    /// Converts a participant, if it is local and can be converted. Returns false if a later
-    /// attempt may succeed.
-    pub(crate) async fn convert_participant(&mut self, handle: ParticipantHandle) -> bool {
-        let ParticipantState { shard_id, participant, pin, locks, .. } = &mut self.participants[handle];
-        let Some(local) = participant.as_local().filter(|local| !local.leaseholder.has_lost_lease()) else {
-            return true;
-        };
-        if !can_track_locks(locks) {
-            return true;
-        }
-        let intents = self.intents.as_ref().filter(|_| local.holder().is_some()).map(|intents| {
-            (WireTxnIdentity::from(&intents.identity), coverage_of(&self.moves.ranges.shard_spans(*shard_id)))
+impl ParticipantState {
+    /// Converts the participant, if it is local and can be converted. Returns false if a later
+    /// attempt may succeed. `ranges` are those by which the transaction routes.
+    pub(crate) async fn make_resumable(&mut self, ctx: &RequestContext<'_>, ranges: &Ranges) -> bool {
+        let ParticipantState { shard_id, participant, pin, locks, .. } = self;
+        let local = participant.as_local().filter(|local| !local.leaseholder.has_lost_lease());
+        let Some(local) = local.filter(|_| can_track_locks(locks)) else { return true };
+        let intents = ctx.intents.filter(|_| local.holder().is_some()).map(|intents| {
+            (WireTxnIdentity::from(&intents.identity), coverage_of(&ranges.shard_spans(*shard_id)))
         });
-        let Some(remote) = convert_to_remote(&self.db, &self.options, local, pin, locks, intents).await
-        else {
+        let Some(remote) = convert_to_remote(ctx.db, ctx.options, local, pin, locks, intents).await else {
             return false;
         };
         *participant = Participant::Remote(Box::new(remote));
         true
     }
+}
 
-    /// Returns a participant's leaseholder if it can be called directly: the transaction
+impl Participant {
+    /// Returns the leaseholder if it can be called directly: the transaction
     /// is local, or was local before it became resumable and that leaseholder still serves.
-    pub(crate) fn direct_leaseholder(&self, handle: ParticipantHandle) -> Option<Cow<'_, Arc<Leaseholder>>> {
-        match &self.participants[handle].participant {
-            Participant::Local(local) => Some(Cow::Borrowed(&local.leaseholder)),
-            Participant::Remote(remote) => remote
-                .former_local
-                .upgrade()
-                .filter(|leaseholder| has_valid_lease(leaseholder))
-                .map(Cow::Owned),
+    pub(crate) fn direct_leaseholder(&self) -> Option<Arc<Leaseholder>> {
+        match self {
+            Participant::Local(local) => Some(Arc::clone(&local.leaseholder)),
+            Participant::Remote(remote) => {
+                remote.former_local.upgrade().filter(|leaseholder| has_valid_lease(leaseholder))
+            }
         }
     }
 
     /// Returns whether the transaction can continue by RPC after a direct call to `leaseholder` has
     /// failed.
-    pub(crate) fn can_continue_without(&self, handle: ParticipantHandle, leaseholder: &Leaseholder) -> bool {
-        self.participants[handle].participant.is_remote() && !has_valid_lease(leaseholder)
+    pub(crate) fn can_continue_without(&self, leaseholder: &Leaseholder) -> bool {
+        self.is_remote() && !has_valid_lease(leaseholder)
+    }
+
+    /// Admits `scan` for a [`crate::SpanReader`], and returns where that can read it, if anywhere
+    /// on this node.
+    pub(crate) async fn open_span(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        scan: &Scan,
+        read_ts: Timestamp,
+    ) -> Result<Option<ReadSource>, TxnError> {
+        let direct = self.direct_leaseholder();
+        let leaseholder = match (self, direct) {
+            (Participant::Local(local), _) if local.may_have_intents_in(scan) => return Ok(None),
+            (Participant::Local(local), direct) => {
+                local.admit_scan(ctx, scan, read_ts).await?;
+                return Ok(direct.map(ReadSource::Leaseholder));
+            }
+            (Participant::Remote(remote), Some(leaseholder)) if !remote.has_intents() => leaseholder,
+            _ if ctx.intents.is_some() || ctx.options.as_of.is_some() => return Ok(None),
+            (Participant::Remote(remote), _) => {
+                let admitted = remote.take_local_scan(scan, read_ts)?;
+                return Ok(admitted.map(|scan| ReadSource::LocalReplicas(Arc::clone(remote.client()), scan)));
+            }
+        };
+        // The keys may have belonged to another shard at the snapshot, or may now.
+        if read_ts <= leaseholder.keys_gained_at || leaseholder.check_span(&scan.start, &scan.end).is_err() {
+            return Ok(None);
+        }
+        let (own, cancel) = (OwnWrites::default(), &ctx.options.cancel);
+        let admitted = leaseholder.admit_scan(&scan.start, &scan.end, read_ts, own, cancel).await;
+        match admitted {
+            Err(_) if !has_valid_lease(&leaseholder) => Ok(None),
+            admitted => admitted.map(|()| Some(ReadSource::Leaseholder(leaseholder))),
+        }
     }
 }
 

@@ -10,23 +10,36 @@
 //! simulations are reproducible.
 
 use std::ops::{Index, IndexMut};
+use std::sync::Arc;
 
-use cairn_raft::ShardId;
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_kv::mvcc::SeqNum;
+use cairn_raft::{ShardId, unless_injected};
 use smallvec::SmallVec;
 
 use super::Participant;
+use super::cache::ReadCache;
 use super::remote::RemoteParticipant;
 use crate::leaseholder::snapshot_registry::SnapshotPin;
+use crate::shards::router::Target;
 use crate::state::held_locks::HeldLocks;
+use crate::state::key_hash::KeyHash;
 use crate::state::read_set::ReadSet;
+use crate::strength::StrengthSet;
+use crate::{CatalogVersion, Db, TxnOptions};
 
 /// The participants of a transaction: at least one, and at most one per shard.
-pub(crate) struct Participants {
+pub struct Participants {
     /// The first is stored inline, so a single-shard transaction does not allocate. The ranks are a
     /// permutation of the indexes.
     states: SmallVec<[ParticipantState; 1]>,
     /// The index of the participant with rank zero.
     last_used: usize,
+    /// In a multi-shard cluster, the shard of the first row that was read or locked.
+    first_accessed_shard: Option<ShardId>,
+    /// See [`Participants::cross_shard_accesses`].
+    cross_shard_accesses: u64,
 }
 
 /// Names a participant of a transaction.
@@ -50,6 +63,7 @@ pub(crate) struct ParticipantState {
     pub(crate) earlier_reads: ReadSet,
     /// The reads of the running statement.
     pub(crate) reads: ReadSet,
+    pub(crate) cache: ReadCache,
     /// The position in request order.
     rank: usize,
 }
@@ -57,7 +71,107 @@ pub(crate) struct ParticipantState {
 impl Participants {
     #[inline]
     pub(crate) fn new(first: ParticipantState) -> Participants {
-        Participants { states: SmallVec::from_buf([first]), last_used: 0 }
+        Participants {
+            states: SmallVec::from_buf([first]),
+            last_used: 0,
+            first_accessed_shard: None,
+            cross_shard_accesses: 0,
+        }
+    }
+
+    /// Returns a counter that grows whenever the transaction reads or locks rows outside the shard
+    /// that it accessed first. Table locks, timestamp requests and buffered writes do not count.
+    #[inline]
+    pub fn cross_shard_accesses(&self) -> u64 {
+        self.cross_shard_accesses
+    }
+
+    #[inline]
+    pub(crate) fn count_shard_access(&mut self, shard_id: ShardId) {
+        let first = *self.first_accessed_shard.get_or_insert(shard_id);
+        self.cross_shard_accesses += u64::from(shard_id != first);
+    }
+
+    /// Returns the catalog version from the leaseholder's last response to this transaction. If one
+    /// of several participants has reported a version that is not covered yet, the result matches
+    /// no real version.
+    pub fn catalog_version(&self, db: &Db) -> CatalogVersion {
+        let covering = |state: &ParticipantState| {
+            db.covering_version(state.shard_id, state.participant.catalog_version(db))
+        };
+        self.iter().map(covering).max().expect("a transaction has a participant")
+    }
+
+    /// Marks the catalog versions received so far as possibly outdated. The SQL layer calls this
+    /// when a statement starts; see [`Participants::has_fresh_catalog_version`].
+    pub fn expire_catalog_version(&mut self) {
+        for remote in self.remotes_mut() {
+            remote.is_catalog_version_fresh = false;
+        }
+    }
+
+    /// Returns whether [`Participants::catalog_version`] reflects every catalog commit that was
+    /// acknowledged before the last [`Participants::expire_catalog_version`]. One local leaseholder
+    /// or one response is enough, because a catalog commit notifies the leaseholders of all shards.
+    pub fn has_fresh_catalog_version(&self) -> bool {
+        self.iter().any(|state| match &state.participant {
+            Participant::Local(local) => !local.leaseholder.has_lost_lease(),
+            Participant::Remote(remote) => remote.is_catalog_version_fresh,
+        })
+    }
+
+    /// Returns the strengths with which the transaction holds `key` in a lock table.
+    pub fn held_strengths(&self, key: &[u8]) -> StrengthSet {
+        let hash = KeyHash::of(key);
+        let lock = self.iter().find_map(|state| state.locks.find(key, hash));
+        lock.map_or(StrengthSet::NONE, |lock| lock.strengths())
+    }
+
+    /// Returns whether the transaction holds row locks, as opposed to object locks only.
+    pub fn has_locked_rows(&self) -> bool {
+        self.iter().any(|state| state.locks.row_lock_count() > 0)
+    }
+
+    /// Returns whether the commit will carry the deferred locks.
+    pub fn commits_with_locks(&self) -> bool {
+        matches!(&self[self.last_used()].participant, Participant::Remote(remote) if remote.commits_with_locks())
+    }
+
+    /// Returns the key that a deferred uniqueness check has found taken, even after the commit has
+    /// failed.
+    pub fn deferred_duplicate(&mut self) -> Option<Bytes> {
+        self.remotes_mut().find_map(|remote| remote.duplicate.take())
+    }
+
+    /// Cancels the validation of the spans that were scanned at `ts` from the sequence number
+    /// `since` on. The caller must scan them again.
+    pub fn forget_latest_reads(&mut self, ts: Timestamp, since: SeqNum) {
+        for state in self.iter_mut() {
+            state.reads.forget_checked_spans(ts, since);
+            state.earlier_reads.forget_checked_spans(ts, since);
+        }
+    }
+
+    /// Discards prefetched rows, because data is about to be bulk-loaded at this transaction's
+    /// snapshot ([`crate::Db::load`]). The caller must not read that data until the load is
+    /// complete.
+    pub fn prepare_bulk_load(&mut self) {
+        self.iter_mut().for_each(|state| state.cache = ReadCache::default());
+        for remote in self.remotes_mut() {
+            remote.discard_prefetched();
+        }
+    }
+
+    pub(crate) fn at_shard(&self, shard_id: ShardId) -> Option<&ParticipantState> {
+        self.iter().find(|state| state.shard_id == shard_id)
+    }
+
+    /// Returns whether a shard is reached by RPC, or would be if it were used.
+    pub(crate) fn is_remote_shard(&self, db: &Db, options: &TxnOptions, shard_id: ShardId) -> bool {
+        match self.at_shard(shard_id) {
+            Some(state) => state.participant.is_remote(),
+            None => options.is_resumable || matches!(db.shard(shard_id).target(), Target::Remote(_)),
+        }
     }
 
     /// Returns the participant to which the transaction routed last.
@@ -96,7 +210,7 @@ impl Participants {
     }
 
     /// Returns the remote participants, in no particular order.
-    pub(crate) fn remotes_mut(&mut self) -> impl Iterator<Item = &mut RemoteParticipant> {
+    fn remotes_mut(&mut self) -> impl Iterator<Item = &mut RemoteParticipant> {
         self.iter_mut().filter_map(|state| state.participant.as_remote())
     }
 
@@ -218,8 +332,13 @@ impl ParticipantState {
             locks: HeldLocks::default(),
             earlier_reads: ReadSet::default(),
             reads: ReadSet::default(),
+            cache: ReadCache::default(),
             rank: 0,
         }
+    }
+
+    pub(crate) fn handle(&self) -> ParticipantHandle {
+        ParticipantHandle(self.shard_id)
     }
 
     pub(crate) fn has_locks(&self) -> bool {
@@ -243,6 +362,40 @@ impl ParticipantState {
     pub(crate) fn clear_reads(&mut self) {
         self.reads.clear();
         self.earlier_reads.clear();
+        self.cache = ReadCache::default();
+    }
+
+    /// Discards what the last statement has read ahead.
+    #[inline]
+    pub(crate) fn discard_batches(&mut self) {
+        self.cache.end_statement();
+        self.participant.as_remote().into_iter().for_each(RemoteParticipant::discard_batches);
+    }
+
+    /// Returns whether the commit will check for changes since some lock was taken. If so, the pin
+    /// must not follow the snapshot, or that history could be collected.
+    pub(crate) fn has_locked_reads(&self) -> bool {
+        self.locks.iter().any(|lock| lock.observed.is_some())
+    }
+
+    /// Returns whether a transaction without writes must confirm its locks here when it ends. Reads
+    /// at other shards may depend on a table lock, and a remote leaseholder serves reads even if it
+    /// has lost the transaction.
+    pub(crate) fn must_confirm_locks(&self, db: &Db, has_others: bool) -> bool {
+        self.has_locked_reads()
+            || self.locks.iter().any(|lock| db.config.is_catalog_lock(&lock.key))
+                && (has_others
+                    || unless_injected!(db.faults(), unconfirmed_table_locks, self.participant.is_remote()))
+    }
+
+    /// Replaces the participant after a move by one that uses RPCs, and returns the former. That is
+    /// not closed, because its lock table may still be handed over.
+    pub(crate) fn detach(&mut self, db: &Db, options: &TxnOptions, txn_id: u64) -> Participant {
+        self.unpin();
+        self.cache = ReadCache::default();
+        let client = Arc::clone(&db.shard(self.shard_id).client);
+        let fresh = RemoteParticipant::new(client, options, db.txn_key(txn_id));
+        std::mem::replace(&mut self.participant, Participant::Remote(Box::new(fresh)))
     }
 
     /// Releases the pin, if there is one.

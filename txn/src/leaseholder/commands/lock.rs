@@ -5,7 +5,7 @@
 //!
 //! [`Leaseholder::lock_skip_locked`] selects some rows out of many and makes no claim about the
 //! others, so any selection is correct. Below SERIALIZABLE the preceding scan is not validated
-//! ([`crate::Txn::set_skip_locked_scan`]), so workers that share a queue do not abort each other.
+//! ([`crate::Read::skips_locked`]), so workers that share a queue do not abort each other.
 //! [`super::skip_locked_scan`] describes that scan.
 //!
 //! A selected row is treated like any locked row: it is the newest version, it is recorded as

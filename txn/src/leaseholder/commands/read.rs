@@ -237,6 +237,7 @@ pub struct ScanChunk {
 
 impl Leaseholder {
     /// Reads the version of `key` at `ts` into `out`, and records the read in the timestamp cache.
+    /// The caller must confirm the lease afterwards ([`Leaseholder::confirm_read`]).
     #[inline]
     pub async fn read_point(
         &self,
@@ -256,12 +257,10 @@ impl Leaseholder {
         if let Some((written, commit_ts)) = self.unresolved_value(key, ts)? {
             out.clear();
             out.extend_from_slice(written.value().map_or(&[], |value| &value[..]));
-            self.confirm_read(ts, cancel).await?;
             return Ok(PointLookup::new(written.value().is_some(), commit_ts, slot_version));
         }
         let found = mvcc::get(self.engine(), key, ts, out)?;
         self.check_not_collected(ts)?;
-        self.confirm_read(ts, cancel).await?;
         let slot_version = if found.newer { slot_version.before_last_write() } else { slot_version };
         Ok(PointLookup::new(found.exists, found.ts, slot_version))
     }

@@ -15,6 +15,7 @@ use cairn_kv::tunable;
 use crate::TxnError;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::{Leaseholder, OwnWrites};
+use crate::rpc::ScanResponse;
 use crate::state::key_hash::{KeyHash, SlotVersion};
 
 /// Maximum number of keys that a batch visits in one span. The cost of opening an iterator matters
@@ -23,6 +24,8 @@ const MAX_SPAN_KEYS: usize = 64;
 
 /// A batch of scans ends once its rows have this many bytes.
 const MAX_SCAN_BYTES: usize = 1 << 20;
+
+const ROW_HEADER_BYTES: usize = 2 * size_of::<u32>();
 
 /// The results of a batch of point reads. It can be reused for further batches.
 #[derive(Default)]
@@ -37,7 +40,8 @@ pub struct PointBatch {
 pub struct SpanPrefix {
     /// For each row, the lengths of its key and value as two `u32`, and then both.
     rows: Bytes,
-    /// The start of the unread remainder. `None` if the whole span was read.
+    /// The start of the unread remainder, or its end for a reverse scan. `None` if the whole span
+    /// was read.
     pub resume: Option<Bytes>,
 }
 
@@ -76,13 +80,32 @@ impl SpanPrefix {
     /// false in that case.
     pub fn drain(&mut self, mut row: impl FnMut(&[u8], &[u8]) -> bool) -> bool {
         let (mut rest, mut more) = (&self.rows[..], true);
-        while more && let Some((&[a, b, c, d, e, f, g, h], tail)) = rest.split_first_chunk() {
-            let (key, tail) = tail.split_at(u32::from_ne_bytes([a, b, c, d]) as usize);
-            let (value, tail) = tail.split_at(u32::from_ne_bytes([e, f, g, h]) as usize);
-            (more, rest) = (row(key, value), tail);
+        while more && let Some((key, value)) = take_row(&mut rest) {
+            more = row(key, value);
         }
         self.rows = self.rows.slice_ref(rest);
         more
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let mut rest = &self.rows[..];
+        std::iter::from_fn(move || take_row(&mut rest))
+    }
+
+    /// Removes the leading rows whose keys match `condition`.
+    pub(crate) fn skip_while(&mut self, condition: impl Fn(&[u8]) -> bool) {
+        let skipped = self.iter().take_while(|(key, _)| condition(key));
+        let bytes: usize = skipped.map(|(key, value)| ROW_HEADER_BYTES + key.len() + value.len()).sum();
+        self.rows = self.rows.slice(bytes..);
+    }
+}
+
+impl From<ScanResponse> for SpanPrefix {
+    fn from(chunk: ScanResponse) -> SpanPrefix {
+        let bytes = chunk.rows.iter().map(|row| ROW_HEADER_BYTES + row.key.len() + row.value.len()).sum();
+        let mut rows = Vec::with_capacity(bytes);
+        chunk.rows.iter().for_each(|row| put_row(&mut rows, &row.key, &row.value));
+        SpanPrefix { rows: rows.into(), resume: chunk.resume }
     }
 }
 
@@ -149,10 +172,7 @@ impl Leaseholder {
         for (start, end) in spans {
             let first = rows.len();
             let resume = scanner.for_each_in((start, end), max_keys, &mut |key, value, _| {
-                rows.extend_from_slice(&(key.len() as u32).to_ne_bytes());
-                rows.extend_from_slice(&(value.len() as u32).to_ne_bytes());
-                rows.extend_from_slice(key);
-                rows.extend_from_slice(value);
+                put_row(&mut rows, key, value);
                 rows.len() < MAX_SCAN_BYTES
             })?;
             parts.push((first..rows.len(), resume));
@@ -166,4 +186,21 @@ impl Leaseholder {
             .map(|(place, resume)| SpanPrefix { rows: rows.slice(place), resume: resume.map(Bytes::from) });
         Ok(prefixes.collect())
     }
+}
+
+#[inline]
+fn put_row(rows: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    rows.extend_from_slice(&(key.len() as u32).to_ne_bytes());
+    rows.extend_from_slice(&(value.len() as u32).to_ne_bytes());
+    rows.extend_from_slice(key);
+    rows.extend_from_slice(value);
+}
+
+#[inline]
+fn take_row<'a>(rows: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
+    let (&[a, b, c, d, e, f, g, h], tail) = rows.split_first_chunk::<ROW_HEADER_BYTES>()?;
+    let (key, tail) = tail.split_at(u32::from_ne_bytes([a, b, c, d]) as usize);
+    let (value, tail) = tail.split_at(u32::from_ne_bytes([e, f, g, h]) as usize);
+    *rows = tail;
+    Some((key, value))
 }

@@ -22,7 +22,7 @@
 //!   `validate-locks`).
 //!
 //! The scan waits for commits of large transactions as usual. SERIALIZABLE transactions use
-//! ordinary reads instead ([`crate::Txn::set_skip_locked_scan`]).
+//! ordinary reads instead ([`crate::Read::skips_locked`]).
 
 use std::sync::Arc;
 

@@ -10,10 +10,10 @@
 //!    lookup.
 //! 3. Choose the commit timestamp. It is the read timestamp if no written key has been read at or
 //!    above it. Otherwise it is the lowest timestamp above those reads and above the superseded
-//!    versions. It also exceeds the gateway's lower bound ([`crate::Txn::commit_no_earlier_than`]).
-//!    The clock is ahead of it, so a transaction that begins after the commit reads above it.
-//!    Some commits take the current time instead, such as those below SERIALIZABLE and those that
-//!    depend on keys referenced by foreign keys.
+//!    versions. It also exceeds the gateway's lower bound
+//!    ([`crate::Writes::commit_no_earlier_than`]). The clock is ahead of it, so a transaction that
+//!    begins after the commit reads above it. Some commits take the current time instead, such as
+//!    those below SERIALIZABLE and those that depend on keys referenced by foreign keys.
 //! 4. Under SERIALIZABLE, if the timestamp has moved, refresh the reads up to it. Commits above it
 //!    do not matter, because this transaction serializes before them.
 //! 5. Replicate the new versions, together with a marker by which a resent commit is recognized

@@ -17,7 +17,6 @@ use futures_util::future::join_all;
 use super::new_txn_id;
 use crate::config::overlaps_span;
 use crate::error::{commit_abandoned, leaseholder_changed};
-use crate::gateway::catalog::CatalogNotification;
 use crate::gateway::deadlock::with_deadlock_detection;
 use crate::gateway::partial_changes::{PartialState, highest_mark};
 use crate::gateway::participant::set::ParticipantState;
@@ -29,7 +28,7 @@ use crate::leaseholder::concurrency::admit::next_key;
 use crate::rpc::VoteRequest;
 use crate::state::buffer::BufferEntry;
 use crate::state::commit::{KeyWrite, TxnIdentity};
-use crate::state::held_locks::HeldLock;
+use crate::txn::locks::catalog::CatalogNotification;
 use crate::{CancelToken, Isolation, RetryReason, Txn, TxnError};
 
 /// Number of commits that propose no timestamp after one was rejected. A rejected attempt has
@@ -72,7 +71,7 @@ impl Txn {
     #[boxed]
     pub(crate) async fn commit_multi_shard(&mut self) -> Result<Timestamp, TxnError> {
         let mut entries: BTreeMap<ShardId, Vec<(Bytes, BufferEntry)>> = BTreeMap::new();
-        for (key, entry) in self.buffer.take() {
+        for (key, entry) in self.writes.take_buffer() {
             entries.entry(self.shard_of(&key)).or_default().push((key, entry));
         }
         if entries.is_empty() {
@@ -88,31 +87,25 @@ impl Txn {
 
     /// Ends a transaction that has written nothing.
     async fn end_read_only(&mut self) -> Result<Timestamp, TxnError> {
-        let (read_ts, highest) = (self.snapshot.read_ts, self.snapshot.highest_read_ts());
+        let (read_ts, highest) = (self.snapshot.read_ts(), self.snapshot.highest_read_ts());
         let (ctx, participants) = self.all_participants();
         let has_others = participants.len() > 1;
         let mut remote_ends = Vec::new();
         for state in participants {
-            // Reads at other shards may depend on a table lock held here. Also, a remote
-            // leaseholder serves reads even if it has lost the transaction.
-            let needs_table_locks = has_others
-                || unless_injected!(ctx.db.faults(), unconfirmed_table_locks, state.participant.is_remote());
-            let matters = |lock: &HeldLock| {
-                lock.observed.is_some() || needs_table_locks && ctx.db.config.is_catalog_lock(&lock.key)
-            };
-            let has_seen = state.locks.iter().any(matters);
-            let confirm_at = if has_seen { highest } else { Timestamp::ZERO };
-            let is_remote = state.participant.is_remote() && state.participant.has_begun();
+            let confirm_at =
+                if state.must_confirm_locks(ctx.db, has_others) { highest } else { Timestamp::ZERO };
+            // Without intents, only a remote participant has begun.
+            let sends_request = state.participant.has_begun();
             let ctx = &ctx;
             let end = async move {
                 state.participant.end(ctx, &state.locks, confirm_at).await?;
-                if is_remote {
+                if sends_request {
                     // If another participant has moved, this one must not be claimed again.
                     state.locks.take();
                 }
                 Ok(())
             };
-            if is_remote {
+            if sends_request {
                 remote_ends.push(end);
             } else {
                 end.await?;
@@ -141,8 +134,8 @@ impl Txn {
         }
         self.surrender_leases(|_| true).await?;
         self.use_local_snapshot_if_unused(handle).await?;
-        if self.snapshot.is_pending {
-            self.acquire_multi_shard_snapshot(handle).await?;
+        if self.snapshot.is_pending() {
+            self.snapshot(handle).await?;
         }
         // Once there is a snapshot, routing to a shard creates a lasting participant, even if the
         // shard only has writes.
@@ -184,7 +177,7 @@ impl Txn {
         notification: CatalogNotification,
     ) -> Result<Timestamp, TxnError> {
         assert!(bounds.contains_key(&anchor_shard), "the anchor shard has writes (record-decides)");
-        let (read_ts, floor) = (self.snapshot.read_ts, self.commit_floor());
+        let (read_ts, floor) = (self.snapshot.read_ts(), self.commit_floor());
         let max_mark =
             self.relies_on_other_shards().then(|| self.partial.valid_upto(&self.db)).transpose()?;
         let partial = self.partial;

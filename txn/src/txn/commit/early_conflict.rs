@@ -17,8 +17,11 @@
 //!
 //! Both mechanisms run only if the cluster has one shard and the gateway is its leaseholder.
 
-use cairn_kv::boxed;
+use std::sync::Arc;
 
+use cairn_kv::{Timestamp, boxed};
+
+use crate::leaseholder::Leaseholder;
 use crate::{Txn, TxnError};
 
 /// Transactions with more writes are not checked, because each check visits all writes.
@@ -31,32 +34,21 @@ impl Txn {
     /// Fails with [`TxnError::Retry`] if the writes so far are certain not to commit. Call it only
     /// if no savepoint could still undo them.
     pub async fn check_early_conflict(&mut self) -> Result<(), TxnError> {
-        let handle = self.last_used();
-        let has_read = self.participants[handle].has_reads();
-        let is_small = self.buffer.iter().len() <= MAX_WRITES && self.intents.is_none();
-        if !has_read || !is_small || self.early_conflict_checks == MAX_CHECKS || !self.tracks_reads() {
+        let has_read = self.participants[self.last_used()].has_reads();
+        let is_small = self.writes.buffer().iter().len() <= MAX_WRITES && self.intents.is_none();
+        if !has_read || !is_small || self.early_conflict_checks == MAX_CHECKS {
             return Ok(());
         }
-        // The check is cheap only with a single, local leaseholder.
-        let Some(leaseholder) = self.direct_leaseholder(handle).filter(|_| !self.db.is_multi_shard()) else {
+        let (Some(leaseholder), after) = (self.only_leaseholder(), self.snapshot.read_ts()) else {
             return Ok(());
         };
-        let after = self.snapshot.read_ts;
         let mut upto = after;
-        for (key, entry) in self.buffer.iter() {
+        for (key, entry) in self.writes.buffer().iter() {
             upto = upto.max(leaseholder.cache.max_read(key, entry.hash, after));
         }
-        if upto == after {
-            return Ok(());
-        }
-        let leaseholder = leaseholder.into_owned();
-        self.early_conflict_checks += 1;
-        let state = &self.participants[handle];
-        for reads in [&state.earlier_reads, &state.reads] {
-            match Box::pin(leaseholder.check_unchanged(reads, (after, upto), &self.options.cancel)).await {
-                Err(_) if self.can_continue_without(handle, &leaseholder) => return Ok(()),
-                checked => checked?,
-            }
+        if upto > after {
+            self.early_conflict_checks += 1;
+            self.check_reads_at(&leaseholder, upto).await?;
         }
         Ok(())
     }
@@ -65,22 +57,40 @@ impl Txn {
     /// one must serialize before a transaction that has already committed.
     #[boxed]
     pub(crate) async fn try_advance_to_now(&mut self) -> Result<(), TxnError> {
-        let handle = self.last_used();
-        if !self.has_writes() || !self.tracks_reads() || self.snapshot.is_pending {
-            return Ok(());
+        let is_due = self.has_writes() && !self.snapshot.is_pending();
+        let Some(leaseholder) = self.only_leaseholder().filter(|_| is_due) else { return Ok(()) };
+        let now = self.db.now().await?;
+        let checked = self.check_reads_at(&leaseholder, now).await;
+        match checked {
+            Ok(true) => self.advance_snapshot(self.last_used(), Some(now)).await,
+            Ok(false) | Err(TxnError::Retry { .. }) => Ok(()),
+            Err(error) => Err(error),
         }
-        let Some(leaseholder) = self.direct_leaseholder(handle).filter(|_| !self.db.is_multi_shard()) else {
-            return Ok(());
-        };
-        let (after, now) = (self.snapshot.read_ts, self.db.now().await?);
-        let state = &self.participants[handle];
+    }
+
+    /// Returns the leaseholder, if reads are tracked and cheap to check.
+    fn only_leaseholder(&self) -> Option<Arc<Leaseholder>> {
+        let direct = self.participants[self.last_used()].participant.direct_leaseholder();
+        direct.filter(|_| self.options.tracks_reads() && !self.db.is_multi_shard())
+    }
+
+    /// Fails if a read has changed up to `upto`. Returns false if `leaseholder` can no longer tell.
+    #[boxed]
+    async fn check_reads_at(
+        &self,
+        leaseholder: &Arc<Leaseholder>,
+        upto: Timestamp,
+    ) -> Result<bool, TxnError> {
+        let state = &self.participants[self.last_used()];
         for reads in [&state.earlier_reads, &state.reads] {
-            match leaseholder.check_unchanged(reads, (after, now), &self.options.cancel).await {
-                Err(TxnError::Retry { .. }) => return Ok(()),
-                Err(_) if self.can_continue_without(handle, &leaseholder) => return Ok(()),
+            match leaseholder
+                .check_unchanged(reads, (self.snapshot.read_ts(), upto), &self.options.cancel)
+                .await
+            {
+                Err(_) if state.participant.can_continue_without(leaseholder) => return Ok(false),
                 checked => checked?,
             }
         }
-        self.advance_snapshot(handle, Some(now)).await
+        Ok(true)
     }
 }

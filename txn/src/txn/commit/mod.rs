@@ -10,16 +10,16 @@ use bytes::Bytes;
 use cairn_kv::mvcc::TxnId;
 use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
-use cairn_raft::injected;
 use futures_util::future::join_all;
 
 use super::moves::{following_moves, is_move};
-use super::snapshot::statement::Nesting;
-use crate::gateway::participant::set::ParticipantHandle;
-use crate::gateway::participant::{CommitWrites, Participant, TxnParts};
+use super::routing::TxnParts;
+use crate::gateway::participant::CommitWrites;
+use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
+use crate::gateway::read_leases::LeasedCommit;
 use crate::state::buffer::BufferEntry;
 use crate::state::commit::{KeyWrite, TxnIdentity};
-use crate::{Db, Isolation, PostCommit, Savepoint, Txn, TxnError};
+use crate::{Db, Isolation, PendingLocks, PostCommit, Savepoint, Txn, TxnError};
 
 /// A committed transaction's place in the serial order of SERIALIZABLE transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,17 +43,21 @@ impl Txn {
     /// unknown.
     #[boxed]
     pub async fn commit(&mut self) -> Result<Timestamp, TxnError> {
-        let result = self.try_commit().await;
+        let result = self.try_commit(false).await;
         self.rollback().await;
-        result
+        result.map(|_| self.serial_position.expect("it has committed").ts)
     }
 
     /// Like [`Txn::commit`], but a conflict leaves the transaction open for [`Txn::restart`] or
     /// [`Txn::rollback`].
+    ///
+    /// With `early_ack`, it may return as soon as the commit is durable. The caller should
+    /// acknowledge it to the client, and then promptly await the remaining work.
     #[boxed]
-    pub async fn try_commit(&mut self) -> Result<Timestamp, TxnError> {
+    pub async fn try_commit(&mut self, early_ack: bool) -> Result<Option<PostCommit>, TxnError> {
+        self.participants.last_used_mut().participant.set_early_ack(early_ack);
         // A refused commit has consumed the buffer, and cannot be repeated.
-        self.plan_validator = None;
+        self.locks.set_plan_validator(None);
         let is_read_only = !self.has_writes();
         let may_move = !self.db.store().is_alone();
         let result = following_moves!(
@@ -68,31 +72,31 @@ impl Txn {
                 self.report(|| TxnEvent::Commit {
                     ts: *ts,
                     is_read_only,
-                    is_serializable: self.tracks_reads(),
+                    is_serializable: self.options.tracks_reads(),
                 });
             }
-            Err(TxnError::Retry { .. }) if self.intents.is_none() => return result,
+            Err(TxnError::Retry { .. }) if self.intents.is_none() => return result.map(|_| None),
             // The leaseholder may be unreachable, so clean up in the background.
             Err(TxnError::Ambiguous(_)) if self.participants[self.last_used()].participant.is_remote() => {}
             Err(_) => self.abort().await,
         }
         self.intents = None;
-        self.finish();
-        result
+        let post_commit = self.finish();
+        result.map(|_| post_commit)
     }
 
     async fn attempt_commit(&mut self, may_move: bool) -> Result<Timestamp, TxnError> {
         self.check_running()?;
-        self.buffer_log(true);
+        self.writes.buffer_log(true);
         self.flush_log().await?;
         // A commit request has one isolation level for all keys, but each batch of intents has its
         // own.
-        if self.keys_after_snapshot.is_some()
-            && self.buffer.iter().any(|(key, _)| self.is_exempt_from_snapshot(key))
+        if self.options.isolation == Isolation::RepeatableRead
+            && self.writes.buffer().iter().any(|(key, _)| self.snapshot.is_exempt_from_snapshot(key))
         {
             self.flush_buffer(true).await?;
         }
-        if self.statement.defers_unique_checks && self.snapshot.read_ts.is_zero() {
+        if self.locks.defers_unique_checks() && self.snapshot.read_ts().is_zero() {
             return self.commit_without_snapshot().await;
         }
         if self.db.is_multi_shard() && self.has_writes() && self.relies_on_other_shards() {
@@ -100,12 +104,11 @@ impl Txn {
         }
         // A commit consumes the buffer. One that fails because of a move has had no effect.
         let may_repeat = may_move && self.intents.is_none();
-        let copy =
-            may_repeat.then(|| self.buffer.iter().map(|(key, entry)| (key.clone(), entry.clone())).collect());
+        let copy = may_repeat
+            .then(|| self.writes.buffer().iter().map(|(key, entry)| (key.clone(), entry.clone())).collect());
         let result = self.commit_writes().await;
         if let Some(entries) = copy.filter(|_| result.as_ref().is_err_and(is_move)) {
-            self.buffer.take();
-            self.buffer.put_back(entries);
+            self.writes.restore_buffer(entries);
             if !self.leased.is_empty() {
                 // The commit may have missed its deadline.
                 self.moves.count += 1;
@@ -115,17 +118,6 @@ impl Txn {
         result
     }
 
-    /// Like [`Txn::try_commit`], but returns as soon as the commit is durable. The caller should
-    /// acknowledge it to the client and then promptly await the remaining work ([`PostCommit`]).
-    #[boxed]
-    pub async fn commit_with_early_ack(&mut self) -> Result<Option<PostCommit>, TxnError> {
-        if let Participant::Local(local) = &mut self.participants.last_used_mut().participant {
-            local.early_ack = true;
-        }
-        self.try_commit().await?;
-        Ok(self.post_commit.take())
-    }
-
     /// Resets the transaction after a conflict, including one at commit. Discards its reads and
     /// writes; the next read acquires a new snapshot. Keeps its locks, so that the rows that caused
     /// the conflict cannot change again.
@@ -133,40 +125,18 @@ impl Txn {
     /// Returns false if the locks are lost or the transaction has written intents. The caller then
     /// needs a new transaction.
     pub fn restart(&mut self) -> bool {
-        let handle = self.last_used();
-        if self.finished
-            || self.intents.is_some()
-            || !self.moves.is_settled()
-            || self.partial.is_overtaken
-            || !self.participants[handle].participant.restart()
-        {
+        let can_keep_locks =
+            !self.finished && self.intents.is_none() && self.moves.is_settled() && !self.partial.is_overtaken;
+        if !can_keep_locks || !self.participants.iter_mut().all(|state| state.participant.restart()) {
             return false;
         }
-        for rank in 1..self.participants.count() {
-            let other = self.participants.at_rank(rank);
-            let state = &mut self.participants[other];
-            if !state.participant.restart() {
-                return false;
-            }
-            state.clear_reads();
-        }
-        self.participants[handle].clear_reads();
+        self.participants.iter_mut().for_each(ParticipantState::clear_reads);
         self.leased.clear();
-        self.statement.outer_read_seqs.clear();
         self.undo_writes(Savepoint::START);
+        self.writes.leave_all_statements();
+        self.snapshot.restart();
         self.report(|| TxnEvent::Restart);
-        self.statement.nesting = Nesting::TopLevel;
-        self.statement.validates_scans = false;
-        self.statement.is_skip_locked_scan = false;
-        self.statement.may_restart = false;
-        self.statement.has_read = false;
-        self.snapshot.has_view = false;
-        self.snapshot.expected_catalog = None;
-        self.keys_after_snapshot = None;
-        self.renew_snapshot();
-        self.deferred_locks = None;
-        self.lock_prefetch = None;
-        self.statement.defers_unique_checks = false;
+        self.locks = PendingLocks::default();
         true
     }
 
@@ -174,7 +144,7 @@ impl Txn {
     pub async fn rollback(&mut self) {
         if !self.finished {
             self.abort().await;
-            self.finish();
+            drop(self.finish());
         }
     }
 
@@ -182,7 +152,7 @@ impl Txn {
         if self.has_writes() && !self.commit_floor().is_zero() {
             // Requests carry this clock, so every leaseholder's clock passes the floor. That is
             // enough for commits that take the current time, such as those of intents.
-            self.db.store().hlc().observe(self.min_commit_ts);
+            self.db.store().hlc().observe(self.commit_floor());
         }
         if self.options.is_strict {
             self.try_advance_to_now().await?;
@@ -192,35 +162,27 @@ impl Txn {
         }
         // A strict transaction checks foreign keys at its snapshot, so undone writes cannot have
         // seen newer keys.
-        let must_recheck_references = self.snapshot.read_ts != self.snapshot.start_ts
-            || self.has_undone_writes && !self.options.is_strict;
-        if self.buffer.is_empty() && must_recheck_references && self.tracks_reads() {
+        let must_recheck_references = self.snapshot.read_ts() != self.snapshot.start_ts()
+            || self.writes.has_undone() && !self.options.is_strict;
+        if self.writes.buffer().is_empty() && must_recheck_references && self.options.tracks_reads() {
             self.validate_references_at_snapshot().await?;
         }
-        if self.db.is_multi_shard() && !self.commits_with_locks() {
+        if self.db.is_multi_shard() && !self.participants.commits_with_locks() {
             return self.commit_multi_shard().await;
         }
         // There is only one shard, or `Txn::defer_locks_to_commit` has chosen it.
         let handle = self.last_used();
-        if self.buffer.is_empty() {
-            // A remote leaseholder serves reads even if it has lost the transaction's table locks,
-            // so confirm those.
-            let has_tables = self.participants[handle].participant.is_remote()
-                && self.participants[handle]
-                    .locks
-                    .iter()
-                    .any(|lock| self.db.config.is_catalog_lock(&lock.key))
-                && !injected!(self.db.faults(), unconfirmed_table_locks, !self.has_locked_reads(handle));
-            let confirm_at = if has_tables || self.has_locked_reads(handle) {
+        if self.writes.buffer().is_empty() {
+            let confirm_at = if self.participants[handle].must_confirm_locks(&self.db, false) {
                 self.snapshot.highest_read_ts()
             } else {
                 Timestamp::ZERO
             };
             let TxnParts { participant, ctx, locks, .. } = self.parts(handle);
             participant.end(&ctx, locks, confirm_at).await?;
-            return Ok(self.snapshot.read_ts);
+            return Ok(self.snapshot.read_ts());
         }
-        let entries = self.buffer.take();
+        let entries = self.writes.take_buffer();
         let writes = self.build_key_writes(handle, entries);
         self.commit_single_shard(handle, writes).await
     }
@@ -237,7 +199,7 @@ impl Txn {
         }
         let read_ts = self.snapshot(handle).await?;
         let (identity, floor) = (self.new_identity(keys[0].key.clone()), self.commit_floor());
-        let mut leased = self.begin_leased_commit()?;
+        let mut leased = LeasedCommit::begin(&self.leased)?;
         let writes = CommitWrites { identity, read_ts, floor, deadline: leased.deadline, keys };
         self.participants[handle].end_statement();
         let TxnParts { participant, ctx, locks, earlier_reads, .. } = self.parts(handle);
@@ -253,13 +215,11 @@ impl Txn {
         &mut self,
         handle: ParticipantHandle,
     ) -> Result<(), TxnError> {
-        let is_unused = self.options.isolation == Isolation::ReadCommitted && self.snapshot.is_pending;
-        if !is_unused || self.snapshot.start_ts.is_zero() || self.snapshot.expected_catalog.is_some() {
+        let is_unused = self.options.isolation == Isolation::ReadCommitted && self.snapshot.is_pending();
+        if !is_unused || self.snapshot.start_ts().is_zero() || self.snapshot.expected_catalog().is_some() {
             return Ok(());
         }
-        self.ensure_pinned(handle).await?;
-        let now = self.db.now().await?;
-        self.adopt_snapshot(handle, now)
+        self.use_nominal_snapshot(handle).await
     }
 
     /// Pairs a participant's buffered writes with the versions observed under their locks.
@@ -287,7 +247,7 @@ impl Txn {
         // `start_ts` tells the leaseholder whether the marker of a resent commit may have been
         // collected, so keep it recent (invariant `apply-at-most-once`).
         let recent = self.db.store().hlc().reading().sub_micros(self.db.config.marker_lag_micros / 2);
-        TxnIdentity { txn_id: new_txn_id(&self.db), anchor, start_ts: self.snapshot.start_ts.max(recent) }
+        TxnIdentity { txn_id: new_txn_id(&self.db), anchor, start_ts: self.snapshot.start_ts().max(recent) }
     }
 
     /// Aborts the transaction at all participants.
@@ -307,14 +267,14 @@ impl Txn {
         join_all(participants.into_iter().skip(1).map(|state| state.participant.abort(&ctx))).await;
     }
 
-    /// Releases all in-memory state.
-    pub(crate) fn finish(&mut self) {
+    /// Releases all in-memory state, and returns the work that the commit has left over.
+    pub(crate) fn finish(&mut self) -> Option<PostCommit> {
         let handle = self.last_used();
         self.finished = true;
         self.db.open_txns.stripe(self.id).lock().remove(&self.id);
         self.strong_lock_activity = None;
         let state = &mut self.participants[handle];
-        self.post_commit = state.participant.close(&state.locks);
+        let post_commit = state.participant.close(&state.locks);
         for mut state in self.participants.drain_others() {
             drop(state.participant.close(&state.locks));
             state.unpin();
@@ -323,10 +283,10 @@ impl Txn {
         state.locks.take();
         self.write_candidates.clear();
         self.leased.clear();
-        self.buffer.take();
-        self.log = None;
+        self.writes.discard();
         state.clear_reads();
         state.unpin();
+        post_commit
     }
 }
 

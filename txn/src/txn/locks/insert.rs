@@ -15,39 +15,32 @@
 //! therefore also states how many catalog commits of this gateway the leaseholder had counted
 //! before the SQL layer's check (invariant `catalog-freshness`).
 
-use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
 
-use crate::gateway::participant::Participant;
 use crate::{Isolation, Txn, TxnError};
 
 impl Txn {
     /// Declares that the running statement inserts one row and is the whole transaction.
     /// [`Txn::is_duplicate_key`] may then return false without checking, and a later operation
-    /// fails instead ([`Txn::deferred_duplicate`]).
+    /// fails instead ([`crate::Participants::deferred_duplicate`]).
     ///
     /// The statement must end with [`Txn::defer_locks_to_commit`] or [`Txn::take_deferred_locks`].
     /// It must call the latter before it reports any other error.
     pub fn defer_unique_checks(&mut self) {
-        self.statement.defers_unique_checks = self.snapshot.read_ts.is_zero() && !self.has_writes();
-    }
-
-    /// Returns whether [`Txn::defer_unique_checks`] applies to the running statement.
-    pub fn defers_unique_checks(&self) -> bool {
-        self.statement.defers_unique_checks
+        self.locks.defers_unique_checks = self.snapshot.read_ts().is_zero() && !self.has_writes();
     }
 
     /// Tries to leave the deferred locks to the commit. If this returns true, the caller must check
     /// for schema changes by this node, and commit before it reports any result.
     pub async fn defer_locks_to_commit(&mut self) -> Result<bool, TxnError> {
-        self.buffer_log(true);
-        let Some(shard_id) = self.buffer.iter().next().map(|(key, _)| self.shard_of(key)) else {
+        self.writes.buffer_log(true);
+        let Some(shard_id) = self.writes.buffer().iter().next().map(|(key, _)| self.shard_of(key)) else {
             return Ok(false);
         };
         if self.intents.is_some()
             || self.is_buffer_filled_by_log()
-            || self.deferred_items().next().is_some()
-            || self.buffer.iter().any(|(key, _)| self.shard_of(key) != shard_id)
+            || self.writes.deferred_items().next().is_some()
+            || self.writes.buffer().iter().any(|(key, _)| self.shard_of(key) != shard_id)
         {
             return Ok(false);
         }
@@ -57,19 +50,7 @@ impl Txn {
             .participants
             .except(handle)
             .all(|state| state.has_no_dependencies() && !state.participant.has_begun());
-        let remote = self.participants[handle].participant.as_remote();
-        Ok(is_alone && remote.is_some_and(|remote| remote.defer_locks_to_commit()))
-    }
-
-    /// Returns whether the commit will carry the deferred locks.
-    pub fn commits_with_locks(&self) -> bool {
-        matches!(&self.participants[self.last_used()].participant, Participant::Remote(remote) if remote.commits_with_locks())
-    }
-
-    /// Returns the key that a deferred uniqueness check has found taken, even after the commit has
-    /// failed.
-    pub fn deferred_duplicate(&mut self) -> Option<Bytes> {
-        self.participants.remotes_mut().find_map(|remote| remote.duplicate.take())
+        Ok(is_alone && self.participants[handle].participant.defer_locks_to_commit())
     }
 
     /// Tries to append the uniqueness check of `key` to the deferred locks.
@@ -78,8 +59,7 @@ impl Txn {
         self.check_writable()?;
         let handle = self.route_to_key(key)?;
         self.assign_deferred_locks(handle, true).await?;
-        let remote = self.participants[handle].participant.as_remote();
-        if remote.is_some_and(|remote| remote.defer_unique_check(key)) {
+        if self.participants[handle].participant.defer_unique_check(key) {
             return Ok(true);
         }
         // The checks that were deferred at another shard come first.
@@ -92,10 +72,7 @@ impl Txn {
     /// READ COMMITTED does.
     #[boxed]
     pub(crate) async fn commit_without_snapshot(&mut self) -> Result<Timestamp, TxnError> {
-        let handle = self.last_used();
-        self.ensure_pinned(handle).await?;
-        let now = self.db.now().await?;
-        self.adopt_snapshot(handle, now)?;
+        self.use_nominal_snapshot(self.last_used()).await?;
         let isolation = std::mem::replace(&mut self.options.isolation, Isolation::ReadCommitted);
         let outcome = self.commit_writes().await;
         self.options.isolation = isolation;

@@ -19,38 +19,21 @@ use cairn_kv::{Timestamp, boxed};
 use futures_util::future::join_all;
 use hashbrown::HashMap;
 
-use crate::gateway::deadlock::with_deadlock_detection;
+use crate::gateway::participant::RequestContext;
+use crate::gateway::participant::confirm::Unconfirmed;
 use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
-use crate::gateway::participant::{Participant, RequestContext, TxnParts};
+use crate::gateway::read::ReadTime;
 use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
 use crate::txn::batch::{MAX_BATCH_ITEMS, ShardBatches};
 use crate::txn::moves::following_moves;
-use crate::{LockStrength, Txn, TxnError};
+use crate::txn::routing::TxnParts;
+use crate::{ExpectedLock, LockKind, LockStrength, Locking, PendingLocks, Purpose, Read, Txn, TxnError};
 
 /// The batch size shrinks by this factor whenever locks have to be requested a second time. This
 /// bounds the wasted work if most rows are contended or mispredicted.
 const BATCH_SHRINK_FACTOR: usize = 4;
-
-/// A lock that the running statement is likely to request.
-#[derive(Clone, Debug)]
-pub struct ExpectedLock {
-    pub key: Bytes,
-    pub strength: LockStrength,
-    pub kind: LockKind,
-}
-
-/// The operation that will request an [`ExpectedLock`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LockKind {
-    /// [`Txn::lock`].
-    Object,
-    /// [`Txn::lock_row`].
-    Row,
-    /// [`Txn::get_locked`] or a variant of it.
-    RowWithValue,
-}
 
 /// The expected locks of the running statement, and the state of their prefetching.
 #[derive(Default)]
@@ -83,8 +66,15 @@ struct BatchOutcome {
     new_keys: Vec<Bytes>,
     /// The position of the first lock that was not granted.
     blocked_at: Option<usize>,
-    /// The snapshot at which the values were read, or zero if there are none.
-    read_ts: Timestamp,
+    /// Stands for the values, which the participant keeps.
+    values: Unconfirmed<()>,
+}
+
+impl PendingLocks {
+    /// Returns whether `key` is in the list of [`Txn::expect_locks`].
+    pub fn expects_lock(&self, key: &[u8]) -> bool {
+        self.prefetch.as_ref().is_some_and(|prefetch| prefetch.positions.contains_key(key))
+    }
 }
 
 impl Txn {
@@ -93,13 +83,17 @@ impl Txn {
     ///
     /// The statement must call [`Txn::finish_expected_locks`] before it completes.
     pub fn expect_locks(&mut self, locks: Vec<ExpectedLock>) {
-        if locks.len() < 2 || !locks.iter().any(|lock| self.is_remote_shard(self.shard_of(&lock.key))) {
+        if locks.len() < 2
+            || !locks.iter().any(|lock| {
+                self.participants.is_remote_shard(&self.db, &self.options, self.shard_of(&lock.key))
+            })
+        {
             return;
         }
         let mut prefetch = LockPrefetch {
-            depth: self.nesting_depth(),
+            depth: self.writes.nesting_depth(),
             max_batch_len: MAX_BATCH_ITEMS,
-            unused: self.lock_prefetch.take().map(|earlier| earlier.unused).unwrap_or_default(),
+            unused: self.locks.prefetch.take().map(|earlier| earlier.unused).unwrap_or_default(),
             ..LockPrefetch::default()
         };
         for lock in locks {
@@ -112,20 +106,16 @@ impl Txn {
                 None => prefetch.expected.push(lock),
             }
         }
-        self.lock_prefetch = Some(Box::new(prefetch));
-    }
-
-    /// Returns whether `key` is in the list of [`Txn::expect_locks`].
-    pub fn expects_lock(&self, key: &[u8]) -> bool {
-        self.lock_prefetch.as_ref().is_some_and(|prefetch| prefetch.positions.contains_key(key))
+        self.locks.prefetch = Some(Box::new(prefetch));
     }
 
     /// Discards the list of [`Txn::expect_locks`] and releases the unused locks, unless the list
     /// belongs to an enclosing statement.
     pub async fn finish_expected_locks(&mut self) -> Result<(), TxnError> {
-        if self.lock_prefetch.as_ref().is_some_and(|prefetch| prefetch.depth >= self.nesting_depth()) {
+        if self.locks.prefetch.as_ref().is_some_and(|prefetch| prefetch.depth >= self.writes.nesting_depth())
+        {
             self.release_unused_locks().await?;
-            self.lock_prefetch = None;
+            self.locks.prefetch = None;
         }
         Ok(())
     }
@@ -133,7 +123,7 @@ impl Txn {
     /// Releases the prefetched locks that the statement has not requested. The SQL layer must call
     /// this before it waits for anything outside this transaction, such as an advisory lock.
     pub async fn release_unused_locks(&mut self) -> Result<(), TxnError> {
-        match self.lock_prefetch.as_mut().filter(|prefetch| !prefetch.unused.is_empty()) {
+        match self.locks.prefetch.as_mut().filter(|prefetch| !prefetch.unused.is_empty()) {
             Some(prefetch) => {
                 let unused = std::mem::take(&mut prefetch.unused);
                 following_moves!(self, self.release_at_all_shards(&unused).await)
@@ -160,7 +150,7 @@ impl Txn {
         self.check_running()?;
         let mut locks = Vec::new();
         for (key, strength) in objects {
-            self.check_may_lock(strength, 0)?;
+            self.check_may_lock(strength, LockKind::Object)?;
             if strength > LockStrength::RowExclusive
                 || self.shard_for_weak_lock(handle, &key, KeyHash::of(&key)) != handle.shard_id()
             {
@@ -169,10 +159,8 @@ impl Txn {
             locks.push((locks.len(), ExpectedLock { key, strength, kind: LockKind::Object }));
         }
         if locks.len() > 1 {
-            let (ctx, participants) = self.batch_participants(handle);
-            let state = participants.into_iter().find(|state| state.shard_id == handle.shard_id());
-            let state = state.expect("the handle names a participant");
-            lock_batch(state, &ctx, locks, Timestamp::ZERO).await?;
+            let (ctx, participants, _) = self.split(Some(handle), Read::PLAIN);
+            lock_batch(&mut participants[handle], &ctx, locks, ReadTime::New).await?;
         }
         Ok(())
     }
@@ -193,27 +181,20 @@ impl Txn {
             return Ok(());
         }
         self.take_deferred_locks(true).await?;
-        let handle = self.open_participants(&batches.shard_ids()).await?;
-        let (ctx, participants) = self.batch_participants(handle);
-        let mut requests = Vec::new();
-        for state in participants {
-            if let Some(locks) = batches.groups.remove(&state.shard_id) {
-                requests.push(lock_batch(state, &ctx, locks, Timestamp::ZERO));
-            }
-        }
-        join_all(requests).await.into_iter().try_for_each(|outcome| outcome.map(drop))
+        let outcomes = self.lock_at_shards(batches, ReadTime::New).await?;
+        outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
     }
 
     /// Returns whether a participant has a lock on `key` that a statement has requested.
     pub(crate) fn holds_used_lock(&self, handle: ParticipantHandle, key: &[u8]) -> bool {
         self.participants[handle].locks.find(key, KeyHash::of(key)).is_some()
-            && !self.lock_prefetch.as_ref().is_some_and(|prefetch| prefetch.unused.contains_key(key))
+            && !self.locks.prefetch.as_ref().is_some_and(|prefetch| prefetch.unused.contains_key(key))
     }
 
     /// Schedules the lock on an existing row for release with the unused ones, after its existence
     /// is recorded. Returns false if the statement does not batch its locks.
     pub(crate) fn unlock_existing_later(&mut self, key: &[u8]) -> bool {
-        let Some(prefetch) = &mut self.lock_prefetch else { return false };
+        let Some(prefetch) = &mut self.locks.prefetch else { return false };
         prefetch.unused.insert(Bytes::copy_from_slice(key), UnusedLock::RowExists);
         true
     }
@@ -226,11 +207,13 @@ impl Txn {
         &mut self,
         mut handle: ParticipantHandle,
         (key, hash): (&[u8], KeyHash),
-        strength: LockStrength,
+        lock: Locking,
         reads: bool,
     ) -> Result<ParticipantHandle, TxnError> {
-        let is_ready = self.participants[handle].locks.covers(key, hash, strength)
-            && (!reads || self.has_locked_value(handle, key, strength));
+        let (strength, at) = (lock.strength, self.snapshot.time());
+        let TxnParts { participant, ctx, locks, .. } = self.parts_to_lock(handle, lock);
+        let is_ready = locks.covers(key, hash, strength)
+            && (!reads || participant.has_locked_value(&ctx, key, strength, at));
         if !is_ready && let Some(first) = self.prefetch_state().start_batch(key, strength) {
             self.send_lock_batch(handle, first).await?;
             handle = self.route_to_key(key)?;
@@ -245,22 +228,31 @@ impl Txn {
     }
 
     fn prefetch_state(&mut self) -> &mut LockPrefetch {
-        self.lock_prefetch.as_mut().expect("the statement expects locks")
+        self.locks.prefetch.as_mut().expect("the statement expects locks")
     }
 
-    /// Returns whether a participant can read a locked key without a request.
-    fn has_locked_value(&mut self, handle: ParticipantHandle, key: &[u8], strength: LockStrength) -> bool {
-        let at = self.current_snapshot().unwrap_or(Timestamp::ZERO);
-        let TxnParts { participant, ctx, .. } = self.parts(handle);
-        participant.as_remote().is_none_or(|remote| {
-            remote.locked_value(&ctx, key, at).is_some()
-                || strength == LockStrength::KEY_SHARE && remote.has_key_shared_value(key)
-        })
+    /// Sends each shard its batch, in parallel.
+    async fn lock_at_shards(
+        &mut self,
+        mut batches: ShardBatches<(usize, ExpectedLock)>,
+        at: ReadTime,
+    ) -> Result<Vec<Result<BatchOutcome, TxnError>>, TxnError> {
+        let handle = self.open_participants(&batches.shard_ids()).await?;
+        // A key on which the transaction has no intent at the latest sequence number has none at
+        // any, so its value serves every kind of locking read.
+        let (ctx, participants, _) = self.split(Some(handle), Read { sees_all_writes: true, ..Read::PLAIN });
+        let mut requests = Vec::new();
+        for state in participants.in_request_order() {
+            if let Some(locks) = batches.groups.remove(&state.shard_id) {
+                requests.push(lock_batch(state, &ctx, locks, at));
+            }
+        }
+        Ok(join_all(requests).await)
     }
 
     /// Requests the expected locks from position `first` on.
     async fn send_lock_batch(&mut self, handle: ParticipantHandle, first: usize) -> Result<(), TxnError> {
-        let (mut batches, end) = self.next_lock_batch(first);
+        let (batches, end) = self.next_lock_batch(first);
         self.prefetch_state().last_batch = first..end;
         if batches.items < 2 {
             return Ok(());
@@ -273,38 +265,25 @@ impl Txn {
             self.take_deferred_locks(true).await?;
         }
         let reads = batches.groups.values().flatten().any(|(_, lock)| lock.kind == LockKind::RowWithValue);
-        let at = if reads { self.batch_read_ts(&shard_ids).await?.1 } else { Timestamp::ZERO };
-        let handle = self.open_participants(&shard_ids).await?;
-        // A key on which the transaction has no intent at the latest sequence number has none at
-        // any, so its value serves every kind of locking read.
-        let seq = self.write_seq;
-        let (ctx, participants) = self.batch_participants(handle);
-        let ctx = RequestContext { seq, ..ctx };
-        let mut requests = Vec::new();
-        for state in participants {
-            if let Some(locks) = batches.groups.remove(&state.shard_id) {
-                requests.push(lock_batch(state, &ctx, locks, at));
-            }
-        }
-        let outcomes = join_all(requests).await;
-        let (prefetch, mut read_ts) = (self.prefetch_state(), Ok(Timestamp::ZERO));
+        let at = if reads { self.batch_read_time(&shard_ids).await?.1 } else { ReadTime::New };
+        let outcomes = self.lock_at_shards(batches, at).await?;
+        let prefetch = self.prefetch_state();
         prefetch.blocked_at = outcomes.iter().flatten().filter_map(|outcome| outcome.blocked_at).min();
         // Even if one shard has failed, the locks from the others must be marked as unused.
-        for outcome in outcomes {
-            let ts = outcome.map(|outcome| {
-                prefetch.unused.extend(outcome.new_keys.into_iter().map(|key| (key, UnusedLock::Prefetched)));
-                outcome.read_ts
-            });
-            read_ts = read_ts.and(ts);
+        for key in outcomes.iter().flatten().flat_map(|outcome| &outcome.new_keys) {
+            prefetch.unused.insert(key.clone(), UnusedLock::Prefetched);
         }
-        let read_ts = read_ts?;
-        if at.is_zero() && !read_ts.is_zero() { self.adopt_snapshot(handle, read_ts) } else { Ok(()) }
+        for outcome in outcomes {
+            // Only a batch for a single shard acquires the snapshot.
+            self.confirm(self.last_used(), Purpose::Result, outcome?.values).await?;
+        }
+        Ok(())
     }
 
     /// Returns the expected locks from `first` on that need a request, with their positions, and
     /// the position at which the batch ends.
     fn next_lock_batch(&self, first: usize) -> (ShardBatches<(usize, ExpectedLock)>, usize) {
-        let prefetch = self.lock_prefetch.as_ref().expect("the statement expects locks");
+        let prefetch = self.locks.prefetch.as_ref().expect("the statement expects locks");
         // A request for a single lock makes room when the limit is reached.
         let held = self.participants.iter().map(|state| state.locks.row_lock_count()).max().unwrap_or(0);
         let max_len = prefetch.max_batch_len.min(self.db.config.max_locks.saturating_sub(held));
@@ -312,13 +291,15 @@ impl Txn {
         for (position, lock) in prefetch.expected.iter().enumerate().skip(first).take(max_len) {
             end = position + 1;
             let (shard_id, mut lock) = (self.shard_of(&lock.key), lock.clone());
-            if lock.kind == LockKind::RowWithValue && self.buffered(&lock.key).is_some() {
+            if lock.kind == LockKind::RowWithValue && self.writes.buffered(&lock.key, false).is_some() {
                 lock.kind = LockKind::Row;
             }
             let is_held = |state: &ParticipantState| {
                 state.locks.covers(&lock.key, KeyHash::of(&lock.key), lock.strength)
             };
-            if lock.kind != LockKind::RowWithValue && self.participant_at(shard_id).is_some_and(is_held) {
+            if lock.kind != LockKind::RowWithValue
+                && self.participants.at_shard(shard_id).is_some_and(is_held)
+            {
                 continue;
             }
             let key_bytes = lock.key.len();
@@ -336,9 +317,9 @@ impl Txn {
             .filter(|(_, reason)| **reason == UnusedLock::RowExists)
             .map(|(key, _)| key.clone())
             .collect();
-        if self.tracks_reads() && !existing.is_empty() {
+        if self.options.tracks_reads() && !existing.is_empty() {
             let previous = self.last_used().shard_id();
-            self.read_references(&existing, Vec::new()).await?;
+            self.read_references(&existing, Vec::new(), Read::PLAIN).await?;
             self.route_to_shard(previous)?;
         }
         let (ctx, participants) = self.all_participants();
@@ -373,25 +354,13 @@ async fn lock_batch(
     state: &mut ParticipantState,
     ctx: &RequestContext<'_>,
     locks: Vec<(usize, ExpectedLock)>,
-    at: Timestamp,
+    at: ReadTime,
 ) -> Result<BatchOutcome, TxnError> {
-    let mut outcome = BatchOutcome { new_keys: Vec::new(), blocked_at: None, read_ts: Timestamp::ZERO };
-    let mut granted = 0;
-    if let Participant::Remote(remote) = &mut state.participant {
-        // The request may carry table locks, which do wait.
-        let request = remote.lock_batch(ctx, &mut state.locks, &locks, at);
-        (granted, outcome.read_ts) = with_deadlock_detection(ctx.db, ctx.options, request).await?;
-    }
-    for (index, (position, ExpectedLock { key, strength, kind })) in locks.into_iter().enumerate() {
+    let (granted, values) = state.participant.lock_batch(ctx, &mut state.locks, &locks, at).await?;
+    let blocked_at = locks.get(granted).map(|(position, _)| *position);
+    let mut outcome = BatchOutcome { new_keys: Vec::new(), blocked_at, values };
+    for (_, ExpectedLock { key, strength, kind }) in locks.into_iter().take(granted) {
         let hash = KeyHash::of(&key);
-        let is_granted = match &state.participant {
-            Participant::Local(local) => local.try_lock(ctx, &key, hash, strength).await,
-            Participant::Remote(_) => index < granted,
-        };
-        if !is_granted {
-            outcome.blocked_at = Some(position);
-            break;
-        }
         if state.locks.find(&key, hash).is_none() {
             outcome.new_keys.push(key.clone());
         }

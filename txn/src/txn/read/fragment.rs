@@ -1,10 +1,12 @@
-//! Sends [plan fragments](crate::fragment) to leaseholders, any number at a time.
+//! Reads that other tasks make for a transaction: [plan fragments](crate::fragment) at
+//! leaseholders, and [parallel scans](crate::gateway::span_reader) on this node.
 //!
 //! A fragment reads at the transaction's snapshot, but in a transaction of its own. The gateway
 //! therefore does what its own reads would have done (invariant `fragment-reads`): it makes the
 //! snapshot valid for their spans, records those for validation, and sends no fragment for a span
 //! in which the transaction has written.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,16 +16,17 @@ use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
 use tokio::sync::oneshot;
 
+use super::{ReadItem, Source};
 use crate::client::Reply;
 use crate::fragment::{FragmentRequest, FragmentResponse, FragmentRunner, MAX_FRAGMENT_BYTES};
-use crate::gateway::participant::TxnParts;
-use crate::gateway::participant::remote::check_snapshot;
+use crate::gateway::participant::confirm::{Condition, Unconfirmed};
+use crate::gateway::read::ReadTime;
 use crate::rpc::convert::malformed;
 use crate::rpc::{RequestBody, ResponseBody, Span};
 use crate::state::scan::split_by_shard;
-use crate::txn::moves::{following_moves, is_move};
-use crate::txn::snapshot::scope::ScopeKind;
-use crate::{Db, Isolation, Txn, TxnError};
+use crate::txn::moves::{Attempts, following_moves, is_move};
+use crate::txn::routing::TxnParts;
+use crate::{Db, Purpose, Read, Scan, SpanReader, Txn, TxnError};
 
 /// How long [`Txn::share_snapshot`] waits for the first shard.
 const FIRST_SHARD_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,7 +41,7 @@ pub struct FragmentCall {
 enum CallState {
     Sent(oneshot::Receiver<Result<Reply, TxnError>>),
     /// The request has acquired the snapshot, so it was awaited at once.
-    Answered(FragmentResponse),
+    Answered(Box<ResponseBody>),
 }
 
 impl Db {
@@ -49,25 +52,41 @@ impl Db {
 }
 
 impl Txn {
-    /// Returns whether the running statement may send fragments, and has another node to send them
-    /// to.
-    pub fn may_send_fragments(&self) -> bool {
-        self.should_prefetch()
-            && !self.statement.validates_scans
-            && !self.statement.reads_speculatively
-            && !self.is_skip_locked_scan()
+    /// Creates a reader for the remainder of a scan. Returns `None` if the transaction must scan by
+    /// itself: its own writes must be merged in, the span crosses shards, local replicas cannot
+    /// serve it, or a foreign key check depends on the result.
+    #[boxed]
+    pub async fn span_reader(&mut self, scan: &Scan) -> Result<Option<SpanReader>, TxnError> {
+        following_moves!(self, self.span_reader_once(scan).await)
+    }
+
+    async fn span_reader_once(&mut self, scan: &Scan) -> Result<Option<SpanReader>, TxnError> {
+        self.check_running()?;
+        let (shard_id, Cow::Borrowed(Scan { start, end, .. })) = self.first_part(scan) else {
+            return Ok(None);
+        };
+        if self.writes.has_buffered_in(start, end, false)
+            || self.snapshot.validates_scans()
+            || self.read_lease_for(start, Read::PLAIN).is_some()
+        {
+            return Ok(None);
+        }
+        let handle = self.route_for_access(shard_id)?;
+        self.snapshot(handle).await?;
+        let read_ts =
+            self.read_time_for(handle, (&start[..], Some(&end[..])), Purpose::Result).await?.local();
+        let TxnParts { participant, ctx, .. } = self.parts(handle);
+        let Some(source) = participant.open_span(&ctx, scan, read_ts).await? else { return Ok(None) };
+        self.record_read(&Source::Shard(handle), ReadItem::Span((start, end)), Purpose::Result);
+        let client = Arc::clone(&self.db.shard(shard_id).client);
+        SpanReader::new(source, scan, read_ts, client, self.options.cancel.clone()).map(Some)
     }
 
     /// Returns whether this node has an unpaused replica or a leased copy of all of `[start, end)`.
     pub fn has_local_copy(&self, start: &[u8], end: &[u8]) -> bool {
         let store = self.db.store();
-        self.read_lease_for(start).is_some()
+        self.read_lease_for(start, Read::PLAIN).is_some()
             || store.ranges().covering(start, end).is_some() && !store.is_disk_exhausted()
-    }
-
-    /// Returns whether the transaction reads at a timestamp that it was given.
-    pub fn is_historical(&self) -> bool {
-        self.options.as_of.is_some()
     }
 
     /// Splits `[start, end)` at the boundaries of shards, as far as the transaction knows them.
@@ -87,7 +106,7 @@ impl Txn {
         let mut shard_ids: Vec<ShardId> = keys.iter().map(|key| self.shard_of(key)).collect();
         shard_ids.sort_unstable();
         shard_ids.dedup();
-        if shard_ids.len() > 1 { self.batch_read_ts(&shard_ids).await.map(drop) } else { Ok(()) }
+        if shard_ids.len() > 1 { self.batch_read_time(&shard_ids).await.map(drop) } else { Ok(()) }
     }
 
     /// Lets fragments read `others` besides the spans that they are sent with, from whichever node
@@ -106,9 +125,7 @@ impl Txn {
         {
             return Ok(false);
         }
-        if self.options.isolation == Isolation::Serializable
-            || matches!(self.snapshot.scope.kind, ScopeKind::FirstRead)
-        {
+        if !self.needs_global_snapshot() {
             self.fix_snapshot().await?;
         }
         // The gateway will not see the marks of the shards that the fragments read.
@@ -135,7 +152,7 @@ impl Txn {
         is_shared: bool,
     ) -> Result<Option<FragmentCall>, TxnError> {
         assert!(fragment.len() <= MAX_FRAGMENT_BYTES);
-        let mut attempts = crate::txn::moves::Attempts::default();
+        let mut attempts = Attempts::default();
         loop {
             match self.try_send_fragment(spans, fragment, is_shared).await {
                 Err(error) if is_move(&error) => return Ok(None),
@@ -154,38 +171,28 @@ impl Txn {
     ) -> Result<Option<FragmentCall>, TxnError> {
         self.check_running()?;
         let handle = self.route_to_key(&spans[0].0)?;
-        let has_intents = match self.participants[handle].participant.as_remote() {
-            Some(remote) if !is_shared => remote.has_intents(),
-            _ => self.intents.is_some(),
-        };
+        let has_intents = self.has_intents_at(handle.shard_id()) || is_shared && self.intents.is_some();
         if has_intents || self.has_buffered_writes_in(spans) {
             return Ok(None);
         }
-        let mut read_ts = Timestamp::ZERO;
+        let mut at = ReadTime::New;
         for (start, end) in spans {
-            read_ts = self.read_ts_for(handle, start, Some(end)).await?;
+            at = self.read_time_for(handle, (&start[..], Some(&end[..])), Purpose::Result).await?;
         }
         let request = RequestBody::Fragment(FragmentRequest {
             spans: spans.iter().cloned().map(|(start, end)| Span { start, end }).collect(),
-            read_ts: read_ts.0,
+            read_ts: at.to_wire(),
             fragment: fragment.clone(),
             is_shared,
             session: self.options.session,
         });
-        if read_ts.is_zero() {
+        let ReadTime::At(read_ts) = at else {
             let TxnParts { participant, ctx, .. } = self.parts(handle);
-            let remote = participant.as_remote().expect("a local participant has acquired the snapshot");
-            let response = remote.run_first_fragment(&ctx, request).await?;
-            let read_ts = Timestamp(response.read_ts);
-            self.adopt_snapshot(handle, read_ts)?;
-            return Ok(Some(FragmentCall {
-                spans: spans.to_vec(),
-                read_ts,
-                state: CallState::Answered(response),
-            }));
-        }
-        // A result is about to depend on the snapshot, so a locking read must not renew it.
-        self.statement.has_read = true;
+            let response = participant.request_snapshot(&ctx, request).await?;
+            let state = CallState::Answered(Box::new(self.confirm(handle, Purpose::Result, response).await?));
+            return Ok(Some(FragmentCall { spans: spans.to_vec(), read_ts: self.snapshot.read_ts(), state }));
+        };
+        self.snapshot.note_read();
         let (client, cancel) =
             (Arc::clone(&self.db.shard(handle.shard_id()).client), self.options.cancel.clone());
         let (mut sender, receiver) = oneshot::channel();
@@ -209,22 +216,25 @@ impl Txn {
         &mut self,
         call: FragmentCall,
     ) -> Result<Option<FragmentResponse>, TxnError> {
-        let response = match call.state {
-            CallState::Answered(response) => response,
-            CallState::Sent(receiver) => {
-                let reply = receiver.await.unwrap_or(Err(TxnError::Canceled));
-                let ctx = self.parts(self.last_used()).ctx;
-                match reply.and_then(|reply| check_snapshot(&ctx, call.read_ts, &reply).map(|()| reply.body))
-                {
-                    Ok(ResponseBody::Fragment(response)) => response,
-                    Ok(_) => return Err(malformed()),
-                    Err(error) if is_move(&error) => return Ok(None),
-                    Err(error) => return Err(error),
+        let body = match call.state {
+            CallState::Answered(body) => Ok(*body),
+            CallState::Sent(receiver) => match receiver.await.unwrap_or(Err(TxnError::Canceled)) {
+                Ok(Reply { body, keys_gained_at, .. }) => {
+                    let body =
+                        Unconfirmed::new(body, Condition::SameKeys { at: call.read_ts, keys_gained_at });
+                    self.confirm(self.last_used(), Purpose::Result, body).await
                 }
-            }
+                Err(error) => Err(error),
+            },
+        };
+        let response = match body {
+            Ok(ResponseBody::Fragment(response)) => response,
+            Ok(_) => return Err(malformed()),
+            Err(error) if is_move(&error) => return Ok(None),
+            Err(error) => return Err(error),
         };
         self.check_running()?;
-        if self.current_snapshot() != Some(call.read_ts) {
+        if self.snapshot.current() != Some(call.read_ts) {
             return Ok(None);
         }
         self.record_fragment_reads(&call.spans, response.resume.as_ref())?;
@@ -232,9 +242,7 @@ impl Txn {
     }
 
     fn has_buffered_writes_in(&self, spans: &[(Bytes, Bytes)]) -> bool {
-        spans
-            .iter()
-            .any(|(start, end)| self.buffer.range(start, end, self.statement.read_seq).next().is_some())
+        spans.iter().any(|(start, end)| self.writes.has_buffered_in(start, end, false))
     }
 
     /// Records the parts of `spans` that precede `upto` as read. Routing to their shards also
@@ -244,14 +252,11 @@ impl Txn {
         spans: &[(Bytes, Bytes)],
         upto: Option<&Bytes>,
     ) -> Result<(), TxnError> {
-        self.statement.has_read = true;
+        self.snapshot.note_read();
         for (start, end) in spans.iter().filter(|(start, _)| upto.is_none_or(|upto| start < upto)) {
             for (shard_id, start, end) in self.shard_parts(start, upto.map_or(end, |upto| upto.min(end))) {
-                let handle =
-                    if self.db.is_multi_shard() { self.route_to_shard(shard_id)? } else { self.last_used() };
-                if self.tracks_reads() {
-                    self.participants[handle].reads.add_span(&start, &end);
-                }
+                let source = Source::Shard(self.route_to_shard(shard_id)?);
+                self.record_read(&source, ReadItem::Span((&start, &end)), Purpose::Result);
             }
         }
         Ok(())

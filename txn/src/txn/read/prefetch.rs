@@ -1,130 +1,175 @@
-//! Prefetches point reads and scans from all their leaseholders in parallel.
+//! Reads many keys or spans at all their shards in parallel ([`crate::txn::batch`]), with one
+//! request to each remote leaseholder, and one storage iterator at each local one.
+
+use std::borrow::Cow;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::boxed;
+use cairn_kv::probe::ObservedRead;
 use futures_util::future::join_all;
 
-use crate::gateway::participant::TxnParts;
+use super::{ReadItem, Source};
+use crate::gateway::participant::BatchedScan;
+use crate::gateway::participant::cache::Visibility;
 use crate::gateway::participant::set::ParticipantHandle;
+use crate::gateway::read::ReadTime;
 use crate::txn::batch::ShardBatches;
 use crate::txn::moves::following_moves;
-use crate::{Scan, Txn, TxnError};
+use crate::txn::routing::TxnParts;
+use crate::{Purpose, Read, Scan, SpanPrefix, Txn, TxnError};
 
 impl Txn {
-    /// Fetches the beginning of each of `scans`, so that [`Txn::scan`] needs no request for it.
-    /// Each scan comes with the number of rows that the caller may need from it. A leaseholder
-    /// stops after `max_rows` rows in total.
+    /// Fetches the leading rows of each of `scans` into the statement's cache, for a
+    /// [`Txn::read_span`] of exactly that scan with `read`. Each scan comes with the number of rows
+    /// that the caller may need from it. A remote leaseholder stops after `max_rows` rows in total.
     ///
     /// Returns the number of leading scans that were handled, at least 1 unless there are none. The
     /// caller should prefetch the others when it reaches them.
-    pub async fn prefetch_scans(&mut self, scans: &[(Scan, u32)], max_rows: u32) -> Result<usize, TxnError> {
-        following_moves!(self, self.prefetch_scans_once(scans, max_rows).await)
+    #[boxed]
+    pub async fn prefetch_spans(
+        &mut self,
+        scans: &[(Scan, u32)],
+        max_rows: u32,
+        read: Read,
+    ) -> Result<usize, TxnError> {
+        following_moves!(self, self.fetch_spans(scans, max_rows, read, &mut []).await)
     }
 
-    async fn prefetch_scans_once(&mut self, scans: &[(Scan, u32)], max_rows: u32) -> Result<usize, TxnError> {
+    /// Like [`Txn::prefetch_spans`], but returns the rows and records the parts that were read. The
+    /// result is `None` for the scans that it has left to [`Txn::read_span`].
+    #[boxed]
+    pub async fn read_spans(
+        &mut self,
+        scans: &[(Scan, u32)],
+        read: Read,
+    ) -> Result<Vec<Option<SpanPrefix>>, TxnError> {
+        let mut results = vec![None; scans.len()];
+        following_moves!(self, self.fetch_spans(scans, u32::MAX, read, &mut results).await)?;
+        Ok(results)
+    }
+
+    /// Puts the rows of each scan into `results`, if that has a place for them and they need no
+    /// further step, and otherwise into the cache.
+    async fn fetch_spans(
+        &mut self,
+        scans: &[(Scan, u32)],
+        max_rows: u32,
+        read: Read,
+        results: &mut [Option<SpanPrefix>],
+    ) -> Result<usize, TxnError> {
         self.check_running()?;
-        let (mut batches, mut handled) = (ShardBatches::new(), scans.len());
+        self.maybe_yield(scans.len()).await;
+        let (mut batches, mut handled) = (ShardBatches::<BatchedScan<'_>>::new(), scans.len());
         for (position, (scan, rows)) in scans.iter().enumerate() {
-            if !scan.end.is_empty() && scan.start >= scan.end || self.read_lease_for(&scan.start).is_some() {
+            if scan.is_empty() || self.read_lease_for(&scan.start, read).is_some() {
                 continue;
             }
-            let (shard_id, part) = if self.db.is_multi_shard() {
-                crate::state::scan::first_scan_part(&self.moves.ranges, scan)
-            } else {
-                (self.last_used().shard_id(), scan.clone())
-            };
+            let (shard_id, part) = self.first_part(scan);
             if !batches.push(shard_id, (position, part, *rows), scan.start.len() + scan.end.len()) {
                 handled = position + 1;
                 break;
             }
         }
-        let shard_ids = batches.shard_ids();
-        if !shard_ids.iter().any(|shard_id| self.is_remote_shard(*shard_id)) {
+        if batches.items == 0 {
             return Ok(handled);
         }
-        let (handle, at) = self.batch_read_ts(&shard_ids).await?;
-        let (ctx, participants) = self.batch_participants(handle);
-        let mut requests = Vec::new();
-        for state in participants {
-            if let Some((remote, scans)) =
-                state.participant.as_remote().zip(batches.groups.remove(&state.shard_id))
-            {
-                requests.push(remote.prefetch_scans(&ctx, scans, max_rows, at));
+        let (issuer, at) = self.batch_read_time(&batches.shard_ids()).await?;
+        let (ctx, participants, _) = self.split(Some(issuer), read);
+        let (ctx, mut requests) = (&ctx, Vec::new());
+        for state in participants.in_request_order() {
+            let Some(mut group) = batches.groups.remove(&state.shard_id) else { continue };
+            state.cache.make_room_for_spans();
+            group.retain(|(_, scan, _)| state.cache.span(&state.participant, ctx, scan, at).is_none());
+            if !group.is_empty() {
+                requests.push(async move {
+                    let found = state.participant.scan_batch(ctx, &group, max_rows, at).await;
+                    (state.handle(), group, found)
+                });
             }
         }
         let responses = join_all(requests).await;
-        for response in responses {
-            let (read_ts, first_missing) = response?;
-            if at.is_zero() {
-                self.adopt_snapshot(handle, read_ts)?;
+        for (handle, group, found) in responses {
+            let found = self.confirm(handle, read.purpose, found?).await?;
+            handled = group.get(found.len()).map_or(handled, |(missing, ..)| handled.min(*missing));
+            let visibility = self.visibility(handle, at, read);
+            for ((position, scan, _), rows) in group.into_iter().zip(found) {
+                let (Some(rows), start, end) = (rows, &scan.start[..], &scan.end[..]) else { continue };
+                if position < results.len()
+                    && matches!(scan, Cow::Borrowed(_))
+                    && self.is_in_scope(handle, (start, Some(end)), read.purpose)
+                    && !self.writes.has_buffered_in(start, end, read.sees_all_writes)
+                {
+                    self.note_unleased_read(start);
+                    let span = scan.part_before(rows.resume.as_ref());
+                    self.record_read(&Source::Shard(handle), ReadItem::Span(span), read.purpose);
+                    let copy = |(key, value)| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+                    self.report_read(read, |ts| {
+                        ObservedRead::span(span, ts, rows.iter().map(copy).collect())
+                    });
+                    results[position] = Some(rows);
+                } else {
+                    self.participants[handle].cache.add_span(visibility, scan.into_owned(), rows);
+                }
             }
-            handled = handled.min(first_missing.unwrap_or(handled));
         }
         Ok(handled)
     }
 
-    /// Hints that the caller is about to read up to `rows` rows of `scan`. Without a hint, the
-    /// first request to a remote leaseholder asks for only a few.
-    pub fn expect_scan_rows(&mut self, scan: &Scan, rows: u32) -> Result<(), TxnError> {
-        if (scan.end.is_empty() || scan.start < scan.end) && self.read_lease_for(&scan.start).is_none() {
-            let (handle, _) = self.route_scan(scan)?;
-            if let Some(remote) = self.participants[handle].participant.as_remote() {
-                remote.expect_scan_rows(scan, rows, self.db.config.remote_scan_rows);
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns whether reading `key` at a participant would take a request. `at` is `None` if there
-    /// is no snapshot yet.
-    #[inline]
-    pub(crate) fn needs_fetch(
+    /// Fetches a prefix of `keys` into the cache, unless that has the first, which is unbuffered
+    /// and routed to `handle`. Returns the participant with which to continue.
+    #[boxed]
+    pub(super) async fn prefetch_keys(
         &mut self,
         handle: ParticipantHandle,
-        key: &[u8],
-        at: Option<Timestamp>,
-    ) -> bool {
-        if !self.participants[handle].participant.is_remote() {
-            return false;
-        }
-        let TxnParts { participant, ctx, .. } = self.parts(handle);
-        participant.as_remote().zip(at).is_none_or(|(remote, at)| !remote.has_point(&ctx, key, at))
-    }
-
-    /// Fetches a prefix of `keys` at the timestamp `at`, or at the snapshot for `None`, and returns
-    /// the participant of the first key. That key must not be in the write buffer.
-    pub(crate) async fn prefetch_points(
-        &mut self,
         keys: &[Bytes],
-        at: Option<Timestamp>,
+        read: Read,
     ) -> Result<ParticipantHandle, TxnError> {
-        let mut batches = ShardBatches::new();
+        let fixed = if let Purpose::Reference(ts) = read.purpose { Some(ReadTime::At(ts)) } else { None };
+        let at = fixed.unwrap_or(self.snapshot.time());
+        let TxnParts { participant, ctx, cache, .. } = self.parts_for(handle, read);
+        if cache.point(participant, &ctx, &keys[0], at).is_some() {
+            return Ok(handle);
+        }
+        let mut batches = ShardBatches::<Bytes>::new();
         for key in keys {
-            if self.buffered(key).is_none() && !batches.push(self.shard_of(key), key.clone(), key.len()) {
+            if self.writes.buffered(key, read.sees_all_writes).is_none()
+                && !batches.push(self.shard_of(key), key.clone(), key.len())
+            {
                 break;
             }
         }
-        let shard_ids = batches.shard_ids();
-        let (handle, at) = match at {
-            Some(at) => (self.open_participants(&shard_ids).await?, at),
-            None => self.batch_read_ts(&shard_ids).await?,
+        let (issuer, at) = match fixed {
+            Some(at) => (self.open_participants(&batches.shard_ids()).await?, at),
+            None => self.batch_read_time(&batches.shard_ids()).await?,
         };
-        let (ctx, participants) = self.batch_participants(handle);
-        let mut requests = Vec::new();
-        for state in participants {
-            if let Some((remote, keys)) =
-                state.participant.as_remote().zip(batches.groups.remove(&state.shard_id))
+        let (ctx, participants, _) = self.split(Some(issuer), read);
+        let (ctx, mut requests) = (&ctx, Vec::new());
+        for state in participants.in_request_order() {
+            let is_missing = |key: &Bytes| state.cache.point(&state.participant, ctx, key, at).is_none();
+            // If a response was truncated at another shard, this one should not read further ahead.
+            if let Some(mut group) =
+                batches.groups.remove(&state.shard_id).filter(|keys| is_missing(&keys[0]))
             {
-                requests.push(remote.prefetch_points(&ctx, keys, at));
+                group.retain(is_missing);
+                requests.push(async move {
+                    let found = state.participant.get_batch(ctx, group.clone(), at).await;
+                    (state.handle(), group, found)
+                });
             }
         }
         let responses = join_all(requests).await;
-        for response in responses {
-            let read_ts = response?;
-            if at.is_zero() {
-                self.adopt_snapshot(handle, read_ts)?;
-            }
+        for (handle, group, found) in responses {
+            let found = self.confirm(handle, read.purpose, found?).await?;
+            let visibility = self.visibility(handle, at, read);
+            self.participants[handle].cache.add_points(visibility, group, found);
         }
         self.route_to_key(&keys[0])
+    }
+
+    /// Returns what a confirmed read that was requested at `at` has seen.
+    fn visibility(&mut self, handle: ParticipantHandle, at: ReadTime, read: Read) -> Visibility {
+        let read_ts = at.known().unwrap_or(self.snapshot.read_ts());
+        let (ctx, participants, _) = self.split(None, read);
+        participants[handle].participant.visibility(&ctx, read_ts)
     }
 }

@@ -25,14 +25,15 @@ use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 use hashbrown::HashTable;
 
+use super::ReadTarget;
 use crate::error::read_write_conflict;
 use crate::gateway::deadlock::with_deadlock_detection;
-use crate::gateway::participant::TxnParts;
 use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
 use crate::txn::moves::following_moves;
-use crate::{LockStrength, Savepoint, Txn, TxnError};
+use crate::txn::routing::TxnParts;
+use crate::{LockStrength, Purpose, Read, Savepoint, Txn, TxnError};
 
 /// The cache is cleared when it reaches this many keys.
 const MAX_VERIFIED_KEYS: usize = 1 << 16;
@@ -98,11 +99,25 @@ impl Txn {
     ///
     /// `locks` is empty, or has the existence lock key for each of `keys`. A transaction that
     /// deletes a key must first take its existence lock exclusively.
-    #[boxed]
     pub async fn check_references(
         &mut self,
         keys: &[Bytes],
         locks: Vec<Bytes>,
+    ) -> Result<Vec<bool>, TxnError> {
+        self.find_references(keys, locks, Read::PLAIN).await
+    }
+
+    /// [`Txn::check_references`] for one key, without a lock.
+    pub(crate) async fn exists_now(&mut self, key: &[u8], read: Read) -> Result<bool, TxnError> {
+        Ok(self.find_references(&[Bytes::copy_from_slice(key)], Vec::new(), read).await? == [true])
+    }
+
+    #[boxed]
+    async fn find_references(
+        &mut self,
+        keys: &[Bytes],
+        locks: Vec<Bytes>,
+        read: Read,
     ) -> Result<Vec<bool>, TxnError> {
         self.check_writable()?;
         if injected!(self.db.config.faults, unlocked_references) {
@@ -111,10 +126,10 @@ impl Txn {
                 found.push(value.is_some());
                 true
             };
-            self.get_many(keys, &mut visit).await?;
+            self.get_many(keys, read, &mut visit).await?;
             return Ok(found);
         }
-        let mut found: Vec<bool> = keys.iter().map(|key| self.is_verified(key)).collect();
+        let mut found: Vec<bool> = keys.iter().map(|key| self.is_verified(key, read)).collect();
         let mut unverified: Vec<usize> = (0..keys.len()).filter(|position| !found[*position]).collect();
         unverified.retain(|&position| {
             let key = &keys[position];
@@ -125,7 +140,7 @@ impl Txn {
                 return true;
             };
             if exists {
-                self.verified_keys.add(key.clone(), KeyHash::of(key), self.statement.read_seq);
+                self.verified_keys.add(key.clone(), KeyHash::of(key), self.writes.read_seq());
             }
             found[position] = exists;
             false
@@ -141,11 +156,13 @@ impl Txn {
         if !locks.is_empty() {
             self.release_unused_locks().await?;
         }
-        if self.statement.defers_unique_checks && self.db.is_multi_shard() {
+        if self.locks.defers_unique_checks() && self.db.is_multi_shard() {
             // They come first, and may be at another shard.
             self.take_deferred_locks(true).await?;
         }
-        for (position, exists) in unverified.into_iter().zip(self.read_references(&to_check, locks).await?) {
+        for (position, exists) in
+            unverified.into_iter().zip(self.read_references(&to_check, locks, read).await?)
+        {
             found[position] = exists;
         }
         Ok(found)
@@ -156,44 +173,41 @@ impl Txn {
         &mut self,
         to_check: &[Bytes],
         locks: Vec<(Bytes, LockStrength)>,
+        read: Read,
     ) -> Result<Vec<bool>, TxnError> {
-        following_moves!(self, self.read_references_once(to_check, locks.clone()).await)
+        following_moves!(self, self.read_references_once(to_check, locks.clone(), read).await)
     }
 
     async fn read_references_once(
         &mut self,
         to_check: &[Bytes],
         locks: Vec<(Bytes, LockStrength)>,
+        read: Read,
     ) -> Result<Vec<bool>, TxnError> {
         let mut found = vec![false; to_check.len()];
         let are_locked = locks.len() == to_check.len();
         let now = if self.db.is_multi_shard() {
             self.lock_to_read_by_shard(locks, to_check).await?
         } else {
-            let TxnParts { participant, ctx, locks: held, .. } = self.parts(self.last_used());
-            participant.lock_to_read(&ctx, held, locks, to_check).await?
+            let TxnParts { participant, ctx, locks: held, cache, .. } = self.parts(self.last_used());
+            participant.lock_to_read(&ctx, held, locks, (to_check, cache)).await?
         };
         for (number, key) in to_check.iter().enumerate() {
             self.maybe_yield(1).await;
-            if self.buffered(key).is_some() {
+            if self.writes.buffered(key, read.sees_all_writes).is_some() {
                 // The transaction itself has deleted the key.
                 continue;
             }
-            let (hash, seen) = (KeyHash::of(key), self.statement.read_seq);
-            let mut handle = self.route_to_key(key)?;
-            if number + 1 < to_check.len() && self.needs_fetch(handle, key, Some(now)) {
-                handle = Box::pin(self.prefetch_points(&to_check[number..], Some(now))).await?;
+            let mut target = ReadTarget::Key(key, &to_check[number..]);
+            let point = self.read_once(&mut target, read.with_purpose(Purpose::Reference(now))).await?;
+            if point.exists && (point.is_own || are_locked) {
+                self.verified_keys.add(
+                    key.clone(),
+                    KeyHash::of(key),
+                    self.writes.visible_seq(read.sees_all_writes),
+                );
             }
-            let TxnParts { participant, ctx, scratch, reads, .. } = self.parts(handle);
-            let read = participant.read(&ctx, (key, hash), now, scratch).await?;
-            if read.exists && !read.is_own {
-                reads.add_referenced(key, hash, read.slot_version);
-            }
-            if read.exists && (read.is_own || are_locked) {
-                self.verified_keys.add(key.clone(), hash, seen);
-            }
-            found[number] = read.exists;
-            self.report_reference(key, now, read.exists.then_some(&self.scratch[..]));
+            found[number] = point.exists;
         }
         Ok(found)
     }
@@ -220,7 +234,7 @@ impl Txn {
             gone = value.is_none().then_some(position);
             gone.is_none()
         };
-        self.get_many(&keys, &mut visit).await?;
+        self.get_many(&keys, Read::PLAIN, &mut visit).await?;
         gone.map_or(Ok(()), |position| Err(read_write_conflict(&keys[position])))
     }
 
@@ -239,8 +253,8 @@ impl Txn {
             is_here(key) && state.locks.find(key, KeyHash::of(key)).is_none()
         };
         if !locks.is_empty() && locks.iter().all(is_new) && keys.iter().all(is_here) {
-            let TxnParts { participant, ctx, locks: held, .. } = self.parts(handle);
-            let lock = participant.lock_to_read(&ctx, held, locks, keys);
+            let TxnParts { participant, ctx, locks: held, cache, .. } = self.parts(handle);
+            let lock = participant.lock_to_read(&ctx, held, locks, (keys, cache));
             return with_deadlock_detection(ctx.db, ctx.options, lock).await;
         }
         self.lock_by_shard(locks).await?;
@@ -267,7 +281,7 @@ impl Txn {
     }
 
     pub(crate) fn record_existence_request(&mut self, key: Bytes, strength: Option<LockStrength>) {
-        self.existence_requests.push(ExistenceRequest { seq: self.write_seq, key, strength });
+        self.existence_requests.push(ExistenceRequest { seq: self.writes.seq(), key, strength });
     }
 
     /// Releases the existence locks that only requests after `savepoint` need, and forgets the keys
@@ -295,7 +309,7 @@ impl Txn {
             .map(|(key, strengths)| ([&[prefix], &key[..]].concat().into(), strengths))
             .collect();
         // Under SERIALIZABLE, the transaction may still act on having found the keys.
-        let keeps_references = self.tracks_reads();
+        let keeps_references = self.options.tracks_reads();
         for rank in 0..self.participants.count() {
             let handle = self.participants.use_rank(rank);
             let state = &mut self.participants[handle];
@@ -304,14 +318,13 @@ impl Txn {
                 state.earlier_reads.remove_referenced(&unreferenced);
             }
             // The locks of a failed request would be sent again, and some may have been granted.
-            let remote = state.participant.as_remote();
-            let failed = remote.map(|remote| remote.cancel_deferred_locks(|key| retained.contains_key(key)));
-            let (failed, mut released) = (failed.unwrap_or_default(), Vec::new());
+            let failed = state.participant.cancel_deferred_locks(|key| retained.contains_key(key));
+            let mut released = Vec::new();
             for (key, retained) in &retained {
                 let hash = KeyHash::of(key);
                 let retained = match state.locks.find(key, hash) {
                     Some(lock) if lock.strengths().iter().any(|held| !retained.covers(held)) => *retained,
-                    None if failed.contains(key) => StrengthSet::NONE,
+                    None if failed.iter().any(|(failed, _)| failed == key) => StrengthSet::NONE,
                     _ => continue,
                 };
                 released.push(LockRelease { key: key.clone(), hash, was_observed: false, retained });
@@ -323,8 +336,8 @@ impl Txn {
     }
 
     /// Returns whether `key` is certain to exist when this transaction commits.
-    fn is_verified(&self, key: &[u8]) -> bool {
-        match self.buffered(key) {
+    fn is_verified(&self, key: &[u8], read: Read) -> bool {
+        match self.writes.buffered(key, read.sees_all_writes) {
             Some(written) => written.value().is_some(),
             None => self.verified_keys.contains(key),
         }

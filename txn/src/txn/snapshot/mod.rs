@@ -9,67 +9,168 @@ pub(crate) mod statement;
 
 use std::sync::Arc;
 
-use cairn_kv::{Timestamp, boxed, safeguard};
+use bytes::Bytes;
+use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{ShardId, injected};
 
+use super::KeyFilter;
 use super::moves::following_moves;
+use super::routing::TxnParts;
 use crate::error::{concurrent_update, store_unavailable};
-use crate::gateway::participant::TxnParts;
+use crate::gateway::participant::confirm::{Condition, Unconfirmed};
 use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
-use crate::leaseholder::Leaseholder;
+use crate::gateway::read::ReadTime;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::snapshot_registry::SnapshotRegistry;
 use crate::rpc::convert::malformed;
-use crate::{Isolation, Txn, TxnError, UnavailableCause};
-use scope::SnapshotScope;
+use crate::rpc::{EmptyRequest, RequestBody};
+use crate::{Isolation, Purpose, Txn, TxnError, UnavailableCause};
+use multi_shard::TimestampSource;
+use scope::{ScopeKind, SnapshotScope};
+use statement::Nesting;
 
 /// The timestamp at which a transaction reads, and the conditions under which it may move. Each
 /// participant pins it separately.
-pub(crate) struct Snapshot {
+#[derive(Default)]
+pub struct Snapshot {
     /// Zero until the first operation.
-    pub(crate) read_ts: Timestamp,
+    read_ts: Timestamp,
     /// The first read timestamp; zero until there is one.
-    pub(crate) start_ts: Timestamp,
+    start_ts: Timestamp,
     /// The highest snapshot that a nested statement used before `read_ts` was restored, or at which
-    /// [`Txn::lock_latest`] has read a newer version. Only grows.
-    pub(crate) max_other_read_ts: Timestamp,
+    /// [`Txn::get_locked`] has read a newer version. Only grows.
+    max_other_read_ts: Timestamp,
     /// Whether the next read acquires a new snapshot.
-    pub(crate) is_pending: bool,
-    pub(crate) scope: SnapshotScope,
+    is_pending: bool,
+    scope: SnapshotScope,
     /// SERIALIZABLE: the snapshot is valid at all shards and never has to move for one
     /// ([`Txn::fix_snapshot`]).
-    pub(crate) is_fixed: bool,
+    is_fixed: bool,
     /// READ COMMITTED: an earlier statement's snapshot is still in use, so the pin must not
     /// advance.
-    pub(crate) has_view: bool,
+    has_view: bool,
     /// The catalog version under which new snapshots must be acquired
-    /// ([`Txn::expect_catalog_version`]).
-    pub(crate) expected_catalog: Option<CatalogVersion>,
+    /// ([`Snapshot::expect_catalog_version`]).
+    expected_catalog: Option<CatalogVersion>,
+    /// See [`Snapshot::exempt_from_snapshot`].
+    keys_after_snapshot: Option<KeyFilter>,
+    /// Whether the running statement has read anything at its snapshot.
+    has_read: bool,
+    /// The outermost statement has called [`Txn::expect_one_shard`].
+    may_restart: bool,
+    /// See [`Snapshot::end_statement`].
+    has_exceeded_scope: bool,
+    nesting: Nesting,
+    /// Set within [`crate::View::Checked`].
+    validates_scans: bool,
 }
 
 impl Snapshot {
-    pub(crate) fn new() -> Snapshot {
-        Snapshot {
-            read_ts: Timestamp::ZERO,
-            start_ts: Timestamp::ZERO,
-            max_other_read_ts: Timestamp::ZERO,
-            is_pending: true,
-            scope: SnapshotScope::default(),
-            is_fixed: false,
-            has_view: false,
-            expected_catalog: None,
-        }
+    pub(super) fn new() -> Snapshot {
+        Snapshot { is_pending: true, ..Snapshot::default() }
     }
 
-    /// Sets the read timestamp to `ts`, which must be pinned and valid at `shard_id`.
-    fn set(&mut self, ts: Timestamp, shard_id: ShardId) {
-        self.read_ts = ts;
-        self.scope.shards.clear();
-        self.scope.shards.push(shard_id);
-        if self.start_ts.is_zero() {
-            self.start_ts = ts;
-        }
-        self.is_pending = false;
+    /// Like [`Txn::read_ts`], but returns `None` if the snapshot has not been acquired yet.
+    #[inline]
+    pub fn current(&self) -> Option<Timestamp> {
+        (!self.is_pending).then_some(self.read_ts)
+    }
+
+    /// Returns false if no read has returned a version above the snapshot.
+    #[inline]
+    pub fn has_read_later(&self) -> bool {
+        self.max_other_read_ts > self.read_ts
+    }
+
+    /// Returns whether the transaction is within [`crate::View::Checked`].
+    #[inline]
+    pub fn validates_scans(&self) -> bool {
+        self.validates_scans
+    }
+
+    /// Makes locking reads and writes of the keys that `is_exempt` accepts use their latest
+    /// versions, as under READ COMMITTED. This replaces an earlier exemption.
+    ///
+    /// It is meant for REPEATABLE READ, and an index that was built after the snapshot. The caller
+    /// must not scan such keys, and must write each only together with a row that is checked
+    /// against the snapshot.
+    pub fn exempt_from_snapshot(&mut self, is_exempt: impl Fn(&[u8]) -> bool + Send + Sync + 'static) {
+        self.keys_after_snapshot = Some(Box::new(is_exempt));
+    }
+
+    #[inline]
+    pub(crate) fn is_exempt_from_snapshot(&self, key: &[u8]) -> bool {
+        self.keys_after_snapshot.as_ref().is_some_and(|is_exempt| is_exempt(key))
+    }
+
+    /// Returns the leading entries that are all exempt from the snapshot, or all not exempt.
+    pub(crate) fn prefix_with_same_exemption<'e, T>(&self, entries: &'e [(Bytes, T)]) -> &'e [(Bytes, T)] {
+        let Some(is_exempt) = &self.keys_after_snapshot else { return entries };
+        entries.chunk_by(|a, b| is_exempt(&a.0[..]) == is_exempt(&b.0[..])).next().unwrap_or(entries)
+    }
+
+    /// Makes snapshots conditional on the catalog version. From now on, acquiring or moving a
+    /// snapshot fails with [`TxnError::StaleCatalog`] unless the leaseholder is at `version` with
+    /// no catalog commit in flight. A catalog read at that version is therefore valid at the
+    /// snapshot.
+    pub fn expect_catalog_version(&mut self, version: CatalogVersion) {
+        self.expected_catalog = Some(version);
+    }
+
+    /// Like [`Txn::fix_snapshot`], but does nothing if a snapshot exists already, and so cannot
+    /// fail.
+    pub fn fix_first_snapshot(&mut self) {
+        self.is_fixed |= self.is_pending;
+    }
+
+    #[inline]
+    pub(crate) fn read_ts(&self) -> Timestamp {
+        self.read_ts
+    }
+
+    #[inline]
+    pub(crate) fn start_ts(&self) -> Timestamp {
+        self.start_ts
+    }
+
+    #[inline]
+    pub(crate) fn is_pending(&self) -> bool {
+        self.is_pending
+    }
+
+    #[inline]
+    pub(crate) fn expected_catalog(&self) -> Option<CatalogVersion> {
+        self.expected_catalog
+    }
+
+    #[inline]
+    pub(crate) fn time(&self) -> ReadTime {
+        self.current().map_or(ReadTime::New, ReadTime::At)
+    }
+
+    /// Records that a result depends on the snapshot, so that a locking read must not renew it.
+    #[inline]
+    pub(crate) fn note_read(&mut self) {
+        self.has_read = true;
+    }
+
+    pub(crate) fn note_later_read(&mut self, ts: Timestamp) {
+        self.max_other_read_ts = self.max_other_read_ts.max(ts);
+    }
+
+    /// Advances a SERIALIZABLE snapshot that has no reads to refresh.
+    pub(crate) fn advance_unread(&mut self, ts: Timestamp) {
+        self.read_ts = self.read_ts.max(ts);
+    }
+
+    /// Prepares for another attempt of the transaction.
+    pub(crate) fn restart(&mut self) {
+        let Snapshot { read_ts, start_ts, max_other_read_ts, is_fixed, .. } = *self;
+        *self = Snapshot { read_ts, start_ts, max_other_read_ts, is_fixed, ..Snapshot::new() };
+    }
+
+    pub(crate) fn set_invalid_at(&mut self, shard_id: ShardId) {
+        self.scope.shards.retain(|valid| *valid != shard_id);
     }
 
     /// Records that the snapshot has moved above the clock of a shard's leaseholder.
@@ -92,11 +193,6 @@ impl Txn {
         following_moves!(self, self.snapshot(self.last_used()).await)
     }
 
-    /// Like [`Txn::read_ts`], but returns `None` if the snapshot has not been acquired yet.
-    pub fn current_snapshot(&self) -> Option<Timestamp> {
-        (!self.snapshot.is_pending).then_some(self.snapshot.read_ts)
-    }
-
     /// Advances the read timestamp to at least `ts`, for example past a newer descriptor (invariant
     /// `catalog-freshness`). Fails with [`TxnError::Retry`] if something that was read has changed,
     /// or if the isolation level does not allow the snapshot to move.
@@ -114,14 +210,22 @@ impl Txn {
             return Err(TxnError::ReadOnly);
         }
         self.db.store().hlc().observe(ts);
+        if self.try_advance(handle, None).await? { Ok(()) } else { Err(concurrent_update(b"")) }
+    }
+
+    /// Like [`Txn::advance_snapshot`] at any level. Returns false if that does not let the snapshot
+    /// move.
+    pub(crate) async fn try_advance(
+        &mut self,
+        handle: ParticipantHandle,
+        min_ts: Option<Timestamp>,
+    ) -> Result<bool, TxnError> {
         match self.options.isolation {
-            Isolation::ReadCommitted if !self.statement.has_read => {
-                self.snapshot.is_pending = true;
-                self.snapshot(handle).await.map(|_| ())
-            }
-            Isolation::Serializable => self.advance_snapshot(handle, None).await,
-            Isolation::ReadCommitted | Isolation::RepeatableRead => Err(concurrent_update(b"")),
+            Isolation::ReadCommitted if !self.snapshot.has_read => self.snapshot.is_pending = true,
+            Isolation::Serializable => {}
+            _ => return Ok(false),
         }
+        self.advance_snapshot(handle, min_ts).await.map(|()| true)
     }
 
     /// Returns the read timestamp, acquiring it if necessary. Under SERIALIZABLE, it is moved until
@@ -131,51 +235,65 @@ impl Txn {
         if !self.snapshot.is_pending && !self.must_move_for(handle.shard_id()) {
             return Ok(self.snapshot.read_ts);
         }
-        self.acquire_snapshot(handle).await
+        self.acquire_snapshot(handle, &[handle.shard_id()]).await
     }
 
+    /// Acquires the snapshot, or advances it until it is valid at all of `shard_ids`, which include
+    /// the shard of `handle`.
     #[boxed]
-    async fn acquire_snapshot(&mut self, handle: ParticipantHandle) -> Result<Timestamp, TxnError> {
+    pub(crate) async fn acquire_snapshot(
+        &mut self,
+        handle: ParticipantHandle,
+        shard_ids: &[ShardId],
+    ) -> Result<Timestamp, TxnError> {
         self.check_running()?;
-        if self.db.is_multi_shard() && self.options.as_of.is_none() {
-            return self.acquire_multi_shard_snapshot(handle).await;
-        }
         if let Some(as_of) = self.options.as_of {
             let now = self.db.now().await?;
             if as_of > now {
                 return Err(TxnError::Unavailable(UnavailableCause::FutureTimestamp { as_of, now }));
             }
-            // This can run a second time after a cursor's first read ([`Txn::leave_view`]).
+            // This can run a second time after a cursor's first read ([`Txn::leave`]).
             if self.participants[handle].pin.is_none() && !self.options.is_unpinned {
                 let pin = self.snapshot_registry(handle).pin_at(as_of);
                 let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts: as_of, threshold })?;
                 self.participants[handle].pin = Some(pin);
             }
-            self.snapshot.set(as_of, handle.shard_id());
+            self.adopt_snapshot(handle, as_of, true)?;
+        } else if self.db.is_multi_shard() {
+            self.ensure_pinned(handle).await?;
+            let ts = match &self.snapshot.scope.kind {
+                ScopeKind::Spans(spans) => self.get_fixed_timestamp(handle, Some(spans)).await?,
+                _ if self.needs_global_snapshot() => self.get_fixed_timestamp(handle, None).await?,
+                _ => {
+                    let mut sources: Vec<TimestampSource> =
+                        shard_ids.iter().map(|id| (*id, Vec::new())).collect();
+                    sources.retain(|(id, _)| self.snapshot.is_pending || self.must_move_for(*id));
+                    self.get_max_timestamp(|_| Some(sources.clone())).await?
+                }
+            };
+            if self.snapshot.is_pending {
+                self.adopt_snapshot(handle, ts, false)?;
+            } else {
+                self.refresh_all_participants(ts).await?;
+            }
+            shard_ids.iter().for_each(|shard_id| self.snapshot.set_valid_at(*shard_id));
         } else if self.uses_remote_snapshot(handle) {
             self.ensure_pinned(handle).await?;
-            let parts = self.parts(handle);
-            let remote = parts.participant.as_remote().expect("the participant is remote");
-            let ts = remote.acquire_snapshot(&parts.ctx).await?;
-            self.adopt_snapshot(handle, ts)?;
+            let TxnParts { participant, ctx, .. } = self.parts(handle);
+            let issued =
+                participant.request_snapshot(&ctx, RequestBody::GetTimestamp(EmptyRequest {})).await?;
+            self.confirm(handle, Purpose::Result, issued).await?;
         } else {
-            let ts = self.acquire_local_snapshot(handle).await?;
-            if let Some(local) = self.participants[handle].participant.as_local() {
-                local.leaseholder.lease()?;
-                // Confirm the lease now, and not only after the first read. That read may follow
-                // the lease to another node, or go to a shard that a later leaseholder has split
-                // off, and keeps this snapshot. If the lease had already expired, this node's
-                // clock can be below commits that its successor has acknowledged.
-                let Leaseholder { store, shard_id, lease, .. } = &*local.leaseholder;
-                if self.needs_global_snapshot()
-                    || !store.is_alone()
-                        && safeguard!(unconfirmed_snapshot, !store.can_serve(*shard_id, *lease, ts))
-                {
-                    local.leaseholder.confirm_read(ts, &self.options.cancel).await?;
-                }
-                local.leaseholder.check_catalog_version(self.db.node, self.snapshot.expected_catalog)?;
-            }
-            self.snapshot.set(ts, handle.shard_id());
+            // Confirm the lease now, and not only after the first read. That read may follow the
+            // lease to another node, or go to a shard that a later leaseholder has split off, and
+            // keeps this snapshot. If the lease had already expired, this node's clock can be below
+            // commits that its successor has acknowledged.
+            let ts = self.pin_local_time(handle).await?;
+            self.confirm(handle, Purpose::Result, Unconfirmed::new((), Condition::LocalSnapshot(ts))).await?;
+            self.participants[handle]
+                .participant
+                .check_catalog_version(&self.db, self.snapshot.expected_catalog)?;
+            self.adopt_snapshot(handle, ts, true)?;
         }
         Ok(self.snapshot.read_ts)
     }
@@ -190,36 +308,77 @@ impl Txn {
             && (!self.db.is_multi_shard() || self.snapshot.is_pending && !self.needs_global_snapshot())
     }
 
-    /// Returns the timestamp for the next read. Zero means that the participant acquires the
-    /// snapshot as part of that read; the caller must then call [`Txn::adopt_snapshot`].
+    /// Like [`Txn::snapshot`], but leaves it to the next request to acquire the snapshot, if that
+    /// can.
     #[inline]
-    pub(crate) async fn next_read_ts(&mut self, handle: ParticipantHandle) -> Result<Timestamp, TxnError> {
-        if !self.snapshot.is_pending && !self.must_move_for(handle.shard_id()) {
-            return Ok(self.snapshot.read_ts);
-        }
-        if !self.uses_remote_snapshot(handle) {
-            return self.acquire_snapshot(handle).await;
+    pub(crate) async fn read_time(&mut self, handle: ParticipantHandle) -> Result<ReadTime, TxnError> {
+        if !self.snapshot.is_pending || !self.uses_remote_snapshot(handle) {
+            return self.snapshot(handle).await.map(ReadTime::At);
         }
         self.check_running()?;
         self.ensure_pinned(handle).await?;
-        Ok(Timestamp::ZERO)
+        Ok(ReadTime::New)
     }
 
-    /// Adopts a snapshot that a remote leaseholder acquired. The request reported an earlier
-    /// timestamp that is pinned here, so nothing that the snapshot needs has been collected.
-    pub(crate) fn adopt_snapshot(
+    /// Unwraps the result of a read at a participant, and adopts the snapshot that it has acquired.
+    #[inline]
+    pub(crate) async fn confirm<T>(
+        &mut self,
+        handle: ParticipantHandle,
+        purpose: Purpose,
+        result: Unconfirmed<T>,
+    ) -> Result<T, TxnError> {
+        let is_global = self.needs_global_snapshot()
+            || purpose == Purpose::Dependent && self.options.rechecks_rows() && !self.snapshot.is_pending;
+        let source = &self.participants[handle].participant;
+        let (value, issued) = result.confirm(source, &self.db, &self.options, is_global).await?;
+        match issued {
+            Some(ts) if self.snapshot.is_pending => self.adopt_snapshot(handle, ts, false)?,
+            Some(ts) => {
+                assert!(
+                    self.options.tracks_reads() && !self.has_read(),
+                    "only an unread snapshot moves with a request"
+                );
+                self.snapshot.advance_unread(ts);
+                self.snapshot.set_valid_at(handle.shard_id());
+            }
+            None => {}
+        }
+        Ok(value)
+    }
+
+    /// Takes a snapshot from this node's clock, for a commit that does not depend on it. Nothing
+    /// may be read at it.
+    pub(crate) async fn use_nominal_snapshot(&mut self, handle: ParticipantHandle) -> Result<(), TxnError> {
+        self.ensure_pinned(handle).await?;
+        let now = self.db.now().await?;
+        self.adopt_snapshot(handle, now, false)
+    }
+
+    /// Makes `ts`, which is valid at the given participant, the snapshot. Unless it `is_pinned`, an
+    /// earlier timestamp must have been pinned before it was issued, so that nothing that it needs
+    /// has been collected.
+    fn adopt_snapshot(
         &mut self,
         handle: ParticipantHandle,
         ts: Timestamp,
+        is_pinned: bool,
     ) -> Result<(), TxnError> {
-        let state = &self.participants[handle];
-        let pin = state.pin.as_ref().expect("a timestamp is pinned before a snapshot is requested");
-        if !self.keeps_pin(handle) && !self.snapshot_registry(handle).repin_above(pin, ts)
-            || ts <= self.snapshot.read_ts
-        {
-            return Err(malformed());
+        if !is_pinned {
+            let pin = self.participants[handle].pin.as_ref().expect("a timestamp was pinned");
+            if !self.keeps_pin(handle) && !self.snapshot_registry(handle).repin_above(pin, ts)
+                || ts <= self.snapshot.read_ts
+            {
+                return Err(malformed());
+            }
         }
-        self.snapshot.set(ts, handle.shard_id());
+        let snapshot = &mut self.snapshot;
+        (snapshot.read_ts, snapshot.is_pending) = (ts, false);
+        snapshot.scope.shards.clear();
+        snapshot.scope.shards.push(handle.shard_id());
+        if snapshot.start_ts.is_zero() {
+            snapshot.start_ts = ts;
+        }
         Ok(())
     }
 
@@ -238,7 +397,7 @@ impl Txn {
     }
 
     /// Takes a snapshot from this node's clock and pins it.
-    async fn acquire_local_snapshot(&mut self, handle: ParticipantHandle) -> Result<Timestamp, TxnError> {
+    async fn pin_local_time(&mut self, handle: ParticipantHandle) -> Result<Timestamp, TxnError> {
         let db = Arc::clone(&self.db);
         let hlc = db.store().hlc();
         loop {
@@ -273,7 +432,7 @@ impl Txn {
         min_ts: Option<Timestamp>,
     ) -> Result<(), TxnError> {
         if self.snapshot.is_pending {
-            return self.acquire_snapshot(handle).await.map(|_| ());
+            return self.acquire_snapshot(handle, &[handle.shard_id()]).await.map(|_| ());
         }
         let upto = match min_ts {
             _ if self.snapshot.expected_catalog.is_some() && self.db.is_multi_shard() => {
@@ -288,7 +447,7 @@ impl Txn {
         let after = self.snapshot.read_ts;
         let TxnParts { participant, ctx, earlier_reads, reads, .. } = self.parts(handle);
         participant.refresh(&ctx, [earlier_reads, reads], (after, upto)).await?;
-        if !self.has_locked_reads(handle) {
+        if !self.participants[handle].has_locked_reads() {
             let pin = self.participants[handle].pin.as_ref().expect("a snapshot is pinned");
             self.snapshot_registry(handle).repin_at(pin, upto);
         }
@@ -298,13 +457,7 @@ impl Txn {
 
     /// Returns whether the pin must stay in place when the snapshot moves.
     pub(crate) fn keeps_pin(&self, handle: ParticipantHandle) -> bool {
-        self.snapshot.has_view || self.has_locked_reads(handle)
-    }
-
-    /// Returns whether the commit will check for changes since some lock was taken. If so, the pin
-    /// must not follow the snapshot, or that history could be collected.
-    pub(crate) fn has_locked_reads(&self, handle: ParticipantHandle) -> bool {
-        self.participants[handle].locks.iter().any(|lock| lock.observed.is_some())
+        self.snapshot.has_view || self.participants[handle].has_locked_reads()
     }
 
     /// Returns whether any read must be refreshed when the snapshot moves.

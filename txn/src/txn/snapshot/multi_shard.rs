@@ -1,10 +1,4 @@
-//! Routing and snapshots for transactions that involve several shards ([`crate::shards`]).
-//!
-//! A transaction has one [`ParticipantState`] per shard, with its locks and reads there. Each
-//! operation first *routes* its key to the participant of the shard that owns it, which costs one
-//! flag check while the cluster has a single shard.
-//!
-//! # Snapshots
+//! Snapshots of transactions that involve several shards ([`crate::shards`]).
 //!
 //! No leaseholder knows of all commits. A snapshot is therefore used at a shard only if it is
 //! *valid* there: it is above a reading of that leaseholder's clock taken after the transaction
@@ -31,8 +25,8 @@
 //! `clock-bound`).
 //!
 //! None of this depends on the gateway's range cache being current. Each response states whether
-//! other shards exist and when this shard last gained keys (`check_snapshot` in
-//! [`crate::gateway::participant::remote`]).
+//! other shards exist and when this shard last gained keys
+//! ([`crate::gateway::participant::confirm::Condition`]).
 //!
 //! # Guarantees
 //!
@@ -44,27 +38,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
-use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{Ranges, ShardId, Store, injected};
 use futures_util::future::join_all;
 
 use super::scope::ScopeKind;
-use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
-use crate::gateway::participant::{Participant, RequestContext};
-use crate::leaseholder::lease::keys::coverage_of;
+use crate::gateway::participant::set::ParticipantHandle;
 use crate::rpc::NodeRequest;
-use crate::state::read_set::ReadSet;
-use crate::state::scan::first_scan_part;
 use crate::txn::moves::following_moves;
-use crate::{Isolation, Scan, Txn, TxnError, unless_canceled};
+use crate::{Isolation, Txn, TxnError, unless_canceled};
 
 impl Txn {
-    /// Returns the participant for an operation without a key. With one shard, there is no other.
-    #[inline]
-    pub(crate) fn last_used(&self) -> ParticipantHandle {
-        self.participants.last_used()
-    }
-
     /// Returns whether the snapshot must be above the clocks of all leaseholders.
     #[inline]
     pub(crate) fn needs_global_snapshot(&self) -> bool {
@@ -95,142 +78,6 @@ impl Txn {
         self.needs_global_snapshot() || injected!(self.db.faults(), ignore_clock_skew)
     }
 
-    /// Returns the shard that owns `key`, as far as the transaction knows.
-    #[inline]
-    pub(crate) fn shard_of(&self, key: &[u8]) -> ShardId {
-        if self.db.is_multi_shard() { self.db.shard_in(&self.moves.ranges, key) } else { FIRST_SHARD }
-    }
-
-    /// Returns the coverage checksum of a participant's keys, as far as the transaction knows them.
-    pub(crate) fn routed_coverage(&self, handle: ParticipantHandle) -> u64 {
-        coverage_of(&self.moves.ranges.shard_spans(handle.shard_id()))
-    }
-
-    /// Returns the participant for the shard that owns `key`.
-    #[inline]
-    pub(crate) fn route_to_key(&mut self, key: &[u8]) -> Result<ParticipantHandle, TxnError> {
-        if self.db.is_multi_shard() {
-            self.route_for_access(self.shard_of(key))
-        } else {
-            Ok(self.last_used())
-        }
-    }
-
-    /// Like [`Txn::route_to_shard`], but also invalidates the snapshot if the shard has since
-    /// gained keys from a shard whose clock may have been ahead.
-    pub(crate) fn route_for_access(&mut self, shard_id: ShardId) -> Result<ParticipantHandle, TxnError> {
-        let handle = self.route_to_shard(shard_id)?;
-        self.count_shard_access(shard_id);
-        let may_miss =
-            !self.snapshot.is_pending && !self.is_snapshot_global() && self.options.as_of.is_none();
-        if may_miss {
-            let (known, read_ts) = (self.db.store().cached_ranges(), self.snapshot.read_ts);
-            // Moving the snapshot can fail, so do it only if this particular shard has gained keys.
-            if known.of_shard(shard_id).any(|range| read_ts.0 <= range.reassigned_at) {
-                self.snapshot.scope.shards.retain(|valid| *valid != shard_id);
-            }
-        }
-        Ok(handle)
-    }
-
-    /// Returns the participant for a shard, which is added if necessary, and protects the snapshot
-    /// there.
-    pub(crate) fn route_to_shard(&mut self, shard_id: ShardId) -> Result<ParticipantHandle, TxnError> {
-        if shard_id == self.last_used().shard_id() {
-            return Ok(self.last_used());
-        }
-        let handle = self.participants.use_shard(shard_id).unwrap_or_else(|| {
-            let participant =
-                Participant::at(self.db.shard(shard_id).target(), &self.db, &self.options, self.id);
-            self.participants.add(ParticipantState::new(shard_id, participant))
-        });
-        if self.participants[handle].pin.is_none() && !self.snapshot.is_pending && !self.options.is_unpinned {
-            let read_ts = self.snapshot.read_ts;
-            let pin = self.snapshot_registry(handle).pin_at(read_ts);
-            self.participants[handle].pin =
-                Some(pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?);
-        }
-        Ok(handle)
-    }
-
-    /// Returns the request context and all participants in request order, the last used one first.
-    pub(crate) fn all_participants(&mut self) -> (RequestContext<'_>, Vec<&mut ParticipantState>) {
-        let ctx = RequestContext {
-            db: &self.db,
-            options: &self.options,
-            intents: self.intents.as_deref(),
-            seq: self.statement.read_seq,
-            expected_catalog: None,
-            is_skip_locked_scan: false,
-            needs_global_snapshot: self.needs_global_snapshot(),
-        };
-        (ctx, self.participants.in_request_order())
-    }
-
-    /// Returns the participant for the shard in which `scan` starts, and the part of the scan
-    /// within it. The part is `None` in a single-shard cluster.
-    pub(crate) fn route_scan(&mut self, scan: &Scan) -> Result<(ParticipantHandle, Option<Scan>), TxnError> {
-        if !self.db.is_multi_shard() {
-            return Ok((self.last_used(), None));
-        }
-        let (shard_id, part) = first_scan_part(&self.moves.ranges, scan);
-        Ok((self.route_for_access(shard_id)?, Some(part)))
-    }
-
-    /// Returns the longest prefix of `keys` that belongs to the given shard.
-    pub(crate) fn prefix_in_shard<'k>(&self, keys: &'k [Bytes], shard_id: ShardId) -> &'k [Bytes] {
-        if !self.db.is_multi_shard() {
-            return keys;
-        }
-        let others = keys.iter().position(|key| self.shard_of(key) != shard_id);
-        &keys[..others.unwrap_or(keys.len())]
-    }
-
-    /// Acquires the snapshot, or advances it until it is valid at the given participant.
-    #[boxed]
-    pub(crate) async fn acquire_multi_shard_snapshot(
-        &mut self,
-        handle: ParticipantHandle,
-    ) -> Result<Timestamp, TxnError> {
-        self.ensure_pinned(handle).await?;
-        let ts = match &self.snapshot.scope.kind {
-            ScopeKind::Spans(spans) => self.get_fixed_timestamp(handle, Some(spans)).await?,
-            _ => self.get_shard_timestamp(handle, self.needs_global_snapshot()).await?,
-        };
-        self.move_snapshot_to(handle, ts).await?;
-        self.snapshot.set_valid_at(handle.shard_id());
-        Ok(ts)
-    }
-
-    /// Acquires or advances the snapshot, in one step, for reads at all of `shard_ids`.
-    pub(crate) async fn validate_snapshot_at(
-        &mut self,
-        handle: ParticipantHandle,
-        shard_ids: &[ShardId],
-    ) -> Result<(), TxnError> {
-        if self.snapshot.is_pending && (self.needs_global_snapshot() || self.options.as_of.is_some()) {
-            return self.snapshot(handle).await.map(drop);
-        }
-        let missing =
-            shard_ids.iter().filter(|shard_id| self.snapshot.is_pending || self.must_move_for(**shard_id));
-        let sources: Vec<TimestampSource> = missing.map(|shard_id| (*shard_id, Vec::new())).collect();
-        if !sources.is_empty() {
-            let ts = self.get_max_timestamp(|_| Some(sources.clone())).await?;
-            self.move_snapshot_to(handle, ts).await?;
-            shard_ids.iter().for_each(|shard_id| self.snapshot.set_valid_at(*shard_id));
-        }
-        Ok(())
-    }
-
-    /// Makes `ts`, which the given participant has issued or seen, the snapshot.
-    async fn move_snapshot_to(&mut self, handle: ParticipantHandle, ts: Timestamp) -> Result<(), TxnError> {
-        if self.snapshot.is_pending {
-            self.adopt_snapshot(handle, ts)
-        } else {
-            self.refresh_all_participants(ts).await
-        }
-    }
-
     /// Makes the snapshot global, so that it never has to move for another shard. Used if the
     /// snapshot is exported or the transaction must not fail. An existing snapshot is first
     /// advanced above the clocks of all leaseholders.
@@ -254,12 +101,6 @@ impl Txn {
         self.refresh_all_participants(ts).await
     }
 
-    /// Like [`Txn::fix_snapshot`], but does nothing if a snapshot exists already, and so cannot
-    /// fail.
-    pub fn fix_first_snapshot(&mut self) {
-        self.snapshot.is_fixed |= self.snapshot.is_pending;
-    }
-
     /// Returns a timestamp above the clock of the given participant, or of all leaseholders if
     /// `is_global`.
     #[boxed]
@@ -275,7 +116,7 @@ impl Txn {
     }
 
     /// Returns a timestamp above the clocks of the leaseholders of `spans`, or of all keys.
-    async fn get_fixed_timestamp(
+    pub(super) async fn get_fixed_timestamp(
         &self,
         handle: ParticipantHandle,
         spans: Option<&[(Bytes, Bytes)]>,
@@ -304,7 +145,7 @@ impl Txn {
 
     /// Returns the highest timestamp from the shards that `chosen` selects from the range cache.
     /// `None` selects all.
-    async fn get_max_timestamp(
+    pub(super) async fn get_max_timestamp(
         &self,
         chosen: impl Fn(&Ranges) -> Option<Vec<TimestampSource>>,
     ) -> Result<Timestamp, TxnError> {
@@ -343,34 +184,21 @@ impl Txn {
         self.surrender_leases(|lease| !lease.is_valid_at(upto)).await?;
         let after = self.snapshot.read_ts;
         let (ctx, participants) = self.all_participants();
-        let reads: Vec<_> = participants
-            .into_iter()
-            .map(|state| (&mut state.participant, [&mut state.earlier_reads, &mut state.reads]))
-            .collect();
-        refresh_all(&ctx, reads, (after, upto)).await?;
+        let mut refreshes = Vec::new();
+        for state in participants {
+            if state.has_reads() {
+                let reads = [&mut state.earlier_reads, &mut state.reads];
+                refreshes.push(state.participant.refresh(&ctx, reads, (after, upto)));
+            }
+        }
+        join_all(refreshes).await.into_iter().collect::<Result<(), TxnError>>()?;
         self.snapshot.read_ts = upto;
         Ok(())
     }
 }
 
-/// Refreshes the reads at all participants. Does so concurrently, because this happens for every
-/// further shard that a transaction reads.
-async fn refresh_all<const N: usize>(
-    ctx: &RequestContext<'_>,
-    all: Vec<(&mut Participant, [&mut ReadSet; N])>,
-    span: (Timestamp, Timestamp),
-) -> Result<(), TxnError> {
-    let mut refreshes = Vec::new();
-    for (participant, reads) in all {
-        if reads.iter().any(|reads| !reads.is_empty()) {
-            refreshes.push(participant.refresh(ctx, reads, span));
-        }
-    }
-    join_all(refreshes).await.into_iter().collect()
-}
-
 /// A shard to ask for a timestamp, and the spans that it must own.
-type TimestampSource = (ShardId, Vec<(Bytes, Bytes)>);
+pub(super) type TimestampSource = (ShardId, Vec<(Bytes, Bytes)>);
 
 /// Returns the shards that own `spans`, each with its parts. Returns `None` if two of them are led
 /// by one node and there are more than a few, in which case it is cheaper to ask each node.

@@ -16,11 +16,12 @@ use smallvec::SmallVec;
 
 use super::statement::Nesting;
 use crate::gateway::participant::set::ParticipantHandle;
-use crate::{Isolation, RetryReason, Txn, TxnError};
+use crate::gateway::read::ReadTime;
+use crate::{Purpose, RetryReason, Snapshot, Txn, TxnError};
 
 /// Where one snapshot is valid.
 #[derive(Clone, Debug, Default)]
-pub struct SnapshotScope {
+pub(crate) struct SnapshotScope {
     pub(crate) kind: ScopeKind,
     /// Unless the snapshot is global, the shards whose leaseholders have issued it.
     pub(crate) shards: SmallVec<[ShardId; 2]>,
@@ -40,24 +41,57 @@ pub(crate) enum ScopeKind {
     FirstRead,
 }
 
+impl Snapshot {
+    /// Returns whether no scope was declared, and no read has used a later timestamp.
+    pub(crate) fn is_newest_and_unscoped(&self) -> bool {
+        matches!(self.scope.kind, ScopeKind::Global) && self.read_ts > self.max_other_read_ts
+    }
+
+    /// Must be called before an effect that rules out a restart of the statement, such as sending
+    /// rows while it may still read. Fails with [`TxnError::Retry`] if the statement relies on
+    /// being restartable ([`Txn::expect_one_shard`]).
+    pub fn forgo_restart(&mut self) -> Result<(), TxnError> {
+        if self.may_restart { Err(self.scope_exceeded()) } else { Ok(()) }
+    }
+
+    /// Ends the outermost statement, and returns whether it has failed because its scope was too
+    /// narrow.
+    #[inline]
+    pub fn end_statement(&mut self) -> bool {
+        (self.scope.is_expired, self.may_restart) = (true, false);
+        std::mem::take(&mut self.has_exceeded_scope)
+    }
+
+    fn scope_exceeded(&mut self) -> TxnError {
+        self.has_exceeded_scope = true;
+        TxnError::Retry { reason: RetryReason::SnapshotTooNarrow, key: None, other_session: None }
+    }
+
+    /// Makes the next read acquire a new, global snapshot.
+    #[inline]
+    pub(crate) fn renew(&mut self) {
+        (self.is_pending, self.scope) = (true, SnapshotScope::default());
+    }
+}
+
 impl Txn {
     /// Declares that the new statement probably reads at one shard only. Under READ COMMITTED, its
     /// first request then acquires the snapshot, and a read at any other shard fails with
     /// [`TxnError::Retry`].
     ///
     /// The caller must be able to restart the outermost statement until it calls
-    /// [`Txn::forgo_restart`] or [`Txn::end_statement`]. In a nested statement, this returns false
-    /// and does nothing unless the outermost one has made the same declaration.
+    /// [`Snapshot::forgo_restart`] or [`Snapshot::end_statement`]. In a nested statement, this
+    /// returns false and does nothing unless the outermost one has made the same declaration.
     #[inline]
     pub fn expect_one_shard(&mut self) -> bool {
         if !self.may_choose_scope() {
             return false;
         }
-        self.statement.may_restart |= self.statement.nesting == Nesting::TopLevel;
-        if self.statement.may_restart {
+        self.snapshot.may_restart |= self.snapshot.nesting == Nesting::TopLevel;
+        if self.snapshot.may_restart {
             self.snapshot.scope.kind = ScopeKind::FirstRead;
         }
-        self.statement.may_restart
+        self.snapshot.may_restart
     }
 
     /// Declares bounded spans outside of which the new statement reads nothing at its snapshot.
@@ -79,82 +113,47 @@ impl Txn {
     /// Returns whether the running statement will acquire a snapshot of its own, whose scope it can
     /// declare.
     #[inline]
-    pub fn may_choose_scope(&self) -> bool {
-        self.options.isolation == Isolation::ReadCommitted
-            && self.options.as_of.is_none()
+    fn may_choose_scope(&self) -> bool {
+        self.options.has_statement_snapshots()
             && self.snapshot.is_pending
-            && self.statement.nesting != Nesting::Frozen
+            && self.snapshot.nesting != Nesting::Frozen
     }
 
-    /// Must be called before an effect that rules out a restart of the statement, such as sending
-    /// rows while it may still read. Fails with [`TxnError::Retry`] if the statement relies on
-    /// being restartable ([`Txn::expect_one_shard`]).
-    pub fn forgo_restart(&mut self) -> Result<(), TxnError> {
-        if self.statement.may_restart { Err(self.scope_exceeded()) } else { Ok(()) }
-    }
-
-    /// Ends the outermost statement, and returns whether it has failed because its scope was too
-    /// narrow.
-    #[inline]
-    pub fn end_statement(&mut self) -> bool {
-        (self.snapshot.scope.is_expired, self.statement.may_restart) = (true, false);
-        std::mem::take(&mut self.statement.has_exceeded_scope)
-    }
-
-    /// Lets the statement read keys at any shard that were committed no later than a row that it
-    /// has read, until [`Txn::end_dependent_reads`]. The snapshot contains those commits.
-    #[must_use = "the scope must be restored"]
-    pub fn begin_dependent_reads(&mut self) -> Option<SnapshotScope> {
-        let has_scope = self.options.isolation == Isolation::ReadCommitted && !self.snapshot.is_pending;
-        has_scope.then(|| std::mem::take(&mut self.snapshot.scope))
-    }
-
-    /// Takes the result of [`Txn::begin_dependent_reads`].
-    pub fn end_dependent_reads(&mut self, saved: Option<SnapshotScope>) {
-        if let Some(scope) = saved {
-            self.snapshot.scope = scope;
-        }
-    }
-
-    /// Like [`Txn::next_read_ts`], for a read without a lock at a participant: of the key `start`,
-    /// or of `[start, end)`. Fails if that is outside the scope.
+    /// Returns the time for a read without a lock at a participant: of the key `start`, or of
+    /// `[start, end)`. Fails if that is outside the scope.
     ///
     /// A locking read needs no such check, because it compares the newest version with the
     /// snapshot.
     #[inline]
-    pub(crate) async fn read_ts_for(
+    pub(crate) async fn read_time_for(
         &mut self,
         handle: ParticipantHandle,
-        start: &[u8],
-        end: Option<&[u8]>,
-    ) -> Result<Timestamp, TxnError> {
-        let at = self.next_read_ts(handle).await?;
-        if at.is_zero() || self.is_in_scope(handle, start, end) {
-            Ok(at)
-        } else {
-            self.leave_scope(handle).await
+        (start, end): (&[u8], Option<&[u8]>),
+        purpose: Purpose,
+    ) -> Result<ReadTime, TxnError> {
+        if let Purpose::Reference(ts) = purpose {
+            return Ok(ReadTime::At(ts));
         }
-    }
-
-    /// Like [`Txn::read_ts_for`], but acquires the snapshot.
-    pub(crate) async fn snapshot_for(
-        &mut self,
-        handle: ParticipantHandle,
-        start: &[u8],
-        end: &[u8],
-    ) -> Result<Timestamp, TxnError> {
-        let at = self.snapshot(handle).await?;
-        if self.is_in_scope(handle, start, Some(end)) { Ok(at) } else { self.leave_scope(handle).await }
+        let at = self.read_time(handle).await?;
+        if at == ReadTime::New || self.is_in_scope(handle, (start, end), purpose) {
+            return Ok(at);
+        }
+        self.leave_scope(handle).await.map(ReadTime::At)
     }
 
     #[inline]
-    pub(crate) fn is_in_scope(&self, handle: ParticipantHandle, start: &[u8], end: Option<&[u8]>) -> bool {
+    pub(crate) fn is_in_scope(
+        &self,
+        handle: ParticipantHandle,
+        (start, end): (&[u8], Option<&[u8]>),
+        purpose: Purpose,
+    ) -> bool {
         let is_covered = match &self.snapshot.scope.kind {
             ScopeKind::Global => true,
             ScopeKind::FirstRead => self.is_snapshot_valid_at(handle.shard_id()),
             ScopeKind::Spans(_) => self.is_in_declared_spans(start, end),
         };
-        is_covered || self.statement.reads_speculatively
+        is_covered || matches!(purpose, Purpose::Prediction | Purpose::Dependent)
     }
 
     /// Returns false if [`Txn::limit_reads`] has excluded the key `start`, or part of
@@ -172,20 +171,9 @@ impl Txn {
     #[boxed]
     pub(crate) async fn leave_scope(&mut self, handle: ParticipantHandle) -> Result<Timestamp, TxnError> {
         if !self.snapshot.scope.is_expired {
-            return Err(self.scope_exceeded());
+            return Err(self.snapshot.scope_exceeded());
         }
-        self.renew_snapshot();
+        self.snapshot.renew();
         self.snapshot(handle).await
-    }
-
-    fn scope_exceeded(&mut self) -> TxnError {
-        self.statement.has_exceeded_scope = true;
-        TxnError::Retry { reason: RetryReason::SnapshotTooNarrow, key: None, other_session: None }
-    }
-
-    /// Makes the next read acquire a new, global snapshot.
-    #[inline]
-    pub(crate) fn renew_snapshot(&mut self) {
-        (self.snapshot.is_pending, self.snapshot.scope) = (true, SnapshotScope::default());
     }
 }

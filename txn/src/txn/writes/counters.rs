@@ -4,7 +4,7 @@
 
 use cairn_kv::mvcc::SeqNum;
 
-use crate::Txn;
+use crate::Writes;
 
 /// Below this number of increments, merging them is not worth the time.
 const MIN_COMPACTION_LEN: usize = 64;
@@ -16,14 +16,14 @@ pub(crate) struct Increment {
     amount: u64,
 }
 
-impl Txn {
+impl Writes {
     /// Adds `amount` to the counter that the caller identifies by `counter`.
     pub fn increment(&mut self, counter: u128, amount: u64) {
         let len = self.increments.len();
         if len >= MIN_COMPACTION_LEN && len == self.increments.capacity() {
             self.compact_increments();
         }
-        self.increments.push(Increment { seq: self.write_seq, counter, amount });
+        self.increments.push(Increment { seq: self.seq, counter, amount });
     }
 
     /// Returns the increments that were not rolled back to a savepoint, as (counter, amount). A

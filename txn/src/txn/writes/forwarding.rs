@@ -21,12 +21,11 @@ use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 
 use super::log::LogEntry;
-use crate::cluster_version::ROW_FORWARDING;
 use crate::error::concurrent_update;
 use crate::state::buffer::BufferedValue;
 use crate::state::forwarding::entry_prefix;
 use crate::state::key_hash::KeyHash;
-use crate::{LockStrength, LockedVersion, Txn, TxnError, Value};
+use crate::{LockStrength, LockedVersion, Locking, OnNewer, Txn, TxnError, Value, Writes};
 
 /// The topic and the record count.
 const HEADER: [u8; 12] = [0; 12];
@@ -40,42 +39,37 @@ pub struct RowVersion {
     pub value: Value,
 }
 
-impl Txn {
-    /// Returns whether every gateway of the cluster writes forwarding entries.
-    pub fn can_follow_rows(&self) -> bool {
-        self.db.cluster_version() >= ROW_FORWARDING
-    }
-
-    /// Records the deletion of a row for [`Txn::may_have_deleted_row`]. `table` is its table's ID.
+impl Writes {
+    /// Records the deletion of a row for [`Writes::may_have_deleted_row`]. `table` is its table's
+    /// ID.
     pub fn note_deleted_row(&mut self, table: u32, key: &[u8]) {
         self.deleted_keys.add(table, key);
     }
 
-    /// Returns whether a row that takes the vacant `key` must be preceded by [`Txn::end_row`].
+    /// Returns whether a row that takes the vacant `key` must be preceded by an entry that ends the
+    /// old row.
     #[inline]
     pub fn may_have_deleted_row(&mut self, table: u32, key: &[u8]) -> bool {
         !self.deleted_keys.is_empty() && self.deleted_keys.may_contain(table, key)
     }
+}
 
-    /// Records that the row that last had `key`, if any, was deleted.
-    pub async fn end_row(&mut self, key: &[u8]) -> Result<(), TxnError> {
-        self.forward_row(key, &[]).await
-    }
-
+impl Txn {
     /// Records that the row at `old_key`, which the transaction has locked, moves to `new_key`.
+    /// An empty `new_key` records that the row that last had the key, if any, was deleted.
     #[boxed]
     pub async fn forward_row(&mut self, old_key: &[u8], new_key: &[u8]) -> Result<(), TxnError> {
         if injected!(self.db.faults(), no_forwarding) {
             return Ok(());
         }
-        let key = [&entry_prefix(old_key)[..], &self.forwarded_rows.to_be_bytes()].concat();
-        self.forwarded_rows = self.forwarded_rows.wrapping_add(1);
+        let key = [&entry_prefix(old_key)[..], &self.writes.forwarded_rows.to_be_bytes()].concat();
+        self.writes.forwarded_rows = self.writes.forwarded_rows.wrapping_add(1);
         self.write(key.into(), BufferedValue::LogEntry([&HEADER[..], new_key].concat().into()), true).await
     }
 
     /// Locks and returns the newest version of the row that had `key` at `read_ts`, under READ
     /// COMMITTED. Returns `None` if it was deleted, or has moved to a key that `is_in_table`
-    /// rejects. The keys on the way stay locked.
+    /// rejects. The keys on the way stay locked. `lock` must have [`OnNewer::Recheck`].
     ///
     /// Fails with [`TxnError::Retry`] while the cluster may have gateways that write no entries.
     #[boxed]
@@ -83,16 +77,16 @@ impl Txn {
         &mut self,
         mut key: Bytes,
         read_ts: Timestamp,
-        strength: LockStrength,
+        lock: Locking,
         is_in_table: &(dyn Fn(&[u8]) -> bool + Sync),
     ) -> Result<Option<RowVersion>, TxnError> {
-        if !self.can_follow_rows() {
+        if !self.db.can_follow_rows() {
             return Err(concurrent_update(&key));
         }
         let mut position = (read_ts, u32::MAX);
         // Each round consumes one committed entry.
         while is_in_table(&key) {
-            let LockedVersion { value, changed_at } = self.lock_latest(&key, strength).await?;
+            let LockedVersion { value, changed_at } = self.get_locked(&key, lock).await?;
             // A tombstone may have been collected.
             let upto = if value.is_some() { changed_at.unwrap_or_default() } else { self.db.now().await? };
             let entries = self.read_forwardings(&key, read_ts.max(position.0.prev()), upto).await?;
@@ -114,14 +108,15 @@ impl Txn {
         if self.is_observed_at_snapshot(key) {
             return Ok(false);
         }
-        match self.lock_and_read(key, strength, true).await? {
+        let lock = Locking { on_newer: OnNewer::Return, ..Locking::from(strength) };
+        match self.get_locked(key, lock).await? {
             LockedVersion { value: Some(_), changed_at: Some(upto) }
                 if strength == LockStrength::KEY_SHARE =>
             {
-                if !self.can_follow_rows() {
+                if !self.db.can_follow_rows() {
                     return Err(concurrent_update(key));
                 }
-                Ok(!self.read_forwardings(key, self.snapshot.read_ts, upto).await?.is_empty())
+                Ok(!self.read_forwardings(key, self.snapshot.read_ts(), upto).await?.is_empty())
             }
             found => Ok(found.changed_at.is_some()),
         }
@@ -132,7 +127,7 @@ impl Txn {
         let hash = KeyHash::of(key);
         let seen = self.participants.iter().find_map(|state| state.locks.find(key, hash)?.observed.as_ref());
         // A collected tombstone has no timestamp.
-        seen.is_some_and(|seen| !seen.ts.is_zero() && seen.ts <= self.snapshot.read_ts)
+        seen.is_some_and(|seen| !seen.ts.is_zero() && seen.ts <= self.snapshot.read_ts())
     }
 
     /// Returns the entries and the first deletion of `key` in `(after, upto]`, with the new keys.

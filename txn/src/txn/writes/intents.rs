@@ -20,27 +20,28 @@ mod changed_rows;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use cairn_kv::mvcc::block;
 use cairn_kv::mvcc::block::Row;
-use cairn_kv::mvcc::{SeqNum, block};
 use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::MAX_COMMAND_BYTES;
-use cairn_raft::{Ranges, ShardId, unless_injected};
+use cairn_raft::{ShardId, unless_injected};
 use smallvec::smallvec;
 
 use super::check_size;
 use crate::error::read_write_conflict;
 use crate::gateway::deadlock::with_deadlock_detection;
+use crate::gateway::intents::{IntentSpans, Intents, divide_span};
+use crate::gateway::participant::IntentConditions;
 use crate::gateway::participant::set::ParticipantHandle;
-use crate::gateway::participant::{IntentConditions, TxnParts};
 use crate::leaseholder::commands::write_intents::intent_bytes;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::state::buffer::{BufferEntry, BufferedValue, Values};
-use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::{HeldLock, LockRelease};
 use crate::state::key_hash::KeyHash;
-use crate::txn::moves::{divide_span, following_moves};
-use crate::{ExpectedLock, Isolation, LockKind, LockStrength, Txn, TxnError};
+use crate::txn::moves::following_moves;
+use crate::txn::routing::TxnParts;
+use crate::{ExpectedLock, Isolation, LockKind, LockStrength, Read, Txn, TxnError};
 
 /// Bytes of each command reserved for framing and the transaction record.
 const COMMAND_MARGIN: usize = 16 << 10;
@@ -62,84 +63,27 @@ pub(super) enum Precondition {
     Unchanged,
 }
 
-/// The gateway's bookkeeping for a transaction's intents.
-pub struct Intents {
-    pub identity: TxnIdentity,
-    /// Inclusive ranges of rolled-back sequence numbers.
-    pub ignored: Vec<(SeqNum, SeqNum)>,
-    /// The shard that owns the anchor key.
-    pub(crate) anchor_shard: ShardId,
-    pub(crate) spans: BTreeMap<ShardId, IntentSpans>,
-    /// Whether a participant has been asked to vote. A failure then aborts the intents.
-    pub(crate) has_voted: bool,
-}
-
-/// The keys of one shard that may have intents.
-#[derive(Default)]
-pub(crate) struct IntentSpans {
-    /// Bounded, ascending, and each within the shard.
-    pub(crate) spans: Vec<(Bytes, Bytes)>,
-    /// Whether the participant has acknowledged any intents.
-    pub(crate) is_written: bool,
-}
-
-impl IntentSpans {
-    /// Returns the span from the first key to the last.
-    pub(crate) fn bounds(&self) -> (&Bytes, &Bytes) {
-        (&self.spans[0].0, &self.spans[self.spans.len() - 1].1)
-    }
-
-    /// Adds `other`, which belongs to the same shard in `ranges`. Keeps one span for each run of
-    /// the shard's keys.
-    pub(crate) fn absorb(&mut self, other: IntentSpans, ranges: &Ranges) {
-        self.is_written |= other.is_written;
-        self.spans.extend(other.spans);
-        self.spans.sort_unstable();
-        self.spans.dedup_by(|(_, end), (start, earlier_end)| {
-            let is_same_run = divide_span(ranges, start, end).len() == 1;
-            if is_same_run && end > earlier_end {
-                std::mem::swap(end, earlier_end);
-            }
-            is_same_run
-        });
-    }
-}
-
-impl Intents {
-    /// Records that the sequence numbers `first..=last` were rolled back.
-    pub fn ignore(&mut self, first: SeqNum, last: SeqNum) {
-        if first > last {
-            return;
-        }
-        // A rollback subsumes earlier rollbacks to later savepoints.
-        while self.ignored.last().is_some_and(|(earlier, _)| *earlier >= first) {
-            self.ignored.pop();
-        }
-        self.ignored.push((first, last));
-    }
-}
-
 impl Txn {
     /// Writes the buffer as intents. `is_last` indicates that no read or rollback follows, so older
     /// values can be dropped.
     #[boxed]
     pub(crate) async fn flush_buffer(&mut self, is_last: bool) -> Result<(), TxnError> {
-        if self.buffer.is_empty() {
+        if self.writes.buffer.is_empty() {
             return Ok(());
         }
         self.follow_known_moves().await?;
-        self.update_read_points();
+        self.writes.update_read_points();
         if is_last {
-            self.read_points.0.clear();
+            self.writes.read_points.0.clear();
         }
         following_moves!(self, self.flush_buffer_once().await)
     }
 
     async fn flush_buffer_once(&mut self) -> Result<(), TxnError> {
         let previous = self.last_used().shard_id();
-        let entries: Vec<(Bytes, BufferEntry)> = self.buffer.take().into_iter().collect();
+        let entries: Vec<(Bytes, BufferEntry)> = self.writes.buffer.take().into_iter().collect();
         if let Err((done, error)) = self.flush_all(&entries).await {
-            self.buffer.put_back(entries[done..].iter().cloned().collect());
+            self.writes.buffer.put_back(entries[done..].iter().cloned().collect());
             return Err(error);
         }
         self.route_to_shard(previous).map(drop)
@@ -189,7 +133,7 @@ impl Txn {
         let mut max_bytes = MAX_COMMAND_BYTES - COMMAND_MARGIN;
         let mut rest = entries;
         while !rest.is_empty() {
-            let (part, bytes) = self.next_batch(self.prefix_with_same_exemption(rest), max_bytes);
+            let (part, bytes) = self.next_batch(self.snapshot.prefix_with_same_exemption(rest), max_bytes);
             match self.flush_batch(handle, &rest[..part], condition).await {
                 Ok(()) => rest = &rest[part..],
                 // Together with earlier values of the same keys, the batch is too large.
@@ -211,7 +155,7 @@ impl Txn {
         self.flush_buffer(false).await?;
         // The flush may have followed a move.
         let mut handle = self.last_used();
-        self.update_read_points();
+        self.writes.update_read_points();
         let row_locks = self.participants[handle].locks.iter().filter(|lock| !lock.is_object_lock());
         let exclusive = row_locks.filter(|lock| lock.strengths().allows_writing());
         let entry = |lock: &HeldLock| {
@@ -233,22 +177,15 @@ impl Txn {
         Ok(handle)
     }
 
-    /// Returns the number of rows from which a statement should use [`Txn::insert_new`] and
-    /// [`Txn::update_unchanged`].
-    #[inline]
-    pub fn bulk_threshold_rows(&self) -> u64 {
-        self.db.config.bulk_threshold_rows
-    }
-
     /// Returns whether `keys` more keys, with `bytes` in total, are cheaper to lock and buffer than
     /// to write in bulk. A bulk write would first turn each buffered key into an individual intent,
     /// and the commit would have to resolve them all.
     pub fn should_buffer(&self, keys: usize, bytes: usize) -> bool {
-        let buffered = self.buffer.iter().len();
+        let buffered = self.writes.buffer.iter().len();
         self.intents.is_none()
             && buffered >= MIN_COSTLY_FLUSH_KEYS
             && keys <= self.db.config.locks_per_intent * buffered
-            && self.buffer.bytes() + bytes <= self.db.config.max_buffer_bytes / 2
+            && self.writes.buffer.bytes() + bytes <= self.db.config.max_buffer_bytes / 2
     }
 
     /// Bulk-inserts keys, ascending and distinct, directly as intents, after flushing the buffer.
@@ -260,17 +197,15 @@ impl Txn {
     pub async fn insert_new(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<(), TxnError> {
         // A new sequence number distinguishes these rows from earlier ones of the same statement
         // ([`IntentConditions::previous_seq`]).
-        self.write_seq = self.write_seq.checked_add(1).expect("write sequence number overflow");
+        self.writes.seq = self.writes.seq.checked_add(1).expect("write sequence number overflow");
         let rows: Vec<Row> = rows.into_iter().map(|(key, value)| (key, Some(value))).collect();
         let outcome = match self.write_bulk(&rows, Precondition::Absent).await {
             // The caller may catch the error and act on it, so the key must still exist at commit.
             // This statement may have written it itself.
             Err(TxnError::Exists { key })
-                if unless_injected!(self.db.faults(), forget_bulk_duplicate, self.tracks_reads()) =>
+                if unless_injected!(self.db.faults(), forget_bulk_duplicate, self.options.tracks_reads()) =>
             {
-                let read_seq = std::mem::replace(&mut self.statement.read_seq, self.write_seq);
-                let exists = self.exists_now(&key).await;
-                self.statement.read_seq = read_seq;
+                let exists = self.exists_now(&key, Read { sees_all_writes: true, ..Read::PLAIN }).await;
                 Err(if exists? { TxnError::Exists { key } } else { read_write_conflict(&key) })
             }
             outcome => outcome,
@@ -323,20 +258,20 @@ impl Txn {
             self.check_key_writable(key)?;
             check_size(key, value.as_ref().map_or(0, Bytes::len))?;
             if value.is_none() {
-                self.verified_keys.delete(key, self.write_seq);
+                self.verified_keys.delete(key, self.writes.seq);
             }
         }
         self.release_unused_locks().await?;
-        self.commit_no_earlier_than(self.statement.started_at);
+        self.writes.commit_no_earlier_than(self.writes.started_at);
         self.flush_buffer(false).await?;
-        self.update_read_points();
+        self.writes.update_read_points();
         Ok(())
     }
 
     /// Writes the leading rows that belong to one shard, and returns their number.
     async fn write_next_rows(&mut self, rows: &[Row], condition: Precondition) -> Result<usize, TxnError> {
         let (handle, part) = self.route_next_batch(rows).await?;
-        self.statement.has_read = true;
+        self.snapshot.note_read();
         self.write_bulk_at_participant(handle, part, condition).await.map(|()| part.len())
     }
 
@@ -347,12 +282,12 @@ impl Txn {
         rows: &[Row],
         condition: Precondition,
     ) -> Result<(), TxnError> {
-        self.last_written_seq = self.write_seq;
+        self.writes.last_written_seq = self.writes.seq;
         self.report_writes(rows, false);
         // Rows that cannot go into blocks get individual intents.
         let (mut rest, mut single) = (rows, Vec::new());
         while !rest.is_empty() {
-            let (count, is_packed) = self.next_bulk_run(self.prefix_with_same_exemption(rest));
+            let (count, is_packed) = self.next_bulk_run(self.snapshot.prefix_with_same_exemption(rest));
             let (part, remaining) = rest.split_at(count);
             rest = remaining;
             if !is_packed || !self.write_blocks(handle, part, condition).await? {
@@ -387,7 +322,7 @@ impl Txn {
             key.clone(),
             BufferEntry {
                 hash: KeyHash::of(key),
-                values: smallvec![(self.write_seq, written)],
+                values: smallvec![(self.writes.seq, written)],
                 is_new: false,
             },
         )
@@ -479,12 +414,12 @@ impl Txn {
         assert!(self.has_intents_at(handle.shard_id()), "a shard is registered before it gets intents");
         // REPEATABLE READ makes the leaseholder check unlocked keys against the snapshot.
         let isolation = match condition {
-            _ if self.is_exempt_from_snapshot(first) => Isolation::ReadCommitted,
+            _ if self.snapshot.is_exempt_from_snapshot(first) => Isolation::ReadCommitted,
             Precondition::Unchanged => Isolation::RepeatableRead,
             _ => self.options.isolation,
         };
         let absent = condition == Precondition::Absent;
-        IntentConditions { isolation, read_ts: self.snapshot.read_ts, absent, write_seq: self.write_seq }
+        IntentConditions { isolation, read_ts: self.snapshot.read_ts(), absent, write_seq: self.writes.seq }
     }
 
     async fn flush_batch(
@@ -494,9 +429,10 @@ impl Txn {
         condition: Precondition,
     ) -> Result<(), TxnError> {
         let conditions = self.intent_conditions(handle, &part[0].0, condition);
-        let TxnParts { participant, ctx, locks, read_points, .. } = self.parts(handle);
+        let read_points = self.writes.read_points.clone();
+        let TxnParts { participant, ctx, locks, .. } = self.parts(handle);
         // The write may wait for keys that the transaction has not locked.
-        let written = participant.write_intents(&ctx, locks, part, read_points, conditions);
+        let written = participant.write_intents(&ctx, locks, part, &read_points, conditions);
         Box::pin(with_deadlock_detection(ctx.db, ctx.options, written)).await?;
         self.intent_spans(handle).is_written = true;
         Ok(())
@@ -520,7 +456,7 @@ impl Txn {
             return self.commit_multi_shard_intents(notification).await;
         }
         self.participants[handle].end_statement();
-        let read_ts = self.snapshot.read_ts;
+        let read_ts = self.snapshot.read_ts();
         let TxnParts { participant, ctx, locks, earlier_reads, .. } = self.parts(handle);
         participant.commit_intents(&ctx, locks, earlier_reads, read_ts).await
     }

@@ -27,7 +27,7 @@ use super::MAX_KEY_BYTES;
 use crate::state::buffer::BufferedValue;
 use crate::state::key_hash::KeyHash;
 use crate::txn::commit::new_txn_id;
-use crate::{Txn, TxnError};
+use crate::{Txn, TxnError, Writes};
 
 /// Maximum number of bytes of the stream in an entry, and the size at which pending records move to
 /// the write buffer.
@@ -98,44 +98,7 @@ pub fn take_log_record(stream: &mut BytesMut) -> Option<Bytes> {
     Some(stream.split_to(len).freeze())
 }
 
-impl Txn {
-    /// Appends a record to the transaction's log. Savepoints and statement restarts undo it like a
-    /// write. A read-only transaction may call this, but a historical one fails.
-    ///
-    /// `topic` lets a consumer select logs. `default_anchor` is used unless
-    /// [`Txn::set_log_anchor`] is called, and must not be the prefix of a stored key. Both must be
-    /// the same for all records.
-    ///
-    /// The write buffer can outgrow its limit. The next write or [`Txn::flush_log`] flushes it.
-    pub fn append_log(
-        &mut self,
-        (topic, default_anchor): (u64, &'static [u8]),
-        record: &impl prost::Message,
-    ) -> Result<(), TxnError> {
-        self.check_running()?;
-        if self.options.as_of.is_some() {
-            return Err(TxnError::ReadOnly);
-        }
-        self.commit_no_earlier_than(self.statement.started_at);
-        let log = self.log.get_or_insert_with(|| {
-            let (id, pending, segments) = (new_txn_id(&self.db), Vec::new(), Vec::new());
-            Box::new(ChangeLog { id, topic, default_anchor, anchor: None, next_entry: 0, pending, segments })
-        });
-        assert_eq!(log.topic, topic, "a log has one topic");
-        if log.pending.len() >= ENTRY_BYTES {
-            // Doing this before the append gives the caller time to set the anchor.
-            self.buffer_log(false);
-        }
-        let (seq, log) = (self.write_seq, self.log.as_deref_mut().expect("created above"));
-        record.encode_length_delimited(&mut log.pending).expect("a vector grows as needed");
-        let end = log.pending.len();
-        match log.segments.last_mut() {
-            Some(last) if last.seq == seq => (last.end, last.record_count) = (end, last.record_count + 1),
-            _ => log.segments.push(Segment { seq, end, record_count: 1 }),
-        }
-        Ok(())
-    }
-
+impl Writes {
     /// Returns whether the log has records but no anchor.
     pub fn needs_log_anchor(&self) -> bool {
         self.log.as_ref().is_some_and(|log| log.anchor.is_none())
@@ -148,17 +111,8 @@ impl Txn {
         if let Some(log) = &mut self.log
             && key.len() + LOG_KEY_MARKER.len() + POSITION_LEN <= MAX_KEY_BYTES
         {
-            log.anchor.get_or_insert_with(|| (self.write_seq, Bytes::copy_from_slice(key)));
+            log.anchor.get_or_insert_with(|| (self.seq, Bytes::copy_from_slice(key)));
         }
-    }
-
-    /// Writes the buffer as intents if the log has filled it.
-    pub async fn flush_log(&mut self) -> Result<(), TxnError> {
-        if self.is_buffer_filled_by_log() { self.flush_buffer(false).await } else { Ok(()) }
-    }
-
-    pub(crate) fn is_buffer_filled_by_log(&self) -> bool {
-        self.log.is_some() && self.buffer.bytes() > self.db.config.max_buffer_bytes
     }
 
     /// Moves the pending records to the write buffer. `is_last` indicates that no rollback to a
@@ -190,6 +144,54 @@ impl Txn {
             }
             start = end;
         }
+    }
+}
+
+impl Txn {
+    /// Appends a record to the transaction's log. Savepoints and statement restarts undo it like a
+    /// write. A read-only transaction may call this, but a historical one fails.
+    ///
+    /// `topic` lets a consumer select logs. `default_anchor` is used unless
+    /// [`Writes::set_log_anchor`] is called, and must not be the prefix of a stored key. Both must
+    /// be the same for all records.
+    ///
+    /// The write buffer can outgrow its limit. The next write or [`Txn::flush_log`] flushes it.
+    pub fn append_log(
+        &mut self,
+        (topic, default_anchor): (u64, &'static [u8]),
+        record: &impl prost::Message,
+    ) -> Result<(), TxnError> {
+        self.check_running()?;
+        if self.options.as_of.is_some() {
+            return Err(TxnError::ReadOnly);
+        }
+        self.writes.commit_no_earlier_than(self.writes.started_at);
+        let log = self.writes.log.get_or_insert_with(|| {
+            let (id, pending, segments) = (new_txn_id(&self.db), Vec::new(), Vec::new());
+            Box::new(ChangeLog { id, topic, default_anchor, anchor: None, next_entry: 0, pending, segments })
+        });
+        assert_eq!(log.topic, topic, "a log has one topic");
+        if log.pending.len() >= ENTRY_BYTES {
+            // Doing this before the append gives the caller time to set the anchor.
+            self.writes.buffer_log(false);
+        }
+        let (seq, log) = (self.writes.seq, self.writes.log.as_deref_mut().expect("created above"));
+        record.encode_length_delimited(&mut log.pending).expect("a vector grows as needed");
+        let end = log.pending.len();
+        match log.segments.last_mut() {
+            Some(last) if last.seq == seq => (last.end, last.record_count) = (end, last.record_count + 1),
+            _ => log.segments.push(Segment { seq, end, record_count: 1 }),
+        }
+        Ok(())
+    }
+
+    /// Writes the buffer as intents if the log has filled it.
+    pub async fn flush_log(&mut self) -> Result<(), TxnError> {
+        if self.is_buffer_filled_by_log() { self.flush_buffer(false).await } else { Ok(()) }
+    }
+
+    pub(crate) fn is_buffer_filled_by_log(&self) -> bool {
+        self.writes.log.is_some() && self.writes.buffer.bytes() > self.db.config.max_buffer_bytes
     }
 }
 

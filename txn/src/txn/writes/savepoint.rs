@@ -11,8 +11,7 @@ use cairn_kv::mvcc::SeqNum;
 use cairn_kv::probe::TxnEvent;
 
 use crate::txn::moves::following_moves;
-use crate::txn::snapshot::statement::Nesting;
-use crate::{Txn, TxnError};
+use crate::{Txn, TxnError, Writes};
 
 /// Number of savepoints and views at which the caller is first asked to prune unused ones.
 pub(crate) const PRUNE_MARKS_THRESHOLD: usize = 16;
@@ -35,21 +34,24 @@ pub(crate) struct DeferredItem {
     payload: Arc<dyn Any + Send + Sync>,
 }
 
-impl Txn {
+impl Writes {
     /// Creates a savepoint at the current position.
     pub fn savepoint(&mut self) -> Savepoint {
-        let savepoint = Savepoint(self.write_seq);
+        let savepoint = Savepoint(self.seq);
         // Later writes, including those of the running statement, get a higher sequence number.
-        self.write_seq = self.write_seq.checked_add(1).expect("write sequence number overflow");
+        self.seq = self.seq.checked_add(1).expect("write sequence number overflow");
         self.mark(savepoint.0);
         savepoint
     }
 
     /// Makes this unused transaction the replacement of `other`, taking over the savepoints that
     /// `other` created before its first write.
-    pub fn inherit_savepoints(&mut self, other: &Txn) {
-        assert!(!self.has_writes(), "only an unused transaction is renumbered (write-sequence-numbers)");
-        self.write_seq = other.write_seq;
+    pub fn inherit_savepoints(&mut self, other: &Writes) {
+        assert!(
+            self.last_written_seq == 0,
+            "only an unused transaction is renumbered (write-sequence-numbers)"
+        );
+        self.seq = other.seq;
         other.marks.iter().for_each(|point| self.mark(*point));
     }
 
@@ -58,7 +60,8 @@ impl Txn {
         self.read_points.0.clear();
     }
 
-    /// Returns whether enough savepoints and views have accumulated to call [`Txn::retain_marks`].
+    /// Returns whether enough savepoints and views have accumulated to call
+    /// [`Writes::retain_marks`].
     pub fn has_many_marks(&self) -> bool {
         self.marks.len() >= self.prune_marks_at
     }
@@ -68,15 +71,7 @@ impl Txn {
     /// be discarded.
     pub fn retain_marks(&mut self, points: &[Savepoint]) {
         let mut points = points.to_vec();
-        if self.statement.nesting != Nesting::TopLevel {
-            points.extend(
-                self.statement
-                    .outer_read_seqs
-                    .iter()
-                    .chain([&self.statement.read_seq])
-                    .map(|seq| Savepoint(*seq)),
-            );
-        }
+        points.extend(self.outer_read_seqs.iter().chain([&self.read_seq]).map(|seq| Savepoint(*seq)));
         points.sort_unstable();
         self.marks.retain(|mark| points.binary_search(&Savepoint(*mark)).is_ok());
         self.marks.sort_unstable();
@@ -90,12 +85,34 @@ impl Txn {
     pub(crate) fn update_read_points(&mut self) {
         if self.read_points.0.is_empty() {
             self.read_points.0.extend_from_slice(&self.marks);
-            self.read_points.0.extend_from_slice(&self.statement.outer_read_seqs);
-            self.read_points.0.extend([self.statement.read_seq, self.statement.start_seq]);
+            self.read_points.0.extend_from_slice(&self.outer_read_seqs);
+            self.read_points.0.extend([self.read_seq, self.start_seq]);
             self.read_points.0.sort_unstable();
         }
     }
 
+    /// Queues work to be done before the commit. Rolling back to an earlier savepoint removes it.
+    pub fn defer(&mut self, payload: Arc<dyn Any + Send + Sync>) {
+        self.deferred_items.push(DeferredItem { seq: self.seq, done: None, payload });
+    }
+
+    /// Returns the deferred items that are not done yet, oldest first.
+    pub fn deferred_items(&self) -> impl Iterator<Item = &Arc<dyn Any + Send + Sync>> {
+        self.deferred_items.iter().filter(|item| item.done.is_none()).map(|item| &item.payload)
+    }
+
+    /// Marks the deferred items that match `is_done` as done. Rolling back to an earlier savepoint
+    /// makes them pending again.
+    pub fn mark_deferred_done(&mut self, is_done: impl Fn(&Arc<dyn Any + Send + Sync>) -> bool) {
+        for item in
+            self.deferred_items.iter_mut().filter(|item| item.done.is_none() && is_done(&item.payload))
+        {
+            item.done = Some(self.seq);
+        }
+    }
+}
+
+impl Txn {
     /// Undoes all writes after `savepoint` and releases the row and existence locks taken since.
     /// Keys that were written as intents stay locked until the transaction ends.
     ///
@@ -130,44 +147,24 @@ impl Txn {
     /// Like [`Txn::rollback_to`], but keeps all locks.
     pub fn undo_writes(&mut self, savepoint: Savepoint) {
         self.report(|| TxnEvent::Undo(savepoint.0));
-        self.buffer.rollback_to(savepoint.0);
-        self.log.iter_mut().for_each(|log| log.rollback_to(savepoint.0));
+        self.writes.buffer.rollback_to(savepoint.0);
+        self.writes.log.iter_mut().for_each(|log| log.rollback_to(savepoint.0));
         self.verified_keys.clear();
-        self.has_undone_writes = true;
+        self.writes.has_undone_writes = true;
         if let Some(intents) = &mut self.intents {
-            intents.ignore(savepoint.0 + 1, self.write_seq);
+            intents.ignore(savepoint.0 + 1, self.writes.seq);
         }
-        self.marks.retain(|mark| *mark <= savepoint.0);
+        self.writes.marks.retain(|mark| *mark <= savepoint.0);
         for state in self.participants.iter_mut() {
             state.reads.rollback_checked_spans(savepoint.0);
             state.earlier_reads.rollback_checked_spans(savepoint.0);
         }
-        self.increments.retain(|increment| increment.seq <= savepoint.0);
-        self.deferred_items.retain(|item| item.seq <= savepoint.0);
-        for item in &mut self.deferred_items {
+        self.writes.increments.retain(|increment| increment.seq <= savepoint.0);
+        self.writes.deferred_items.retain(|item| item.seq <= savepoint.0);
+        for item in &mut self.writes.deferred_items {
             item.done = item.done.filter(|seq| *seq <= savepoint.0);
         }
-        self.read_points.0.clear();
-        self.write_seq = self.write_seq.checked_add(1).expect("write sequence number overflow");
-    }
-
-    /// Queues work to be done before the commit. Rolling back to an earlier savepoint removes it.
-    pub fn defer(&mut self, payload: Arc<dyn Any + Send + Sync>) {
-        self.deferred_items.push(DeferredItem { seq: self.write_seq, done: None, payload });
-    }
-
-    /// Returns the deferred items that are not done yet, oldest first.
-    pub fn deferred_items(&self) -> impl Iterator<Item = &Arc<dyn Any + Send + Sync>> {
-        self.deferred_items.iter().filter(|item| item.done.is_none()).map(|item| &item.payload)
-    }
-
-    /// Marks the deferred items that match `is_done` as done. Rolling back to an earlier savepoint
-    /// makes them pending again.
-    pub fn mark_deferred_done(&mut self, is_done: impl Fn(&Arc<dyn Any + Send + Sync>) -> bool) {
-        for item in
-            self.deferred_items.iter_mut().filter(|item| item.done.is_none() && is_done(&item.payload))
-        {
-            item.done = Some(self.write_seq);
-        }
+        self.writes.read_points.0.clear();
+        self.writes.seq = self.writes.seq.checked_add(1).expect("write sequence number overflow");
     }
 }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use crate::rowenc::bucket::IndexStorage;
 use cairn_kv::boxed;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, memory};
-use cairn_txn::{Scan, Txn, TxnError};
+use cairn_txn::{Locking, Purpose, Read, Scan, Txn, TxnError};
 
 use super::{CHUNK_BYTES, LZ4, Reference, StoredRow, UNCOMPRESSED};
 use crate::rowenc::key::PREFIX_LEN;
@@ -103,17 +103,6 @@ pub async fn load(txn: &mut Txn, values: &[(&[u8], Reference)]) -> Result<Vec<Ve
         return Ok(Vec::new());
     }
     memory::check_copy(2 * values.iter().map(|(_, reference)| reference.bytes()).sum::<usize>())?;
-    let scope = txn.begin_dependent_reads();
-    // SKIP LOCKED may omit a row, but not a part of one.
-    let skips_locked = txn.is_skip_locked_scan();
-    txn.set_skip_locked_scan(false);
-    let loaded = read_chunks(txn, values).await;
-    txn.set_skip_locked_scan(skips_locked);
-    txn.end_dependent_reads(scope);
-    loaded
-}
-
-async fn read_chunks(txn: &mut Txn, values: &[(&[u8], Reference)]) -> Result<Vec<Vec<u8>>> {
     let (mut keys, mut owners, mut loaded) = (Vec::new(), Vec::new(), Vec::new());
     for (row_key, reference) in values {
         keys.extend(reference.chunk_keys(row_key));
@@ -123,7 +112,7 @@ async fn read_chunks(txn: &mut Txn, values: &[(&[u8], Reference)]) -> Result<Vec
     let mut append = |at: usize, chunk: Option<&[u8]>| -> Result<()> {
         values[owners[at]].1.append_chunk(chunk, &mut loaded[owners[at]])
     };
-    let (mut next, cancel) = (0, txn.cancel_token().clone());
+    let (mut next, cancel) = (0, txn.options.cancel.clone());
     while next < keys.len() {
         if cancel.is_canceled() {
             return Err(TxnError::Canceled.into());
@@ -133,11 +122,12 @@ async fn read_chunks(txn: &mut Txn, values: &[(&[u8], Reference)]) -> Result<Vec
             failure = append(first + at, chunk).err().map(|error| (error, chunk.is_none()));
             failure.is_none() && !cancel.is_canceled()
         };
-        next += txn.get_many(&keys[first..], &mut visit).await?;
+        next +=
+            txn.get_many(&keys[first..], Read::PLAIN.with_purpose(Purpose::Dependent), &mut visit).await?;
         match failure {
             // ON CONFLICT also finds rows that were written after its statement began.
             Some((_, true)) if txn.has_writes() => {
-                let chunk = txn.get_newest(&keys[next - 1]).await?;
+                let chunk = txn.get_locked(&keys[next - 1], Locking::UPSERT).await?.value;
                 append(next - 1, chunk.as_deref())?;
             }
             Some((error, _)) => return Err(error),

@@ -10,7 +10,7 @@ use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::large_value::decode_columns;
 use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout};
 use cairn_sql_types::{Datum, Result};
-use cairn_txn::{Isolation, LockStrength, Scan, Txn};
+use cairn_txn::{Isolation, LockStrength, Scan, Txn, View};
 
 use super::{KeyConflictCheck, lock_key_existence, prefix_scan};
 use crate::Context;
@@ -55,16 +55,16 @@ impl KeyIndex<'_> {
     }
 
     async fn row_keys_at(self, txn: &mut Txn, prefix: &Bytes, now: Timestamp) -> Result<Vec<Bytes>> {
-        let saved = txn.begin_latest_read(now, false);
+        let saved = txn.enter(View::Latest(now));
         let keys = self.row_keys(txn, prefix).await;
-        txn.end_latest_read(saved);
+        txn.leave(saved);
         keys
     }
 
     async fn row_at(self, txn: &mut Txn, key: &[u8], now: Timestamp) -> Result<Option<Vec<Datum>>> {
-        let saved = txn.begin_latest_read(now, false);
+        let saved = txn.enter(View::Latest(now));
         let row = self.row(txn, key).await;
-        txn.end_latest_read(saved);
+        txn.leave(saved);
         row
     }
 }
@@ -87,10 +87,10 @@ impl TableWriter {
                 continue;
             }
             // The search sees the statement's earlier rows, which the statement itself must not.
-            let outer = cx.txn.enter_statement(true);
-            cx.txn.advance_command();
+            let outer = cx.txn.enter(View::Frozen);
+            cx.txn.writes.advance_command();
             let found = self.is_excluded_by(cx, position, row).await;
-            cx.txn.leave_statement(outer);
+            cx.txn.leave(outer);
             if found? {
                 return Ok(true);
             }

@@ -18,7 +18,7 @@ use cairn_sql_catalog::rowenc::bucket::with_first_byte;
 use cairn_sql_catalog::rowenc::key::rows_end;
 use cairn_sql_catalog::rowenc::large_value::has_references;
 use cairn_sql_types::{Datum, Result};
-use cairn_txn::{LockStrength, Scan};
+use cairn_txn::{LockStrength, Locking, Purpose, Read, Scan, View};
 
 use super::{ForeignKeyChecks, InboundForeignKey, RemovedKey, StatementEvents, positions, unique_key};
 use crate::Context;
@@ -93,7 +93,9 @@ impl ForeignKeyChecks {
         }
         locks.declare(cx.txn);
         for (key, value, row) in &descendants {
-            if cx.txn.lock_latest(key, LockStrength::Exclusive).await?.value.as_ref() != Some(value) {
+            if cx.txn.get_locked(key, Locking::rechecked(LockStrength::Exclusive)).await?.value.as_ref()
+                != Some(value)
+            {
                 break;
             }
             let mut state = WriteState::new(false);
@@ -102,7 +104,7 @@ impl ForeignKeyChecks {
             delete_row(cx, &mut state, writer, old).await?;
             events.append(&mut state.events, cx)?;
         }
-        cx.txn.advance_command();
+        cx.txn.writes.advance_command();
         Ok(())
     }
 }
@@ -133,18 +135,16 @@ async fn read_following_rows(
         reverse: false,
     };
     let now = cx.txn.latest_timestamp().await?;
-    cx.txn.expect_scan_rows(&scan, MAX_ROWS)?;
+    let read = Read { expected_rows: MAX_ROWS, purpose: Purpose::Prediction, ..Read::PLAIN };
     let (mut entries, mut bytes) = (Vec::new(), 0);
     let mut collect = |key: &[u8], value: &[u8]| {
         entries.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         bytes += key.len() + value.len();
         bytes < MAX_BYTES
     };
-    let saved = cx.txn.begin_latest_read(now, false);
-    cx.txn.set_speculative_reads(true);
-    let scanned = cx.txn.scan(&scan, &mut collect).await;
-    cx.txn.set_speculative_reads(false);
-    cx.txn.end_latest_read(saved);
+    let saved = cx.txn.enter(View::Latest(now));
+    let scanned = cx.txn.read_span(&scan, read, &mut collect).await;
+    cx.txn.leave(saved);
     scanned?;
 
     let referencing = positions(&writer.table, &removed.foreign_key.key.columns);

@@ -4,6 +4,7 @@
 use cairn_kv::Timestamp;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_types::{Datum, Result};
+use cairn_txn::View;
 
 use super::{ForeignKeyChecks, RemovedKey, split_child_row};
 use crate::Context;
@@ -40,7 +41,7 @@ impl RemovedKey<'_> {
     /// Declares the locks for the action on a batch of referencing rows, unless
     /// [`ForeignKeyChecks::prefetch_actions`] has covered it.
     pub(super) fn expect_locks(&self, cx: &mut Context<'_>, writer: &TableWriter, rows: &[Vec<Datum>]) {
-        if rows.last().is_none_or(|row| cx.txn.expects_lock(split_child_row(writer, row).0))
+        if rows.last().is_none_or(|row| cx.txn.locks.expects_lock(split_child_row(writer, row).0))
             || !cx.txn.should_prefetch()
         {
             return;
@@ -81,8 +82,8 @@ pub(super) async fn prefetch_children(
             break;
         }
     }
-    let saved = cx.txn.begin_latest_read(now, false);
+    let saved = cx.txn.enter(View::Latest(now));
     let fetched = prefetch.run(cx.txn).await;
-    cx.txn.end_latest_read(saved);
+    cx.txn.leave(saved);
     fetched
 }

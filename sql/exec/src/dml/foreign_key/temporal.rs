@@ -11,7 +11,7 @@ use cairn_sql_catalog::TableDesc;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_types::range::{Range, normalize};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, interrupt};
-use cairn_txn::{LockStrength, Txn};
+use cairn_txn::{LockStrength, Txn, View};
 
 use super::exclusion::KeyIndex;
 use super::{
@@ -48,7 +48,7 @@ impl OutboundForeignKey {
         check: KeyConflictCheck,
     ) -> Result<()> {
         if self.key.deferrable && cx.eval.session.is_deferred(self.key.id, self.key.deferred)? {
-            cx.txn.defer(std::sync::Arc::new(DeferredEvent::KeyConflict(check)));
+            cx.txn.writes.defer(std::sync::Arc::new(DeferredEvent::KeyConflict(check)));
             return Ok(());
         }
         let row = writer.get_row(cx.txn, &check.row, |column| self.columns.contains(&column)).await?;
@@ -64,7 +64,9 @@ impl OutboundForeignKey {
             if found.contains(&false) {
                 return Err(concurrent_update_error());
             }
-            if !cx.txn.has_strict_snapshot() || keys_after_snapshot(cx.txn, &keys, &found).await?.is_empty() {
+            if !cx.txn.options.has_strict_snapshot()
+                || keys_after_snapshot(cx.txn, &keys, &found).await?.is_empty()
+            {
                 return Ok(());
             }
         }
@@ -140,9 +142,9 @@ impl Periods {
         // An insertion locks the prefix itself, and need not wait for references.
         txn.lock(&existence_lock(&[&prefix[..], &[0]].concat()), strength).await?;
         let now = txn.latest_timestamp().await?;
-        let saved = txn.begin_latest_read(now, false);
+        let saved = txn.enter(View::Latest(now));
         let periods = Periods::read(txn, index, prefix).await;
-        txn.end_latest_read(saved);
+        txn.leave(saved);
         Ok((periods?, now))
     }
 

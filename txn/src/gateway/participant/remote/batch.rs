@@ -1,34 +1,26 @@
-//! The batch requests of a remote participant, and the cache of their responses
-//! ([`crate::txn::batch`]).
-
-use std::borrow::Borrow;
-use std::hash::Hash;
+//! The batch requests of a remote participant ([`crate::txn::batch`]).
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use hashbrown::HashMap;
 
+use super::RemoteParticipant;
 use super::local_reads::IndexReads;
-use super::{CHUNK_GROWTH, RemoteParticipant, Visibility, check_snapshot};
-use crate::gateway::participant::RequestContext;
-use crate::leaseholder::serve::ROW_OVERHEAD;
+use crate::gateway::participant::cache::Visibility;
+use crate::gateway::participant::confirm::{Condition, Unconfirmed};
+use crate::gateway::participant::{BatchedScan, RequestContext};
+use crate::gateway::read::ReadTime;
 use crate::rpc::convert::malformed;
 use crate::rpc::{
-    BatchedLock, GetResult, LockBatchRequest, LockResponse, ObjectLock, ReadLocked, RequestBody,
-    ResponseBody, ScanBatchRequest, ScanRequest, ScanResponse, Span,
+    BatchedLock, LockBatchRequest, LockResponse, ReadLocked, RequestBody, ResponseBody, ScanBatchRequest,
+    ScanRequest, Span,
 };
 use crate::state::held_locks::HeldLocks;
-use crate::{ExpectedLock, LockKind, LockStrength, Scan, TxnError};
+use crate::{ExpectedLock, LockKind, LockStrength, SpanPrefix, TxnError};
 
-/// A cache that exceeds this size is emptied before it takes the next response.
-const MAX_CACHE_BYTES: usize = 4 << 20;
-
-/// The responses to the batch requests of the running statement.
+/// What the running statement knows because of its locks and admissions.
 #[derive(Default)]
 pub(super) struct Prefetched {
-    pub(super) points: ReadCache<Bytes, GetResult>,
-    /// The first chunk of each scan.
-    pub(super) scans: ReadCache<Scan, ScanResponse>,
     /// The values under the locks of the last batch, for as long as those are held.
     pub(super) locked: HashMap<Bytes, (Visibility, LockResponse)>,
     /// Likewise for KEY SHARE locks. Others may change these values, so each serves one read, and
@@ -37,149 +29,53 @@ pub(super) struct Prefetched {
     pub(super) indexes: IndexReads,
 }
 
-/// The results of reads with the same visibility.
-pub(super) struct ReadCache<K, V> {
-    visibility: Option<Visibility>,
-    results: HashMap<K, V>,
-    bytes: usize,
-}
-
-impl<K, V> Default for ReadCache<K, V> {
-    fn default() -> ReadCache<K, V> {
-        ReadCache { visibility: None, results: HashMap::new(), bytes: 0 }
-    }
-}
-
-impl<K: Hash + Eq, V> ReadCache<K, V> {
-    pub(super) fn get<Q: Hash + Eq + ?Sized>(&self, visibility: Visibility, read: &Q) -> Option<&V>
-    where
-        K: Borrow<Q>,
-    {
-        if self.visibility == Some(visibility) { self.results.get(read) } else { None }
-    }
-
-    /// Prepares for the results of a request with this visibility.
-    fn make_room(&mut self, visibility: Visibility) {
-        if self.visibility != Some(visibility) || self.bytes > MAX_CACHE_BYTES {
-            *self = ReadCache { visibility: Some(visibility), ..ReadCache::default() };
-        }
-    }
-
-    fn insert(&mut self, read: K, result: V, bytes: usize) {
-        self.bytes += bytes + size_of::<(K, V)>();
-        self.results.insert(read, result);
-    }
-}
-
 impl RemoteParticipant {
-    /// Returns whether a read of `key` at `at` needs no request.
-    pub(crate) fn has_point(&self, ctx: &RequestContext<'_>, key: &[u8], at: Timestamp) -> bool {
-        self.prefetched.points.get(self.visibility(ctx, at), key).is_some()
-    }
-
-    /// Fetches a prefix of the `keys` that are not cached, and returns the snapshot used.
-    pub(crate) async fn prefetch_points(
+    pub(crate) async fn scan_batch(
         &mut self,
         ctx: &RequestContext<'_>,
-        mut keys: Vec<Bytes>,
-        at: Timestamp,
-    ) -> Result<Timestamp, TxnError> {
-        // If a response was truncated at another shard, this one should not read further ahead.
-        if self.has_point(ctx, &keys[0], at) {
-            return Ok(at);
-        }
-        self.prefetched.points.make_room(self.visibility(ctx, at));
-        keys.retain(|key| !self.has_point(ctx, key, at));
-        let (read_ts, points) = self.fetch_points(ctx, keys.clone(), at).await?;
-        self.cache_points(ctx, keys, points, read_ts);
-        Ok(read_ts)
-    }
-
-    /// Caches the results for a prefix of `keys`.
-    pub(super) fn cache_points(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        keys: Vec<Bytes>,
-        points: Vec<GetResult>,
-        read_ts: Timestamp,
-    ) {
-        self.prefetched.points.make_room(self.visibility(ctx, read_ts));
-        for (key, point) in keys.into_iter().zip(points) {
-            let bytes = key.len() + point.value.as_ref().map_or(0, Bytes::len);
-            self.prefetched.points.insert(key, point, bytes);
-        }
-    }
-
-    /// Fetches the first chunks of a prefix of `scans`, each given with its position and its
-    /// maximum number of rows. Returns the snapshot used, and the position of the first scan that
-    /// is still missing.
-    pub(crate) async fn prefetch_scans(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        mut scans: Vec<(usize, Scan, u32)>,
+        scans: &[BatchedScan<'_>],
         max_rows: u32,
-        at: Timestamp,
-    ) -> Result<(Timestamp, Option<usize>), TxnError> {
-        let visibility = self.visibility(ctx, at);
-        self.prefetched.scans.make_room(visibility);
-        scans.retain(|(_, scan, _)| self.prefetched.scans.get(visibility, scan).is_none());
+        at: ReadTime,
+    ) -> Result<Unconfirmed<Vec<Option<SpanPrefix>>>, TxnError> {
         let mut chunks = Vec::with_capacity(scans.len());
-        for (_, scan, rows) in &scans {
+        for (_, scan, rows) in scans {
             chunks.push(ScanRequest {
                 span: Span { start: scan.start.clone(), end: scan.end.clone() },
                 reverse: scan.reverse,
-                read_ts: at.0,
+                read_ts: at.to_wire(),
                 own: None,
                 max_rows: *rows,
                 may_scan_locally: false,
-                is_skip_locked_scan: ctx.is_skip_locked_scan,
+                is_skip_locked_scan: ctx.skips_locked,
             });
         }
-        let Some(first) = chunks.first() else { return Ok((at, None)) };
         // A historical read must not depend on the leaseholder if local replicas can serve it.
         if ctx.options.as_of.is_some() {
-            let first = RequestBody::Scan(ScanRequest { max_rows: 1, ..first.clone() });
+            let first = RequestBody::Scan(ScanRequest { max_rows: 1, ..chunks[0].clone() });
             if self.client().try_follower_read(&first)?.is_some() {
-                return Ok((at, None));
+                return Ok(Unconfirmed::new(vec![None; scans.len()], Condition::None));
             }
         }
         let request = ScanBatchRequest { scans: chunks, max_rows, own: self.own_view(ctx, ctx.seq) };
-        let response = self.send_idempotent(ctx, RequestBody::ScanBatch(request), at.is_zero()).await?;
-        check_snapshot(ctx, at, &response)?;
+        let response =
+            self.send_idempotent(ctx, RequestBody::ScanBatch(request), at == ReadTime::New).await?;
         let ResponseBody::ScanBatch(found) = response.body else { return Err(malformed()) };
-        let read_ts = Timestamp(found.scans.first().ok_or_else(malformed)?.read_ts);
-        let first_missing = scans.get(found.scans.len()).map(|(position, ..)| *position);
-        self.prefetched.scans.make_room(self.visibility(ctx, read_ts));
-        for ((_, scan, _), chunk) in scans.into_iter().zip(found.scans) {
-            let rows: usize =
-                chunk.rows.iter().map(|row| row.key.len() + row.value.len() + ROW_OVERHEAD).sum();
-            let bytes = scan.start.len() + scan.end.len() + rows;
-            self.prefetched.scans.insert(scan, chunk, bytes);
-        }
-        Ok((read_ts, first_missing))
+        let read_ts = found.scans.first().ok_or_else(malformed)?.read_ts;
+        Ok(self.unconfirmed(
+            found.scans.into_iter().map(|chunk| Some(SpanPrefix::from(chunk))).collect(),
+            at,
+            read_ts,
+        ))
     }
 
-    /// Lets a scan that is about to begin skip its smallest chunks, the first of which would have
-    /// `min_rows` rows, if `rows` are needed.
-    pub(crate) fn expect_scan_rows(&mut self, scan: &Scan, rows: u32, min_rows: u32) {
-        let from = if scan.reverse { &scan.end } else { &scan.start };
-        let is_running =
-            self.next_chunk.0 == *from || self.rows.as_ref().is_some_and(|rows| rows.remaining == *scan);
-        if !is_running {
-            self.next_chunk = (from.clone(), rows.clamp(min_rows, min_rows * CHUNK_GROWTH * CHUNK_GROWTH));
-        }
-    }
-
-    /// Requests `locks` without waiting. Returns the number of leading locks that were granted, and
-    /// the snapshot at which their values were read, or zero if none was.
     pub(crate) async fn lock_batch(
         &mut self,
         ctx: &RequestContext<'_>,
         held: &mut HeldLocks,
         locks: &[(usize, ExpectedLock)],
-        at: Timestamp,
-    ) -> Result<(usize, Timestamp), TxnError> {
-        let read = ReadLocked { read_ts: at.0, own: self.own_view(ctx, ctx.seq), may_move: false };
+        at: ReadTime,
+    ) -> Result<(usize, Unconfirmed<()>), TxnError> {
+        let read = ReadLocked { read_ts: at.to_wire(), own: self.own_view(ctx, ctx.seq), may_move: false };
         let mut request = LockBatchRequest { locks: Vec::with_capacity(locks.len()), read };
         for (_, ExpectedLock { key, strength, kind }) in locks {
             let reads = *kind == LockKind::RowWithValue;
@@ -187,10 +83,9 @@ impl RemoteParticipant {
         }
         let response = self.send_sequenced(ctx, held, RequestBody::LockBatch(request)).await?;
         let ResponseBody::LockBatch(found) = &response.body else { return Err(malformed()) };
-        let Some(first) = found.values.first() else { return Ok((found.granted as usize, Timestamp::ZERO)) };
-        if at.is_zero() {
-            check_snapshot(ctx, at, &response)?;
-        }
+        let Some(first) = found.values.first() else {
+            return Ok((found.granted as usize, Unconfirmed::new((), Condition::None)));
+        };
         let visibility = self.visibility(ctx, Timestamp(first.read_ts));
         let read = locks.iter().filter(|(_, lock)| lock.kind == LockKind::RowWithValue);
         self.prefetched.locked.clear();
@@ -200,12 +95,7 @@ impl RemoteParticipant {
                 if is_stable { &mut self.prefetched.locked } else { &mut self.prefetched.key_shared };
             values.insert(lock.key.clone(), (visibility, value.clone()));
         }
-        Ok((found.granted as usize, visibility.read_ts))
-    }
-
-    /// Returns whether a batch has read `key` under a KEY SHARE lock, and the value is unused.
-    pub(crate) fn has_key_shared_value(&self, key: &[u8]) -> bool {
-        self.prefetched.key_shared.contains_key(key)
+        Ok((found.granted as usize, self.unconfirmed_locked((), at, first.read_ts)))
     }
 
     /// Returns the result of a locking read of `key` at the snapshot `at`, if it is known.
@@ -213,8 +103,9 @@ impl RemoteParticipant {
         &self,
         ctx: &RequestContext<'_>,
         key: &[u8],
-        at: Timestamp,
+        at: ReadTime,
     ) -> Option<&LockResponse> {
+        let at = at.known()?;
         let now = self.visibility(ctx, at);
         if let Some((locked, then, value)) = &self.locked
             && locked == key
@@ -228,23 +119,6 @@ impl RemoteParticipant {
         // The lock has kept the version the newest, so it is also that of any later snapshot.
         let has_same_version = then.read_ts == at || then.read_ts < at && !value.newer;
         (has_same_intents && has_same_version).then_some(value)
-    }
-
-    /// Appends a key that must be absent to the deferred locks. Returns false if there are none.
-    pub(crate) fn defer_unique_check(&mut self, key: &[u8]) -> bool {
-        let Some(deferred) = &mut self.deferred else { return false };
-        let lock = ObjectLock::new(Bytes::copy_from_slice(key), LockStrength::NO_KEY_UPDATE);
-        deferred.locks.push(ObjectLock { must_be_absent: true, ..lock });
-        true
-    }
-
-    /// Leaves the deferred locks to the commit. Returns false if there are none, or if the commit
-    /// would not be the first request.
-    pub(crate) fn defer_locks_to_commit(&mut self) -> bool {
-        let Some(deferred) = self.deferred.as_mut().filter(|_| !self.handle.is_open()) else { return false };
-        let own = self.handle.client.own_catalog_commits();
-        deferred.own_catalog_commits = (own.lease == deferred.expected.lease).then_some(own.count);
-        self.commits_with_locks()
     }
 
     /// Returns whether the commit will carry the deferred locks.

@@ -16,8 +16,9 @@ use super::RemoteParticipant;
 use crate::TxnError;
 use crate::client::follower::LocalScan;
 use crate::gateway::participant::RequestContext;
+use crate::gateway::read::ReadTime;
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
-use crate::rpc::{GetResult, ScanRequest, Span};
+use crate::rpc::{ScanRequest, Span};
 
 /// Maximum number of indexes whose requests are counted.
 const MAX_INDEXES: usize = 32;
@@ -37,34 +38,20 @@ struct IndexState {
 }
 
 impl RemoteParticipant {
-    /// Reads a prefix of `keys` from local replicas. Returns `None` if the caller must send a
-    /// request instead.
-    pub(super) async fn read_points_locally(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        keys: &[Bytes],
-        at: Timestamp,
-    ) -> Result<Option<Vec<GetResult>>, TxnError> {
-        match self.admitted_index(ctx, &keys[0], at).await? {
-            Some(admitted) => self.client().read_local_points(&admitted, keys),
-            None => Ok(None),
-        }
-    }
-
     /// Returns the permission to read the index of `key` from local replicas, if they can serve it
     /// now. Otherwise counts the request that the caller will send.
     pub(super) async fn admitted_index(
         &mut self,
         ctx: &RequestContext<'_>,
         key: &[u8],
-        at: Timestamp,
+        at: ReadTime,
     ) -> Result<Option<LocalScan>, TxnError> {
         let config = &ctx.db.config;
         let is_user_data = config.user_data_start.as_ref().is_some_and(|start| *start <= key);
         let Some(prefix) = key.first_chunk::<INDEX_PREFIX_LEN>() else { return Ok(None) };
-        if at.is_zero() || !is_user_data || !self.may_read_replicas(ctx) {
+        let Some(at) = at.known().filter(|_| is_user_data && self.may_read_replicas(ctx)) else {
             return Ok(None);
-        }
+        };
         let reads = &mut self.prefetched.indexes;
         if reads.at != at {
             reads.at = at;

@@ -15,7 +15,7 @@ use cairn_kv::mvcc::block::Row;
 use super::Precondition;
 use crate::state::key_hash::KeyHash;
 use crate::txn::moves::following_moves;
-use crate::{ExpectedLock, LockKind, LockStrength, RetryReason, Txn, TxnError};
+use crate::{ExpectedLock, LockKind, LockStrength, Locking, RetryReason, Txn, TxnError};
 
 /// Fewer rows before an obstacle are cheaper to lock than to write in a command of their own.
 const MIN_BULK_ROWS: usize = 128;
@@ -33,10 +33,10 @@ enum Outcome {
 
 impl Txn {
     /// Like [`Txn::update_unchanged`], but only locks the rows that have changed, and returns their
-    /// keys in ascending order. Requires [`Txn::rechecks_rows`].
+    /// keys in ascending order. Requires [`crate::TxnOptions::rechecks_rows`].
     #[boxed]
     pub async fn update_except_changed(&mut self, rows: &[Row]) -> Result<Vec<Bytes>, TxnError> {
-        assert!(self.rechecks_rows(), "the other levels fail on a changed row");
+        assert!(self.options.rechecks_rows(), "the other levels fail on a changed row");
         self.prepare_bulk_write(rows).await?;
         let (mut rest, mut changed, mut limit, mut run) = (rows, Vec::new(), usize::MAX, 1);
         while !rest.is_empty() {
@@ -75,7 +75,7 @@ impl Txn {
         let (count, _) = self.next_bulk_run(rows);
         let (handle, part) = self.route_next_batch(&rows[..count]).await?;
         // A locked row is validated against the version seen under the lock, not the snapshot.
-        let (read_ts, locks) = (self.snapshot.read_ts, &self.participants[handle].locks);
+        let (read_ts, locks) = (self.snapshot.read_ts(), &self.participants[handle].locks);
         let was_seen_later = |(key, _): &Row| {
             let seen = locks.find(key, KeyHash::of(key)).and_then(|lock| lock.observed.as_ref());
             seen.is_some_and(|seen| seen.upto > read_ts)
@@ -85,10 +85,10 @@ impl Txn {
         {
             return Ok(Outcome::Obstacle(position));
         }
-        self.update_read_points();
-        let timeout = self.set_lock_timeout(Some(Duration::ZERO));
+        self.writes.update_read_points();
+        let timeout = self.options.lock_timeout.replace(Duration::ZERO);
         let written = self.write_bulk_at_participant(handle, part, Precondition::Unchanged).await;
-        self.set_lock_timeout(timeout);
+        self.options.lock_timeout = timeout;
         // A part that needs several commands may be partly written. Writing those rows again stores
         // the same values, because their intents have kept them unchanged.
         match written {
@@ -113,7 +113,7 @@ impl Txn {
         self.expect_locks(rows.iter().map(lock).collect());
         for row in rows {
             let ExpectedLock { key, strength, .. } = lock(row);
-            match (self.lock_latest(&key, strength).await?.changed_at, &row.1) {
+            match (self.get_locked(&key, Locking::rechecked(strength)).await?.changed_at, &row.1) {
                 (Some(_), _) => changed.push(key),
                 (None, Some(value)) => self.put(key, value.clone()).await?,
                 (None, None) => self.delete(key).await?,

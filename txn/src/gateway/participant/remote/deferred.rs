@@ -1,0 +1,73 @@
+//! Object locks that wait to be sent with a participant's next sequenced request. A local
+//! participant has no round trip to save, and accepts none.
+
+use bytes::Bytes;
+
+use crate::gateway::participant::{Participant, RequestContext};
+use crate::rpc::ObjectLock;
+use crate::state::held_locks::HeldLocks;
+use crate::{CatalogVersion, LockStrength, TxnError};
+
+impl Participant {
+    /// Returns whether object locks are waiting to be sent with the next sequenced request.
+    #[inline]
+    pub(crate) fn has_deferred_locks(&self) -> bool {
+        matches!(self, Participant::Remote(remote) if remote.deferred.is_some())
+    }
+
+    /// Queues the locks of a plan that needs the catalog version `expected`. Returns false if the
+    /// caller must take them itself.
+    pub(crate) fn defer_locks(
+        &mut self,
+        objects: &[(Bytes, LockStrength)],
+        expected: CatalogVersion,
+    ) -> bool {
+        self.as_remote().map(|remote| remote.defer_locks(objects.iter().cloned(), expected)).is_some()
+    }
+
+    /// Takes the deferred locks with a request of their own. `check_version` indicates that the
+    /// plan has been executed, so its catalog version must still be current.
+    pub(crate) async fn take_deferred_locks(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        check_version: bool,
+    ) -> Result<(), TxnError> {
+        let Some(remote) = self.as_remote() else { return Ok(()) };
+        let Some(deferred) = &remote.deferred else { return Ok(()) };
+        let planned = check_version.then_some(deferred.expected);
+        remote.send_with_catalog_check(ctx, locks, super::noop_request(), planned).await.map(drop)
+    }
+
+    /// Withdraws and returns the deferred locks whose keys match `condition`.
+    pub(crate) fn cancel_deferred_locks(
+        &mut self,
+        condition: impl Fn(&[u8]) -> bool,
+    ) -> Vec<(Bytes, LockStrength)> {
+        let Some(deferred) = self.as_remote().and_then(|remote| remote.deferred.as_mut()) else {
+            return Vec::new();
+        };
+        let locks = deferred.locks.extract_if(.., |lock| condition(&lock.key));
+        locks.filter_map(|lock| Some((lock.key.clone(), lock.strength().ok()?))).collect()
+    }
+
+    /// Appends a key that must be absent to the deferred locks. Returns false if there are none.
+    pub(crate) fn defer_unique_check(&mut self, key: &[u8]) -> bool {
+        let Some(deferred) = self.as_remote().and_then(|remote| remote.deferred.as_mut()) else {
+            return false;
+        };
+        let lock = ObjectLock::new(Bytes::copy_from_slice(key), LockStrength::NO_KEY_UPDATE);
+        deferred.locks.push(ObjectLock { must_be_absent: true, ..lock });
+        true
+    }
+
+    /// Leaves the deferred locks to the commit. Returns false if there are none, or if the commit
+    /// would not be the first request.
+    pub(crate) fn defer_locks_to_commit(&mut self) -> bool {
+        let Some(remote) = self.as_remote().filter(|remote| !remote.handle.is_open()) else { return false };
+        let Some(deferred) = &mut remote.deferred else { return false };
+        let own = remote.handle.client.own_catalog_commits();
+        deferred.own_catalog_commits = (own.lease == deferred.expected.lease).then_some(own.count);
+        remote.commits_with_locks()
+    }
+}
