@@ -4,5 +4,8 @@
 mod codegen;
 
 fn main() {
-    codegen::generate("sql", prost_build::Config::new().bytes(["."]));
+    codegen::generate(
+        "sql",
+        prost_build::Config::new().bytes(["."]).boxed(".cairn.session.OutputItem.notice"),
+    );
 }

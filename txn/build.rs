@@ -10,6 +10,8 @@ fn main() {
         .btree_map(["."])
         .boxed(".cairn.txn.Failure.cause")
         .boxed(".cairn.txn.PrepareRequest.vote")
+        .boxed(".cairn.txn.Request.body.execute")
+        .boxed(".cairn.txn.Response.body.executed")
         .message_attribute(".cairn.txn.GatewayId", "#[derive(PartialOrd, Ord)]")
         .message_attribute(".cairn.txn.TxnKey", "#[derive(PartialOrd, Ord)]")
         .extern_path(".cairn.kv.BulkLoad", "::cairn_kv::effects::BulkLoad")

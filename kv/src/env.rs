@@ -42,6 +42,14 @@ pub trait Runtime: Send + Sync {
     fn spawn_dedicated(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         self.spawn(name, task);
     }
+    /// Like [`Runtime::spawn`], for a task that runs clients' statements and so needs what a
+    /// connection has: a thread of its own, admission control and interrupts. Long computations stop
+    /// while `is_canceled` returns true. The task is dropped if no thread can be started.
+    fn spawn_session(&self, task: BoxFuture<'static, ()>, _is_canceled: Box<dyn Fn() -> bool + Send>) {
+        self.spawn("session", task);
+    }
+    /// Tells admission control that a task of [`Runtime::spawn_session`] starts another statement.
+    fn begin_request(&self) {}
     /// Completes after `duration` of monotonic time.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
     /// Lets other tasks run. On an overloaded node, admission control may delay a long request.

@@ -235,8 +235,17 @@ pub fn commit_marker_value(commit_ts: Timestamp) -> Bytes {
 
 /// Decodes the commit timestamp from a commit marker.
 pub fn parse_commit_marker_value(value: &[u8]) -> Result<Timestamp> {
-    parse_timestamp_value(value, "commit marker")
+    parse_timestamp_value(&value[..value.len().min(TIMESTAMP_VALUE_LEN)], "commit marker")
 }
+
+/// Returns the bytes that follow the timestamp in a commit marker: the result of the shipped
+/// statement that has committed, if any.
+pub fn commit_marker_result(value: &[u8]) -> &[u8] {
+    value.get(TIMESTAMP_VALUE_LEN..).unwrap_or_default()
+}
+
+/// The format byte and the timestamp.
+const TIMESTAMP_VALUE_LEN: usize = 9;
 
 fn timestamp_value(ts: Timestamp) -> Bytes {
     let mut value = Vec::with_capacity(9);

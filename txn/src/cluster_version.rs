@@ -26,6 +26,9 @@ pub const ROW_FORWARDING: ClusterVersion = 4;
 /// distributed.
 pub const BUCKET_LAYOUTS: ClusterVersion = 4;
 
+/// From this version on, a gateway may ship statements, and a commit marker may hold a result.
+pub const STATEMENT_SHIPPING: ClusterVersion = 4;
+
 /// An inclusive range of cluster versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionRange {

@@ -88,6 +88,8 @@ pub struct DbConfig {
     /// Whether a multi-shard commit first tries a timestamp of the gateway's choice, which saves a
     /// round trip (default true). Tests disable it to exercise negotiation.
     pub propose_commit_ts: bool,
+    /// Unless it is [`ShippingMode::Auto`], overrides the choice of all sessions. For tests.
+    pub shipping: ShippingMode,
     /// Injected bugs. For tests only.
     pub faults: TestingKnobs,
 }
@@ -122,6 +124,7 @@ impl Default for DbConfig {
             buckets: 0..0,
             sizing: None,
             propose_commit_ts: true,
+            shipping: ShippingMode::Auto,
             faults: TestingKnobs::default(),
         }
     }
@@ -142,6 +145,19 @@ impl DbConfig {
     pub(crate) fn is_strong_lock(&self, key: &[u8], strength: LockStrength) -> bool {
         strength >= LockStrength::Share && self.is_catalog_lock(key)
     }
+}
+
+/// Which statements a gateway sends to a remote leaseholder ([`crate::shipping`]).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ShippingMode {
+    /// Those that are expected to save round trips.
+    #[default]
+    Auto,
+    Off,
+    /// All that can be shipped.
+    Force,
+    /// Like `Force`, but about half of the attempts are declined, at random points.
+    Random,
 }
 
 /// The policy for automatic splits and merges.
@@ -229,6 +245,14 @@ pub struct TestingKnobs {
     pub serve_unowned_keys: bool,
     /// Keeps running a fragment for which its gateway no longer waits.
     pub keep_abandoned_fragments: bool,
+    /// Runs a shipped statement that may commit under any lease, without looking for its marker.
+    pub repeat_shipped_commit: bool,
+    /// Does not return the reads of a shipped statement to its gateway.
+    pub forget_shipped_reads: bool,
+    /// Does not report the locks of a shipped statement to the next leaseholder.
+    pub forget_shipped_locks: bool,
+    /// Does not verify the keys that a shipped statement has assumed to exist.
+    pub unverified_assumptions: bool,
     /// Trusts slot versions taken under a different lease.
     pub stale_slot_versions: bool,
     /// Never cleans up the transactions of unresponsive gateways.

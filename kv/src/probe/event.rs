@@ -52,6 +52,10 @@ pub enum TxnEvent<'a> {
     Lock(&'a [u8], Option<u32>),
     /// The reads of the running statement are discarded.
     RestartStatement,
+    /// The transaction is a worker's copy of another, whose snapshot was requested earlier.
+    InheritSnapshot,
+    /// The transaction takes over what its copy with this node and id has done.
+    Join(NodeId, u64),
     /// All reads are discarded.
     Restart,
     /// The transaction looks for its leaseholders again.

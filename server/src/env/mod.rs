@@ -83,6 +83,7 @@ pub struct TokioRuntime {
     handle: Handle,
     tasks: Mutex<JoinSet<()>>,
     threads: Mutex<Vec<DedicatedThread>>,
+    session_threads: thread::ConnectionThreads,
     failure: watch::Sender<Option<&'static str>>,
 }
 
@@ -93,6 +94,7 @@ impl TokioRuntime {
             handle: Handle::current(),
             tasks: Mutex::default(),
             threads: Mutex::default(),
+            session_threads: thread::ConnectionThreads::default(),
             failure: watch::Sender::new(None),
         })
     }
@@ -231,6 +233,23 @@ impl Runtime for TokioRuntime {
                 self.failure.send_replace(Some(name));
             }
         }
+    }
+
+    fn spawn_session(&self, task: BoxFuture<'static, ()>, is_canceled: Box<dyn Fn() -> bool + Send>) {
+        let session = async move {
+            let source =
+                move || if is_canceled() { Err(cairn_txn::TxnError::Canceled.into()) } else { Ok(()) };
+            cairn_sql_types::interrupt::set_source(Box::new(source));
+            task.await;
+        };
+        match self.session_threads.start(session) {
+            Ok(running) => self.spawn("session", Box::pin(running)),
+            Err(error) => tracing::warn!(%error, "could not start a thread for shipped statements"),
+        }
+    }
+
+    fn begin_request(&self) {
+        admission::begin_request();
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {

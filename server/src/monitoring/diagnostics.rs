@@ -122,6 +122,9 @@ async fn sum_statements(
         };
         total.calls += part.calls;
         total.cross_shard_calls += part.cross_shard_calls;
+        total.shipped_calls += part.shipped_calls;
+        total.remote_requests += part.remote_requests;
+        total.not_shipped = total.not_shipped.take().or(part.not_shipped);
         total.rows += part.rows;
         total.total_millis += part.total_millis;
         total.max_millis = total.max_millis.max(part.max_millis);
@@ -155,6 +158,9 @@ fn local_statements(state: &NodeState, query: &StatementQuery) -> Vec<StatementT
             text: entry.text.to_string(),
             calls: counters.calls,
             cross_shard_calls: counters.cross_shard_calls,
+            shipped_calls: counters.shipped_calls,
+            remote_requests: counters.remote_requests,
+            not_shipped: counters.not_shipped.map(str::to_owned),
             rows: counters.rows,
             total_millis: counters.total,
             max_millis: counters.max,

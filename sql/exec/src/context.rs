@@ -109,6 +109,14 @@ impl Context<'_> {
         self.txn.should_prefetch() && self.read == Read::PLAIN && !self.txn.snapshot.validates_scans()
     }
 
+    /// Allocates `count` consecutive hidden row ids and returns the first.
+    pub async fn new_row_ids(&self, count: u64) -> Result<u64> {
+        match &self.txn.options.attempt {
+            Some(attempt) => Ok(attempt.take_row_ids(count)?),
+            None => self.node.new_row_ids(count).await,
+        }
+    }
+
     /// Fails once the statement is canceled, has timed out or has exhausted the memory budget.
     pub fn check_cancel(&self) -> Result<()> {
         if self.cancel.is_canceled() {

@@ -306,6 +306,7 @@ impl ExecEnv {
     #[boxed]
     pub async fn refresh_catalog(&self, cancel: &CancelToken) -> Result<()> {
         self.await_publication(cancel).await?;
+        cancel.add_remote_requests(u64::from(!self.db.has_lease()));
         let mut tries = 0;
         loop {
             match unless_canceled(cancel, self.try_refresh_catalog()).await? {

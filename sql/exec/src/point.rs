@@ -556,7 +556,7 @@ impl PointInsert {
         if row.len() != self.writer.table.columns.len() {
             return Err(SqlError::new(SqlState::INTERNAL, "INSERT does not supply a value for every column"));
         }
-        let row_id = if self.writer.needs_row_ids() { cx.node.new_row_ids(1).await? } else { 0 };
+        let row_id = if self.writer.needs_row_ids() { cx.new_row_ids(1).await? } else { 0 };
         let mut state = WriteState::new(false);
         insert_row(cx, &mut state, &self.writer, row, row_id).await?;
         if let Some(foreign_keys) = &self.foreign_keys {

@@ -22,6 +22,7 @@ use cairn_txn::strength::StrengthSet;
 use cairn_txn::{LockStrength, Txn};
 
 use super::Session;
+use crate::proto::AdvisoryLock;
 use crate::{Result, SqlError, SqlState};
 
 /// Lock table key of an advisory lock. One `int8` and two `int4` arguments form separate key
@@ -37,6 +38,12 @@ pub struct AdvisoryLocks {
     counts: AdvisoryCounts,
     /// `counts` as of the start of the running statement.
     counts_at_start: AdvisoryCounts,
+    /// In a worker, the locks that the gateway holds for the session.
+    pub lent: Vec<AdvisoryLock>,
+    /// In a worker, one entry for each try-lock that has failed at the gateway.
+    pub refused: Vec<AdvisoryLock>,
+    /// In a worker, a lock that the gateway must take before it ships the statement again.
+    pub wanted: Option<AdvisoryLock>,
 }
 
 /// The locks that the session has requested and not yet unlocked.
@@ -250,6 +257,59 @@ impl AdvisoryLocks {
             lock_txn.rollback().await;
         }
     }
+}
+
+/// Transaction-level locks of shipped statements ([`super::shipping`]).
+impl AdvisoryLocks {
+    /// In a worker, executes a lock function. Returns `None` if the gateway has yet to try that lock.
+    pub fn take_lent(&mut self, args: &[Datum], is_shared: bool, nowait: bool) -> Option<bool> {
+        let key = encode_key(args);
+        let lock = AdvisoryLock { nowait, ..encode_lock(&key, strength(is_shared)) };
+        if let Some(position) = self.refused.iter().position(|refused| *refused == lock) {
+            self.refused.remove(position);
+            return Some(false);
+        }
+        if !self.lent.iter().any(|lent| lent.key == lock.key && (is_shared || !lent.is_shared)) {
+            self.wanted.get_or_insert(lock);
+            return None;
+        }
+        self.counts.by_transaction.push((key, strength(is_shared)));
+        Some(true)
+    }
+
+    pub fn held_locks(&self) -> Vec<AdvisoryLock> {
+        self.held.iter().map(|(key, strength)| encode_lock(key, *strength)).collect()
+    }
+
+    pub fn xact_locks(&self) -> Vec<AdvisoryLock> {
+        self.counts.by_transaction.iter().map(|(key, strength)| encode_lock(key, *strength)).collect()
+    }
+
+    /// Takes a lock for a worker, until the statement ends. Returns false if a try-lock failed.
+    pub async fn acquire_wanted(
+        &mut self,
+        lock: &AdvisoryLock,
+        timeout: Option<Duration>,
+        begin: impl FnOnce() -> Txn,
+    ) -> Result<bool> {
+        self.acquire(decode_key(lock)?, strength(lock.is_shared), lock.nowait, timeout, begin).await
+    }
+
+    /// Keeps the locks that a worker has used until the transaction ends.
+    pub fn keep_xact_locks(&mut self, locks: &[AdvisoryLock]) -> Result<()> {
+        for lock in locks {
+            self.counts.by_transaction.push((decode_key(lock)?, strength(lock.is_shared)));
+        }
+        Ok(())
+    }
+}
+
+fn encode_lock(key: &AdvisoryKey, strength: LockStrength) -> AdvisoryLock {
+    AdvisoryLock { key: key.to_vec().into(), is_shared: strength == LockStrength::Share, nowait: false }
+}
+
+fn decode_key(lock: &AdvisoryLock) -> Result<AdvisoryKey> {
+    lock.key[..].try_into().map_err(|_| super::shipping::malformed())
 }
 
 impl Session {

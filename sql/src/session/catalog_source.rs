@@ -45,6 +45,7 @@ use cairn_sql_types::context::ObjectNames;
 use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql_types::regconfig::{Configuration, Dictionary, SearchKind};
 use cairn_sql_types::{Datum, Domain, EnumLabels, Field, Oid, StoredCode, TextContext, Type, TypeKind};
+use cairn_txn::shipping::{Attempt, DeclineReason};
 use cairn_txn::{Db, LockEntry};
 use parking_lot::Mutex;
 
@@ -71,6 +72,7 @@ struct SourceState {
     effects: Arc<Mutex<SessionEffects>>,
     acting: SessionRoles,
     is_unattended: bool,
+    attempt: Option<Arc<Attempt>>,
     isolated: Arc<IsolatedSessions>,
     subscriptions: OnceLock<Vec<SubscriptionEntry>>,
     environment: Arc<str>,
@@ -128,6 +130,7 @@ impl SessionCatalogSource {
             effects: view.effects.clone(),
             acting: view.acting.clone(),
             is_unattended: view.is_unattended,
+            attempt: view.attempt.clone(),
             isolated: Arc::new(IsolatedSessions::new(view.id, view.login.clone(), view.cancel.clone())),
             subscriptions: OnceLock::new(),
             environment: view.environment.clone(),
@@ -140,6 +143,10 @@ impl SessionCatalogSource {
 
     /// Records that the current lookup depends on `level`.
     fn depend_on(&self, level: DependencyLevel) -> &SourceState {
+        // Such state differs between nodes and sessions.
+        if let (Some(attempt), DependencyLevel::Volatile) = (&self.0.attempt, level) {
+            attempt.decline(DeclineReason::SessionState);
+        }
         self.0.dependency.fetch_max(level as u8, Ordering::Relaxed);
         &self.0
     }
@@ -483,6 +490,10 @@ impl CatalogSource for SessionCatalogSource {
     }
 
     fn size_in_files(&self, index: IndexStorage) -> Option<u64> {
+        if self.0.attempt.is_some() {
+            // Only the planner asks, and any node's estimate will do.
+            return size::index_size_in_files(self.0.node.db(), index).ok();
+        }
         self.size(size::index_size_in_files, index)
     }
 

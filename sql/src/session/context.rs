@@ -35,6 +35,7 @@ use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql_types::interval::add_to_timestamp;
 use cairn_sql_types::{Datum, Oid, TypeKind};
 use cairn_txn::sequence::Sequence;
+use cairn_txn::shipping::{Attempt, DeclineReason};
 use cairn_txn::{CancelToken, LockEntry, LockStrength, Txn, TxnError, TxnOptions};
 use parking_lot::Mutex;
 
@@ -59,7 +60,7 @@ use crate::{Result, SqlError, SqlState};
 pub struct SessionEffects {
     /// The trigger nesting depth, for `pg_trigger_depth`.
     pub trigger_depth: i32,
-    counters: SessionCounters,
+    pub(super) counters: SessionCounters,
     /// `counters` as of the start of the transaction and of the outermost statement. Each is saved
     /// on the first change.
     before_transaction: Option<SessionCounters>,
@@ -90,8 +91,10 @@ pub struct SessionEffects {
     pub notifications: Vec<NotifyMessage>,
     /// Sequence values, random numbers and clock readings, recorded for a retry.
     pub volatile_log: VolatileLog,
+    /// In a worker, the start of the statement by the gateway's clock, which may be ahead.
+    pub(super) min_clock_micros: u64,
     /// The greatest result of `ascending_clock_nanos`.
-    last_clock_nanos: u64,
+    pub(super) last_clock_nanos: u64,
     /// The large objects that the transaction has opened.
     pub objects: Arc<Mutex<LargeObjectFds>>,
     /// The keys that `ctid`s stand for. `None` until the session needs one.
@@ -202,6 +205,8 @@ pub struct SessionContext {
     pub(super) acting: SessionRoles,
     pub(super) is_unattended: bool,
     pub(super) is_isolated: bool,
+    /// Set in a worker session ([`super::shipping`]).
+    pub(super) attempt: Option<Arc<Attempt>>,
     pub(super) database: String,
     pub(super) id: u32,
     pub(super) effects: Arc<Mutex<SessionEffects>>,
@@ -216,6 +221,18 @@ pub struct SessionContext {
 }
 
 impl SessionContext {
+    /// Declines a shipped statement, because it needs state that only its gateway has.
+    pub(super) fn require_gateway(&self) -> Result<()> {
+        self.attempt
+            .as_ref()
+            .map_or(Ok(()), |attempt| Err(attempt.decline(DeclineReason::SessionState).into()))
+    }
+
+    /// Like [`Self::require_gateway`], for a caller that cannot fail. Its result will be discarded.
+    fn note_gateway_state(&self) {
+        drop(self.require_gateway());
+    }
+
     fn sequence(&self, id: Oid) -> Result<(&Arc<TableDesc>, &SequenceDesc)> {
         let table = self.catalog.table(id).ok_or_else(|| {
             SqlError::new(SqlState::UNDEFINED_TABLE, format!("could not open relation with OID {id}"))
@@ -238,6 +255,10 @@ impl SessionContext {
     fn sequence_to_advance(&self, sequence: Oid) -> Result<(&Arc<TableDesc>, &SequenceDesc)> {
         let (table, desc) = self.sequence(sequence)?;
         self.check_writable(table, "nextval()")?;
+        // The session's cached values would come after the ones that a worker takes.
+        if let Some(attempt) = self.attempt.as_ref().filter(|_| desc.cache > 1) {
+            return Err(attempt.decline(DeclineReason::Sequence).into());
+        }
         Ok((table, desc))
     }
 
@@ -261,7 +282,7 @@ impl SessionContext {
     }
 
     /// Begins the transaction that holds the session's advisory locks.
-    fn begin_advisory_txn(&self, wait: AsyncOp) -> Txn {
+    pub(super) fn begin_advisory_txn(&self, wait: AsyncOp) -> Txn {
         // Transaction-level locks are more frequent and need not outlive the SQL transaction, so
         // only session-level locks start out resumable.
         let is_resumable = matches!(wait, AsyncOp::Lock { transaction_level: false, .. });
@@ -322,6 +343,15 @@ impl SessionContext {
     /// Executes a built-in function that may have to wait.
     #[boxed]
     async fn call_async_function(&self, wait: AsyncOp, args: &[Datum]) -> Result<Datum> {
+        if let (Some(attempt), AsyncOp::Lock { transaction_level: true, shared, nowait }) =
+            (&self.attempt, wait)
+        {
+            self.effects.lock().uses_advisory = true;
+            let is_held = self.advisory.lock().await.take_lent(args, shared, nowait);
+            let is_held = is_held.ok_or_else(|| attempt.decline(DeclineReason::AdvisoryLock))?;
+            return Ok(if nowait { Datum::Bool(is_held) } else { Datum::text("") });
+        }
+        self.require_gateway()?;
         if self.is_isolated {
             return Err(super::isolated::not_allowed("waiting"));
         }
@@ -424,10 +454,14 @@ impl SessionView for SessionContext {
         request.provide_with::<Arc<dyn CatalogSource>>(|| Arc::new(SessionCatalogSource::new(self)));
         request.provide_with::<TxnOptions>(|| self.aux_txn_options());
         request.provide_with::<SharedCtidTable>(|| {
+            self.note_gateway_state();
             let create = || Arc::new(Mutex::new(CtidTable::new(self.node.db().store().env().rng.next_u64())));
             self.effects.lock().ctids.get_or_insert_with(create).clone()
         });
-        request.provide_with::<Arc<Mutex<LargeObjectFds>>>(|| self.effects.lock().objects.clone());
+        request.provide_with::<Arc<Mutex<LargeObjectFds>>>(|| {
+            self.note_gateway_state();
+            self.effects.lock().objects.clone()
+        });
     }
 
     fn with_role(&self, role: Oid) -> Option<Arc<dyn SessionView>> {
@@ -476,12 +510,15 @@ impl SessionView for SessionContext {
     }
 
     fn node_start_micros(&self) -> u64 {
+        self.note_gateway_state();
         self.node.started
     }
 
     fn clock_micros(&self) -> u64 {
         let clock = &self.node.db().store().env().clock;
-        let now = self.effects.lock().volatile_log.next(VolatileSource::Clock, || Some(clock.wall_micros()));
+        let mut effects = self.effects.lock();
+        let now = clock.wall_micros().max(effects.min_clock_micros);
+        let now = effects.volatile_log.next(VolatileSource::Clock, || Some(now));
         now.expect("the clock always has a value")
     }
 
@@ -508,6 +545,7 @@ impl SessionView for SessionContext {
     }
 
     fn set_seed(&self, seed: f64) -> Result<()> {
+        self.require_gateway()?;
         self.effects.lock().counters_mut().seeded = Some(SeededRng::new(seed));
         Ok(())
     }
@@ -529,6 +567,7 @@ impl SessionView for SessionContext {
     }
 
     fn reload(&self) -> Result<()> {
+        self.require_gateway()?;
         let roles = &catalog_for_privileges(&self.node, &self.catalog).roles;
         if !self.acting.as_of(roles).current.is_superuser {
             return Err(permission_denied("permission denied for function pg_reload_conf"));
@@ -539,6 +578,7 @@ impl SessionView for SessionContext {
     }
 
     fn reset_statement_stats(&self, role: Oid, database: Oid, statement: i64) -> Result<()> {
+        self.require_gateway()?;
         let roles = &catalog_for_privileges(&self.node, &self.catalog).roles;
         if !self.acting.as_of(roles).current.is_superuser {
             return Err(permission_denied("permission denied for function pg_stat_statements_reset"));
@@ -561,6 +601,7 @@ impl SessionView for SessionContext {
     }
 
     fn connection(&self) -> Option<Arc<ConnectionInfo>> {
+        self.note_gateway_state();
         self.node.connection_of(self.id)
     }
 
@@ -576,6 +617,9 @@ impl SessionView for SessionContext {
     }
 
     fn set_setting(&self, name: &str, value: Option<&str>, local: bool) -> Result<String> {
+        if !local || value.is_none() {
+            self.require_gateway()?;
+        }
         let catalog = catalog_for_privileges(&self.node, &self.catalog);
         check_identity(&self.settings, &self.login, &catalog.roles, name, value)?;
         Settings::check_privilege(name, || self.acting.current.is_superuser)?;
@@ -596,6 +640,7 @@ impl SessionView for SessionContext {
         sink: &'a mut RowSink<'a>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
+            self.require_gateway()?;
             match op {
                 _ if self.is_isolated => Err(super::isolated::not_allowed("waiting")),
                 AsyncOp::Replication(op) => self.produce_replication_rows(op, args, sink).await,
@@ -625,10 +670,12 @@ impl SessionView for SessionContext {
     }
 
     fn listening_channels(&self) -> Vec<String> {
+        self.note_gateway_state();
         self.listener.channels()
     }
 
     fn notification_queue_usage(&self) -> f64 {
+        self.note_gateway_state();
         self.node.listeners().usage()
     }
 
@@ -649,6 +696,7 @@ impl SessionView for SessionContext {
     }
 
     fn release_sequences(&self) -> BoxFuture<'_, ()> {
+        self.note_gateway_state();
         Box::pin(release(self.node.db(), &self.effects, &self.cancel))
     }
 
@@ -691,6 +739,11 @@ impl SessionView for SessionContext {
                 let counters = effects.counters_mut();
                 Arc::make_mut(&mut counters.currval).insert(sequence, value);
                 counters.last = Some(sequence);
+                if let (Some(attempt), Some(taken)) = (&self.attempt, &effects.sequences.taken)
+                    && taken.values().map(Vec::len).sum::<usize>() >= super::shipping::MAX_SEQUENCE_VALUES
+                {
+                    return Err(attempt.decline(DeclineReason::LargeState).into());
+                }
                 Ok(value)
             }
             None if effects.sequences.is_exhausted(desc.state_id) => Err(exhausted(&table.name, desc)),
@@ -726,6 +779,7 @@ impl SessionView for SessionContext {
     }
 
     fn setval(&self, sequence: Oid, value: i64, is_called: bool) -> Result<i64> {
+        self.require_gateway()?;
         let (table, desc) = self.sequence(sequence)?;
         self.check_sequence_privilege(table, Privileges::UPDATE)?;
         self.check_writable(table, "setval()")?;

@@ -225,6 +225,9 @@ impl Session {
     /// one that depends on the role, the catalog or the load: the entry could not be computed
     /// again.
     pub(super) fn may_catch(&self, error: &SqlError) -> bool {
+        if self.shipping.attempt.as_ref().is_some_and(|attempt| attempt.declined().is_some()) {
+            return false;
+        }
         let state = error.state();
         let is_incidental = matches!(&state.0[..2], b"0A" | b"53" | b"57")
             || [SqlState::INSUFFICIENT_PRIVILEGE, SqlState::UNDEFINED_FUNCTION].contains(&state);

@@ -34,6 +34,7 @@ mod routine;
 mod run;
 mod seeded_rng;
 mod sequences;
+mod shipping;
 mod temporary;
 mod timeout;
 mod transaction;
@@ -292,6 +293,7 @@ pub struct Session {
     notifications: Notifications,
     /// Whether the connection calls [`Session::run_post_commit`] after each response.
     defers_post_commit: bool,
+    shipping: shipping::ShippingState,
     autocommit_insert: autocommit_insert::AutocommitInsert,
     /// See [`Session::last_commit`].
     last_commit: Option<cairn_txn::txn::SerialPosition>,
@@ -453,6 +455,7 @@ impl Session {
             temp_guard: None,
             notifications,
             defers_post_commit: false,
+            shipping: Default::default(),
             autocommit_insert: Default::default(),
             last_commit: None,
             post_commit: None,

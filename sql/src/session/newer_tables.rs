@@ -35,6 +35,9 @@ impl Transaction {
         table: &TableDesc,
         strength: LockStrength,
     ) -> Result<bool> {
+        if let Some(attempt) = &self.txn.options.attempt {
+            return Err(attempt.decline(cairn_txn::shipping::DeclineReason::Failed).into());
+        }
         let conflict = match self.txn.refresh_to(table.layout_changed_at).await {
             Err(conflict @ TxnError::Retry { .. }) => conflict,
             outcome => return Ok(outcome.map(|()| true)?),

@@ -20,6 +20,7 @@ use cairn_sql_planner::plan::{PlannedStatement, QueryKind, QueryPlan};
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, Oid, TextContext, Type, TypeKind, interrupt, parse_text};
 use cairn_txn::{Isolation, Read, Savepoint, TxnError, TxnOptions, View};
+use cairn_txn::shipping::DeclineReason;
 use parking_lot::Mutex;
 
 use super::commands::context::CommandContext;
@@ -335,7 +336,17 @@ impl Session {
                 self.fix_first_snapshot(compiled.query.as_ref().expect("a query"));
             }
             attempt.has_begun = false;
-            let outcome = self.try_query(&mut compiled, prepared, &params, fetch, sink, &mut attempt).await;
+            let shipped = match tries == 0 && self.begin_shippable() {
+                true => self.ship_query(&mut compiled, prepared, &params, fetch, sink).await,
+                false => None,
+            };
+            let outcome = match shipped {
+                Some(outcome) => {
+                    attempt.has_begun = true;
+                    outcome.map(|tag| (Some(tag), PortalState::Done))
+                }
+                None => self.try_query(&mut compiled, prepared, &params, fetch, sink, &mut attempt).await,
+            };
             if let Some(txn) = self.txn.as_deref_mut().filter(|_| !self.routines.is_nested())
                 && txn.txn.snapshot.end_statement()
             {
@@ -500,9 +511,9 @@ impl Session {
             sink.rewind(before_rows);
             return Err(error);
         }
-        if outcome.is_ok()
-            && !self.routines.is_nested()
-            && let Some(txn) =
+        if outcome.is_ok() && !self.routines.is_nested()
+// A worker does not know whether there are savepoints.
+&& !self.is_worker() && let Some(txn) =
                 self.txn.as_deref_mut().filter(|txn| txn.explicit && txn.savepoint_count() == 0)
             && (executable.plan.changes_rows || txn.options.is_strict)
         {
@@ -543,7 +554,12 @@ impl Session {
 
     /// Replans a statement whose plan predates a schema change.
     #[boxed]
-    async fn replan_stale(&mut self, prepared: &Prepared, params: &Arc<[Datum]>) -> Result<Arc<Compiled>> {
+    pub(super) async fn replan_stale(
+        &mut self,
+        prepared: &Prepared,
+        params: &Arc<[Datum]>,
+    ) -> Result<Arc<Compiled>> {
+        self.require_gateway(DeclineReason::StaleCatalog)?;
         if let Some(sql) = &prepared.original_text {
             // The constants were parsed with the old types and enum labels too, so plan the
             // original text and ignore the parameter values.

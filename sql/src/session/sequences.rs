@@ -11,6 +11,7 @@ use cairn_kv::Timestamp;
 use cairn_sql_catalog::SequenceDesc;
 use cairn_sql_types::Oid;
 use cairn_txn::sequence::{Block, CACHE_LEASE, Operation, Sequence, SequenceState, Version};
+use cairn_txn::shipping::DeclineReason;
 use cairn_txn::{CancelToken, Db};
 use parking_lot::Mutex;
 
@@ -30,6 +31,11 @@ pub struct SessionSequences {
     /// The latest timestamp at which a value that the session used was logged (invariant
     /// `commit-after-allocation`).
     pub logged_at: u64,
+    /// Values that a declined attempt of the running statement has taken. They are used first, so
+    /// that the attempt leaves no gap.
+    pub spare: BTreeMap<Oid, VecDeque<i64>>,
+    /// In a worker, the values that the statement has taken.
+    pub taken: Option<BTreeMap<Oid, Vec<i64>>>,
 }
 
 #[derive(Debug)]
@@ -46,6 +52,18 @@ struct Reservation {
 impl SessionSequences {
     /// Takes the next value if that needs no waiting.
     pub fn try_next(&mut self, db: &Db, state: Oid) -> Option<i64> {
+        let value = self
+            .spare
+            .get_mut(&state)
+            .and_then(VecDeque::pop_front)
+            .or_else(|| self.try_allocate(db, state))?;
+        if let Some(taken) = &mut self.taken {
+            taken.entry(state).or_default().push(value);
+        }
+        Some(value)
+    }
+
+    fn try_allocate(&mut self, db: &Db, state: Oid) -> Option<i64> {
         if let Some(value) = self.reservation(db, state).and_then(Reservation::pop) {
             return Some(value);
         }
@@ -56,6 +74,9 @@ impl SessionSequences {
 
     /// Whether `count` calls of `nextval` can return a value or 2200H without waiting.
     pub fn has_values(&mut self, db: &Db, state: Oid, count: u64) -> bool {
+        if self.spare.get(&state).is_some_and(|spare| spare.len() as u64 >= count) {
+            return true;
+        }
         self.reservation(db, state).is_some_and(|held| held.is_exhausted || held.count() >= count)
             || db.has_next_values(state.into(), count)
     }
@@ -67,6 +88,7 @@ impl SessionSequences {
 
     /// Drops the values of one sequence.
     pub fn discard(&mut self, state: Oid) {
+        self.spare.remove(&state);
         self.reserved.remove(&state);
         self.cached.remove(&state);
     }
@@ -119,7 +141,22 @@ impl Reservation {
 impl SessionContext {
     /// Waits until [`SessionSequences::has_values`] holds for `count` values.
     pub(super) async fn reserve_values(&self, desc: &SequenceDesc, count: u64) -> Result<()> {
-        let (db, state, options) = (self.node.db(), desc.state_id, self.aux_txn_options());
+        let mut options = self.aux_txn_options();
+        let Some(attempt) = &self.attempt else { return self.reserve_with(desc, count, options).await };
+        // Deadlock detection would not attribute a wait on this node to the session.
+        options.lock_timeout = Some(std::time::Duration::ZERO);
+        self.reserve_with(desc, count, options)
+            .await
+            .map_err(|_| attempt.decline(DeclineReason::Sequence).into())
+    }
+
+    async fn reserve_with(
+        &self,
+        desc: &SequenceDesc,
+        count: u64,
+        options: cairn_txn::TxnOptions,
+    ) -> Result<()> {
+        let (db, state) = (self.node.db(), desc.state_id);
         let sequence = desc.counter();
         loop {
             let missing = {
@@ -184,7 +221,8 @@ impl Session {
     /// `commit-after-allocation`).
     pub(super) async fn finish_sequences(&mut self) -> Timestamp {
         let (has_reserved, logged_at) = {
-            let own = &self.effects.lock().sequences;
+            let own = &mut self.effects.lock().sequences;
+            own.spare.clear();
             (!own.reserved.is_empty(), own.logged_at)
         };
         if has_reserved {

@@ -25,6 +25,7 @@ use cairn_sql_expr::EvalContext;
 use cairn_sql_parser::ast::{self, TransactionModes};
 use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql_types::{Datum, Oid};
+use cairn_txn::shipping::DeclineReason;
 use cairn_txn::strength::StrengthSet;
 use cairn_txn::{
     CancelToken, Isolation, LockStrength, OpaquePlan, PlanValidator, Read, Savepoint, Txn, TxnError,
@@ -128,6 +129,11 @@ impl Transaction {
     /// this one.
     pub(super) fn is_untouched(&self) -> bool {
         self.statements == 0 && !self.has_explicit_locks && !self.has_reported_error
+    }
+
+    /// Returns whether the transaction depends on how this node's catalog cache has changed.
+    pub(super) fn is_tied_to_node(&self) -> bool {
+        self.is_watched || !self.pending_detach.is_empty()
     }
 
     /// Returns whether the transaction holds locks that the client may rely on.
@@ -243,6 +249,7 @@ impl Session {
             lock_timeout: self.settings.timeout("lock_timeout"),
             is_strict: !self.settings.flag("cairn.retry_conflicts"),
             is_resumable: false,
+            attempt: None,
         };
         self.txn = Some(Box::new(Transaction {
             txn: self.node.db().begin(options.clone()),
@@ -335,6 +342,7 @@ impl Session {
 
     /// Applies the modes of SET TRANSACTION or BEGIN.
     pub(super) async fn set_modes(&mut self, modes: &TransactionModes) -> Result<()> {
+        self.require_gateway(DeclineReason::SessionState)?;
         let as_of =
             modes.as_of.as_ref().map(|expr| self.evaluate_constant_as_of(expr, "BEGIN")).transpose()?;
         let Some(txn) = self.txn.as_mut() else { return Ok(()) };
@@ -844,6 +852,7 @@ impl Session {
         }
         let footprint = executable.footprint().evaluate(&self.eval_context(params.clone(), 0));
         if let Some(key) = footprint.routing_key(self.node.db()) {
+            self.shipping.note_routing_key(&key);
             self.txn.as_deref_mut().expect("statements run in transactions").txn.prefer_shard_of(&key)?;
         }
         Ok(Some(footprint))
@@ -858,6 +867,9 @@ impl Session {
         version: u64,
         ignore_unrelated: bool,
     ) -> Result<bool> {
+        if self.is_worker() && !self.check_shipped_plan(executable)? {
+            return Ok(true);
+        }
         if self.is_isolated() {
             return Ok(true);
         }
@@ -893,7 +905,9 @@ impl Session {
             || executable.tables.is_empty() && executable.needs_catalog_check;
         let is_fresh = txn.txn.participants.has_fresh_catalog_version();
         let must_refresh = executable.reads_catalog
-            || (sends_no_request || cannot_defer && !is_fresh) && !self.routines.is_nested();
+            || (sends_no_request || cannot_defer && !is_fresh)
+                && !self.routines.is_nested()
+                && self.shipping.attempt.is_none();
         // Responses that arrive after this point are not compared with the plan below.
         txn.is_plan_checked = must_refresh || is_fresh;
         if must_refresh {
@@ -1108,7 +1122,7 @@ fn pending_detach_for(node: &SqlNode, isolation: Isolation) -> Vec<Oid> {
 }
 
 /// Maps a SQL isolation level to Cairn's. READ UNCOMMITTED behaves as READ COMMITTED.
-fn effective_isolation(isolation: ast::Isolation) -> Isolation {
+pub(super) fn effective_isolation(isolation: ast::Isolation) -> Isolation {
     match isolation {
         ast::Isolation::ReadUncommitted | ast::Isolation::ReadCommitted => Isolation::ReadCommitted,
         ast::Isolation::RepeatableRead => Isolation::RepeatableRead,

@@ -50,6 +50,7 @@ mod sequences;
 mod serializability;
 mod session_locks;
 mod shards;
+mod shipping;
 mod sink;
 mod spill;
 mod storage;

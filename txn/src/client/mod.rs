@@ -4,6 +4,7 @@
 //! retries requests until they are answered or time out, and sends heartbeats. [`RemoteTxnHandle`]
 //! numbers the sequenced requests of one transaction.
 
+pub(crate) mod execute;
 pub(crate) mod follower;
 pub(crate) mod open_txns;
 pub(crate) mod task_slot;
@@ -602,6 +603,7 @@ impl LeaseholderClient {
         expected: Option<CatalogVersion>,
         cancel: &CancelToken,
     ) -> Result<Reply, TxnError> {
+        self.count_request(cancel);
         let request =
             Request { expected_catalog: expected.map(WireCatalogVersion::from), ..new_request(txn, body) };
         Ok(unless_canceled(cancel, self.call(None, request)).await??)
@@ -893,6 +895,10 @@ impl LeaseholderClient {
         Ok(())
     }
 
+    fn count_request(&self, cancel: &CancelToken) {
+        cancel.add_remote_requests(u64::from(self.leaseholder.load(Ordering::Relaxed) != self.node));
+    }
+
     fn oldest_txn(&self) -> u64 {
         self.open_txns.lock().oldest()
     }
@@ -1081,6 +1087,7 @@ impl RemoteTxnHandle {
         expected: Option<CatalogVersion>,
         cancel: &CancelToken,
     ) -> Result<Reply, TxnError> {
+        self.client.count_request(cancel);
         let request = new_request(Some(TxnRef { request_seq: 0, ..self.txn }), body);
         let request = Request { expected_catalog: expected.map(WireCatalogVersion::from), ..request };
         let reply = Box::pin(unless_canceled(cancel, self.client.call(None, request))).await?;
@@ -1191,6 +1198,7 @@ impl RemoteTxnHandle {
         expected_catalog: Option<CatalogVersion>,
         cancel: &CancelToken,
     ) -> Result<Reply, RequestError> {
+        self.client.count_request(cancel);
         if self.txn.number == 0 {
             self.gateway = self.client.gateway();
             self.txn.number = self.client.open_txns.lock().begin(self.gateway, self.txn);

@@ -137,10 +137,7 @@ impl SentRequest {
                 }
                 _ => Vec::new(),
             },
-            decides_outcome: matches!(
-                &request.body,
-                Some(RequestBody::Commit(_) | RequestBody::CommitIntents(_))
-            ),
+            decides_outcome: request.body.as_ref().is_some_and(|body| body.commit_identity().is_some()),
             intent_identity: match &request.body {
                 Some(RequestBody::WriteIntents(write)) => Some(write.identity.clone()),
                 Some(RequestBody::Claim(claim)) => claim.intent_identity.clone(),
@@ -320,7 +317,9 @@ impl OpenTxns {
             ResponseBody::WrongShard(_) => sent.txn.request_seq > 1,
             _ => false,
         };
-        if sent.is_last && !stays {
+        if sent.is_last && !stays
+            || matches!(response, ResponseBody::Executed(executed) if executed.has_ended)
+        {
             self.open.remove(&sent.txn.number);
         }
         let Some(open) = self.open.get_mut(&sent.txn.number) else { return true };
@@ -334,6 +333,12 @@ impl OpenTxns {
             matches!(response, ResponseBody::UnknownTxn(_) | ResponseBody::GatewayExpired(_));
         if open.is_lease_bound || has_failed {
             return true;
+        }
+        if let ResponseBody::Executed(executed) = response
+            && let Some(state) = &executed.state
+        {
+            open.locks = state.locks.iter().map(|held| held.lock.clone()).collect();
+            open.bytes = open.locks.iter().map(|lock| lock.key.len() + OVERHEAD).sum();
         }
         for (key, retained) in &sent.released {
             // As in `HeldLocks::record_release`.
@@ -365,6 +370,13 @@ impl OpenTxns {
             (open.is_lease_bound, open.locks) = (true, Vec::new());
         }
         true
+    }
+
+    /// An injected bug: forgets the locks of a transaction that stays resumable.
+    pub fn forget_locks(&mut self, number: u64) {
+        if let Some(open) = self.open.get_mut(&number) {
+            (open.locks, open.bytes) = (Vec::new(), 0);
+        }
     }
 
     /// Stops tracking a transaction that has ended.

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use super::Leaseholder;
 use super::commands::fragment::FragmentRunner;
 use super::lock_waits::LockWaitCounters;
+use super::serve::execute::{StatementWork, WorkResult};
 use super::strong_locks::StrongLocks;
 use crate::rpc::inline_tasks::InlineSpawner;
 use crate::rpc::{NodeId, RequestBody, ResponseBody, TxnKey};
@@ -82,6 +83,10 @@ pub(crate) enum ShardChange {
 
 /// The gateway on the leaseholder's node.
 pub(crate) trait LocalGateway: Send + Sync {
+    /// Has a worker run a shipped statement. The worker has stopped using the locks when the result
+    /// arrives.
+    fn run_statement(self: Arc<Self>, work: StatementWork) -> BoxFuture<'static, WorkResult>;
+
     /// Returns those of `txns` that are still open at the gateway of `node`, if it responds.
     fn filter_open_txns(&self, node: NodeId, txns: Vec<TxnKey>) -> BoxFuture<'_, Option<Vec<TxnKey>>>;
 

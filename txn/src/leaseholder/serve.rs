@@ -5,6 +5,7 @@
 //! ([`super::remote_txn`]), which orders and deduplicates them.
 
 mod batch;
+pub(crate) mod execute;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -371,10 +372,8 @@ impl Leaseholder {
     /// commit may have taken effect before and lost its response, so check for that. A commit that
     /// is not found will never take effect.
     async fn respond_to_expired(&self, request: &Request) -> Result<ResponseBody, TxnError> {
-        let identity = match &request.body {
-            Some(RequestBody::Commit(commit)) => &commit.identity,
-            Some(RequestBody::CommitIntents(commit)) => &commit.identity,
-            _ => return Ok(ResponseBody::GatewayExpired(Done {})),
+        let Some(identity) = request.body.as_ref().and_then(RequestBody::commit_identity) else {
+            return Ok(ResponseBody::GatewayExpired(Done {}));
         };
         self.gateways.wait_until_closed(request.gateway, request.txn.ok_or_else(malformed)?.number).await;
         match self.find_commit_marker(identity).await? {
@@ -587,6 +586,14 @@ impl Leaseholder {
         // transaction.
         let begins = match &body {
             RequestBody::Commit(commit) => commit.lease == self.lease.sequence,
+            RequestBody::Execute(execute)
+                if execute.commit_as.is_some() && injected!(self.faults, repeat_shipped_commit) =>
+            {
+                true
+            }
+            RequestBody::Execute(execute) if execute.commit_as.is_some() => {
+                execute.lease == self.lease.sequence
+            }
             RequestBody::Load(load) => load.lease == self.lease.sequence,
             RequestBody::CommitIntents(_) | RequestBody::End(_) => false,
             _ => true,
@@ -635,6 +642,7 @@ impl Leaseholder {
                     | RequestBody::LockBatch(_)
                     | RequestBody::LockSkipLocked(_)
                     | RequestBody::Claim(_)
+                    | RequestBody::Execute(_)
             );
         let wait_policy =
             WaitPolicy { cancel: &cancel, timeout: txn.lock_timeout.map(Duration::from_micros) };
@@ -652,6 +660,7 @@ impl Leaseholder {
         let taken = match body {
             _ if prepared.is_err() => prepared.map(|()| DONE),
             RequestBody::Lock(lock) => self.handle_lock(ctx, lock).await,
+            RequestBody::Execute(execute) => self.handle_execute(ctx, *execute).await,
             RequestBody::LockBatch(batch) => self.handle_lock_batch(ctx, batch).await,
             RequestBody::Get(points) => {
                 self.handle_get(points, ctx.txn.holder(), ctx.wait_policy.cancel).await
@@ -701,11 +710,13 @@ impl Leaseholder {
         }
         let leaves_session = taken.is_err() && survives_failure(txn, is_commit);
         let response = taken.unwrap_or_else(|error| ResponseBody::Failed(error.into()));
-        if is_last && !leaves_session {
+        if is_last && !leaves_session
+            || matches!(&response, ResponseBody::Executed(executed) if executed.has_ended)
+        {
             self.report_remote_txn(name, true);
             self.clean_up_remote_txn(&remote_txn, state).await;
             remote_txn.finish_final_request(Some(response.clone()));
-            self.gateways.record_ended(gateway, txn, response.clone());
+            self.gateways.record_ended(gateway, txn, execute::response_to_keep(&response));
         } else {
             remote_txn.finish_request(state, response.clone());
         }
@@ -727,9 +738,10 @@ impl Leaseholder {
         txn: TxnRef,
         body: &RequestBody,
     ) -> Result<ResponseBody, TxnError> {
+        if let Some(identity) = body.commit_identity() {
+            return self.find_commit_marker(identity).await;
+        }
         match body {
-            RequestBody::Commit(commit) => self.find_commit_marker(&commit.identity).await,
-            RequestBody::CommitIntents(commit) => self.find_commit_marker(&commit.identity).await,
             RequestBody::End(end) if end.confirm_at == 0 => {
                 // Record the end, so that any of its requests still in transit are rejected.
                 self.gateways.record_ended(gateway, txn, DONE);
@@ -774,7 +786,7 @@ impl Leaseholder {
             &local_keys::commit_marker(&anchor, start_ts, &txn_id),
             &mut marker,
         )? {
-            return Ok(ResponseBody::Committed(local_keys::parse_commit_marker_value(&marker)?.0));
+            return execute::response_of_marker(&marker);
         }
         // Read the threshold after the marker: a compaction filter drops only markers at or below a
         // threshold that is already visible here.
@@ -1022,6 +1034,7 @@ impl Leaseholder {
             reads: &mut *reads,
             wait_policy: ctx.wait_policy,
             early_ack: false,
+            result: &[],
         };
         let result = self.commit(request).await;
         if result.is_err() {

@@ -7,11 +7,16 @@ use cairn_kv::Timestamp;
 use cairn_kv::env::BoxFuture;
 
 use crate::leaseholder::node::{LocalGateway, LoggedValues};
+use crate::leaseholder::serve::execute::{StatementWork, WorkResult};
 use crate::rpc::{NodeId, RequestBody, ResponseBody, TxnKey, TxnKeys};
 use crate::sequence::Sequence;
 use crate::{CancelToken, Db, Locking, Scan, TxnError, TxnOptions, history_pin};
 
 impl LocalGateway for Db {
+    fn run_statement(self: Arc<Db>, work: StatementWork) -> BoxFuture<'static, WorkResult> {
+        Box::pin(crate::txn::shipping::ShippedStatement::submit(self, work))
+    }
+
     fn filter_open_txns(&self, node: NodeId, txns: Vec<TxnKey>) -> BoxFuture<'_, Option<Vec<TxnKey>>> {
         Box::pin(async move {
             if node == self.node {

@@ -19,12 +19,23 @@ pub use crate::proto::{
     WireIsolation, WirePointRead, WireRetryReason, WireTxnIdentity, Write, WriteIntentsRequest,
 };
 pub use crate::proto::{
-    BatchedLock, ClaimRequest, HandedTxn, LockBatchRequest, LockBatchResponse, Origin, ReadLeaseGrant,
-    ReadLeaseIds, ReadLeaseReturn, ScanBatchRequest, ScanBatchResponse, TxnKey, TxnKeys,
+    BatchedLock, ClaimRequest, ExecuteRequest, ExecuteResponse, HandedTxn, LockBatchRequest,
+    LockBatchResponse, Origin, ReadLeaseGrant, ReadLeaseIds, ReadLeaseReturn, ScanBatchRequest,
+    ScanBatchResponse, TxnKey, TxnKeys,
 };
 use crate::state::held_locks::HeldLock;
 
 impl RequestBody {
+    /// Returns the identity under which this request may commit its transaction.
+    pub(crate) fn commit_identity(&self) -> Option<&WireTxnIdentity> {
+        match self {
+            RequestBody::Commit(commit) => Some(&commit.identity),
+            RequestBody::CommitIntents(commit) => Some(&commit.identity),
+            RequestBody::Execute(execute) => execute.commit_as.as_ref(),
+            _ => None,
+        }
+    }
+
     /// Returns whether this request ends its remote transaction.
     pub(crate) fn is_final(&self) -> bool {
         matches!(
@@ -35,6 +46,12 @@ impl RequestBody {
                 | RequestBody::CollectGarbage(_)
                 | RequestBody::Load(_)
         )
+    }
+}
+
+impl ExecuteResponse {
+    pub(crate) fn of_decline(reason: crate::proto::DeclineReason) -> ExecuteResponse {
+        ExecuteResponse { declined: Some(reason.into()), ..ExecuteResponse::default() }
     }
 }
 

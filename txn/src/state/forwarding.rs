@@ -26,6 +26,16 @@ pub(crate) struct DeletedKeys {
 }
 
 impl DeletedKeys {
+    /// Returns the hashes of all keys, or `None` if there are too many to list.
+    pub(crate) fn export(&self) -> Option<Vec<u64>> {
+        self.bounds.is_empty().then(|| self.recent.iter().chain(&self.hashes).copied().collect())
+    }
+
+    /// The inverse of [`DeletedKeys::export`].
+    pub(crate) fn import(hashes: Vec<u64>) -> DeletedKeys {
+        DeletedKeys { recent: hashes.into(), ..DeletedKeys::default() }
+    }
+
     pub(crate) fn add(&mut self, table: u32, key: &[u8]) {
         if self.recent.len() + self.hashes.len() < MAX_DELETED_HASHES {
             return self.recent.push(KeyHash::of(key).0);

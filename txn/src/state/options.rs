@@ -1,10 +1,12 @@
 //! The options of a transaction.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_kv::Timestamp;
 
 use crate::CancelToken;
+use crate::state::attempt::Attempt;
 
 /// Options for [`crate::Db::begin`].
 #[derive(Clone, Default)]
@@ -31,6 +33,8 @@ pub struct TxnOptions {
     /// ([`crate::leaseholder::lease::resume`]). It then uses RPCs even with a local leaseholder,
     /// which is slower.
     pub is_resumable: bool,
+    /// Set in the copy of a transaction in which a worker runs a shipped statement.
+    pub attempt: Option<Arc<Attempt>>,
 }
 
 impl TxnOptions {

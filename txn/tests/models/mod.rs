@@ -11,6 +11,7 @@ mod read_lease;
 mod replica_copy;
 mod resolved_timestamp;
 mod shard_merge;
+mod shipped_statement;
 
 use std::fmt::Debug;
 use std::hash::Hash;

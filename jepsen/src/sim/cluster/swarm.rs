@@ -10,7 +10,7 @@ use std::mem::discriminant;
 
 use cairn_kv::sim::SimRng;
 use cairn_raft::StoreConfig;
-use cairn_txn::DbConfig;
+use cairn_txn::{DbConfig, ShippingMode};
 
 use super::fault_points::PointFault;
 use super::schedule::{ClusterFault, FaultEvent};
@@ -118,6 +118,9 @@ pub(super) fn draw_limits(seed: u64, store: &mut StoreConfig, db: &mut DbConfig)
     }
     db.faults.lose_handovers = rng.one_in(5);
     db.requests_before_local_reads = *rng.choose(&[0, 1, usual.requests_before_local_reads]);
+    if std::env::var_os("CAIRN_SHIPPING").is_some() {
+        db.shipping = *rng.choose(&[ShippingMode::Force, ShippingMode::Random]);
+    }
 }
 
 /// Draws the constants that the seed lowers, and their values.

@@ -34,6 +34,8 @@ impl StatementWindow {
         }
         let first = earlier[0];
         counters.calls -= first.calls;
+        counters.shipped_calls = (counters.shipped_calls - first.shipped_calls).max(0);
+        counters.remote_requests = (counters.remote_requests - first.remote_requests).max(0);
         counters.cross_shard_calls = (counters.cross_shard_calls - first.cross_shard_calls).max(0);
         counters.rows = (counters.rows - first.rows).max(0);
         counters.total = (counters.total - first.total).max(0.0);

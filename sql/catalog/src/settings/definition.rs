@@ -228,6 +228,12 @@ static IMPLEMENTED: &[SettingDefinition] = &[
         "Whether the server retries after conflicts. Turn off to test client retry logic.",
     ),
     setting(
+        "cairn.statement_shipping",
+        "off",
+        SettingKind::Enum(&["auto", "off", "force", "random"]),
+        "Which statements run at the node that holds the lease for their rows.",
+    ),
+    setting(
         "cairn.trace_sample_rate",
         "0.01",
         SettingKind::Real(1.0),

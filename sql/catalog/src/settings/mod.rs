@@ -88,12 +88,14 @@ impl TxnModes {
         }
     }
 
-    fn pack(self) -> u8 {
+    /// Returns the modes as one byte.
+    pub fn pack(self) -> u8 {
         let level = LEVELS.iter().position(|(_, level)| *level == self.isolation).expect("all are listed");
         level as u8 | (self.read_only as u8) << 2 | (self.deferrable as u8) << 3
     }
 
-    fn unpack(packed: u8) -> TxnModes {
+    /// The inverse of [`TxnModes::pack`].
+    pub fn unpack(packed: u8) -> TxnModes {
         let isolation = LEVELS[usize::from(packed & 3)].1;
         TxnModes { isolation, read_only: packed & 4 != 0, deferrable: packed & 8 != 0 }
     }
@@ -152,6 +154,37 @@ impl Settings {
         };
         settings.set_internal("session_authorization", user);
         settings
+    }
+
+    /// Returns the name, text and number of each current value that is not a built-in default.
+    pub fn changed_values(&self) -> impl Iterator<Item = (&str, &str, i64)> {
+        let builtin = DEFINITIONS.iter().zip(&self.current.builtin).zip(&DEFAULTS.builtin);
+        let builtin = builtin.filter(|((_, value), default)| value != default);
+        let custom = self.current.custom.iter().map(|(name, text)| (name.as_str(), &**text, 0));
+        let unset = self.named.iter().filter(|name| !self.current.custom.contains_key(*name));
+        builtin
+            .map(|((definition, value), _)| (definition.name, &*value.text, value.number))
+            .chain(custom)
+            .chain(unset.map(|name| (name.as_str(), "", 0)))
+    }
+
+    /// The inverse of [`Settings::changed_values`]. RESET does not work in the result. Returns `None`
+    /// if a name is unknown to this release.
+    pub fn from_changed_values<'a>(
+        changed: impl Iterator<Item = (&'a str, &'a str, i64)>,
+    ) -> Option<Settings> {
+        let (mut settings, mut values) = (Settings::new(""), SettingValues::clone(&DEFAULTS));
+        for (name, text, number) in changed {
+            if let Some(index) = POSITIONS.get(name) {
+                values.builtin[*index] = ParsedSetting { text: text.into(), number };
+            } else {
+                check_custom_name(name).ok()?;
+                values.custom.insert(name.to_owned(), text.into());
+            }
+        }
+        settings.current = Arc::new(values);
+        settings.set_initial();
+        Some(settings)
     }
 
     /// Sets a server-determined value before the session starts.
@@ -603,6 +636,7 @@ fn position(name: &'static str) -> usize {
     cached_for! {
         "plan_cache_mode",
         "cairn.retry_conflicts",
+        "cairn.statement_shipping",
         "statement_timeout",
         "transaction_timeout",
         "idle_session_timeout",

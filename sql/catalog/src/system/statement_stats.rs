@@ -19,6 +19,12 @@ pub struct StatementCounters {
     pub calls: i64,
     /// Calls that accessed rows outside the shard that their transaction accessed first.
     pub cross_shard_calls: i64,
+    /// Calls that ran at another node.
+    pub shipped_calls: i64,
+    /// Requests between nodes, without those of a separate commit.
+    pub remote_requests: i64,
+    /// Why the last call with a remote leaseholder that was not shipped ran at its gateway.
+    pub not_shipped: Option<&'static str>,
     pub rows: i64,
     pub total: f64,
     pub min: f64,

@@ -397,7 +397,7 @@ async fn insert(
         plan.values.iter().any(Program::calls_routines) || cx.session.is_some() && !plan.sequences.is_empty();
     let columns = if eval_per_row { Vec::new() } else { cx.evaluate_all(&plan.values, batch).await? };
     let mut row_ids = match plan.writer.needs_row_ids() {
-        true => cx.node.new_row_ids(batch.rows as u64).await?,
+        true => cx.new_row_ids(batch.rows as u64).await?,
         false => 0,
     };
     let xmax = (plan.on_conflict.is_some() && !plan.writer.table.is_view()).then_some(TypeKind::Xid);
@@ -874,7 +874,7 @@ async fn merge(
     let writer = &plan.writer;
     let width = writer.table.columns.len();
     let mut row_ids = match writer.needs_row_ids() && plan.events.contains(&TriggerOp::Insert) {
-        true => cx.node.new_row_ids(batch.rows as u64).await?,
+        true => cx.new_row_ids(batch.rows as u64).await?,
         false => 0,
     };
     if should_expect_locks(writer, batch.rows, cx) {

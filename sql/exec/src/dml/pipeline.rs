@@ -287,7 +287,7 @@ async fn move_row<'w>(
     }
     let (root, member) = (source.root, source.member().expect("only rows of partitions move"));
     let target = WriteTarget::new(root, Some(partition))?;
-    let row_id = if target.writer.row_id_column.is_some() { cx.node.new_row_ids(1).await? } else { 0 };
+    let row_id = if target.writer.row_id_column.is_some() { cx.new_row_ids(1).await? } else { 0 };
     *new = member.to_root_row(new);
     target.adopt_row(new, row_id);
     let is_inserted = prepare_routed_row(cx, target, PolicyEvent::Update, new).await?;

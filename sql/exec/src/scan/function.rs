@@ -79,6 +79,11 @@ impl FunctionScan {
         };
         let mut started = Vec::with_capacity(self.plan.sources.len());
         for source in &self.plan.sources {
+            if let (Some(attempt), FunctionSource::Blocking(_, op, _)) = (&cx.txn.options.attempt, source)
+                && !matches!(op, AsyncOp::Lock { .. })
+            {
+                return Err(attempt.decline(cairn_txn::shipping::DeclineReason::SessionState).into());
+            }
             let value = match source {
                 FunctionSource::Call(function, args) => {
                     let args = values(args, cx)?;

@@ -23,7 +23,7 @@ use crate::session::{ResultSink, Session};
 use crate::{Result, SqlError, SqlState};
 
 /// The SET CONSTRAINTS state of a transaction.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ConstraintTiming {
     /// Set by SET CONSTRAINTS ALL; true means deferred.
     all: Option<bool>,

@@ -221,6 +221,9 @@ async fn explain_lines(
     }
     if options.summary {
         summary.add_time("Execution Time", clock.monotonic_nanos() - start);
+        if !session.node.db().store().is_alone() {
+            summary.add_placement(session);
+        }
     }
     format_plan(plan, options, Some(&meters.node_stats()), summary).map(Some)
 }
@@ -243,6 +246,21 @@ fn serialize(batch: &Batch, plan: &QueryPlan, format: SerializeFormat, context: 
 }
 
 impl Summary {
+    /// Reports where the statement has run, and at what cost in requests.
+    fn add_placement(&mut self, session: &Session) {
+        let (node, report) = (session.node.db().store().identity().store, session.shipping_report());
+        let role = if session.is_worker() { "leaseholder" } else { "gateway" };
+        self.lines.push(format!("Executed On: node {node} ({role})"));
+        self.fields.push(("Executed On", DocumentValue::Number(node.to_string())));
+        self.fields.push(("Executed As", DocumentValue::Text(role.into())));
+        if let Some(reason) = report.not_shipped {
+            self.lines.push(format!("Not Shipped: {}", reason.describe()));
+            self.fields.push(("Not Shipped", DocumentValue::Text(reason.describe().into())));
+        }
+        self.lines.push(format!("Remote Requests: {}", report.remote_requests));
+        self.fields.push(("Remote Requests", DocumentValue::Number(report.remote_requests.to_string())));
+    }
+
     fn add_time(&mut self, key: &'static str, nanos: u64) {
         let millis = format!("{:.3}", nanos as f64 / 1e6);
         self.lines.push(format!("{key}: {millis} ms"));

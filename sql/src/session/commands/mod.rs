@@ -63,13 +63,25 @@ pub(super) async fn run_utility(
         Some(compiled) => compiled.clone(),
         None => session.compile_statement(&work.statement, &[], None).await?,
     };
-    if utility_of(&compiled).is_some_and(needs_catalog_refresh) && session.is_top_level_current(&compiled) {
+    let started = session.monotonic_nanos();
+    if let Some(tag) = session.ship_utility(&mut compiled, &work, last, sink).await.transpose()? {
+        if last && session.txn.as_ref().is_some_and(|t| !t.explicit) {
+            session.try_commit(false).await?;
+        }
+        session.flush_notices(sink);
+        session.record_utility_stats(&work.text, started, 0, false);
+        sink.complete(&tag);
+        return Ok(Outcome::Done);
+    }
+    // A worker has checked the catalog at its own leaseholder.
+    let needs_refresh = utility_of(&compiled).is_some_and(needs_catalog_refresh) && !session.is_worker();
+    if needs_refresh && session.is_top_level_current(&compiled) {
         session.node.refresh_catalog(&session.cancel).await?;
         if compiled.version != session.derived().version {
             let types = compiled.parameter_types().to_vec();
             compiled = session.compile_with_types(&work.statement, &types).await?;
         }
-    } else if utility_of(&compiled).is_some_and(needs_catalog_refresh) && !session.routines.is_nested() {
+    } else if needs_refresh && !session.routines.is_nested() {
         session.refresh_privileges().await?;
         compiled
             .planned

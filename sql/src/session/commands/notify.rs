@@ -52,6 +52,14 @@ pub(crate) struct NotifyQueue<'a> {
     pub notifications: &'a mut Notifications,
 }
 
+/// Returns the message of a deferred item that is a NOTIFY.
+pub(crate) fn message_of(item: &Arc<dyn std::any::Any + Send + Sync>) -> Option<&NotifyMessage> {
+    match item.downcast_ref::<NotifyAction>()? {
+        NotifyAction::Notify(message) => Some(message),
+        NotifyAction::Listen(_) => None,
+    }
+}
+
 /// Executes LISTEN.
 pub(super) fn listen(mut queue: NotifyQueue<'_>, channel: &Ident) -> Result<String> {
     queue.listen(ListenAction::Listen(channel.name.clone()))?;

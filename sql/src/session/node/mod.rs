@@ -42,6 +42,7 @@ use crate::{Result, SqlError};
 pub struct SqlNode {
     env: Arc<ExecEnv>,
     pub plans: PlanCache,
+    pub(super) shipping_history: super::shipping::History,
     sessions: Mutex<BTreeMap<u32, SessionEntry>>,
     /// Sessions that have executed LISTEN.
     listeners: Listeners,
@@ -154,6 +155,7 @@ impl SqlNode {
         let node = Arc::new(SqlNode {
             env,
             plans: PlanCache::default(),
+            shipping_history: Default::default(),
             sessions: Mutex::default(),
             listeners: Listeners::default(),
             cluster_sessions: ClusterSessions::default(),
@@ -183,6 +185,7 @@ impl SqlNode {
         let follower = run_delivery_task(Arc::downgrade(&node), node.listeners.changed());
         runtime.spawn("notifications", Box::pin(follower));
         node.wake_collector();
+        super::shipping::start_workers(&node);
         let weak_node = Arc::downgrade(&node);
         node.db().set_broadcast_handler(Box::new(move |request| {
             weak_node.upgrade().map_or_else(Bytes::new, |node| node.handle_sessions_request(request))

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 
 use crate::session::Session;
 use crate::session::prepared::plan_cache::Compiled;
+use crate::session::shipping::ShippingReport;
 
 /// Maximum number of entries. When it is reached, the least-called 5% are evicted.
 const MAX_STATEMENTS: usize = 5000;
@@ -92,13 +93,27 @@ impl StatementStats {
         }))
     }
 
-    fn record(&self, entry: &Arc<StatementStatsEntry>, millis: f64, rows: u64, is_cross_shard: bool) {
+    fn record(
+        &self,
+        entry: &Arc<StatementStatsEntry>,
+        millis: f64,
+        rows: u64,
+        is_cross_shard: bool,
+        report: ShippingReport,
+    ) {
+        let add = |counters: &mut StatementCounters| {
+            counters.add(millis, rows, is_cross_shard);
+            counters.shipped_calls += i64::from(report.is_shipped);
+            counters.remote_requests += report.remote_requests.cast_signed();
+            counters.not_shipped =
+                report.not_shipped.map(|reason| reason.describe()).or(counters.not_shipped);
+        };
         if entry.is_listed.load(Ordering::Relaxed) {
-            return entry.counters.lock().add(millis, rows, is_cross_shard);
+            return add(&mut entry.counters.lock());
         }
         // The entry was evicted; insert it again.
         let listed = self.0.lock().get_or_insert(entry.clone());
-        listed.counters.lock().add(millis, rows, is_cross_shard);
+        add(&mut listed.counters.lock());
     }
 
     /// Returns the entries with at least one call, and their counters.
@@ -137,7 +152,7 @@ impl Session {
         rows: u64,
         is_cross_shard: bool,
     ) {
-        if self.routines.is_nested() {
+        if self.routines.is_nested() || self.is_worker() {
             return;
         }
         let millis = (self.monotonic_nanos() - started) as f64 / 1e6;
@@ -151,19 +166,19 @@ impl Session {
                     .get_or_init(|| self.node.statement_stats.entry_for(database, role, &normalized))
             }
         };
-        self.node.statement_stats.record(entry, millis, rows, is_cross_shard);
+        self.node.statement_stats.record(entry, millis, rows, is_cross_shard, self.shipping_report());
     }
 
     /// Records an execution of a utility statement. Its text is not normalized.
     pub(crate) fn record_utility_stats(&mut self, text: &str, started: u64, rows: u64, is_cross_shard: bool) {
-        if self.routines.is_nested() {
+        if self.routines.is_nested() || self.is_worker() {
             return;
         }
         let millis = (self.monotonic_nanos() - started) as f64 / 1e6;
         let (database, role) = self.stats_owner();
         let text = text.trim().trim_end_matches(';').trim_end();
         let entry = self.node.statement_stats.entry_for(database, role, &crate::redact::statement(text));
-        self.node.statement_stats.record(&entry, millis, rows, is_cross_shard);
+        self.node.statement_stats.record(&entry, millis, rows, is_cross_shard, self.shipping_report());
     }
 
     /// Returns [`cairn_txn::Participants::cross_shard_accesses`], or 0 outside a transaction. A
@@ -186,7 +201,7 @@ mod tests {
         let stats = StatementStats::default();
         let entry = stats.entry_for(5, 10, "SELECT $1");
         for millis in [2.0, 4.0, 4.0, 4.0, 5.0, 5.0, 7.0, 9.0] {
-            stats.record(&entry, millis, 1, millis > 6.0);
+            stats.record(&entry, millis, 1, millis > 6.0, ShippingReport::default());
         }
         assert!(Arc::ptr_eq(&entry, &stats.entry_for(5, 10, "SELECT $1")));
         assert!(!Arc::ptr_eq(&entry, &stats.entry_for(5, 11, "SELECT $1")));
@@ -202,16 +217,16 @@ mod tests {
     fn rarely_called_statements_are_evicted() {
         let stats = StatementStats::default();
         let often = stats.entry_for(5, 10, "often");
-        (0..3).for_each(|_| stats.record(&often, 1.0, 0, false));
+        (0..3).for_each(|_| stats.record(&often, 1.0, 0, false, ShippingReport::default()));
         let seldom = stats.entry_for(5, 10, "seldom");
-        stats.record(&seldom, 1.0, 0, false);
+        stats.record(&seldom, 1.0, 0, false, ShippingReport::default());
         for n in 0..MAX_STATEMENTS {
             let entry = stats.entry_for(5, 10, &n.to_string());
-            (0..2).for_each(|_| stats.record(&entry, 1.0, 0, false));
+            (0..2).for_each(|_| stats.record(&entry, 1.0, 0, false, ShippingReport::default()));
         }
         let has = |text: &str| stats.snapshot().iter().any(|(entry, _)| &*entry.text == text);
         assert!(has("often") && !has("seldom") && stats.info().0 > 0);
-        stats.record(&seldom, 1.0, 0, false);
+        stats.record(&seldom, 1.0, 0, false, ShippingReport::default());
         assert!(has("seldom"));
     }
 }

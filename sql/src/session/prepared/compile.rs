@@ -121,6 +121,7 @@ impl Session {
                 acting: acting.clone(),
                 is_unattended: self.is_unattended,
                 is_isolated: self.is_isolated(),
+                attempt: self.shipping.attempt.clone(),
                 database: self.database.name.clone(),
                 id: self.id,
                 effects: self.effects.clone(),

@@ -195,6 +195,15 @@ impl Footprint<'_> {
         )
     }
 
+    /// Returns whether a span of known keys crosses a boundary between shards.
+    pub fn has_divided_span(&self, db: &Db) -> bool {
+        let ranges = &db.store().cached_ranges();
+        self.spans.iter().any(|(start, end)| {
+            let mut shards = ranges.covering(start, end).into_iter().flatten().map(|range| range.shard);
+            shards.next().is_some_and(|first| shards.any(|shard| shard != first))
+        })
+    }
+
     /// Declares the scope of the new statement's snapshot. `may_restart` indicates that the session
     /// can run the statement again.
     pub fn declare_scope(self, txn: &mut Txn, db: &Db, may_restart: bool) {

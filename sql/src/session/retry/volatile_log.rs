@@ -63,6 +63,16 @@ impl VolatileLog {
         self.is_unrepeatable
     }
 
+    /// Returns the values to replay, or `None` if the statement has already consumed some.
+    pub fn to_replay(&self) -> Option<&[VolatileValue]> {
+        self.current.is_empty().then_some(&self.previous[..])
+    }
+
+    /// Records the values that the statement has consumed at another node.
+    pub fn set_consumed(&mut self, values: Vec<VolatileValue>) {
+        self.current = values;
+    }
+
     /// Marks the position to which [`VolatileLog::restart`] returns.
     pub fn mark(&mut self) {
         self.marked = self.current.len();

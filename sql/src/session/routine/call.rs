@@ -20,6 +20,7 @@ use cairn_sql_planner::plan::{OutputColumn, Utility};
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, Field, Record, TypeKind};
 use cairn_txn::{Txn, View};
+use cairn_txn::shipping::DeclineReason;
 
 use super::frame::{Frame, RuntimeType};
 use super::{CompiledRoutine, MAX_DEPTH, StatementStartState};
@@ -619,6 +620,7 @@ impl Session {
 
     /// Executes COMMIT or ROLLBACK inside a procedure, and starts a new transaction.
     pub(super) async fn end_procedure_transaction(&mut self, commit: bool, chain: bool) -> Result<()> {
+        self.require_gateway(DeclineReason::Utility)?;
         self.routines.enclosing_statement = None;
         self.routines.ended_transactions += 1;
         let modes = self.txn.as_ref().map(|txn| cairn_sql_parser::ast::TransactionModes::from(txn.modes));

@@ -77,6 +77,14 @@ pub struct RoutineState {
     open_loops: Vec<Weak<rows::OpenLoop>>,
 }
 
+impl RoutineState {
+    /// Moves the compiled routines to a new state, in which none is running.
+    pub fn take_compiled(&mut self) -> RoutineState {
+        let RoutineState { version, environment, compiled, record_types, casts, .. } = std::mem::take(self);
+        RoutineState { version, environment, compiled, record_types, casts, ..RoutineState::default() }
+    }
+}
+
 /// The session state, other than rows, that routines can change. A statement retry restores it.
 struct StatementStartState {
     changes: SchemaChanges,

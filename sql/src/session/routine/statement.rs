@@ -15,6 +15,7 @@ use cairn_sql_planner::plan::variables::Variables;
 use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, Utility};
 use cairn_sql_types::{Datum, Field, TextContext, Type};
 use cairn_txn::View;
+use cairn_txn::shipping::DeclineReason;
 
 use super::frame::Frame;
 use super::prepare::PreparedFragment;
@@ -144,6 +145,9 @@ impl Session {
         }
         compiled = self.choose_fragment_plan((&*frame, scope), prepared_fragment, compiled, &params)?;
         if let PlannedStatement::Utility(utility) = &compiled.planned {
+            if !matches!(**utility, Utility::Notify(_) | Utility::Do(_) | Utility::Call { .. }) {
+                self.require_gateway(DeclineReason::Utility)?;
+            }
             self.log_statement(statement, &prepared_fragment.text);
             match &**utility {
                 Utility::CreateTable(new) if new.query.is_some() && new.view.is_none() => {

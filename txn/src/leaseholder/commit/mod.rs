@@ -80,6 +80,8 @@ pub struct CommitArgs<'a> {
     pub wait_policy: WaitPolicy<'a>,
     /// Whether to return as soon as the commit is certain, before it is applied.
     pub early_ack: bool,
+    /// Stored in the commit marker. Empty except for a shipped statement.
+    pub result: &'a [u8],
 }
 
 /// The transaction state needed to validate latched writes and choose their timestamp.
@@ -103,7 +105,7 @@ impl Leaseholder {
     #[boxed]
     pub async fn commit(self: &Arc<Leaseholder>, request: CommitArgs<'_>) -> Result<CommitResult, TxnError> {
         let CommitArgs { requester, node, identity, isolation, read_ts, floor, mut writes, .. } = request;
-        let CommitArgs { deadline, locks, reads, wait_policy, early_ack, .. } = request;
+        let CommitArgs { deadline, locks, reads, wait_policy, early_ack, result, .. } = request;
         let lease = self.lease()?;
         // Any locks taken here must be released after the latches.
         let (mut latch, taken) = self.latch_for_write(requester, None, &mut writes, wait_policy).await?;
@@ -125,7 +127,10 @@ impl Leaseholder {
         // A reader below the latches' timestamp does not wait for them.
         assert_eq!(latch.set().held_at(), commit_ts, "the latches are held at the commit timestamp");
         self.store.fault_point(FaultPoint::CommitValidated, self.shard_id).await;
-        let effects = self.evaluate(writes, &identity, commit_ts);
+        let mut effects = self.evaluate(writes, &identity, commit_ts);
+        if let Some(marker) = effects.local[0].value.as_mut().filter(|_| !result.is_empty()) {
+            *marker = [&marker[..], result].concat().into();
+        }
         let proposed = self.propose_commit(lease, effects, latch, early_ack, wait_policy.cancel);
         let in_flight = proposed.await?;
         match requester.session {

@@ -103,6 +103,10 @@ impl Transactions {
             self.by_name.insert(name, self.all.len());
             self.all.push(Transaction { name, ..Transaction::default() });
         }
+        if let TxnEvent::Join(node, id) = event {
+            let copy = std::mem::take(&mut self.all[self.by_name[&(node, id)]]);
+            self.all[self.by_name[&name]].join(copy);
+        }
         let txn = &mut self.all[self.by_name[&name]];
         if self.counts_attempts && matches!(event, TxnEvent::RestartStatement | TxnEvent::Reroute) {
             txn.attempts += 1;
@@ -223,7 +227,8 @@ impl Transaction {
             },
             TxnEvent::RestartStatement => self.discard_reads(self.statement_began),
             TxnEvent::Restart => self.discard_reads(0),
-            TxnEvent::Reroute => {}
+            TxnEvent::InheritSnapshot => self.requests.clear(),
+            TxnEvent::Reroute | TxnEvent::Join(..) => {}
             TxnEvent::Commit { ts, is_read_only, is_serializable } => {
                 self.commit = Some(Commit { ts, step, is_read_only, is_serializable });
             }
@@ -290,6 +295,20 @@ impl Transaction {
             },
         );
         true
+    }
+
+    /// Adds a shipped statement. Its copy began with the buffered writes of this transaction.
+    fn join(&mut self, copy: Transaction) {
+        for (key, writes) in copy.writes {
+            let own = self.writes.entry(key).or_default();
+            let known = own.last().map_or(0, |write| write.seq);
+            own.extend(writes.into_iter().filter(|write| write.seq > known));
+        }
+        self.reads.extend(copy.reads);
+        self.latest_reads.extend(copy.latest_reads);
+        self.locks.extend(copy.locks);
+        self.highest_snapshot = self.highest_snapshot.max(copy.highest_snapshot);
+        self.last_undo = self.last_undo.max(copy.last_undo);
     }
 
     fn discard_reads(&mut self, since: Step) {

@@ -28,6 +28,8 @@ export function mount(root) {
       ['Total time', row => [duration(row.total_exec_time / 1000), bar(row.total_exec_time / total)], 'number'],
       ['Calls', row => number(row.calls), 'number'],
       ['Cross-shard', row => (row.cross_shard_calls ? badge(percent(row.cross_shard_calls / row.calls), 'warn') : null), 'number'],
+      ['Shipped', row => [percent(row.shipped_calls / row.calls), element('div.muted', row.not_shipped ?? '')], 'number'],
+      ['Requests per call', row => (row.remote_requests / row.calls).toFixed(1), 'number'],
       ['Mean', row => duration(row.total_exec_time / row.calls / 1000), 'number'],
       ...(recent ? [] : [['Max', row => duration(row.max_exec_time / 1000), 'number']]),
       ['Rows', row => number(row.rows), 'number'],

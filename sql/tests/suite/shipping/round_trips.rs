@@ -1,0 +1,90 @@
+//! The budgets for sequential round trips, of which replication counts as one.
+
+use super::{Fixture, with_cluster, with_fixture};
+use crate::cluster::{delayed, id};
+use crate::nodes::{Client, config};
+
+const ROUND_TRIP_MS: u64 = 10;
+
+const TRIGGER: &str = "
+    CREATE FUNCTION copy() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+        INSERT INTO audit (account) VALUES (new.id); INSERT INTO note VALUES (new.id); RETURN new; END $$;
+    CREATE TRIGGER copy AFTER UPDATE OF boss ON account FOR EACH ROW EXECUTE FUNCTION copy()";
+
+/// Statements, and whether they write.
+const WORK: [(&str, bool); 7] = [
+    ("SELECT b.id FROM account a JOIN account b ON b.id = a.boss WHERE a.id > 16", false),
+    (
+        "WITH RECURSIVE r AS (SELECT boss FROM account WHERE id = 20
+        UNION ALL SELECT a.boss FROM account a, r WHERE a.id = r.boss) TABLE r",
+        false,
+    ),
+    ("SELECT pay(2)", true),
+    ("DO $$ BEGIN FOR i IN 1..9 LOOP UPDATE account SET balance = 1 WHERE id = i; END LOOP; END $$", true),
+    ("UPDATE account SET boss = boss WHERE id < 5", true),
+    ("UPDATE account SET balance = balance + 1 WHERE id = 3", true),
+    ("INSERT INTO audit (account) VALUES (1) RETURNING id", true),
+];
+
+impl Fixture<'_> {
+    fn add_delay(&self) {
+        for (from, to) in
+            (0..self.nodes.len()).flat_map(|from| (0..self.nodes.len()).map(move |to| (from, to)))
+        {
+            self.cluster.network.set_link(id(from), id(to), delayed(ROUND_TRIP_MS / 2));
+        }
+    }
+
+    /// Returns the trips of each statement. The best of 3 runs excludes cold caches and refills.
+    async fn trips(&self, client: &mut Client, statements: &[&str]) -> Vec<u64> {
+        let mut best = vec![u64::MAX; statements.len()];
+        for _ in 0..3 {
+            for (sql, best) in statements.iter().zip(&mut best) {
+                let start = self.cluster.now_ms();
+                client.sql(sql).await;
+                *best = ((self.cluster.now_ms() - start) / ROUND_TRIP_MS).min(*best);
+            }
+        }
+        best
+    }
+}
+
+#[test]
+fn a_statement_takes_one_trip_and_its_commit_adds_one() {
+    for size in [3, 9] {
+        with_cluster(size, config(), async |fixture, mut client, _| {
+            client.sql(TRIGGER).await;
+            client.sql("SET cairn.statement_shipping = auto").await;
+            fixture.add_delay();
+            for (sql, writes) in WORK {
+                assert_eq!(
+                    fixture.trips(&mut client, &[sql]).await,
+                    [1 + u64::from(writes)],
+                    "{size} nodes: {sql}"
+                );
+                let block = ["BEGIN", "UPDATE account SET balance = 0 WHERE id = 20", sql, "COMMIT"];
+                assert_eq!(fixture.trips(&mut client, &block).await, [0, 1, 1, 2], "{size} nodes: {sql}");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_function_goes_to_the_shard_of_its_first_row() {
+    with_fixture(async |fixture, mut client, _| {
+        fixture.split(&mut client).await;
+        fixture.add_delay();
+        assert_eq!(fixture.trips(&mut client, &["SELECT pay(2)", WORK[3].0]).await, [2, 2]);
+    });
+}
+
+#[test]
+fn explain_analyze_shows_where_a_statement_ran() {
+    with_fixture(async |fixture, mut client, mut other| {
+        let plan = fixture.shipped(&mut client, "EXPLAIN ANALYZE SELECT pay(1)").await;
+        let node = format!("Executed On: node {} (leaseholder)", id(fixture.leaseholder));
+        assert_eq!(plan[plan.len() - 2..], [node.as_str(), "Remote Requests: 1"]);
+        let plan = other.sql("EXPLAIN ANALYZE SELECT pay(1)").await;
+        assert_eq!(plan[plan.len() - 2], "Not Shipped: shipping is disabled");
+    });
+}

@@ -1,0 +1,147 @@
+//! A shipped statement sees and leaves the same state as one at the gateway.
+
+use cairn_txn::cluster_version::STATEMENT_SHIPPING;
+use cairn_txn::{DbConfig, TestingKnobs};
+
+use super::{error_of, with_cluster, with_faults, with_fixture};
+use crate::cluster::NODES;
+use crate::nodes::config;
+use crate::sink::TextSink;
+
+#[test]
+fn nothing_is_shipped_before_the_upgrade_is_finalized() {
+    with_cluster(
+        NODES,
+        DbConfig { cluster_version: STATEMENT_SHIPPING - 1, ..config() },
+        async |fixture, mut client, _| {
+            assert_eq!(fixture.run(&mut client, "SELECT pay(1)").await.1, Some("shipping is disabled"));
+            fixture.nodes[fixture.gateway].db().activate_cluster_version(STATEMENT_SHIPPING);
+            assert_eq!(fixture.shipped(&mut client, "SELECT pay(1)").await, ["2"]);
+        },
+    );
+}
+
+#[test]
+fn a_savepoint_undoes_shipped_writes_and_locks() {
+    with_fixture(async |fixture, mut client, mut other| {
+        client.sql("BEGIN; SELECT pay(1); SAVEPOINT s; SELECT pay(1), pay(2)").await;
+        // Enough subtransactions to make the worker discard the read points that it does not need.
+        let many = "DO $$ BEGIN FOR i IN 1..40 LOOP
+            BEGIN PERFORM pay(1); EXCEPTION WHEN others THEN END; END LOOP; END $$";
+        fixture.shipped(&mut client, many).await;
+        client.sql("ROLLBACK TO s").await;
+        assert_eq!(fixture.shipped(&mut client, "SELECT pay(1)").await, ["2"]);
+        other.sql("SELECT FROM account WHERE id = 2 FOR UPDATE NOWAIT").await;
+        assert_eq!(error_of(&mut other, "SELECT FROM account WHERE id = 1 FOR UPDATE NOWAIT").await, "55P03");
+    });
+}
+
+#[test]
+fn a_declined_attempt_leaves_no_write_lock_notice_or_gap() {
+    with_fixture(async |fixture, mut client, mut other| {
+        client.sql("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT pay(1); SAVEPOINT s").await;
+        other.sql("SELECT pay(3)").await;
+        let declined = "DO $$ BEGIN PERFORM pay(2); RAISE NOTICE 'once';
+            INSERT INTO audit (account) SELECT balance FROM account WHERE id = 3;
+            BEGIN PERFORM pg_sleep(0); EXCEPTION WHEN others OR query_canceled THEN END; END $$";
+        assert_eq!(fixture.run(&mut client, declined).await.1, Some("uses state of the session or its node"));
+        let mut output = TextSink::default();
+        client.0.simple_query(declined, &mut output).await.unwrap();
+        assert_eq!(output.notices, ["once"]);
+        assert_eq!(fixture.shipped(&mut client, "SELECT * FROM audit").await, ["1|0", "2|0"]);
+        client.sql("ROLLBACK TO s").await;
+        other.sql("SELECT FROM account WHERE id = 2 FOR UPDATE NOWAIT").await;
+    });
+}
+
+#[test]
+fn the_reads_of_a_shipped_statement_are_validated() {
+    for forget_shipped_reads in [false, true] {
+        with_faults(
+            TestingKnobs { forget_shipped_reads, ..TestingKnobs::default() },
+            async |_, mut client, mut other| {
+                let begin = "BEGIN ISOLATION LEVEL SERIALIZABLE; SAVEPOINT s";
+                // The error reveals the balance, and the update must move the snapshot past its change.
+                client.sql(begin).await;
+                assert_eq!(
+                    error_of(&mut client, "SELECT 1 / balance FROM account WHERE id = 1").await,
+                    "22012"
+                );
+                client.sql("ROLLBACK TO s").await;
+                other.sql("SELECT pay(1), pay(2)").await;
+                assert_eq!(client.run("SELECT pay(2); COMMIT").await.is_ok(), forget_shipped_reads);
+            },
+        );
+    }
+}
+
+#[test]
+fn a_worker_has_the_roles_and_settings_of_its_client() {
+    with_fixture(async |fixture, mut client, mut other| {
+        other.sql("CREATE ROLE clerk; GRANT ALL ON account TO clerk; ALTER TABLE account ENABLE ROW LEVEL SECURITY;
+                CREATE POLICY own ON account USING (id = current_setting('app.id')::int)").await;
+        let query = "SELECT current_user, pg_backend_pid(), pay(1) > 0, count(*) FROM account";
+        assert_eq!(fixture.shipped(&mut client, query).await, ["postgres|2|t|20"]);
+        client.sql("SET ROLE clerk; SET app.id = 1").await;
+        for node in 0..NODES {
+            let mut admin = fixture.client(node, 4, "off").await;
+            assert_eq!(fixture.shipped(&mut client, query).await, ["clerk|2|t|1"]);
+            client.sql("BEGIN; SELECT pay(1)").await;
+            admin.sql("REVOKE UPDATE ON account FROM clerk").await;
+            assert_eq!(error_of(&mut client, "SELECT pay(1)").await, "42501");
+            client.sql("ROLLBACK").await;
+            admin.sql("GRANT UPDATE ON account TO clerk").await;
+        }
+    });
+}
+
+#[test]
+fn rows_without_a_key_stay_in_insertion_order() {
+    with_fixture(async |fixture, mut client, _| {
+        fixture.shipped(&mut client, "INSERT INTO note VALUES (1)").await;
+        fixture.client(fixture.gateway, 4, "off").await.sql("INSERT INTO note VALUES (2)").await;
+        fixture.shipped(&mut client, "INSERT INTO note VALUES (3)").await;
+        assert_eq!(client.sql("TABLE note").await, ["1", "2", "3"]);
+    });
+}
+
+#[test]
+fn a_shipped_function_takes_advisory_locks_and_notifies() {
+    with_fixture(async |fixture, mut client, mut other| {
+        other.sql("SELECT pg_advisory_lock(2)").await;
+        client.sql("LISTEN jobs").await;
+        client.sql("BEGIN").await;
+        let work = "DO $$ BEGIN PERFORM pg_advisory_xact_lock(1); ASSERT NOT pg_try_advisory_xact_lock(2);
+            PERFORM pg_notify('jobs', pay(1)::text); NOTIFY jobs, 'b'; END $$";
+        fixture.shipped(&mut client, work).await;
+        assert_eq!(other.sql("SELECT pg_try_advisory_xact_lock(1)").await, ["f"]);
+        client.sql("COMMIT").await;
+        fixture.shipped(&mut client, work).await;
+        assert_eq!(other.sql("SELECT pg_try_advisory_xact_lock(1)").await, ["t"]);
+        let mut output = TextSink::default();
+        client.0.send_notifications(&mut output);
+        assert_eq!(output.notifications, ["1", "b", "2", "b"]);
+    });
+}
+
+#[test]
+fn a_foreign_key_to_another_shard_is_verified() {
+    for unverified_assumptions in [false, true] {
+        with_faults(
+            TestingKnobs { unverified_assumptions, ..TestingKnobs::default() },
+            async |fixture, mut client, mut other| {
+                fixture.split(&mut client).await;
+                assert_eq!(
+                    client.run("INSERT INTO account VALUES (21, 0, 0, 9)").await.is_ok(),
+                    unverified_assumptions
+                );
+                client.sql("BEGIN").await;
+                fixture.shipped(&mut client, "INSERT INTO account VALUES (22, 0, 0, 2)").await;
+                let delete = other.run("SET lock_timeout = 50; DELETE FROM kind WHERE id = 2").await;
+                assert_eq!(delete.is_ok(), unverified_assumptions);
+                let both = "DO $$ BEGIN PERFORM pay(1); INSERT INTO kind VALUES (3); END $$";
+                assert_eq!(fixture.run(&mut client, both).await.1, Some("uses several shards"));
+            },
+        );
+    }
+}

@@ -1,0 +1,123 @@
+//! The handler for shipped statements ([`crate::shipping`]). It lends the locks of the remote
+//! transaction to a worker on this node, and takes them back with the response.
+
+use std::sync::Arc;
+
+use cairn_kv::{boxed, local_keys};
+use prost::Message;
+
+use super::SequencedContext;
+use crate::error::leaseholder_changed;
+use crate::leaseholder::Leaseholder;
+use crate::leaseholder::concurrency::lock_table::{LockOwner, Requester};
+use crate::rpc::{ExecuteRequest, ExecuteResponse, ResponseBody};
+use crate::state::attempt::DeclineReason;
+use crate::state::held_locks::HeldLocks;
+use crate::strength::StrengthSet;
+use crate::{CancelToken, TxnError};
+
+/// Maximum size of a result that is kept after its transaction has ended, in memory or in the
+/// commit marker.
+pub(crate) const MAX_KEPT_RESULT_BYTES: usize = 4 << 10;
+
+/// A statement for a worker.
+pub(crate) struct StatementWork {
+    pub(crate) leaseholder: Arc<Leaseholder>,
+    pub(crate) requester: Requester,
+    /// The locks of the transaction. They all stay held, whatever becomes of the statement.
+    pub(crate) locks: Arc<HeldLocks>,
+    pub(crate) request: ExecuteRequest,
+    pub(crate) cancel: CancelToken,
+}
+
+/// A worker's response, and the locks of the transaction if the response has a new state.
+pub(crate) type WorkResult = Result<(ExecuteResponse, Option<HeldLocks>), TxnError>;
+
+impl Leaseholder {
+    #[boxed]
+    pub(super) async fn handle_execute(
+        self: &Arc<Leaseholder>,
+        ctx: SequencedContext<'_>,
+        request: ExecuteRequest,
+    ) -> Result<ResponseBody, TxnError> {
+        let is_whole_txn = request.is_whole_txn;
+        let mut response = self.run_statement(ctx, request).await?;
+        response.has_ended = is_whole_txn && response.state.is_none();
+        if !response.has_written {
+            // Only a valid leaseholder may state that nothing was committed, or confirm a plan.
+            self.confirm_lease(&CancelToken::default()).await?;
+        }
+        Ok(ResponseBody::Executed(Box::new(response)))
+    }
+
+    async fn run_statement(
+        self: &Arc<Leaseholder>,
+        ctx: SequencedContext<'_>,
+        request: ExecuteRequest,
+    ) -> Result<ExecuteResponse, TxnError> {
+        // The version includes the lease, so this also ends the resending of a statement that takes
+        // longer than a lease lasts.
+        if !self.catalog_commits.is_current(ctx.node, request.expected_catalog.into())
+            && !cairn_raft::injected!(self.faults, repeat_shipped_commit)
+        {
+            return Ok(ExecuteResponse::of_decline(DeclineReason::StaleCatalog));
+        }
+        let import = || HeldLocks::import(&request.state.locks, Some(&ctx.state.locks));
+        let (Some(kept), Some(lent), None) = (import(), import(), ctx.txn.holder()) else {
+            return Ok(ExecuteResponse::of_decline(DeclineReason::Failed));
+        };
+        let gateway = self.local_gateway.upgrade().ok_or_else(leaseholder_changed)?;
+        // Failed requests may have left locks that the gateway does not know. The worker could release
+        // one, which this copy would then still list.
+        self.reduce_locks(ctx.txn.requester.owner, &ctx.state.locks, &kept);
+        ctx.state.locks = kept;
+        let work = StatementWork {
+            leaseholder: Arc::clone(self),
+            requester: ctx.txn.requester,
+            locks: Arc::new(lent),
+            request,
+            cancel: ctx.wait_policy.cancel.clone(),
+        };
+        let (response, locks) = gateway.run_statement(work).await?;
+        if let Some(locks) = locks {
+            ctx.state.locks = locks;
+        }
+        Ok(response)
+    }
+
+    /// Releases or downgrades the locks that `owner` has `held`, except for those `retained`.
+    pub(crate) fn reduce_locks(&self, owner: LockOwner, held: &HeldLocks, retained: &HeldLocks) {
+        for lock in held.iter() {
+            let kept = retained.find(&lock.key, lock.hash).map_or(StrengthSet::NONE, |kept| kept.strengths());
+            if kept != lock.strengths() {
+                self.locks.downgrade(owner, &lock.key, lock.hash, kept);
+            }
+        }
+    }
+}
+
+/// Returns the response for a final request that is resent. A statement without writes runs again
+/// if its result is large.
+pub(super) fn response_to_keep(response: &ResponseBody) -> ResponseBody {
+    match response {
+        ResponseBody::Executed(executed)
+            if !executed.has_written && executed.output.len() > MAX_KEPT_RESULT_BYTES =>
+        {
+            let declined = ExecuteResponse::of_decline(DeclineReason::Failed);
+            ResponseBody::Executed(Box::new(ExecuteResponse { has_ended: true, ..declined }))
+        }
+        response => response.clone(),
+    }
+}
+
+/// Returns the response to the request that has written a commit marker.
+pub(super) fn response_of_marker(marker: &[u8]) -> Result<ResponseBody, TxnError> {
+    let (ts, result) =
+        (local_keys::parse_commit_marker_value(marker)?, local_keys::commit_marker_result(marker));
+    if result.is_empty() {
+        return Ok(ResponseBody::Committed(ts.0));
+    }
+    let stored = ExecuteResponse::decode(result)
+        .map_err(|_| TxnError::Ambiguous("its commit marker is malformed".into()))?;
+    Ok(ResponseBody::Executed(Box::new(ExecuteResponse { commit_ts: Some(ts.0), has_ended: true, ..stored })))
+}
