@@ -153,6 +153,10 @@ benchmarks: setup postgresql $(if $(CAIRN),,release) ## regenerate docs/benchmar
 	clients=$$(.ci/clients benchmarks) && $$clients/py/bin/python tools/bench/pages.py \
 		--cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) --jepsen $(or $(JEPSEN),$(CARGO_TARGET_DIR)/release/cairn-jepsen) $(PAGES)
 
+.PHONY: bench-zones
+bench-zones: setup postgresql $(if $(CAIRN),,release) ## compare with PostgreSQL under network delay; for ARGS see tools/bench/zones.py --help
+	clients=$$(.ci/clients suite) && $$clients/py/bin/python tools/bench/zones.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(ARGS)
+
 bench-smoke: setup postgresql test
 	python3 tools/bench/cliffs.py --cairn $(BUILT)/cairn --smoke
 	python3 tools/bench/bench.py --cairn $(BUILT)/cairn --smoke
