@@ -45,7 +45,7 @@ pub use cairn_txn_types::{
 };
 pub use cancel::{CancelToken, unless_canceled};
 pub use client::LOCK_CHECK_INTERVAL;
-pub use config::{DbConfig, SplitPolicy, TestingKnobs};
+pub use config::{DbConfig, ShippingMode, SplitPolicy, TestingKnobs};
 pub use gateway::contention_queue::WritePredictor;
 pub use gateway::db::{BroadcastHandler, Db};
 pub use gateway::lock_holders::LockHolders;
@@ -70,4 +70,4 @@ pub use txn::snapshot::statement::{OuterView, ReadView, View};
 pub use txn::writes::Writes;
 pub use txn::writes::forwarding::RowVersion;
 pub use txn::writes::savepoint::Savepoint;
-pub use txn::{Txn, Value};
+pub use txn::{Txn, Value, shipping};

@@ -19,8 +19,8 @@ use cairn_sql_parser::parse;
 use cairn_sql_planner::plan::{PlannedStatement, QueryKind, QueryPlan};
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, Oid, TextContext, Type, TypeKind, interrupt, parse_text};
-use cairn_txn::{Isolation, Read, Savepoint, TxnError, TxnOptions, View};
 use cairn_txn::shipping::DeclineReason;
+use cairn_txn::{Isolation, Read, Savepoint, TxnError, TxnOptions, View};
 use parking_lot::Mutex;
 
 use super::commands::context::CommandContext;
@@ -511,9 +511,11 @@ impl Session {
             sink.rewind(before_rows);
             return Err(error);
         }
-        if outcome.is_ok() && !self.routines.is_nested()
-// A worker does not know whether there are savepoints.
-&& !self.is_worker() && let Some(txn) =
+        // A worker does not know whether there are savepoints.
+        if outcome.is_ok()
+            && !self.routines.is_nested()
+            && !self.is_worker()
+            && let Some(txn) =
                 self.txn.as_deref_mut().filter(|txn| txn.explicit && txn.savepoint_count() == 0)
             && (executable.plan.changes_rows || txn.options.is_strict)
         {

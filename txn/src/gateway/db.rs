@@ -10,6 +10,7 @@ use bytes::Bytes;
 use cairn_raft::ShardId;
 use hashbrown::HashSet;
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use super::catalog::CoveredVersions;
 use super::contention_queue::ContentionQueues;
@@ -19,6 +20,7 @@ use super::read_leases::ReadLeases;
 use crate::client::task_slot::TaskSlot;
 use crate::cluster_version::{ClusterVersion, ROW_FORWARDING};
 use crate::leaseholder::Leaseholder;
+use crate::leaseholder::serve::execute::{StatementWork, WorkResult};
 use crate::rpc::TxnKey;
 use crate::shards::router::Router;
 
@@ -49,10 +51,14 @@ pub struct Db {
     /// lower one.
     pub(crate) gc_threshold: AtomicU64,
     pub(crate) broadcast_handler: OnceLock<BroadcastHandler>,
+    pub(crate) statement_runner: OnceLock<StatementRunner>,
 }
 
 /// Handles a [`Db::broadcast`] from another node. Must not block.
 pub type BroadcastHandler = Box<dyn Fn(Bytes) -> Bytes + Send + Sync>;
+
+/// Starts a [shipped statement](crate::shipping). Must not block.
+type StatementRunner = Box<dyn Fn(Arc<Db>, StatementWork, oneshot::Sender<WorkResult>) + Send + Sync>;
 
 const STRIPES: usize = 16;
 
@@ -85,6 +91,7 @@ impl Db {
             resumed_txns: AtomicU64::new(0),
             gc_threshold: AtomicU64::new(0),
             broadcast_handler: OnceLock::new(),
+            statement_runner: OnceLock::new(),
         })
     }
 

@@ -95,10 +95,11 @@ pub(crate) async fn with_deadlock_detection<T>(
     if !db.is_multi_shard() || options.session == 0 {
         return request.await;
     }
+    let node = options.attempt.as_ref().map_or(db.node, |attempt| attempt.gateway);
     tokio::select! {
         biased;
         outcome = request => outcome,
-        cycle = wait_until_victim(db, (db.node, options.session)) => Err(TxnError::Deadlock { cycle }),
+        cycle = wait_until_victim(db, (node, options.session)) => Err(TxnError::Deadlock { cycle }),
     }
 }
 

@@ -1,5 +1,6 @@
 //! One execution of a shipped statement ([`crate::shipping`]), and the reasons for declining it.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,14 +19,14 @@ pub struct Attempt {
     pub cancel: CancelToken,
     /// The node of the client's session.
     pub(crate) gateway: NodeId,
-    /// The only shard at which the statement may take locks.
-    pub(crate) home: ShardId,
+    /// The only shard at which the statement may take locks. `None` for a probe.
+    pub(crate) home: Option<ShardId>,
     /// The catalog objects that the transaction has locked at other shards.
     pub(crate) objects_elsewhere: Vec<Bytes>,
     /// Whether the statement may read other shards.
     pub(crate) may_read_elsewhere: bool,
     /// The keys of other shards that foreign key checks have assumed to exist.
-    pub(crate) assumed_keys: Mutex<Vec<Bytes>>,
+    pub(crate) assumed_keys: Mutex<BTreeSet<Bytes>>,
     /// The number of reads so far whose leaseholder is on another node.
     pub(crate) remote_reads: AtomicU32,
     /// Unless zero, the number of checkpoints up to the one that declines.

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_kv::Timestamp;
+use cairn_raft::ShardId;
 
-use crate::CancelToken;
-use crate::state::attempt::Attempt;
+use crate::state::attempt::{Attempt, DeclineReason};
+use crate::{CancelToken, TxnError};
 
 /// Options for [`crate::Db::begin`].
 #[derive(Clone, Default)]
@@ -38,6 +39,17 @@ pub struct TxnOptions {
 }
 
 impl TxnOptions {
+    /// Declines the statement if this is a worker's copy of a transaction.
+    #[inline]
+    pub(crate) fn require_gateway(&self, reason: DeclineReason) -> Result<(), TxnError> {
+        self.attempt.as_ref().map_or(Ok(()), |attempt| Err(attempt.decline(reason)))
+    }
+
+    /// In a worker's copy, returns the only shard at which it may take locks.
+    pub(crate) fn home_shard(&self) -> Option<ShardId> {
+        self.attempt.as_ref()?.home
+    }
+
     /// Returns whether the transaction is strict and uses one snapshot for all its statements.
     pub fn has_strict_snapshot(&self) -> bool {
         self.is_strict && self.isolation != Isolation::ReadCommitted

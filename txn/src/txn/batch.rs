@@ -56,6 +56,9 @@ impl Txn {
     /// Returns whether any leaseholder is reached by RPC. If not, the caller should not spend time
     /// on predicting keys.
     pub fn should_prefetch(&self) -> bool {
+        if self.options.attempt.is_some() {
+            return false;
+        }
         self.participants[self.last_used()].participant.is_remote()
             || self.db.is_multi_shard() && (self.options.is_resumable || !self.db.leads_all_shards())
     }

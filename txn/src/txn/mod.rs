@@ -15,6 +15,7 @@
 //! - `writes`: buffered writes, savepoints, the change log and intents
 //! - `commit`: commit, restart and rollback
 //! - `routing`, `batch`, `moves`: finding the participants of keys, also after they have moved
+//! - `shipping`: running a statement at a remote leaseholder
 //! - `partial_changes`: schema changes while unrelated shards are unavailable
 
 pub(crate) mod batch;
@@ -25,6 +26,7 @@ pub(crate) mod observe;
 mod partial_changes;
 pub(crate) mod read;
 pub(crate) mod routing;
+pub mod shipping;
 pub(crate) mod snapshot;
 pub(crate) mod writes;
 

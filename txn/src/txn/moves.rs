@@ -20,6 +20,7 @@ use crate::error::leaseholder_changed;
 use crate::gateway::intents::{IntentSpans, divide_span};
 use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
 use crate::rpc::{ClaimRequest, OpenLock, Origin, Span, WireTxnIdentity};
+use crate::state::attempt::DeclineReason;
 use crate::state::held_locks::HeldLock;
 use crate::{CatalogVersion, Db, Read, RetryReason, Txn, TxnError};
 
@@ -215,6 +216,7 @@ impl Txn {
             if !is_outdated && !has_new_keys {
                 continue;
             }
+            self.options.require_gateway(DeclineReason::Moved)?;
             let home = start_of(if old.has_shard(shard_id) { &old } else { &new }, shard_id);
             let pinned =
                 state.pin.as_ref().map(|pin| state.participant.snapshot_registry().timestamp_of(pin));

@@ -500,7 +500,7 @@ impl PendingChanges {
     }
 
     fn is_queue_full(&self, txn: &Txn) -> bool {
-        self.queued.len() as u64 >= txn.db.bulk_threshold_rows().max(1) || self.bytes >= BULK_THRESHOLD_BYTES
+        self.queued.len() as u64 >= threshold_rows(txn).max(1) || self.bytes >= BULK_THRESHOLD_BYTES
     }
 
     async fn try_switch_to_bulk(&mut self, cx: &mut Context<'_>, writer: &TableWriter) -> Result<()> {
@@ -720,4 +720,10 @@ impl ChangeBuffer {
 fn sorted(mut writes: Vec<Row>) -> Vec<Row> {
     writes.sort_unstable_by(|a, b| a.0.cmp(&b.0));
     writes
+}
+
+/// Returns the number of rows from which a statement writes in bulk. A shipped statement never does,
+/// because it cannot write intents.
+pub(super) fn threshold_rows(txn: &Txn) -> u64 {
+    if txn.options.attempt.is_some() { u64::MAX } else { txn.db.bulk_threshold_rows() }
 }

@@ -414,7 +414,7 @@ async fn insert(
     let mut output = ReturningBuffer::new(plan.returning.as_ref().map(|_| kinds()));
     let may_buffer = plan.returning.is_none() && !has_observers(&plan.writer, state, cx);
     let locked_rows = if may_buffer && plan.on_conflict.is_none() {
-        batch.rows.min(cx.txn.db.bulk_threshold_rows().saturating_sub(insert_state.rows + 1) as usize)
+        batch.rows.min(super::bulk::threshold_rows(cx.txn).saturating_sub(insert_state.rows + 1) as usize)
     } else {
         batch.rows
     };
@@ -450,7 +450,7 @@ async fn insert(
             output.push(
                 target.root_row(&row).iter().chain([&Datum::Oid(target.writer.table.id), &xmax]).chain(old),
             );
-        } else if may_buffer && insert_state.rows >= cx.txn.db.bulk_threshold_rows() {
+        } else if may_buffer && insert_state.rows >= super::bulk::threshold_rows(cx.txn) {
             let Some(target) = prepare_insert(cx, &plan.writer, &mut row, row_id).await? else { continue };
             insert_state.bulk.add(target, state, &row, cx, insert_state.rows)?;
             output.push([]);

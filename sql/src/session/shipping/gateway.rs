@@ -364,7 +364,7 @@ impl Session {
         let allocated_at = logged_at.max(self.node.ids_allocated_at());
         self.prune_read_points(candidate.fetch.read_point);
         let txn = self.shipped_txn();
-        txn.commit_no_earlier_than(allocated_at);
+        txn.writes.commit_no_earlier_than(allocated_at);
         let shipped = shipping::ship(txn, outgoing).await?;
         let mut result = StatementResult::decode(shipped.output.clone())
             .map_err(|_| TxnError::Ambiguous("the response is malformed".into()))?;

@@ -69,7 +69,7 @@ pub(super) async fn serve(node: &Arc<SqlNode>, cache: &mut WorkerCache, shipped:
     let Ok(txn) = shipped.begin(txn_options(modes)) else { return };
     // This node does not know when the tables that it loaded at startup last changed.
     let known_since = node.started + node.db().store().max_offset().as_micros() as u64;
-    if txn.current_snapshot().is_some_and(|ts| ts.micros() < known_since)
+    if txn.snapshot.current().is_some_and(|ts| ts.micros() < known_since)
         || node.refresh_catalog_for(&txn).await.is_err()
     {
         return;
@@ -101,7 +101,7 @@ pub(super) async fn serve(node: &Arc<SqlNode>, cache: &mut WorkerCache, shipped:
     });
     let allocated_at = session.finish_sequences().await;
     let mut txn = cache.close_session(&mut session);
-    txn.commit_no_earlier_than(allocated_at);
+    txn.writes.commit_no_earlier_than(allocated_at);
     shipped.finish(txn, ending, result.encode_to_vec().into(), if_declined).await;
 }
 
@@ -308,7 +308,7 @@ impl Session {
 
     /// Returns `None` if the transaction has deferred anything else.
     fn queued_notifications(&self) -> Option<Vec<QueuedNotification>> {
-        let messages = self.txn.as_deref()?.txn.deferred_items().map(message_of);
+        let messages = self.txn.as_deref()?.txn.writes.deferred_items().map(message_of);
         messages
             .map(|message| {
                 message.map(|message| QueuedNotification {
@@ -374,7 +374,8 @@ impl Session {
             || error.state().0.starts_with(b"57P")
             || error.fields().retryable && error.fields().conflict.is_none();
         result.error = Some(codec::encode_error(&error).filter(|_| !is_local).ok_or(DeclineReason::Failed)?);
-        Ok(Ending::Rollback)
+        // A retry keeps the locks, so that the same conflict cannot recur.
+        Ok(if error.fields().retryable { Ending::Continue } else { Ending::Rollback })
     }
 }
 

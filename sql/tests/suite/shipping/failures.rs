@@ -137,7 +137,8 @@ fn shipped_work_counts_as_load_of_its_gateway() {
         fixture
             .shipped(&mut client, "DO $$ BEGIN FOR i IN 1..320 LOOP PERFORM pay(-i); END LOOP; END $$")
             .await;
-        let load = LOAD;
+        let load =
+            fixture.nodes[fixture.leaseholder].db().shard_load(cairn_raft::store::FIRST_SHARD).unwrap();
         assert!(load.by_gateway[&id(fixture.gateway)] >= 200, "{load:?}");
     });
 }

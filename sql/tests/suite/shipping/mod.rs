@@ -37,7 +37,9 @@ struct Fixture<'a> {
 /// that ships nothing.
 fn with_cluster(size: usize, config: DbConfig, test: impl AsyncFnOnce(&Fixture<'_>, Client, Client)) {
     let config = DbConfig { shipping: ShippingMode::Auto, ..config };
-    let cluster = Cluster::with_initial_voters(1, config, vec![(0..NODES).map(id).collect(); size]);
+    let mut voters = vec![(0..NODES).map(id).collect(); NODES];
+    voters.resize(size, Vec::new());
+    let cluster = Cluster::with_initial_voters(1, config, voters);
     cluster.run(async {
         let leaseholder = cluster.start_all().await;
         let mut nodes = Vec::new();

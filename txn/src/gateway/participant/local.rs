@@ -1,7 +1,7 @@
 //! The participant for a leaseholder on this node. Requests are plain function calls; nothing is
 //! encoded.
 //!
-//! The methods implement those of [`super::Participant`], which documents them.
+//! The methods implement those of [`Participant`], which documents them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 
 use super::confirm::{Condition, Unconfirmed};
 use super::{
-    BatchedScan, CommitWrites, IntentConditions, LockedReadResult, PointResult, PrepareInput, RequestContext,
-    Scanned, add_released_reads, is_in_batch,
+    BatchedScan, CommitWrites, IntentConditions, LockedReadResult, Participant, PointResult, PrepareInput,
+    RequestContext, Scanned, add_released_reads, is_in_batch,
 };
 use crate::error::leaseholder_changed;
 use crate::leaseholder::commands::lock::{LockGuard, SkipLockedParams, WaitPolicy};
@@ -30,14 +30,16 @@ use crate::leaseholder::commit::two_phase::{Outcome, PreparedTxn};
 use crate::leaseholder::commit::with_intents::CommitIntentsArgs;
 use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::leaseholder::intents::holder::IntentHolder;
+use crate::leaseholder::serve::execute::StatementWork;
 use crate::leaseholder::{Leaseholder, OwnWrites};
 use crate::rpc::{TxnKey, VoteRequest};
+use crate::state::attempt::DeclineReason;
 use crate::state::buffer::{BufferEntry, ReadPoints};
 use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::{HeldLocks, LockRelease};
 use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
-use crate::{ExpectedLock, LockStrength, PostCommit, Scan, SpanPrefix, TxnError, TxnOptions};
+use crate::{CancelToken, ExpectedLock, LockStrength, PostCommit, Scan, SpanPrefix, TxnError, TxnOptions};
 
 /// A transaction's state at a leaseholder on this node.
 pub(crate) struct LocalParticipant {
@@ -59,12 +61,42 @@ pub(crate) struct LocalParticipant {
     /// The work that such a commit left over. Accessed only through `&mut`; the mutex merely makes
     /// the transaction `Sync`.
     post_commit: Mutex<Option<BoxFuture<'static, ()>>>,
+    /// Set at the home shard of a [shipped statement](crate::shipping).
+    shipped: Option<Box<ShippedHome>>,
+}
+
+/// What a worker's participant has received from the remote transaction for which it acts.
+struct ShippedHome {
+    /// The locks from before the statement, which the worker must not release.
+    retained: Arc<HeldLocks>,
+    /// The identity under which to commit, and the result for the commit marker.
+    commit: Option<(TxnIdentity, Vec<u8>)>,
+}
+
+impl Participant {
+    /// Creates the participant for the home shard of a shipped statement.
+    pub(crate) fn for_worker(work: &StatementWork) -> Participant {
+        let mut local = LocalParticipant::with_requester(Arc::clone(&work.leaseholder), work.requester);
+        local.shipped = Some(Box::new(ShippedHome { retained: Arc::clone(&work.locks), commit: None }));
+        Participant::Local(local)
+    }
+
+    /// Lets a worker's participant commit, under the identity that the gateway has chosen.
+    pub(crate) fn commit_as(&mut self, identity: TxnIdentity, result: Vec<u8>) {
+        if let Participant::Local(LocalParticipant { shipped: Some(shipped), .. }) = self {
+            shipped.commit = Some((identity, result));
+        }
+    }
 }
 
 impl LocalParticipant {
     pub(crate) fn new(leaseholder: Arc<Leaseholder>, txn: TxnKey, options: &TxnOptions) -> LocalParticipant {
         leaseholder.attach_local(txn);
         let requester = Requester { owner: txn.id, session: options.session, node: txn.node };
+        LocalParticipant::with_requester(leaseholder, requester)
+    }
+
+    fn with_requester(leaseholder: Arc<Leaseholder>, requester: Requester) -> LocalParticipant {
         LocalParticipant {
             leaseholder,
             requester,
@@ -74,7 +106,14 @@ impl LocalParticipant {
             has_unconfirmed_rows: false,
             early_ack: false,
             post_commit: Mutex::default(),
+            shipped: None,
         }
+    }
+
+    /// Declines a shipped statement that needs a lock outside its home shard.
+    #[inline]
+    fn check_may_lock(&self, ctx: &RequestContext<'_>) -> Result<(), TxnError> {
+        if self.shipped.is_some() { Ok(()) } else { ctx.options.require_gateway(DeclineReason::OtherShard) }
     }
 
     pub(crate) fn requester(&self) -> Requester {
@@ -250,6 +289,7 @@ impl LocalParticipant {
         hash: KeyHash,
         strength: LockStrength,
     ) -> Result<(), TxnError> {
+        self.check_may_lock(ctx)?;
         self.leaseholder.check_key(key)?;
         let (own, wait_policy) = (self.holder.as_ref(), ctx.wait_policy());
         if let Some(taken) =
@@ -268,6 +308,7 @@ impl LocalParticipant {
         let no_wait = WaitPolicy { timeout: Some(Duration::ZERO), ..ctx.wait_policy() };
         let lock = self.leaseholder.lock(self.requester, self.holder.as_ref(), key, hash, strength, no_wait);
         self.leaseholder.owns_key(key)
+            && self.check_may_lock(ctx).is_ok()
             && lock.await.map(|taken| taken.map(LockGuard::keep)).is_ok()
             && self.leaseholder.check_lease().is_ok()
     }
@@ -279,6 +320,7 @@ impl LocalParticipant {
         keys: &[Bytes],
         request: SkipLockedParams,
     ) -> Result<Vec<u32>, TxnError> {
+        self.check_may_lock(ctx)?;
         keys.iter().try_for_each(|key| self.leaseholder.check_key(key))?;
         let (own, cancel) = (self.own_intents(ctx, ctx.seq), &ctx.options.cancel);
         let locked =
@@ -329,6 +371,15 @@ impl LocalParticipant {
         read_ts: Timestamp,
         reads: &mut ReadSet,
     ) -> Result<(), TxnError> {
+        self.check_may_lock(ctx)?;
+        if let Some(shipped) = &self.shipped {
+            for lock in released {
+                let held = shipped.retained.find(&lock.key, lock.hash);
+                if held.is_some_and(|held| held.strengths().iter().any(|held| !lock.retained.covers(held))) {
+                    ctx.options.require_gateway(DeclineReason::Failed)?;
+                }
+            }
+        }
         let (owner, cancel) = (self.requester.owner, &ctx.options.cancel);
         let slot_versions = self.leaseholder.release_locks(owner, locks, released, read_ts, cancel).await?;
         if !read_ts.is_zero() {
@@ -346,7 +397,7 @@ impl LocalParticipant {
         for reads in reads {
             self.leaseholder.refresh(reads, span, self.own(), &ctx.options.cancel, |_| false).await?;
         }
-        self.leaseholder.check_catalog_version(self.requester.node, ctx.expected_catalog)
+        self.leaseholder.check_catalog_version(ctx.db.node, ctx.expected_catalog)
     }
 
     /// Fails if a merge has brought intents of the transaction here, which it must claim first.
@@ -438,6 +489,14 @@ impl LocalParticipant {
         writes: CommitWrites,
     ) -> Result<Timestamp, TxnError> {
         let CommitWrites { identity, read_ts, floor, deadline, keys } = writes;
+        let (identity, result, first_write) =
+            match self.shipped.as_mut().and_then(|shipped| shipped.commit.take()) {
+                Some((identity, result)) => (identity, result, Some((keys[0].key.clone(), keys[0].hash))),
+                None => {
+                    ctx.options.require_gateway(DeclineReason::Failed)?;
+                    (identity, Vec::new(), None)
+                }
+            };
         let request = CommitArgs {
             deadline,
             requester: self.requester,
@@ -451,12 +510,22 @@ impl LocalParticipant {
             reads,
             wait_policy: ctx.wait_policy(),
             early_ack: self.early_ack,
+            result: &result,
         };
         let outcome = self.leaseholder.commit(request).await.map(|committed| {
             *self.post_commit.get_mut() = committed.post_commit;
             committed.ts
         });
-        self.resolve_ambiguity(ctx, &identity, outcome).await
+        let Some((key, hash)) = first_write else {
+            return self.resolve_ambiguity(ctx, &identity, outcome).await;
+        };
+        if matches!(outcome, Err(TxnError::Ambiguous(_))) {
+            // The anchor is not latched, so a search for the marker waits only for the end of this
+            // request. If this wait fails, the lease has ended.
+            let no_cancel = CancelToken::default();
+            let _ = Box::pin(self.leaseholder.wait_for_writer_of(&key, hash, &no_cancel)).await;
+        }
+        outcome
     }
 
     pub(crate) async fn commit_intents(
@@ -577,6 +646,10 @@ impl LocalParticipant {
         drop(self.begin_abort());
         if let Some(prepared) = self.prepared.take() {
             self.leaseholder.end_prepared(&prepared, Outcome::Unknown);
+        }
+        if let Some(shipped) = &self.shipped {
+            self.leaseholder.reduce_locks(self.requester.owner, locks, &shipped.retained);
+            return None;
         }
         let locks = locks.iter().map(|lock| (&lock.key, lock.hash));
         self.leaseholder.locks.release_all(self.requester.owner, locks);

@@ -6,6 +6,7 @@
 
 mod batch;
 mod deferred;
+mod execute;
 mod local_reads;
 
 use std::sync::{Arc, Weak};
@@ -39,6 +40,7 @@ use crate::rpc::{
     ReleaseRequest, ReleasedLock, RequestBody, ResponseBody, ScanRequest, ScanResponse, SlotVersions, Span,
     TxnKey, VoteRequest, WireCatalogVersion, WireIsolation, Write, WriteIntentsRequest,
 };
+use crate::state::attempt::DeclineReason;
 use crate::state::buffer::{BufferEntry, ReadPoints as SeenPoints};
 use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::{HeldLocks, LockRelease, ObservedVersion};
@@ -260,6 +262,7 @@ impl RemoteParticipant {
         body: RequestBody,
         planned: Option<CatalogVersion>,
     ) -> Result<Reply, TxnError> {
+        ctx.options.require_gateway(DeclineReason::OtherShard)?;
         self.locked = None;
         self.handle.set_lock_timeout(ctx.lock_timeout);
         let objects = self.deferred.as_ref().map(|deferred| deferred.to_wire(planned));

@@ -26,6 +26,7 @@ use crate::leaseholder::commit::record::RecordSpan;
 use crate::leaseholder::commit::two_phase::Outcome;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::rpc::VoteRequest;
+use crate::state::attempt::DeclineReason;
 use crate::state::buffer::BufferEntry;
 use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::txn::locks::catalog::CatalogNotification;
@@ -176,6 +177,7 @@ impl Txn {
         mut writes: WritesByShard,
         notification: CatalogNotification,
     ) -> Result<Timestamp, TxnError> {
+        self.options.require_gateway(DeclineReason::Failed)?;
         assert!(bounds.contains_key(&anchor_shard), "the anchor shard has writes (record-decides)");
         let (read_ts, floor) = (self.snapshot.read_ts(), self.commit_floor());
         let max_mark =

@@ -55,6 +55,10 @@ impl Txn {
     /// acknowledge it to the client, and then promptly await the remaining work.
     #[boxed]
     pub async fn try_commit(&mut self, early_ack: bool) -> Result<Option<PostCommit>, TxnError> {
+        if self.serial_position.is_some() {
+            // A shipped statement has committed.
+            return Ok(self.finish());
+        }
         self.participants.last_used_mut().participant.set_early_ack(early_ack);
         // A refused commit has consumed the buffer, and cannot be repeated.
         self.locks.set_plan_validator(None);

@@ -18,6 +18,7 @@ use crate::gateway::participant::RequestContext;
 use crate::gateway::participant::set::ParticipantHandle;
 use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::rpc::NodeRequest;
+use crate::state::attempt::DeclineReason;
 use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
@@ -58,7 +59,7 @@ impl Txn {
         if !self.db.is_multi_shard() {
             return Ok(());
         }
-        let preferred = self.shard_of(key);
+        let preferred = self.options.home_shard().unwrap_or_else(|| self.shard_of(key));
         let holders =
             self.participants.iter().filter(|state| state.has_locks() || state.participant.has_begun());
         let holder =
@@ -94,13 +95,16 @@ impl Txn {
         Ok(())
     }
 
-    fn has_deferred_locks(&self) -> bool {
+    pub(crate) fn has_deferred_locks(&self) -> bool {
         self.locks.deferred.is_some()
             || self.participants.iter().any(|state| state.participant.has_deferred_locks())
     }
 
     /// Returns whether the caller should use [`Txn::defer_locks`].
     pub fn should_defer_locks(&self) -> bool {
+        if self.options.attempt.is_some() {
+            return false;
+        }
         if self.locks.prefetch.is_some() {
             // The request that carries them may wait (invariant `no-wait-with-unused-locks`).
             return false;
@@ -199,7 +203,7 @@ impl Txn {
         let holders = self.participants.iter().filter(|state| state.locks.find(key, hash).is_some());
         // The first shard has the lowest id, and any strong lock.
         let holder = holders.min_by_key(|state| state.shard_id);
-        holder.map_or(handle.shard_id(), |state| state.shard_id)
+        holder.map_or(self.options.home_shard().unwrap_or(handle.shard_id()), |state| state.shard_id)
     }
 
     /// Locks a catalog object at the shards that its strength requires.
@@ -207,6 +211,12 @@ impl Txn {
     pub(crate) async fn lock_catalog_object(&mut self, key: &[u8], lock: Locking) -> Result<(), TxnError> {
         let strength = lock.strength;
         self.check_may_lock(strength, LockKind::Object)?;
+        if let Some(attempt) = &self.options.attempt
+            && (self.db.config.is_strong_lock(key, strength)
+                || attempt.objects_elsewhere.iter().any(|held| held == key))
+        {
+            return Err(attempt.decline(DeclineReason::OtherShard));
+        }
         self.follow_known_moves().await?;
         self.release_unused_locks().await?;
         let (hash, previous) = (KeyHash::of(key), self.last_used());

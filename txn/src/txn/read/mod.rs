@@ -12,6 +12,7 @@
 //! Reads at several shards at once ([`prefetch`]), by other tasks ([`fragment`]) and under locks
 //! ([`locked`]) use the same functions for the steps that apply to them.
 
+mod assumed;
 pub(crate) mod fragment;
 mod leased;
 pub(crate) mod locked;

@@ -43,11 +43,11 @@ const MAX_VERIFIED_KEYS: usize = 1 << 16;
 /// Participants hold existence locks as object locks, because they must not become intents, so
 /// only these records tell which savepoint a lock belongs to.
 pub(crate) struct ExistenceRequest {
-    seq: SeqNum,
+    pub(crate) seq: SeqNum,
     /// The referenced key, without the prefix of its lock.
-    key: Bytes,
+    pub(crate) key: Bytes,
     /// `None` for a check that takes no existence lock.
-    strength: Option<LockStrength>,
+    pub(crate) strength: Option<LockStrength>,
 }
 
 /// Keys that the transaction has found to exist, and that no other transaction can delete before it
@@ -133,9 +133,14 @@ impl Txn {
         let mut unverified: Vec<usize> = (0..keys.len()).filter(|position| !found[*position]).collect();
         unverified.retain(|&position| {
             let key = &keys[position];
+            if locks.get(position).is_some_and(|lock| self.assume_reference(key, lock)) {
+                found[position] = true;
+                return false;
+            }
             self.record_existence_request(key.clone(), locks.get(position).map(|_| LockStrength::Share));
-            let Some(exists) = locks.get(position).and_then(|lock| self.check_reference_in_copy(key, lock))
-            else {
+            // A worker could not return a lock in a copy to its gateway.
+            let lock = locks.get(position).filter(|_| self.options.attempt.is_none());
+            let Some(exists) = lock.and_then(|lock| self.check_reference_in_copy(key, lock)) else {
                 self.note_unleased_read(key);
                 return true;
             };

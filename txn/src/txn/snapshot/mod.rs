@@ -6,6 +6,7 @@
 pub(crate) mod multi_shard;
 pub(crate) mod scope;
 pub(crate) mod statement;
+mod transfer;
 
 use std::sync::Arc;
 

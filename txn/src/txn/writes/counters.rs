@@ -1,10 +1,11 @@
 //! Per-transaction counters. A rollback to a savepoint undoes the increments made after it.
 //!
-//! The SQL layer uses them to count changed rows. The gateway never sends them to a leaseholder.
+//! The SQL layer uses them to count changed rows. A leaseholder never interprets them.
 
 use cairn_kv::mvcc::SeqNum;
 
 use crate::Writes;
+use crate::proto::WireIncrement;
 
 /// Below this number of increments, merging them is not worth the time.
 const MIN_COMPACTION_LEN: usize = 64;
@@ -30,6 +31,26 @@ impl Writes {
     /// counter may appear several times. The result remains available after the commit.
     pub fn increments(&self) -> impl ExactSizeIterator<Item = (u128, u64)> {
         self.increments.iter().map(|increment| (increment.counter, increment.amount))
+    }
+
+    pub(crate) fn export_increments(&self) -> Vec<WireIncrement> {
+        let export = |&Increment { seq, counter, amount }: &Increment| WireIncrement {
+            seq,
+            counter_high: (counter >> 64) as u64,
+            counter_low: counter as u64,
+            amount,
+        };
+        self.increments.iter().map(export).collect()
+    }
+
+    /// Replaces the increments with a result of [`Writes::export_increments`].
+    pub(crate) fn import_increments(&mut self, increments: Vec<WireIncrement>) {
+        let import = |WireIncrement { seq, counter_high, counter_low, amount }| Increment {
+            seq,
+            counter: (u128::from(counter_high) << 64) | u128::from(counter_low),
+            amount,
+        };
+        self.increments = increments.into_iter().map(import).collect();
     }
 
     /// Merges those increments of a counter that any rollback would keep or undo together.

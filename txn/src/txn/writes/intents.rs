@@ -36,6 +36,7 @@ use crate::gateway::participant::IntentConditions;
 use crate::gateway::participant::set::ParticipantHandle;
 use crate::leaseholder::commands::write_intents::intent_bytes;
 use crate::leaseholder::concurrency::admit::next_key;
+use crate::state::attempt::DeclineReason;
 use crate::state::buffer::{BufferEntry, BufferedValue, Values};
 use crate::state::held_locks::{HeldLock, LockRelease};
 use crate::state::key_hash::KeyHash;
@@ -152,6 +153,7 @@ impl Txn {
     /// - Shared locks with an observed version stay in memory until the transaction ends.
     #[boxed]
     pub(crate) async fn spill_locks(&mut self) -> Result<ParticipantHandle, TxnError> {
+        self.options.require_gateway(DeclineReason::LargeState)?;
         self.flush_buffer(false).await?;
         // The flush may have followed a move.
         let mut handle = self.last_used();
@@ -181,6 +183,9 @@ impl Txn {
     /// to write in bulk. A bulk write would first turn each buffered key into an individual intent,
     /// and the commit would have to resolve them all.
     pub fn should_buffer(&self, keys: usize, bytes: usize) -> bool {
+        if self.options.attempt.is_some() {
+            return true;
+        }
         let buffered = self.writes.buffer.iter().len();
         self.intents.is_none()
             && buffered >= MIN_COSTLY_FLUSH_KEYS
@@ -348,6 +353,7 @@ impl Txn {
         first: &Bytes,
         last: &Bytes,
     ) -> Result<(), TxnError> {
+        self.options.require_gateway(DeclineReason::LargeState)?;
         let (shard_id, coverage) = (handle.shard_id(), self.routed_coverage(handle));
         if self.intents.is_none() {
             let (identity, ignored, spans) = (self.new_identity(first.clone()), Vec::new(), BTreeMap::new());

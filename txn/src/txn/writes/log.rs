@@ -24,6 +24,8 @@ use cairn_kv::mvcc::{SeqNum, TxnId};
 use cairn_kv::version::LOG_KEY_MARKER;
 
 use super::MAX_KEY_BYTES;
+use crate::proto::{ChangeLogState, LogSegment};
+use crate::rpc::convert::malformed;
 use crate::state::buffer::BufferedValue;
 use crate::state::key_hash::KeyHash;
 use crate::txn::commit::new_txn_id;
@@ -52,7 +54,7 @@ pub struct LogEntry<'a> {
 pub(crate) struct ChangeLog {
     id: TxnId,
     topic: u64,
-    default_anchor: &'static [u8],
+    default_anchor: Bytes,
     /// The anchor, and the sequence number at which it was set.
     anchor: Option<(SeqNum, Bytes)>,
     /// Never decreases, so no key is written twice.
@@ -131,7 +133,7 @@ impl Writes {
             let mut record_count: u32 = group.iter().map(|segment| segment.record_count).sum();
             // A rollback that removes the anchor must remove its entries.
             let anchor = log.anchor.as_ref().filter(|(set_at, _)| *set_at <= seq);
-            let anchor = anchor.map_or(log.default_anchor, |(_, key)| &key[..]);
+            let anchor = anchor.map_or(&log.default_anchor[..], |(_, key)| &key[..]);
             for bytes in pending[start..end].chunks(ENTRY_BYTES) {
                 let key =
                     Bytes::from([anchor, &LOG_KEY_MARKER, &log.id, &log.next_entry.to_be_bytes()].concat());
@@ -168,6 +170,7 @@ impl Txn {
         self.writes.commit_no_earlier_than(self.writes.started_at);
         let log = self.writes.log.get_or_insert_with(|| {
             let (id, pending, segments) = (new_txn_id(&self.db), Vec::new(), Vec::new());
+            let default_anchor = Bytes::from_static(default_anchor);
             Box::new(ChangeLog { id, topic, default_anchor, anchor: None, next_entry: 0, pending, segments })
         });
         assert_eq!(log.topic, topic, "a log has one topic");
@@ -196,6 +199,36 @@ impl Txn {
 }
 
 impl ChangeLog {
+    pub(super) fn export(&self) -> ChangeLogState {
+        let ChangeLog { id, topic, default_anchor, anchor, next_entry, pending, segments } = self;
+        let (mut start, (anchor_seq, anchor)) = (0, anchor.clone().unzip());
+        let segments = segments.iter().map(|&Segment { seq, end, record_count }| {
+            let records = Bytes::copy_from_slice(&pending[std::mem::replace(&mut start, end)..end]);
+            LogSegment { seq, record_count, records }
+        });
+        ChangeLogState {
+            id: Bytes::copy_from_slice(id),
+            topic: *topic,
+            default_anchor: default_anchor.clone(),
+            anchor,
+            anchor_seq: anchor_seq.unwrap_or(0),
+            next_entry: *next_entry,
+            segments: segments.collect(),
+        }
+    }
+
+    pub(super) fn import(state: ChangeLogState) -> Result<ChangeLog, TxnError> {
+        let ChangeLogState { id, topic, default_anchor, anchor, anchor_seq, next_entry, segments: listed } =
+            state;
+        let (mut pending, mut segments) = (Vec::<u8>::new(), Vec::new());
+        for LogSegment { seq, record_count, records } in listed {
+            pending.extend_from_slice(&records);
+            segments.push(Segment { seq, end: pending.len(), record_count });
+        }
+        let (id, anchor) = (id[..].try_into().map_err(|_| malformed())?, anchor.map(|key| (anchor_seq, key)));
+        Ok(ChangeLog { id, topic, default_anchor, anchor, next_entry, pending, segments })
+    }
+
     /// Returns whether there are no pending records.
     pub(crate) fn is_empty(&self) -> bool {
         self.segments.is_empty()

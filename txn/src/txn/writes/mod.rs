@@ -6,6 +6,7 @@ pub(crate) mod forwarding;
 pub(crate) mod intents;
 pub(crate) mod log;
 pub(crate) mod savepoint;
+mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,6 +50,8 @@ pub struct Writes {
     last_written_seq: SeqNum,
     /// The sequence numbers of savepoints and views.
     marks: Vec<SeqNum>,
+    /// In a worker's copy, the writes and marks up to this sequence number are the gateway's.
+    inherited_seq: SeqNum,
     /// The length of `marks` at which pruning is worthwhile.
     prune_marks_at: usize,
     /// Cache of `marks` plus the read positions of the running statements. Cleared whenever one of

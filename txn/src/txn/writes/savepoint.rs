@@ -10,6 +10,7 @@ use cairn_kv::boxed;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::probe::TxnEvent;
 
+use crate::state::attempt::DeclineReason;
 use crate::txn::moves::following_moves;
 use crate::{Txn, TxnError, Writes};
 
@@ -73,7 +74,8 @@ impl Writes {
         let mut points = points.to_vec();
         points.extend(self.outer_read_seqs.iter().chain([&self.read_seq]).map(|seq| Savepoint(*seq)));
         points.sort_unstable();
-        self.marks.retain(|mark| points.binary_search(&Savepoint(*mark)).is_ok());
+        self.marks
+            .retain(|mark| *mark <= self.inherited_seq || points.binary_search(&Savepoint(*mark)).is_ok());
         self.marks.sort_unstable();
         self.marks.dedup();
         // If most are in use, avoid pruning again at every statement.
@@ -146,6 +148,11 @@ impl Txn {
 
     /// Like [`Txn::rollback_to`], but keeps all locks.
     pub fn undo_writes(&mut self, savepoint: Savepoint) {
+        if let Some(attempt) =
+            self.options.attempt.as_ref().filter(|_| savepoint.0 < self.writes.inherited_seq)
+        {
+            attempt.decline(DeclineReason::Failed);
+        }
         self.report(|| TxnEvent::Undo(savepoint.0));
         self.writes.buffer.rollback_to(savepoint.0);
         self.writes.log.iter_mut().for_each(|log| log.rollback_to(savepoint.0));

@@ -1,0 +1,33 @@
+//! Statement shipping: runs a statement at a remote leaseholder, in a copy of its transaction.
+//! `docs/design/statement-shipping.md` describes the protocol.
+//!
+//! - `gateway` sends the transaction's state, and adopts the state that returns.
+//! - `worker` builds the copy, and exports or commits it.
+//! - `transfer` converts the state in both directions.
+
+mod gateway;
+mod transfer;
+mod worker;
+
+use crate::cluster_version::STATEMENT_SHIPPING;
+pub use crate::state::attempt::{Attempt, DeclineReason};
+use crate::{Db, ShippingMode};
+pub use gateway::{Outgoing, Shipped, home_shard, ship};
+pub use worker::{Ending, ShippedStatement};
+
+impl Db {
+    /// Returns whether another node may hold a lease.
+    #[inline]
+    pub fn has_remote_leaseholders(&self) -> bool {
+        if self.is_multi_shard() { !self.leads_all_shards() } else { !self.has_lease() }
+    }
+
+    /// Returns the mode that applies to a session that has asked for `requested`.
+    pub fn shipping_mode(&self, requested: ShippingMode) -> ShippingMode {
+        match self.config.shipping {
+            _ if self.cluster_version() < STATEMENT_SHIPPING => ShippingMode::Off,
+            ShippingMode::Auto => requested,
+            configured => configured,
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! The copy of a transaction in which a worker runs a shipped statement.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use bytes::Bytes;
+use cairn_kv::probe::TxnEvent;
+use cairn_kv::{Timestamp, boxed};
+use cairn_raft::ShardId;
+use prost::Message;
+use tokio::sync::oneshot;
+
+use super::{Attempt, DeclineReason};
+use crate::gateway::participant::Participant;
+use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
+use crate::leaseholder::serve::execute::{MAX_KEPT_RESULT_BYTES, StatementWork, WorkResult};
+use crate::rpc::convert::malformed;
+use crate::rpc::{ExecuteResponse, MAX_MESSAGE_BYTES};
+use crate::state::commit::TxnIdentity;
+use crate::state::held_locks::HeldLocks;
+use crate::{Db, Participants, Txn, TxnError, TxnOptions};
+
+/// The number of reads at other nodes that a worker makes before it declines.
+const MAX_REMOTE_READS: u32 = 8;
+
+/// Leaves room for the envelope.
+const MAX_RESPONSE_BYTES: usize = MAX_MESSAGE_BYTES - (64 << 10);
+
+/// What follows a statement that is a whole transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// The gateway has more to do in the transaction.
+    Continue,
+    Commit,
+    Rollback,
+}
+
+/// A statement that has reached its leaseholder. Dropping it sends the response, which is a decline
+/// unless it was finished. The transaction from [`ShippedStatement::begin`] must be dropped first.
+pub struct ShippedStatement {
+    db: Arc<Db>,
+    work: Box<StatementWork>,
+    attempt: Arc<Attempt>,
+    /// The number of partial schema changes that this node knew when the statement began.
+    partial_changes: u64,
+    result: Option<Box<WorkResult>>,
+    sender: Option<oneshot::Sender<WorkResult>>,
+}
+
+impl Db {
+    /// Lets this node run shipped statements. Until then, it declines them. `runner` must not block.
+    pub fn set_statement_runner(&self, runner: Box<dyn Fn(ShippedStatement) + Send + Sync>) {
+        let start = move |db, work, sender| runner(ShippedStatement::new(db, work, sender));
+        self.statement_runner.get_or_init(|| Box::new(start));
+    }
+}
+
+impl ShippedStatement {
+    fn new(db: Arc<Db>, work: StatementWork, sender: oneshot::Sender<WorkResult>) -> ShippedStatement {
+        let request = &work.request;
+        let attempt = Arc::new(Attempt {
+            cancel: work.cancel.clone(),
+            gateway: work.requester.node,
+            home: Some(work.leaseholder.shard_id),
+            objects_elsewhere: request.objects_elsewhere.clone(),
+            // Otherwise the copy could not tell whether a partial change has bypassed a table lock.
+            may_read_elsewhere: request.objects_elsewhere.is_empty() && !request.has_moved,
+            checkpoints_left: AtomicU32::new(request.decline_at),
+            ..Attempt::default()
+        });
+        let partial_changes = db.partial_changes.count();
+        ShippedStatement {
+            db,
+            work: Box::new(work),
+            attempt,
+            partial_changes,
+            result: None,
+            sender: Some(sender),
+        }
+    }
+
+    /// Passes a statement to the node's runner, and waits for the response.
+    pub(crate) async fn submit(db: Arc<Db>, work: StatementWork) -> WorkResult {
+        let is_informed = db.partial_changes.count() >= work.request.partial_changes
+            || db.learn_partial_changes(db.store().hlc().last(), &work.cancel).await.is_ok();
+        let Some(runner) = db.statement_runner.get().filter(|_| is_informed) else {
+            return Ok((ExecuteResponse::of_decline(DeclineReason::Busy), None));
+        };
+        let (sender, receiver) = oneshot::channel();
+        runner(Arc::clone(&db), work, sender);
+        receiver.await.unwrap_or_else(|_| Err(worker_stopped()))
+    }
+
+    pub fn attempt(&self) -> &Arc<Attempt> {
+        &self.attempt
+    }
+
+    /// Returns [`super::Outgoing::statement`].
+    pub fn statement(&self) -> Bytes {
+        self.work.request.statement.clone()
+    }
+
+    /// Returns whether [`ShippedStatement::finish`] may end the transaction.
+    pub fn is_whole_txn(&self) -> bool {
+        self.work.request.is_whole_txn
+    }
+
+    /// Returns the copy of the transaction. Call it once. The session, the token and the attempt in
+    /// `options` are replaced.
+    pub fn begin(&mut self, options: TxnOptions) -> Result<Txn, TxnError> {
+        let (state, work) = (std::mem::take(&mut self.work.request.state), &*self.work);
+        let (session, cancel, attempt) =
+            (work.requester.session, work.cancel.clone(), Some(self.attempt.clone()));
+        let mut txn = self.db.begin(TxnOptions { session, cancel, attempt, ..options });
+        let shard_id = work.leaseholder.shard_id;
+        txn.participants = Participants::new(ParticipantState::new(shard_id, Participant::for_worker(work)));
+        let home = txn.last_used();
+        if txn.routed_coverage(home) != work.request.coverage {
+            return Err(self.attempt.decline(DeclineReason::Moved));
+        }
+        // Locks are valid only for the partial changes that were known when they were taken.
+        let has_locks = !state.locks.is_empty() || !work.request.objects_elsewhere.is_empty();
+        let known = work.request.partial_changes;
+        if self.partial_changes < known || self.partial_changes > known && has_locks {
+            return Err(self.attempt.decline(DeclineReason::Failed));
+        }
+        txn.participants[home].locks =
+            HeldLocks::import(&state.locks, Some(&*work.locks)).ok_or_else(malformed)?;
+        // The pin also keeps routing from removing this participant.
+        let read_ts = if state.snapshot.is_pending {
+            self.db.store().hlc().last()
+        } else {
+            Timestamp(state.snapshot.read_ts)
+        };
+        let pin = work.leaseholder.snapshots.pin_at(read_ts);
+        txn.participants[home].pin =
+            Some(pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?);
+        txn.writes.inherit_marks(&state.writes);
+        txn.import_state(shard_id, state)?;
+        if !txn.snapshot.is_pending() {
+            txn.report(|| TxnEvent::InheritSnapshot);
+        }
+        for (key, entry) in txn.writes.buffer().iter() {
+            for (seq, value) in &entry.values {
+                txn.report(|| TxnEvent::Write { key, value: value.value(), seq: *seq, is_certain: true });
+            }
+        }
+        Ok(txn)
+    }
+
+    /// Returns whether the statement has locked a row in `txn`.
+    pub fn has_new_row_locks(&self, txn: &Txn) -> bool {
+        let mut locks = txn.participants.iter().flat_map(|state| state.locks.iter());
+        locks.any(|lock| {
+            !lock.is_object_lock()
+                && self
+                    .work
+                    .locks
+                    .find(&lock.key, lock.hash)
+                    .is_none_or(|lent| lent.strengths() != lock.strengths())
+        })
+    }
+
+    /// Sets the response. It has `output`, or `if_declined` if the attempt is declined.
+    #[boxed]
+    pub async fn finish(&mut self, mut txn: Txn, ending: Ending, output: Bytes, if_declined: Bytes) {
+        // This remains if the task is dropped during the commit.
+        self.result = self.work.request.commit_as.as_ref().map(|_| Box::new(Err(worker_stopped())));
+        let result = match self.conclude(&mut txn, ending, output).await {
+            result @ (Ok(_) | Err(TxnError::Ambiguous(_))) => result,
+            Err(_) => Ok((ExecuteResponse { output: if_declined, ..self.decline_response() }, None)),
+        };
+        self.result = Some(Box::new(result));
+    }
+
+    /// Any error except [`TxnError::Ambiguous`] declines the attempt.
+    async fn conclude(&self, txn: &mut Txn, ending: Ending, output: Bytes) -> WorkResult {
+        self.check_attempt()?;
+        let home = txn.route_to_shard(self.work.leaseholder.shard_id)?;
+        let assumed_keys: Vec<Bytes> =
+            std::mem::take(&mut *self.attempt.assumed_keys.lock()).into_iter().collect();
+        let mut response = ExecuteResponse {
+            output,
+            was_canceled: self.attempt.cancel.is_canceled(),
+            ..ExecuteResponse::default()
+        };
+        if self.is_whole_txn() && ending == Ending::Rollback && assumed_keys.is_empty() {
+            return Ok((response, None));
+        }
+        if self.is_whole_txn()
+            && ending == Ending::Commit
+            && self.prepare_commit(txn, home, &assumed_keys, &mut response)?
+        {
+            response.commit_ts = Some(txn.commit().await?.0);
+            return Ok((response, None));
+        }
+        txn.surrender_leases(|_| true).await?;
+        let state =
+            txn.export_state(home, MAX_RESPONSE_BYTES).map_err(|reason| self.attempt.decline(reason))?;
+        (response.state, response.assumed_keys, response.worker) =
+            (Some(state), assumed_keys, self.db.txn_key(txn.id));
+        if response.encoded_len() > MAX_RESPONSE_BYTES {
+            return Err(self.attempt.decline(DeclineReason::LargeState));
+        }
+        self.check_attempt()?;
+        Ok((response, Some(std::mem::take(&mut txn.participants[home].locks))))
+    }
+
+    fn check_attempt(&self) -> Result<(), TxnError> {
+        if self.attempt.declined().is_some() || self.db.partial_changes.count() != self.partial_changes {
+            return Err(self.attempt.decline(DeclineReason::StaleCatalog));
+        }
+        self.attempt.checkpoint()
+    }
+
+    /// Returns whether the home shard can commit alone, and if so completes `response`.
+    fn prepare_commit(
+        &self,
+        txn: &mut Txn,
+        home: ParticipantHandle,
+        assumed_keys: &[Bytes],
+        response: &mut ExecuteResponse,
+    ) -> Result<bool, TxnError> {
+        if !txn.has_writes() {
+            return Ok(assumed_keys.is_empty());
+        }
+        let Some(identity) = &self.work.request.commit_as else { return Ok(false) };
+        txn.writes.buffer_log(true);
+        let committed = ExecuteResponse {
+            has_written: true,
+            increments: txn.writes.export_increments(),
+            ..response.clone()
+        };
+        let can_commit = committed.encoded_len() <= MAX_KEPT_RESULT_BYTES
+            && txn.writes.buffer().iter().all(|(key, _)| txn.shard_of(key) == home.shard_id())
+            && txn.participants.except(home).all(ParticipantState::has_no_dependencies)
+            && txn.lock_assumed_in_copies(assumed_keys)?;
+        if can_commit {
+            txn.participants[home]
+                .participant
+                .commit_as(TxnIdentity::try_from(identity)?, committed.encode_to_vec());
+            *response = committed;
+        }
+        Ok(can_commit)
+    }
+
+    fn decline_response(&self) -> ExecuteResponse {
+        ExecuteResponse::of_decline(self.attempt.declined().unwrap_or(DeclineReason::Failed))
+    }
+}
+
+impl Drop for ShippedStatement {
+    fn drop(&mut self) {
+        let result = self.result.take().map_or_else(|| Ok((self.decline_response(), None)), |result| *result);
+        if let Some(sender) = self.sender.take()
+            && let Err(Ok((_, Some(locks)))) = sender.send(result)
+        {
+            self.work.leaseholder.reduce_locks(self.work.requester.owner, &locks, &self.work.locks);
+        }
+    }
+}
+
+impl Txn {
+    /// In a worker, checks an access to rows of a shard.
+    pub(crate) fn check_worker_access(&self, attempt: &Attempt, shard_id: ShardId) -> Result<(), TxnError> {
+        let is_allowed = attempt.home == Some(shard_id)
+            || attempt.may_read_elsewhere
+                && (!self.participants.is_remote_shard(&self.db, &self.options, shard_id)
+                    || attempt.remote_reads.fetch_add(1, Ordering::Relaxed) < MAX_REMOTE_READS);
+        if is_allowed { attempt.checkpoint() } else { Err(attempt.decline(DeclineReason::OtherShard)) }
+    }
+}
+
+fn worker_stopped() -> TxnError {
+    TxnError::Ambiguous("the worker at its leaseholder has stopped".into())
+}
