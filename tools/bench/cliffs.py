@@ -6,6 +6,10 @@ Each query shape runs with several sets of values, as literals or as a prepared 
 that is cached for unsuitable values shows up too. A cliff is a query that takes more than 10 ms and
 10 times as long as on PostgreSQL, in the best of 3 runs.
 
+With --distributed, it compares distributed with plain tables on three nodes, from a node without any
+lease, and adds writes and partitions (tenant_queries.py). A statement that names its tenant and uses
+no global index may take 2 times as long plus 2 ms, and any other 10 times plus 20 ms.
+
 Fails if any rows differ, or if there are more cliffs than --max-cliffs. --smoke compares only rows.
 """
 
@@ -20,7 +24,9 @@ import sys
 import tempfile
 
 import orm_queries
+import tenant_queries
 from peers import Cairn, Postgres, progress, run_in_parallel
+from replicated import CairnCluster
 
 CLIFF_RATIO = 10
 CLIFF_MILLISECONDS = 10
@@ -62,7 +68,8 @@ def main():
     parser.add_argument("--cairn", required=True, help="path of a release build of cairn")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="default: a new one")
     parser.add_argument("--queries", type=int, default=5_000)
-    parser.add_argument("--max-cliffs", type=int, default=5)
+    parser.add_argument("--max-cliffs", type=int, help="default: 5, or 0 with --distributed")
+    parser.add_argument("--distributed", action="store_true", help="compare distributed with plain tables")
     parser.add_argument("--orders", type=int, default=200_000, help="rows in the main table")
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="a setting for Cairn's session")
     parser.add_argument("--rows-only", action="store_true", help="ignore the times")
@@ -70,32 +77,50 @@ def main():
     args = parser.parse_args()
     if args.smoke:
         args.seed, args.queries, args.orders, args.rows_only = 1, 200, 2_000, True
+    if args.max_cliffs is None:
+        args.max_cliffs = 0 if args.distributed else 5
     with tempfile.TemporaryDirectory(prefix="cairn-cliffs-") as root:
         os.chmod(root, 0o755)
-        peers = [Postgres(root), Cairn(root, args.cairn)]
+        peers = [CairnCluster(root, args.cairn)] if args.distributed else [Postgres(root), Cairn(root, args.cairn)]
         try:
             for peer in peers:
                 peer.start()
             progress(f"seed {args.seed}: loading {args.orders:,} orders")
-            run_in_parallel(peers, lambda peer: peer.psql(*orm_queries.setup(args.orders)))
-            counts = search(args, [Session(peer) for peer in peers])
+            workload = tenant_queries if args.distributed else orm_queries
+            run_in_parallel(peers, lambda peer: peer.psql(*workload.setup(args.orders)))
+            counts = search(args, schema_sessions(*peers) if args.distributed else [Session(peer) for peer in peers])
         finally:
             for peer in peers:
                 peer.stop()
-    print("| Seed | Queries | Different results | Cliffs | Timed out on PostgreSQL |\n|--:|--:|--:|--:|--:|")
+    print(f"| Seed | Queries | Different results | Cliffs | Timed out on {baseline_name(args)} |\n|--:|--:|--:|--:|--:|")
     print("|", " | ".join(map(str, [args.seed, args.queries, *counts.values()])), "|")
     sys.exit(counts["different"] > 0 or counts["cliffs"] > args.max_cliffs)
 
 
+def baseline_name(args):
+    return "plain tables" if args.distributed else "PostgreSQL"
+
+
+def schema_sessions(cluster):
+    """Moves all leases off one node, and returns a session there for each schema."""
+    *holders, gateway = cluster.leader_first()
+    for index, shard in enumerate(dict.fromkeys(row["shard_id"] for row in cluster.ranges("distributed.orders"))):
+        cluster.psql(f"ALTER RANGE {shard} RELOCATE LEASE TO {holders[(index + 1) % len(holders)].number}")
+    sessions = [Session(gateway) for _ in tenant_queries.SCHEMAS]
+    for session, schema in zip(sessions, tenant_queries.SCHEMAS):
+        session.execute(f"SET search_path = {schema}")
+    return sessions
+
+
 def search(args, sessions):
     """Runs the queries, prints the findings, and returns their numbers."""
-    postgres, cairn = sessions
+    reference, cairn = sessions
     for setting in args.set:
         cairn.execute("SET {} = '{}'".format(*setting.split("=", 1)))
     for session in sessions:
         session.execute(f"SET statement_timeout = '{0 if args.rows_only else 10}s'")
-    counts = {"different": 0, "cliffs": 0, "timed out on PostgreSQL": 0}
-    queries = orm_queries.generate(random.Random(args.seed), args.orders)
+    counts = {"different": 0, "cliffs": 0, "timed out": 0}
+    queries = orm_queries.generate(random.Random(args.seed), args.orders, args.distributed and tenant_queries.random_template)
     prepared = None
     for prepare, sql in itertools.islice(queries, args.queries):
         if prepare and prepare != prepared:
@@ -103,9 +128,9 @@ def search(args, sessions):
             for session in sessions:
                 session.execute("DEALLOCATE ALL")
                 session.execute(prepare)
-        expected = postgres.run(sql)
+        expected = reference.run(sql)
         if has_timed_out(expected):
-            counts["timed out on PostgreSQL"] += 1
+            counts["timed out"] += 1
             continue
         if any(line.startswith("ERROR") for line in expected.lines):
             sys.exit(f"invalid query: {prepare} {sql}: {expected.lines}")
@@ -113,10 +138,10 @@ def search(args, sessions):
         if found.lines != expected.lines and not has_timed_out(found):
             counts["different"] += 1
             pairs = itertools.zip_longest(expected.lines, found.lines)
-            title = "PostgreSQL returned {!r}, Cairn {!r}".format(*next((a, b) for a, b in pairs if a != b))
-        elif not args.rows_only and (slow := confirm_cliff(cairn, sql, found, expected.milliseconds)):
+            title = "expected {!r}, found {!r}".format(*next((a, b) for a, b in pairs if a != b))
+        elif not args.rows_only and (slow := confirm_cliff(args, sessions, (prepare, sql), found, expected.milliseconds)):
             counts["cliffs"] += 1
-            title = f"{slow:.1f} ms, PostgreSQL {expected.milliseconds:.1f} ms"
+            title = f"{slow:.1f} ms, {baseline_name(args)} {expected.milliseconds:.1f} ms"
         else:
             continue
         print(f"-- {title}", *(f"{text};" for text in (prepare, sql) if text), sep="\n")
@@ -128,13 +153,20 @@ def has_timed_out(response):
     return response.lines == ["ERROR:  57014"]
 
 
-def confirm_cliff(cairn, sql, first, baseline):
+def confirm_cliff(args, sessions, statement, first, baseline):
     """Returns Cairn's best time in milliseconds if every run is too slow, and otherwise None."""
     if has_timed_out(first):
         return first.milliseconds
+    (reference, cairn), (prepare, sql) = sessions, statement
     limit, best = max(CLIFF_MILLISECONDS, CLIFF_RATIO * baseline), first.milliseconds
+    if args.distributed:
+        plan = " ".join(cairn.run(f"EXPLAIN {sql}").lines) if best > 2 * baseline else ""
+        limit = tenant_queries.limit_milliseconds(prepare or sql, plan, baseline)
     for _ in range(RUNS - 1):
         if best > limit:
+            if args.distributed:
+                # Both schemas must get the same writes.
+                reference.run(sql)
             best = min(best, cairn.run(sql).milliseconds)
     return best if best > limit else None
 

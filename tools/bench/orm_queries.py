@@ -8,6 +8,7 @@ import datetime
 import re
 
 VALUES_PER_SHAPE = 5
+TENANTS = 200
 STATUSES = ["done", "shipped", "open", "refunded", "unused"]
 
 
@@ -123,6 +124,7 @@ def random_values(rng, orders):
     numbers = {"user": users, "country": 100, "product": orders // 100, "category": 30, "amount": 10_000, "shop": 50}
     return {name: ("int", up_to(count)) for name, count in numbers.items()} | {
         "order": ("int", order),
+        "tenant": ("int", order % TENANTS),
         "optional_user": ("int", rng.choice(["NULL", up_to(users)])),
         "users": ("int[]", "'{%s}'" % ",".join(str(rng.randint(1, users)) for _ in range(up_to(50)))),
         "email": ("text", f"'user{up_to(users)}@example.com'"),
@@ -136,10 +138,10 @@ def random_values(rng, orders):
     }
 
 
-def generate(rng, orders):
+def generate(rng, orders, draw_template=None):
     """Yields pairs of a PREPARE statement, or None, and a statement to run. Never ends."""
     while True:
-        template, is_prepared = random_template(rng), rng.random() < 0.5
+        template, is_prepared = (draw_template or random_template)(rng), rng.random() < 0.5
         names = sorted(set(re.findall(r"<(\w+)>", template)))
         for _ in range(VALUES_PER_SHAPE if names else 1):
             values = random_values(rng, orders)
@@ -160,15 +162,26 @@ def where(conditions):
     return " WHERE " + " AND ".join(conditions) if conditions else ""
 
 
-def random_template(rng):
-    """Returns a query about one table, which has the alias t."""
+def random_template(rng, by_tenant=False):
+    """Returns a query about one table, which has the alias t.
+
+    With `by_tenant`, it names one value of the column `tenant`, which all tables but `products` must
+    have, and also joins on that column.
+    """
+
+    def same_tenant(table, alias, other=None):
+        value = f"{other}.tenant" if other else "<tenant>"
+        return [f"{alias}.tenant = {value}"] if by_tenant and table != "products" else []
+
     table = rng.choice(["orders", "orders", "orders", "users", "users", "items", "products"])
     source, columns, conditions = f"{table} t", ["t.*"], filters(rng, table, "t", [0, 1, 1, 2, 2, 3])
+    conditions += same_tenant(table, "t")
     joined = [(table, "t")]
     for child, alias in joined:
         for _, column, parent in (key for key in FOREIGN_KEYS if key[0] == child and rng.random() < 0.35):
             other = f"p{len(joined)}"
             source += f" {rng.choice(['JOIN', 'LEFT JOIN'])} {parent} {other} ON {other}.id = {alias}.{column}"
+            source += "".join(f" AND {equality}" for equality in same_tenant(parent, other, alias))
             columns += rng.choice([[], [f"{other}.*"]])
             conditions += filters(rng, parent, other, [0, 0, 1])
             joined.append((parent, other))
@@ -181,6 +194,7 @@ def random_template(rng):
     if children and rng.random() < 0.5:
         child, column, _ = rng.choice(children)
         link, own = f"c.{column} = t.id", filters(rng, child, "c", [0, 1, 1, 2])
+        own += same_tenant(child, "c")
         related = f"FROM {child} c{where([link, *own])}"
         match rng.randrange(8):
             case 0:
