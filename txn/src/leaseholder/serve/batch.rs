@@ -1,5 +1,5 @@
 //! The handlers for batch requests ([`crate::txn::batch`]). Each item runs through the handler
-//! of the corresponding single request.
+//! of the corresponding single request, except that short spans of buckets share one iterator.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,15 +9,18 @@ use cairn_kv::{Timestamp, boxed};
 use prost::Message;
 
 use super::{MAX_RESPONSE_BYTES, SequencedContext};
-use crate::leaseholder::Leaseholder;
 use crate::leaseholder::intents::holder::IntentHolder;
+use crate::leaseholder::{Leaseholder, OwnWrites};
 use crate::rpc::convert::malformed;
 use crate::rpc::{
-    BatchedLock, LockBatchRequest, LockBatchResponse, LockRequest, LockResponse, ObjectLocks, ReadLocked,
-    RequestBody, ResponseBody, ScanBatchRequest, ScanBatchResponse, ScanRequest, ScanResponse,
+    BatchedLock, KeyValue, LockBatchRequest, LockBatchResponse, LockRequest, LockResponse, ObjectLocks,
+    ReadLocked, RequestBody, ResponseBody, ScanBatchRequest, ScanBatchResponse, ScanRequest, ScanResponse,
 };
 use crate::state::key_hash::KeyHash;
 use crate::{CancelToken, LockStrength, TxnError};
+
+/// A span of a bucket with more keys than this is worth an iterator of its own.
+const MAX_SHORT_SPAN_KEYS: u32 = 16;
 
 impl Leaseholder {
     /// Returns whether the shard owns the keys of a batch request, and those that must be absent.
@@ -41,16 +44,25 @@ impl Leaseholder {
         cancel: &CancelToken,
     ) -> Result<ResponseBody, TxnError> {
         let (mut scans, mut rows_left, mut bytes) = (Vec::<ScanResponse>::new(), batch.max_rows, 0);
-        for scan in batch.scans {
-            let read_ts = scans.first().map_or(scan.read_ts, |first| first.read_ts);
+        let read_ts = self.read_ts_or_now(batch.scans.first().ok_or_else(malformed)?.read_ts).await?;
+        let mut short = vec![None; batch.scans.len()];
+        if holder.is_none() {
+            self.read_short_spans(&batch.scans, read_ts, &mut short)?;
+            self.confirm_read(read_ts, cancel).await?;
+        }
+        for (scan, known) in batch.scans.into_iter().zip(short) {
             let scan = ScanRequest {
-                read_ts,
+                read_ts: read_ts.0,
                 max_rows: scan.max_rows.min(rows_left),
                 own: batch.own.clone(),
                 ..scan
             };
-            let ResponseBody::Scan(chunk) = self.handle_scan(scan, holder.clone(), cancel).await? else {
-                unreachable!("a scan returns rows")
+            let chunk = match known {
+                Some(chunk) => chunk,
+                None => match self.handle_scan(scan, holder.clone(), cancel).await? {
+                    ResponseBody::Scan(chunk) => chunk,
+                    _ => unreachable!("a scan returns rows"),
+                },
             };
             bytes += chunk.encoded_len();
             if bytes > MAX_RESPONSE_BYTES && !scans.is_empty() {
@@ -63,6 +75,53 @@ impl Leaseholder {
             }
         }
         Ok(ResponseBody::ScanBatch(ScanBatchResponse { scans }))
+    }
+
+    /// Answers those of `scans` that find few keys in a bucket, with one forward iterator. A search
+    /// without the distribution column has a span in each bucket, and most of them are empty. The
+    /// reader must have no intents, and the caller must confirm the read.
+    fn read_short_spans(
+        &self,
+        scans: &[ScanRequest],
+        read_ts: Timestamp,
+        results: &mut [Option<ScanResponse>],
+    ) -> Result<(), TxnError> {
+        let is_eligible = |scan: &ScanRequest| {
+            !scan.is_skip_locked_scan
+                && scan.span.start < scan.span.end
+                && scan.span.start.first().is_some_and(|first| self.node.config.buckets.contains(first))
+        };
+        let mut order: Vec<usize> = (0..scans.len()).filter(|at| is_eligible(&scans[*at])).collect();
+        order.sort_by_key(|at| &scans[*at].span.start);
+        order.dedup_by(|next, last| scans[*next].span.start < scans[*last].span.end);
+        let spans: Vec<_> = order.iter().map(|at| (&scans[*at].span.start, &scans[*at].span.end)).collect();
+        let max_keys =
+            scans.iter().map(|scan| scan.max_rows).max().unwrap_or(0).clamp(1, MAX_SHORT_SPAN_KEYS);
+        let found = self.scan_prefixes(&spans, max_keys as usize, read_ts, OwnWrites::default())?;
+        for (at, prefix) in order.into_iter().zip(found) {
+            let scan = &scans[at];
+            if prefix.resume.is_none()
+                || !scan.reverse && prefix.iter().count() >= scan.max_rows.max(1) as usize
+            {
+                let mut rows: Vec<KeyValue> = prefix
+                    .iter()
+                    .map(|(key, value)| KeyValue {
+                        key: Bytes::copy_from_slice(key),
+                        value: Bytes::copy_from_slice(value),
+                    })
+                    .collect();
+                if scan.reverse {
+                    rows.reverse();
+                }
+                results[at] = Some(ScanResponse {
+                    rows,
+                    resume: prefix.resume,
+                    read_ts: read_ts.0,
+                    applied: Vec::new(),
+                });
+            }
+        }
+        Ok(())
     }
 
     #[boxed]
