@@ -13,7 +13,7 @@ use cairn_kv::boxed;
 use cairn_sql_catalog::codec::Renumbering;
 use cairn_sql_catalog::descriptor::namespace::public;
 use cairn_sql_catalog::descriptor::sequence::copy_position;
-use cairn_sql_catalog::rowenc::bucket::{IndexStorage, continue_scan};
+use cairn_sql_catalog::rowenc::bucket::IndexStorage;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::large_object;
 use cairn_sql_catalog::rowenc::large_value::StoredRow;
@@ -162,7 +162,7 @@ impl Ddl<'_> {
                 };
                 let next = reader.scan(&scan, &mut take).await?;
                 failure.map_or(Ok(()), Err)?;
-                rest = continue_scan(scan, next);
+                rest = from.index.continue_scan(scan, next);
                 if bytes >= CHUNK_BYTES {
                     insert_sorted(self.txn, std::mem::take(&mut entries)).await?;
                     bytes = 0;
@@ -191,7 +191,7 @@ async fn check_copyable(reader: &mut Txn, catalog: &Catalog, table: &TableDesc) 
             false
         };
         let next = reader.scan(&scan, &mut on_row).await?;
-        rest = continue_scan(scan, next);
+        rest = table.row_storage().continue_scan(scan, next);
     }
     if !found_oids {
         return Ok(());

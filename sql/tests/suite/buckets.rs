@@ -88,6 +88,25 @@ fn a_statement_for_one_tenant_uses_one_shard() {
 }
 
 #[test]
+fn a_search_of_all_buckets_takes_few_requests() {
+    with_gateway(BLOG, async |cluster, mut client| {
+        client.sql("SET enable_seqscan = off").await;
+        let mut costly = Vec::new();
+        for sql in [
+            "SELECT at FROM post WHERE at IN (1, 3, 5, 7, 9, 11, 13, 15, 17, 19, 21, 23) ORDER BY at OFFSET 11 => 23",
+            "SELECT at FROM post ORDER BY at DESC OFFSET 500 LIMIT 1 => 100",
+            "SELECT sum((SELECT id FROM post WHERE topic = g ORDER BY id DESC LIMIT 1)) FROM generate_series(1, 20) g => 10210",
+            "SELECT count(*) FROM post WHERE tags && '{1,2}' => 24",
+            "SELECT id FROM post ORDER BY e <-> '[45.1,0]' LIMIT 2 => 45,46",
+        ] {
+            let sent = requests(cluster, &mut client, sql).await;
+            costly.extend((sent[1] > 8).then_some((sql, sent)));
+        }
+        assert!(costly.is_empty(), "{costly:?}");
+    });
+}
+
+#[test]
 fn a_load_does_not_write_a_log_entry_for_each_bucket() {
     let schema = "CREATE TABLE t (org int, n int, v int, PRIMARY KEY (org, n)) PARTITION BY HASH (n)
             WITH (distribution_column = org);

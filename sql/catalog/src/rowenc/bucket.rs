@@ -12,10 +12,10 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use cairn_kv::encoding;
+use cairn_kv::{boxed, encoding};
 use cairn_sql_parser::ast::ExclusionOp;
-use cairn_sql_types::Oid;
-use cairn_txn::Scan;
+use cairn_sql_types::{Oid, Result};
+use cairn_txn::{Read, Scan, Txn};
 
 use super::DATA;
 use super::key::{IndexPrefix, PREFIX_LEN, index_end, index_prefix, rows_end};
@@ -174,18 +174,26 @@ pub fn index_of(key: &[u8]) -> Option<Oid> {
     (first == DATA || BUCKET_BYTES.contains(&first)).then(|| Oid::from_be_bytes(id))
 }
 
-/// Returns the rest of a scan from [`IndexStorage::scan_entries`] or [`IndexStorage::scan_rows`],
-/// or `None` at its end. `resume` is the result of [`cairn_txn::Txn::scan`].
-pub fn continue_scan(scan: Scan, resume: Option<Bytes>) -> Option<Scan> {
-    if let Some(start) = resume {
-        return Some(Scan { start, ..scan });
+/// Returns whether any of `spans` has a key. The parts of an index take one request per shard.
+#[boxed]
+pub async fn has_any_key(txn: &mut Txn, spans: Vec<(Bytes, Bytes)>) -> Result<bool> {
+    let scans: Vec<(Scan, u32)> =
+        spans.into_iter().map(|(start, end)| (Scan { start, end, reverse: false }, 1)).collect();
+    if scans.len() > 1 && txn.should_prefetch() {
+        txn.prefetch_spans(&scans, 1, Read::PLAIN).await?;
     }
-    let next = scan.end[0] + 1;
-    BUCKET_BYTES.contains(&next).then(|| Scan {
-        start: with_first_byte(&scan.start[..PREFIX_LEN], next),
-        end: with_first_byte(&scan.end, next),
-        reverse: false,
-    })
+    let mut found = false;
+    for (mut scan, _) in scans {
+        while !found {
+            let mut stop = |_: &[u8], _: &[u8]| {
+                found = true;
+                false
+            };
+            let Some(resume) = txn.scan(&scan, &mut stop).await? else { break };
+            scan.start = resume;
+        }
+    }
+    Ok(found)
 }
 
 impl IndexStorage {
@@ -250,7 +258,7 @@ impl IndexStorage {
         (with_first_byte(&index_prefix(self.id), start), with_first_byte(&index_end(self.id), end - 1))
     }
 
-    /// Starts a scan of all keys, bucket by bucket. [`continue_scan`] returns its next part.
+    /// Starts a scan of all keys, bucket by bucket. See [`IndexStorage::continue_scan`].
     pub fn scan_entries(self) -> Scan {
         first_scan(self.spans())
     }
@@ -258,6 +266,20 @@ impl IndexStorage {
     /// Like [`IndexStorage::scan_entries`], for the rows of a primary index.
     pub fn scan_rows(self) -> Scan {
         first_scan(self.row_spans())
+    }
+
+    /// Returns the rest of such a scan, or `None` at its end. `resume` is the result of
+    /// [`Txn::scan`].
+    pub fn continue_scan(self, scan: Scan, resume: Option<Bytes>) -> Option<Scan> {
+        if let Some(start) = resume {
+            return Some(Scan { start, ..scan });
+        }
+        let next = scan.end[0] + 1;
+        self.first_bytes().contains(&next).then(|| Scan {
+            start: with_first_byte(&scan.start[..PREFIX_LEN], next),
+            end: with_first_byte(&scan.end, next),
+            reverse: false,
+        })
     }
 }
 
@@ -303,7 +325,7 @@ mod tests {
     #[test]
     fn scan_visits_each_bucket_once() {
         for storage in [IndexStorage::plain(0x40ff), IndexStorage::in_all_buckets(0x40ff)] {
-            let next = |scan: &Scan| continue_scan(scan.clone(), None);
+            let next = |scan: &Scan| storage.continue_scan(scan.clone(), None);
             let scans = std::iter::successors(Some(storage.scan_entries()), next);
             assert!(scans.map(|scan| (scan.start, scan.end)).eq(storage.spans()));
         }

@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
-use cairn_sql_catalog::rowenc::bucket::continue_scan;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::large_value::{decode_columns, decode_row};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
@@ -179,7 +178,7 @@ pub async fn backfill(
         };
         // A batch is idempotent, so it can also be retried if the outcome of its commit is unknown.
         let retry_states = [SqlState::LOCK_NOT_AVAILABLE, SqlState::COMPLETION_UNKNOWN];
-        match written.map(|next| continue_scan(rest.clone(), next)) {
+        match written.map(|next| pending.table.row_storage().continue_scan(rest.clone(), next)) {
             // The backfill of a vector index has written only pending entries.
             Ok(None) => {
                 return maintain(node, pending.table.id, MergeOptions::FOREGROUND, cancel).await.map(drop);

@@ -17,7 +17,7 @@ use cairn_kv::boxed;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::codec::Renumbering;
 use cairn_sql_catalog::inheritance_tree::{InheritanceTree, TreeMember, spans_of};
-use cairn_sql_catalog::rowenc::bucket::continue_scan;
+use cairn_sql_catalog::rowenc::bucket::IndexStorage;
 use cairn_sql_catalog::rowenc::large_value::decode_row;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::{
@@ -221,7 +221,7 @@ impl OidRewriter {
         self.has_dangling = false;
         let (mut rest, mut row) = (Some(table.row_storage().scan_rows()), Vec::new());
         while rest.is_some() && self.changed == 0 {
-            for (key, value) in next_entries(txn, &mut rest).await? {
+            for (key, value) in next_entries(txn, table.row_storage(), &mut rest).await? {
                 decode_row(txn, &layout.row, &key, &value, &mut row).await?;
                 self.map_row(table, &mut row);
             }
@@ -232,7 +232,7 @@ impl OidRewriter {
             let mut destinations = BTreeSet::new();
             rest = Some(table.row_storage().scan_rows());
             while rest.is_some() {
-                for (key, value) in next_entries(txn, &mut rest).await? {
+                for (key, value) in next_entries(txn, table.row_storage(), &mut rest).await? {
                     decode_row(txn, &layout.row, &key, &value, &mut row).await?;
                     self.map_row(table, &mut row);
                     if self.has_invalid_range {
@@ -294,7 +294,7 @@ impl OidRewriter {
             for index in &table.indexes {
                 let mut rest = Some(table.storage_of(index).scan_entries());
                 while rest.is_some() {
-                    for (key, _) in next_entries(txn, &mut rest).await? {
+                    for (key, _) in next_entries(txn, table.storage_of(index), &mut rest).await? {
                         txn.delete(key).await?;
                     }
                 }
@@ -613,7 +613,11 @@ pub(super) fn with_binder<T>(
 }
 
 /// Reads the next chunk of a scan, and leaves what remains of the scan in `rest`.
-pub(super) async fn next_entries(txn: &mut Txn, rest: &mut Option<Scan>) -> Result<Vec<(Bytes, Bytes)>> {
+pub(super) async fn next_entries(
+    txn: &mut Txn,
+    index: IndexStorage,
+    rest: &mut Option<Scan>,
+) -> Result<Vec<(Bytes, Bytes)>> {
     let mut entries = Vec::new();
     if let Some(scan) = rest.take() {
         let mut collect = |key: &[u8], value: &[u8]| {
@@ -621,7 +625,7 @@ pub(super) async fn next_entries(txn: &mut Txn, rest: &mut Option<Scan>) -> Resu
             true
         };
         let resume = txn.scan(&scan, &mut collect).await?;
-        *rest = continue_scan(scan, resume);
+        *rest = index.continue_scan(scan, resume);
     }
     Ok(entries)
 }

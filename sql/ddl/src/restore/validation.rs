@@ -64,7 +64,7 @@ impl Differences<'_> {
         let (mut rest, mut row) = (Some(table.row_storage().scan_rows()), Vec::new());
         while rest.is_some() {
             eval.check_cancel()?;
-            for (key, value) in next_entries(txn, &mut rest).await? {
+            for (key, value) in next_entries(txn, table.row_storage(), &mut rest).await? {
                 decode_row(txn, &layout, &key, &value, &mut row).await?;
                 validator.validate_row(&row)?;
             }

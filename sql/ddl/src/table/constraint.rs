@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
-use cairn_sql_catalog::rowenc::bucket::continue_scan;
+use cairn_sql_catalog::rowenc::bucket::has_any_key;
 use cairn_sql_catalog::rowenc::large_value::{decode_inline, decode_row};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::tree::Definition;
@@ -77,27 +77,18 @@ impl LatestRowScan {
                 })
                 .await;
             txn.leave(before);
-            self.remaining = continue_scan(scan, next?);
+            self.remaining = self.layout.primary().storage().continue_scan(scan, next?);
         }
         Ok(buffer.pop_front())
     }
 
     /// Returns whether the table has at least one row.
     #[boxed]
-    pub async fn has_any(mut self, txn: &mut Txn) -> Result<bool> {
-        let mut has_any = false;
-        while let Some(scan) = self.remaining.take().filter(|_| !has_any) {
-            let before = txn.enter(View::Latest(self.read_ts));
-            let next = txn
-                .scan(&scan, &mut |_, _| {
-                    has_any = true;
-                    false
-                })
-                .await;
-            txn.leave(before);
-            self.remaining = continue_scan(scan, next?);
-        }
-        Ok(has_any)
+    pub async fn has_any(self, txn: &mut Txn) -> Result<bool> {
+        let before = txn.enter(View::Latest(self.read_ts));
+        let found = has_any_key(txn, self.layout.primary().storage().row_spans().collect()).await;
+        txn.leave(before);
+        found
     }
 
     /// Returns the next chunk of rows, or `None` at the end.
@@ -130,7 +121,7 @@ impl LatestRowScan {
         for (at, key, value) in incomplete {
             decode_row(txn, &self.layout.row, &key, &value, &mut rows[at]).await?;
         }
-        self.remaining = continue_scan(scan, next);
+        self.remaining = self.layout.primary().storage().continue_scan(scan, next);
         Ok(rows)
     }
 }

@@ -11,9 +11,9 @@ use cairn_txn::{Read, Scan};
 
 use crate::Context;
 
-/// Bounds on the entries read ahead in one bucket. The number doubles with each read, because
-/// consecutive entries may all be in the same bucket.
-const MIN_READ_AHEAD: u32 = 2;
+/// Bounds on the entries of one read in a bucket. The number doubles each time that the bucket runs
+/// out, because consecutive entries may all be in the same one.
+pub(super) const MIN_READ_AHEAD: u32 = 4;
 const MAX_READ_AHEAD: u32 = 1_024;
 
 /// Bytes read ahead in one bucket, which bounds the memory at 4 MiB plus an entry per bucket.
@@ -24,10 +24,10 @@ pub(super) struct BucketMerge {
     parts: Vec<Part>,
     /// The next entry of each part that is neither in `unread` nor exhausted.
     heads: BinaryHeap<Head>,
-    /// The parts that must be read before the next entry is known, with the first one last.
+    /// The parts that must be read before the next entry is known, in ascending order.
     unread: Vec<usize>,
-    /// The number of trailing parts in `unread` that a prefetch has handled.
-    prefetched: usize,
+    /// The number of entries returned so far.
+    returned: u32,
     reverse: bool,
 }
 
@@ -35,7 +35,9 @@ pub(super) struct BucketMerge {
 struct Part {
     rest: Option<Scan>,
     entries: VecDeque<(Bytes, Bytes)>,
-    /// The number of entries to read next; 0 before the first read.
+    /// The size of `entries`.
+    bytes: usize,
+    /// The number of entries that the last read asked for; 0 before the first read.
     read_ahead: u32,
 }
 
@@ -51,13 +53,18 @@ impl BucketMerge {
     pub(super) fn new(span: &Span, buckets: BucketSet, reverse: bool) -> BucketMerge {
         let part = |first: u8| {
             let (start, end) = (with_first_byte(&span.start, first), with_first_byte(&span.end, first));
-            Part { rest: Some(Scan { start, end, reverse }), entries: VecDeque::new(), read_ahead: 0 }
+            Part {
+                rest: Some(Scan { start, end, reverse }),
+                entries: VecDeque::new(),
+                bytes: 0,
+                read_ahead: 0,
+            }
         };
         BucketMerge {
             parts: buckets.first_bytes().map(part).collect(),
             heads: BinaryHeap::new(),
-            unread: (0..buckets.count()).rev().collect(),
-            prefetched: 0,
+            unread: (0..buckets.count()).collect(),
+            returned: 0,
             reverse,
         }
     }
@@ -66,40 +73,64 @@ impl BucketMerge {
         self.heads.is_empty() && self.unread.is_empty()
     }
 
+    /// Returns whether nothing has been read yet.
+    pub(super) fn is_new(&self) -> bool {
+        self.parts.iter().all(|part| part.read_ahead == 0)
+    }
+
+    /// Returns the unread rest of each part.
+    pub(super) fn rests(&self) -> impl Iterator<Item = Scan> {
+        self.parts.iter().filter_map(|part| part.rest.clone())
+    }
+
     /// Calls `row` with the next entries until it returns false or the span ends. `expected` is the
-    /// number of entries that the caller may need, or 0. Entries that are read ahead count as read.
+    /// number of entries that the caller may need. Entries that are read ahead count as read.
     pub(super) async fn visit(
         &mut self,
         cx: &mut Context<'_>,
         expected: u32,
         row: &mut (dyn FnMut(&[u8], &[u8]) -> bool + Send),
     ) -> Result<()> {
-        let initial = MIN_READ_AHEAD + expected / self.parts.len() as u32;
         loop {
-            if !self.unread.is_empty() {
-                self.read_parts(cx, initial).await?;
+            while !self.unread.is_empty() {
+                self.read_parts(cx, expected).await?;
             }
             let Some(head) = self.heads.pop() else { return Ok(()) };
             self.advance(head.part);
+            self.returned = self.returned.saturating_add(1);
             if !row(&head.key, &head.value) {
                 return Ok(());
             }
         }
     }
 
-    /// Reads until every part has a head or is exhausted.
-    async fn read_parts(&mut self, cx: &mut Context<'_>, initial: u32) -> Result<()> {
-        while let Some(&position) = self.unread.last() {
+    /// Reads the parts that have run out. The same requests top up those that would soon follow.
+    async fn read_parts(&mut self, cx: &mut Context<'_>, expected: u32) -> Result<()> {
+        let (wanted, is_remote) = (expected.max(self.returned).max(1), cx.txn.should_prefetch());
+        let share = (MIN_READ_AHEAD + wanted / self.parts.len() as u32 * 2).min(wanted).min(MAX_READ_AHEAD);
+        let (mut positions, mut scans) = (Vec::new(), Vec::new());
+        for (position, part) in self.parts.iter_mut().enumerate() {
+            let Some(rest) = &part.rest else { continue };
+            let is_low = part.entries.len() < share as usize / 2 && part.bytes < MAX_READ_AHEAD_BYTES / 2;
+            part.read_ahead = match self.unread.binary_search(&position) {
+                Ok(_) if part.read_ahead > 0 => {
+                    (2 * part.read_ahead).max(wanted / 4).clamp(share, MAX_READ_AHEAD)
+                }
+                Err(_) if !(is_low && is_remote) => continue,
+                _ => share,
+            };
+            positions.push(position);
+            scans.push((rest.clone(), part.read_ahead));
+        }
+        let mut prefetched = if is_remote && scans.len() > 1 { 0 } else { scans.len() };
+        for (number, position) in positions.into_iter().enumerate() {
             cx.check_cancel()?;
-            if self.prefetched == 0 && self.unread.len() > 1 && cx.txn.should_prefetch() {
-                let rests = self.unread.iter().rev().filter_map(|part| self.parts[*part].rest.clone());
-                let scans: Vec<(Scan, u32)> = rests.map(|scan| (scan, initial)).collect();
-                self.prefetched =
-                    cx.txn.prefetch_spans(&scans, initial * self.parts.len() as u32, cx.read).await?;
+            if number == prefetched {
+                prefetched += cx.txn.prefetch_spans(&scans[number..], u32::MAX, cx.read).await?;
             }
-            self.parts[position].read(cx, initial).await?;
-            self.unread.pop();
-            self.prefetched = self.prefetched.saturating_sub(1);
+            self.parts[position].read(cx).await?;
+        }
+        for position in std::mem::take(&mut self.unread) {
             self.advance(position);
         }
         Ok(())
@@ -109,7 +140,10 @@ impl BucketMerge {
     fn advance(&mut self, position: usize) {
         let part = &mut self.parts[position];
         match part.entries.pop_front() {
-            Some((key, value)) => self.heads.push(Head { key, value, part: position, reverse: self.reverse }),
+            Some((key, value)) => {
+                part.bytes -= key.len() + value.len();
+                self.heads.push(Head { key, value, part: position, reverse: self.reverse });
+            }
             None if part.rest.is_some() => self.unread.push(position),
             None => {}
         }
@@ -117,15 +151,15 @@ impl BucketMerge {
 }
 
 impl Part {
-    async fn read(&mut self, cx: &mut Context<'_>, initial: u32) -> Result<()> {
+    async fn read(&mut self, cx: &mut Context<'_>) -> Result<()> {
         let Some(scan) = self.rest.take() else { return Ok(()) };
-        self.read_ahead = (2 * self.read_ahead).max(initial).min(MAX_READ_AHEAD);
         let read = Read { expected_rows: self.read_ahead, ..cx.read };
-        let (entries, wanted, mut bytes) = (&mut self.entries, self.read_ahead as usize, 0);
+        let wanted = self.entries.len() + self.read_ahead as usize;
+        let (entries, bytes) = (&mut self.entries, &mut self.bytes);
         let mut add = |key: &[u8], value: &[u8]| {
             entries.push_back((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-            bytes += key.len() + value.len();
-            entries.len() < wanted && bytes < MAX_READ_AHEAD_BYTES
+            *bytes += key.len() + value.len();
+            entries.len() < wanted && *bytes < MAX_READ_AHEAD_BYTES
         };
         self.rest = cx.txn.read_span(&scan, read, &mut add).await?.map(|resume| match scan.reverse {
             true => Scan { end: resume, ..scan },

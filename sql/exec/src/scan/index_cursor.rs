@@ -26,6 +26,9 @@ use crate::Context;
 /// Maximum number of keys or spans in one batched lookup.
 const MAX_LOOKUP_KEYS: usize = 512;
 
+/// Maximum number of spans in one prefetch of a cursor over several buckets. Most are empty.
+const MAX_BUCKET_SPANS: usize = 4_096;
+
 /// Iterates over the index entries selected by an access path.
 pub struct IndexCursor {
     /// Entries that precede `spans`; see [`IndexCursor::read_ahead`].
@@ -258,14 +261,29 @@ impl IndexCursor {
         self.expected_entries = entries;
     }
 
-    /// Returns the remaining spans in scan order, each with whether it is a single key. If the
-    /// cursor reads all buckets, more may follow them.
+    /// Returns the remaining spans in scan order, each with whether it is a single key. A span in
+    /// several buckets appears as its parts.
     pub fn upcoming(&self) -> impl Iterator<Item = (Scan, bool)> {
-        (0..self.spans.len()).map(|i| {
-            let span = &self.spans[if self.reverse { self.spans.len() - 1 - i } else { i }];
-            let scan = Scan { start: span.start.clone(), end: span.end.clone(), reverse: self.reverse };
-            (scan, self.key_columns > 0 && is_point_span(span, self.key_columns))
-        })
+        let describe = move |span: Span| {
+            let is_point = self.key_columns > 0 && is_point_span(&span, self.key_columns);
+            (Scan { start: span.start, end: span.end, reverse: self.reverse }, is_point)
+        };
+        let listed = (0..self.spans.len())
+            .map(move |i| self.spans[if self.reverse { self.spans.len() - 1 - i } else { i }].clone());
+        let undivided = self.fan_out.iter().flat_map(move |fan_out| {
+            let merged = fan_out.merge.iter().flat_map(|merge| merge.rests()).map(|scan| (scan, false));
+            let pending = fan_out.pending.iter().flat_map(move |(span, is_in_all)| match *is_in_all {
+                true => Vec::from_iter(fan_out.buckets.first_bytes().map(|first| span.in_bucket(first))),
+                false => vec![span.clone()],
+            });
+            merged.chain(pending.map(describe))
+        });
+        listed.map(describe).chain(undivided)
+    }
+
+    /// Returns whether the cursor merges the parts of its spans in several buckets.
+    pub fn is_merged(&self) -> bool {
+        self.fan_out.as_ref().is_some_and(|fan_out| fan_out.is_ordered)
     }
 
     pub fn is_done(&self) -> bool {
@@ -296,6 +314,20 @@ impl IndexCursor {
         cx: &mut Context<'_>,
         row: &mut (dyn FnMut(&[u8], &[u8]) -> bool + Send),
     ) -> Result<()> {
+        // Without a prefetch, each bucket would cost a round trip.
+        if self.expected_entries == 0 {
+            self.expected_entries = MAX_LOOKUP_KEYS as u32;
+        }
+        // So would each value of a list, because the values are merged one after the other.
+        let listed =
+            self.fan_out.as_ref().filter(|fan_out| self.spans.is_empty() && !fan_out.pending.is_empty());
+        let starting = listed.filter(|fan_out| fan_out.merge.as_ref().is_some_and(BucketMerge::is_new));
+        if let Some(parts) = starting.map(|fan_out| fan_out.buckets.count()) {
+            if self.prefetched_spans < parts {
+                self.prefetched_spans = self.prefetch(cx).await?;
+            }
+            self.prefetched_spans = self.prefetched_spans.saturating_sub(parts);
+        }
         let mut entries = 0;
         let mut count = |key: &[u8], value: &[u8]| {
             entries += 1;
@@ -305,13 +337,7 @@ impl IndexCursor {
             Some(merge) if self.spans.is_empty() => {
                 merge.visit(cx, self.expected_entries, &mut count).await?
             }
-            _ => {
-                // Without a prefetch, each bucket would cost a round trip.
-                if self.expected_entries == 0 {
-                    self.expected_entries = MAX_LOOKUP_KEYS as u32;
-                }
-                self.visit_spans(cx, &mut count).await?;
-            }
+            _ => self.visit_spans(cx, &mut count).await?,
         }
         self.fan_out.as_mut().expect("the cursor reads all buckets").entries += entries;
         self.divide_spans();
@@ -392,7 +418,7 @@ impl IndexCursor {
         }
         let scans: Vec<(Scan, u32)> = self
             .upcoming()
-            .take(MAX_LOOKUP_KEYS)
+            .take(if self.fan_out.is_some() { MAX_BUCKET_SPANS } else { MAX_LOOKUP_KEYS })
             .filter_map(|(scan, is_point)| (!is_point).then_some((scan, self.expected_entries)))
             .collect();
         Ok(cx.txn.prefetch_spans(&scans, self.expected_entries, cx.read).await?)

@@ -20,6 +20,7 @@ use cairn_sql_types::Result;
 use cairn_sql_types::batch::Batch;
 use cairn_txn::{Purpose, Read, Scan, Txn};
 
+use super::bucket_merge::MIN_READ_AHEAD;
 use super::decode::BatchDecoder;
 use super::index_cursor::IndexCursor;
 use super::{SCAN_ROWS, read_row};
@@ -164,6 +165,8 @@ impl<'p> LookupPrefetch<'p> {
     }
 
     fn add_reads(&mut self, cursor: IndexCursor, max_entries: u32, source: LookupSource<'p>) {
+        // The parts of a merge share the entries that its reader needs.
+        let max_entries = if cursor.is_merged() { max_entries.min(MIN_READ_AHEAD) } else { max_entries };
         for (scan, is_point) in cursor.upcoming().take(MAX_LOOKUPS) {
             if is_point {
                 self.keys.push(scan.start);

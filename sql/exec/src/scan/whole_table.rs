@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_sql_catalog::TableDesc;
-use cairn_sql_catalog::rowenc::bucket::continue_scan;
+use cairn_sql_catalog::rowenc::bucket::IndexStorage;
 use cairn_sql_catalog::rowenc::key;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::EvalContext;
@@ -27,6 +27,7 @@ const PARALLEL_WORKERS: usize = 1;
 /// have rewritten the table.
 pub struct FullTableReader {
     decoder: Arc<BatchDecoder>,
+    storage: IndexStorage,
     /// The remaining span, if it is read through the transaction and not by `parallel`.
     remaining: Option<Scan>,
     parallel: Option<ParallelScan>,
@@ -69,7 +70,7 @@ impl FullTableReader {
         txn.leave(saved_view);
         let parallel = parallel?;
         let remaining = parallel.is_none().then_some(Scan { start, end, reverse: false });
-        Ok(FullTableReader { decoder, remaining, parallel, order: None, read_ts })
+        Ok(FullTableReader { decoder, storage, remaining, parallel, order: None, read_ts })
     }
 
     /// Starts reading in the order of another index, which must have exactly one entry per row.
@@ -86,6 +87,7 @@ impl FullTableReader {
         Ok(FullTableReader {
             decoder,
             remaining,
+            storage: table.row_storage(),
             parallel: None,
             order: Some(order),
             read_ts: txn.latest_timestamp().await?,
@@ -118,7 +120,7 @@ impl FullTableReader {
         let loaded = if next.is_ok() { chunk.load(txn, &EvalContext::constant()).await } else { Ok(()) };
         txn.leave(saved_view);
         loaded?;
-        self.remaining = continue_scan(scan, next?);
+        self.remaining = self.storage.continue_scan(scan, next?);
         chunk.finish(&EvalContext::constant()).map(Some)
     }
 }
@@ -144,7 +146,7 @@ impl IndexOrderReader {
             };
             let next = txn.scan(&scan, &mut add).await?;
             failure.map_or(Ok(()), Err)?;
-            *rest = continue_scan(scan, next);
+            *rest = index.storage().continue_scan(scan, next);
         }
         let (filter, keys) = (ScanFilter::default(), &self.keys);
         let mut chunk = ScanChunk::new(decoder, &filter, usize::MAX);

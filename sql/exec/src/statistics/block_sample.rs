@@ -10,12 +10,9 @@
 //! they would all be in one window or in none. These two ends of a span are therefore always read,
 //! as is any span with keys that have no replica on this node.
 
-use std::iter::successors;
-
 use bytes::Bytes;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_sql_catalog::TableDesc;
-use cairn_sql_catalog::rowenc::bucket::continue_scan;
 use cairn_sql_types::Result;
 use cairn_txn::{Db, Scan, Txn, TxnError};
 
@@ -109,7 +106,7 @@ impl BlockSample {
 }
 
 fn row_spans(table: &TableDesc) -> impl Iterator<Item = Scan> + use<> {
-    successors(Some(table.row_storage().scan_rows()), |span| continue_scan(span.clone(), None))
+    table.row_storage().row_spans().map(|(start, end)| Scan { start, end, reverse: false })
 }
 
 /// Returns the size of a span in files, or 0 if some of it has no replica on this node.

@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
-use crate::rowenc::bucket::IndexStorage;
+use crate::rowenc::bucket::{IndexStorage, has_any_key};
 use cairn_kv::boxed;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, memory};
-use cairn_txn::{Locking, Purpose, Read, Scan, Txn, TxnError};
+use cairn_txn::{Locking, Purpose, Read, Txn, TxnError};
 
 use super::{CHUNK_BYTES, LZ4, Reference, StoredRow, UNCOMPRESSED};
 use crate::rowenc::key::PREFIX_LEN;
@@ -140,20 +140,7 @@ pub async fn load(txn: &mut Txn, values: &[(&[u8], Reference)]) -> Result<Vec<Ve
 /// Returns whether any row of a primary index has an out-of-line value.
 #[boxed]
 pub async fn has_chunks(txn: &mut Txn, index: IndexStorage) -> Result<bool> {
-    for (start, end) in index.chunk_spans() {
-        let (mut next, mut found) = (Some(start), false);
-        while let Some(start) = next {
-            let mut stop = |_: &[u8], _: &[u8]| {
-                found = true;
-                false
-            };
-            next = txn.scan(&Scan { start, end: end.clone(), reverse: false }, &mut stop).await?;
-            if found {
-                return Ok(true);
-            }
-        }
-    }
-    Ok(false)
+    has_any_key(txn, index.chunk_spans().collect()).await
 }
 
 /// Returns the part of a value that a stored chunk holds, or `None` if the chunk is malformed.
