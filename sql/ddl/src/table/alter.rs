@@ -677,7 +677,7 @@ impl Ddl<'_> {
                     pending.extend(part.map(|part| (child.clone(), part)));
                 }
             } else if position > 0 {
-                let can_reorder = table.immediate_primary_key().is_none();
+                let can_reorder = table.immediate_primary_key().is_none_or(|key| !key.unique);
                 kept_order |= !can_reorder;
                 if can_reorder && let Some(old) = self.lock(table.id).await? {
                     self.check_not_in_use(&old)?;
