@@ -95,6 +95,17 @@ pub fn parse(kind: TypeKind, arguments: &[i32]) -> Result<i32> {
     }
 }
 
+/// Checks a typmod that a client has encoded, as [`parse`] checks its arguments.
+pub fn validate(kind: TypeKind, modifier: i32) -> Result<i32> {
+    match kind {
+        _ if modifier < 0 => Ok(-1),
+        TypeKind::Varchar | TypeKind::Bpchar => length(modifier).map_or(Ok(-1), |n| parse(kind, &[n as i32])),
+        TypeKind::Numeric => precision_scale(modifier).map_or(Ok(-1), |(p, s)| parse(kind, &[p, s])),
+        TypeKind::Interval => parse(kind, &[interval_fields(modifier), modifier & FULL_PRECISION]),
+        _ => parse(kind, &[modifier]),
+    }
+}
+
 /// Decodes the precision and scale of a numeric typmod.
 pub fn precision_scale(modifier: i32) -> Option<(i32, i32)> {
     if modifier < VARHDRSZ {

@@ -79,7 +79,8 @@ pub fn cast(from: TypeKind, to: TypeKind) -> Option<Cast> {
         return Some(Cast { context: CastContext::Explicit, method: CastMethod::Call(&MAKE_MULTIRANGE) });
     }
     // I/O conversion.
-    let usable = |kind: TypeKind| !matches!(kind.category(), Category::Pseudo | Category::Unknown);
+    let usable =
+        |kind: TypeKind| kind == Cstring || !matches!(kind.category(), Category::Pseudo | Category::Unknown);
     if !(usable(from) || from == Record || from == TypeKind::Void) || !usable(to) {
         return None;
     }
@@ -109,7 +110,7 @@ pub fn is_immutable_io_cast(
             Category::BitString,
             Category::Network,
         ];
-        plain.contains(&kind.category()) && !kind.is_oid_alias()
+        kind == Cstring || plain.contains(&kind.category()) && !kind.is_oid_alias()
     };
     if std::ptr::eq(function, &FROM_TEXT) {
         return to != Xml && has_immutable_io(to);
@@ -137,10 +138,11 @@ pub fn length_coercion(kind: TypeKind) -> Option<&'static Builtin> {
     modifier::affects_values(kind).then_some(&APPLY_TYPMOD)
 }
 
-/// Returns whether a cast builtin reads its target type from the call's result type. Such a call
+/// Returns whether a conversion reads its target type from the call's result type. Such a call
 /// must not be relabeled as another type.
 pub fn depends_on_result_type(function: &Builtin) -> bool {
-    [&APPLY_TYPMOD, &FROM_TEXT, &TO_ARRAY].iter().any(|cast| std::ptr::eq(*cast, function))
+    let is_input = function.args.first() == Some(&Cstring);
+    is_input || [&APPLY_TYPMOD, &FROM_TEXT, &TO_ARRAY].iter().any(|cast| std::ptr::eq(*cast, function))
 }
 
 /// Returns the target type of a cast. A call passes the result type after the argument types.

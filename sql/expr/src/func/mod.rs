@@ -36,7 +36,6 @@ mod record;
 mod registry;
 mod sample;
 mod search;
-mod send;
 mod sequence;
 pub(crate) mod string;
 mod subscript;
@@ -45,6 +44,7 @@ mod system_columns;
 pub mod table;
 mod transition;
 mod trigonometry;
+mod type_io;
 mod uuid;
 mod waiting;
 pub mod window;
@@ -73,9 +73,9 @@ pub use range::{MAKE_MULTIRANGE, MAKE_RANGE};
 pub use record::{FIELD_SELECT, NAMED_ROW, ROW, ROW_IS_NOT_NULL, ROW_IS_NULL, ROWS_EQUAL};
 pub use registry::{
     BuiltinRoutine, FUNCTION_SIGNATURES, OPERATOR_SIGNATURES, RoutineList, all_aggregates, all_functions,
-    all_routines, cairn_operators, function_by_oid, lookup_aggregate, lookup_function, lookup_operator,
-    lookup_table_function, lookup_window_function, operator_between, operator_oid, proc_oid, reads_catalog,
-    register, routine_by_oid,
+    all_routines, cairn_operators, first_cluster_version, function_by_oid, lookup_aggregate, lookup_function,
+    lookup_operator, lookup_table_function, lookup_window_function, operator_between, operator_oid, proc_oid,
+    reads_catalog, register, routine_by_oid,
 };
 pub use sample::TABLESAMPLE;
 pub use search::{SEARCH_SORT_KEY, TSVECTOR_UPDATE_TRIGGER, search_token_type, tsvector_update_trigger};

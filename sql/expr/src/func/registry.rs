@@ -19,8 +19,8 @@ use super::contrib::{citext, fuzzystrmatch, hstore, pg_trgm, pgcrypto, unaccent,
 use super::support::{EXTENSION_SUPPORT, TypeIoFunction};
 use super::{
     Aggregate, Builtin, TableFunction, WindowFunction, aggregate, array, bits, buckets, comparison, datetime,
-    enums, event, hash, json, large_object, math, misc_types, network, number, oids, range, search, send,
-    sequence, string, table, transition, trigonometry, waiting, window,
+    enums, event, hash, json, large_object, math, misc_types, network, number, oids, range, search, sequence,
+    string, table, transition, trigonometry, type_io, waiting, window,
 };
 
 /// The routines of this crate. The overloads of a name are registered in this order.
@@ -60,7 +60,6 @@ static LISTS: &[RoutineList] = &[
     RoutineList::Scalar(number::LISTS),
     RoutineList::Scalar(buckets::LISTS),
     RoutineList::Scalar(trigonometry::LISTS),
-    RoutineList::Scalar(send::LISTS),
     RoutineList::Scalar(transition::LISTS),
     RoutineList::Aggregate(aggregate::AGGREGATES),
     RoutineList::Window(window::FUNCTIONS),
@@ -81,7 +80,7 @@ pub enum BuiltinRoutine {
     Window(&'static WindowFunction),
     /// A set-returning function.
     Table(&'static TableFunction),
-    /// An I/O function of an extension type. It has an OID, but SQL cannot call it.
+    /// An I/O function of an extension type that SQL cannot call, such as a receive function.
     TypeIo(&'static TypeIoFunction),
 }
 
@@ -94,6 +93,9 @@ pub enum RoutineList {
     Table(&'static [&'static [TableFunction]]),
     /// Routines that look up objects or roles; see [`reads_catalog`].
     OfCatalog(&'static [RoutineList]),
+    /// Routines with names that all nodes know only from this cluster version on. Until then, a
+    /// stored definition cannot call them.
+    Since(u32, &'static [RoutineList]),
 }
 
 #[derive(Default)]
@@ -114,6 +116,8 @@ struct Overloads {
     aggregate: Vec<&'static Aggregate>,
     window: Vec<&'static WindowFunction>,
     table: Vec<&'static TableFunction>,
+    /// See [`RoutineList::Since`].
+    since: u32,
     reads_catalog: bool,
 }
 
@@ -228,6 +232,12 @@ pub fn routine_by_oid(oid: Oid) -> Option<BuiltinRoutine> {
     registry().by_oid().get(&oid).copied()
 }
 
+/// Returns the cluster version from which all nodes have a routine, or 0 if every release has it.
+pub fn first_cluster_version(oid: Oid) -> u32 {
+    let overloads = routine_by_oid(oid).and_then(|routine| registry().by_name.get(routine.name()));
+    overloads.map_or(0, |overloads| overloads.since)
+}
+
 /// Returns the scalar function with this OID.
 pub fn function_by_oid(oid: Oid) -> Option<&'static Builtin> {
     match routine_by_oid(oid)? {
@@ -284,17 +294,21 @@ impl Registry {
     fn new(lists: impl Iterator<Item = RoutineList>) -> Registry {
         let mut registry = Registry::default();
         lists.for_each(|list| registry.add_list(list));
+        for function in type_io::generate() {
+            let overloads = registry.add(BuiltinRoutine::Scalar(function));
+            overloads.scalar.push(function);
+            overloads.since = type_io::first_version(function);
+        }
         registry
     }
 
     fn add_list(&mut self, list: RoutineList) {
         match list {
             RoutineList::OfCatalog(lists) => {
-                let start = self.callable.len();
-                lists.iter().for_each(|list| self.add_list(*list));
-                for routine in &self.callable[start..] {
-                    self.by_name.entry(routine.name()).or_default().reads_catalog = true;
-                }
+                self.add_marked(lists, &|overloads| overloads.reads_catalog = true)
+            }
+            RoutineList::Since(version, lists) => {
+                self.add_marked(lists, &|overloads| overloads.since = version)
             }
             RoutineList::Scalar(lists) => {
                 for function in lists.iter().copied().flatten() {
@@ -319,6 +333,14 @@ impl Registry {
                     self.add(BuiltinRoutine::Table(function)).table.push(function);
                 }
             }
+        }
+    }
+
+    fn add_marked(&mut self, lists: &[RoutineList], mark: &dyn Fn(&mut Overloads)) {
+        let start = self.callable.len();
+        lists.iter().for_each(|list| self.add_list(*list));
+        for routine in &self.callable[start..] {
+            mark(self.by_name.entry(routine.name()).or_default());
         }
     }
 

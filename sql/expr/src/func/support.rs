@@ -1,5 +1,5 @@
-//! Support functions that appear in the catalog but are not called from SQL: type input and output
-//! functions, access method handlers and selectivity estimators.
+//! Support functions that the catalog refers to: the I/O functions of types, access method handlers
+//! and selectivity estimators. SQL can call only those in `type_io`.
 //!
 //! Drivers look at their names to decide how to transfer values of a type.
 

@@ -300,6 +300,9 @@ impl Binder<'_> {
                 // A record's type modifier is meaningful only in this process, so it must not be
                 // stored.
                 let is_row = matches!(column.ty.kind, TypeKind::Record | TypeKind::RecordArray);
+                if column.ty.kind == TypeKind::Cstring {
+                    self.check_column_type(name, column.ty)?;
+                }
                 let ty = if is_row { Type::new(column.ty.kind) } else { column.ty };
                 // A function's result lacks the length or precision that its domain enforces.
                 let ty = ty.domain().and_then(|oid| self.settings.text.type_of(oid)).unwrap_or(ty);

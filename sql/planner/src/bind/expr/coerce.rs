@@ -269,7 +269,7 @@ impl Binder<'_> {
                 _ => {}
             }
         }
-        if to.kind.category() == Category::Pseudo {
+        if to.kind.category() == Category::Pseudo && to.kind != TypeKind::Cstring {
             return Ok(Ok(value));
         }
         if from.kind == to.kind {
