@@ -192,7 +192,18 @@ pub static AVAILABLE: [Extension; 16] = [
         name: "pgcrypto",
         version: "1.4",
         comment: "cryptographic functions",
-        functions: &["digest", "hmac", "crypt", "gen_salt", "gen_random_bytes", "gen_random_uuid"],
+        functions: &[
+            "digest",
+            "hmac",
+            "crypt",
+            "gen_salt",
+            "gen_random_bytes",
+            "gen_random_uuid",
+            "encrypt",
+            "decrypt",
+            "encrypt_iv",
+            "decrypt_iv",
+        ],
         views: &[],
     },
     Extension {
@@ -252,7 +263,7 @@ pub static AVAILABLE: [Extension; 16] = [
 
 /// Functions that these extensions have in PostgreSQL but not in Cairn. An entry that ends in `_`
 /// is a prefix.
-const UNSUPPORTED_FUNCTIONS: [&str; 32] = [
+const UNSUPPORTED_FUNCTIONS: [&str; 28] = [
     "alter_distributed_table",
     "armor",
     "array_to_halfvec",
@@ -262,12 +273,8 @@ const UNSUPPORTED_FUNCTIONS: [&str; 32] = [
     "create_distributed_function",
     "create_distributed_table_concurrently",
     "dearmor",
-    "decrypt",
-    "decrypt_iv",
     "dmetaphone",
     "dmetaphone_alt",
-    "encrypt",
-    "encrypt_iv",
     "halfvec_accum",
     "halfvec_avg",
     "halfvec_combine",

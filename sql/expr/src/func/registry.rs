@@ -45,6 +45,7 @@ static LISTS: &[RoutineList] = &[
     RoutineList::Scalar(unaccent::LISTS),
     RoutineList::Scalar(fuzzystrmatch::LISTS),
     RoutineList::Scalar(pgcrypto::LISTS),
+    RoutineList::Since(4, &[RoutineList::Scalar(&[pgcrypto::cipher::CIPHERS])]),
     RoutineList::Scalar(uuid_ossp::LISTS),
     RoutineList::Scalar(super::uuid::LISTS),
     RoutineList::Scalar(super::xml::LISTS),

@@ -1,7 +1,8 @@
-//! The supported part of the `pgcrypto` extension: digests, HMAC, random bytes and password
-//! hashing.
+//! The supported part of the `pgcrypto` extension: digests, HMAC, random bytes, password hashing
+//! and raw encryption.
 
 mod bcrypt;
+pub(crate) mod cipher;
 mod password;
 
 use cairn_sql_types::builtin::{Bytea, Int4, Text};
