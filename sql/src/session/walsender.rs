@@ -12,6 +12,7 @@ use cairn_sql_exec::snapshot::{format_snapshot_name, snapshot_lock};
 use cairn_sql_expr::func::table::RowSink;
 use cairn_sql_expr::func::{AsyncOp, ReplicationOp};
 use cairn_sql_planner::plan::OutputColumn;
+use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql_types::packed64::{from_unsigned, to_unsigned};
 use cairn_sql_types::{Datum, TextContext, TypeKind, memory};
 use cairn_txn::{CancelToken, Isolation, LockStrength, Txn, TxnError, TxnOptions, unless_canceled};
@@ -28,6 +29,10 @@ use crate::replication::publisher::plugin::Output;
 use crate::replication::publisher::slot::{self, NewSlot, SlotUser};
 use crate::replication::publisher::stream::{DecodingContext, Stream};
 use crate::{Result, SqlError, SqlState};
+
+/// The versions of the control file and of the catalog in PostgreSQL 18.
+const CONTROL_VERSION: i32 = 1800;
+const CATALOG_VERSION: i32 = 202_506_291;
 
 /// The additional state of a replication connection.
 #[derive(Default)]
@@ -196,7 +201,9 @@ impl SessionContext {
                 check_online(&self.node)?;
                 unless_canceled(&self.cancel, slot::current_lsn(&self.node)).await??
             }
-            ReplicationOp::ReadChanges { .. } => unreachable!("the function returns rows"),
+            ReplicationOp::ReadChanges { .. }
+            | ReplicationOp::ControlSystem
+            | ReplicationOp::ControlCheckpoint => unreachable!("the function returns rows"),
             ReplicationOp::CreateSlot if flag(3) => return Err(command::two_phase_unsupported()),
             ReplicationOp::CreateSlot => {
                 let user = user.await?;
@@ -237,6 +244,10 @@ impl SessionContext {
         args: &[Datum],
         sink: &mut RowSink<'_>,
     ) -> Result<()> {
+        if matches!(op, ReplicationOp::ControlSystem | ReplicationOp::ControlCheckpoint) {
+            let row = self.control_data(op).await?;
+            return sink(row);
+        }
         let ReplicationOp::ReadChanges { consumes, is_binary } = op else {
             if args.iter().any(Datum::is_null) {
                 return Ok(());
@@ -281,6 +292,33 @@ impl SessionContext {
         changes::read(&cx, request, &mut moves, &mut add_output).await?;
         self.effects.lock().effect_log.slot_moves = moves;
         Ok(())
+    }
+
+    /// Returns the row of `pg_control_system` or `pg_control_checkpoint`. The last checkpoint is
+    /// reported as the present. Counters that Cairn lacks have PostgreSQL's initial values.
+    async fn control_data(&self, op: ReplicationOp) -> Result<Vec<Datum>> {
+        let now =
+            Datum::Timestamp(self.node.db().store().env().clock.wall_micros() as i64 - EPOCH_UNIX_MICROS);
+        if op == ReplicationOp::ControlSystem {
+            let identifier = Datum::Int8(system_identifier(&self.node) as i64);
+            return Ok(vec![Datum::Int4(CONTROL_VERSION), Datum::Int4(CATALOG_VERSION), identifier, now]);
+        }
+        let lsn = self.call_replication_function(ReplicationOp::CurrentLsn, &[]).await?;
+        let position = lsn.as_i64().map_or(0, to_unsigned);
+        let file = Datum::text(format!("00000001{:08X}{:08X}", position >> 32, (position >> 24) & 0xff));
+        let mut row = vec![
+            lsn.clone(),
+            lsn,
+            file,
+            Datum::Int4(1),
+            Datum::Int4(1),
+            Datum::Bool(true),
+            Datum::text("0:3"),
+        ];
+        // The columns from `next_oid` to `newest_commit_ts_xid`.
+        row.extend([16384, 1, 0, 3, 1, 0, 1, 1, 0, 0].map(Datum::Oid));
+        row.push(now);
+        Ok(row)
     }
 
     fn decoding_context(&self, user: SlotUser, stop: CancelToken) -> DecodingContext {

@@ -703,7 +703,9 @@ static SINGLE_VALUED: &[(&str, &str)] = &[
 static READ_ONLY: &[(&str, &str)] = &[
     ("allow_alter_system", "on"),
     ("archive_mode", "off"),
+    ("autovacuum_freeze_max_age", "200000000"),
     ("autovacuum_max_workers", "1"),
+    ("autovacuum_multixact_freeze_max_age", "400000000"),
     ("data_checksums", "on"),
     ("data_directory_mode", "0700"),
     ("debug_assertions", "off"),

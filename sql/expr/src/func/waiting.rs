@@ -60,6 +60,10 @@ pub enum AsyncOp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicationOp {
     CurrentLsn,
+    /// `pg_control_system`.
+    ControlSystem,
+    /// `pg_control_checkpoint`.
+    ControlCheckpoint,
     CreateSlot,
     AdvanceSlot,
     DropSlot,

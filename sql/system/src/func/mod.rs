@@ -29,6 +29,7 @@ static CATALOG_ROUTINES: &[RoutineList] = &[
     RoutineList::Scalar(privileges::LISTS),
     RoutineList::Scalar(replication::LISTS),
     RoutineList::Table(&[replication::SETS]),
+    RoutineList::Since(4, &[RoutineList::Table(&[replication::CONTROL_DATA])]),
     RoutineList::Scalar(server_files::LISTS),
     RoutineList::Scalar(index_property::LISTS),
     RoutineList::Scalar(table_activity::LISTS),

@@ -51,6 +51,46 @@ pub(super) static SETS: &[TableFunction] = &[
     read_changes("pg_logical_slot_get_binary_changes", true, true),
 ];
 
+/// The functions that show PostgreSQL's control file.
+pub(super) static CONTROL_DATA: &[TableFunction] = &[
+    TableFunction::blocking(
+        "pg_control_system",
+        &[],
+        &[
+            ("pg_control_version", TypeKind::Int4),
+            ("catalog_version_no", TypeKind::Int4),
+            ("system_identifier", TypeKind::Int8),
+            ("pg_control_last_modified", TypeKind::TimestampTz),
+        ],
+        AsyncOp::Replication(ReplicationOp::ControlSystem),
+    ),
+    TableFunction::blocking(
+        "pg_control_checkpoint",
+        &[],
+        &[
+            ("checkpoint_lsn", PgLsn),
+            ("redo_lsn", PgLsn),
+            ("redo_wal_file", Text),
+            ("timeline_id", TypeKind::Int4),
+            ("prev_timeline_id", TypeKind::Int4),
+            ("full_page_writes", Bool),
+            ("next_xid", Text),
+            ("next_oid", TypeKind::Oid),
+            ("next_multixact_id", TypeKind::Xid),
+            ("next_multi_offset", TypeKind::Xid),
+            ("oldest_xid", TypeKind::Xid),
+            ("oldest_xid_dbid", TypeKind::Oid),
+            ("oldest_active_xid", TypeKind::Xid),
+            ("oldest_multi_xid", TypeKind::Xid),
+            ("oldest_multi_dbid", TypeKind::Oid),
+            ("oldest_commit_ts_xid", TypeKind::Xid),
+            ("newest_commit_ts_xid", TypeKind::Xid),
+            ("checkpoint_time", TypeKind::TimestampTz),
+        ],
+        AsyncOp::Replication(ReplicationOp::ControlCheckpoint),
+    ),
+];
+
 /// Every commit is durable, so the last argument, `flush`, makes no difference.
 const fn emit_message(args: &'static [TypeKind]) -> Builtin {
     Builtin::new("pg_logical_emit_message", args, PgLsn, Body::Async(AsyncOp::EmitMessage)).volatile()
