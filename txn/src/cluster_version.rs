@@ -26,6 +26,12 @@ pub const ROW_FORWARDING: ClusterVersion = 4;
 /// distributed.
 pub const BUCKET_LAYOUTS: ClusterVersion = 4;
 
+/// From this version on, a key can have `WITHOUT OVERLAPS`, and a foreign key `PERIOD`.
+pub const TEMPORAL_KEYS: ClusterVersion = 4;
+
+/// From this version on, a stored definition can cast to and from `cstring`.
+pub const CSTRING_CASTS: ClusterVersion = 4;
+
 /// From this version on, a gateway may ship statements, and a commit marker may hold a result.
 pub const STATEMENT_SHIPPING: ClusterVersion = 4;
 

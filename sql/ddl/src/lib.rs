@@ -39,6 +39,7 @@ mod trigger;
 mod unattended;
 mod unsupported;
 mod user_type;
+mod version_gate;
 mod view;
 
 pub use security::default_privileges::PendingDefaultPrivileges;
@@ -403,6 +404,7 @@ impl Ddl<'_> {
             self.pause_jobs_that_use(old, object.owner).await?;
         }
 
+        version_gate::check_object(self.node, &object)?;
         self.check_type_usage(&object)?;
         self.lock_new_references(&object).await?;
         object.as_table().map_or(Ok(()), |table| self.check_indexed_objects(table))?;

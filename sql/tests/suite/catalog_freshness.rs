@@ -352,3 +352,25 @@ fn remote_ddl_restarts_only_the_statements_that_it_affects() {
 fn detects_stale_plan_kept_after_remote_ddl() {
     run_after_remote_changes(1, TestingKnobs { keep_stale_plan: true, ..TestingKnobs::default() });
 }
+
+#[test]
+fn new_definitions_wait_for_the_cluster_version() {
+    let world = crate::world::World::new(0);
+    let db = world.open(DbConfig { cluster_version: 3, ..config() });
+    world.executor.run(async move {
+        let node = cairn_sql::session::SqlNode::open(db).await.expect("opens");
+        let mut client = Client::new(&node, 1);
+        client.script("CREATE VIEW sent AS SELECT int4send(1)\nSELECT int4in('1') => 1").await;
+        let statements = [
+            "CREATE TABLE a (id int4range, at daterange, PRIMARY KEY (id, at WITHOUT OVERLAPS))",
+            "CREATE TABLE b (id uuid DEFAULT uuid_in(md5('x')::cstring))",
+            "CREATE VIEW c AS SELECT * FROM pg_control_system()",
+            "CREATE FUNCTION d(oid) RETURNS bytea RETURN oidsend($1)",
+        ];
+        for statement in statements {
+            client.script(&format!("{statement} => 0A000")).await;
+        }
+        node.db().activate_cluster_version(4);
+        client.script(&statements.join("\n")).await;
+    });
+}

@@ -12,7 +12,7 @@ use crate::{Descriptor, IndexKey, TableDesc, TypeForm};
 
 impl Descriptor {
     /// Calls `visit` with each stored definition.
-    pub(crate) fn for_each_definition(&mut self, visit: &mut dyn FnMut(&mut StoredDefinition)) {
+    pub fn for_each_definition(&mut self, visit: &mut dyn FnMut(&mut StoredDefinition)) {
         match self {
             Descriptor::Relation(table) => Arc::make_mut(table).for_each_definition(visit),
             Descriptor::Type(ty) => {

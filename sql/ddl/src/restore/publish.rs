@@ -44,6 +44,7 @@ impl RestorePlan {
         if objects.values().any(Descriptor::needs_bucket_layouts) {
             require_bucket_layouts(node, "restoring these distributed tables")?;
         }
+        objects.values().try_for_each(|object| crate::version_gate::check_object(node, object))?;
         let target = self.lock(node, txn, &objects).await?;
         if RestorePlan::new(selection, reserved, &target)?.renumbering.0 != self.renumbering.0 {
             return Err(TxnError::StaleCatalog.into());

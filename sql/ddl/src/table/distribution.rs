@@ -156,11 +156,7 @@ impl Ddl<'_> {
 
 /// Fails with 0A000, naming `feature`, unless all nodes know the current bucket layouts.
 pub(crate) fn require_bucket_layouts(node: &ExecEnv, feature: &str) -> Result<()> {
-    if node.db().cluster_version() >= BUCKET_LAYOUTS {
-        return Ok(());
-    }
-    Err(SqlError::unsupported(format!("{feature} before cluster version {BUCKET_LAYOUTS}"))
-        .hint("Finalize the upgrade."))
+    crate::version_gate::require_version(node, BUCKET_LAYOUTS, feature)
 }
 
 fn global_key_notice(table: &TableDesc, column: usize) -> SqlError {

@@ -1,0 +1,48 @@
+//! Keeps definitions that a node of the previous release cannot execute out of the catalog, until
+//! the upgrade is finalized.
+
+use cairn_sql_catalog::Descriptor;
+use cairn_sql_catalog::tree::{Definition, Expr, Function};
+use cairn_sql_exec::ExecEnv;
+use cairn_sql_expr::func::first_cluster_version;
+use cairn_sql_types::{Result, SqlError, TypeKind};
+use cairn_txn::cluster_version::{BINARY_VERSIONS, CSTRING_CASTS, ClusterVersion, TEMPORAL_KEYS};
+
+/// Fails with 0A000, naming `feature`, unless the cluster has reached `version`.
+pub(crate) fn require_version(node: &ExecEnv, version: ClusterVersion, feature: &str) -> Result<()> {
+    if node.db().cluster_version() >= version {
+        return Ok(());
+    }
+    Err(SqlError::unsupported(format!("{feature} before cluster version {version}"))
+        .hint("Finalize the upgrade."))
+}
+
+/// Fails with 0A000 if `object` has a constraint or calls a function that some node may not know.
+pub(crate) fn check_object(node: &ExecEnv, object: &Descriptor) -> Result<()> {
+    if node.db().cluster_version() >= BINARY_VERSIONS.max {
+        return Ok(());
+    }
+    // A foreign key with PERIOD requires such a key.
+    if object
+        .as_table()
+        .is_some_and(|table| table.indexes.iter().any(|index| index.period_column().is_some()))
+    {
+        require_version(node, TEMPORAL_KEYS, "WITHOUT OVERLAPS")?;
+    }
+    let mut version: ClusterVersion = 0;
+    object.clone().for_each_definition(&mut |stored| {
+        // A malformed definition is reported when it is used.
+        let _ = Definition::read(stored, |definition| {
+            definition.clone().for_each_expr(&mut |expr| version = version.max(first_version(expr)));
+        });
+    });
+    require_version(node, version, &format!("a function in the definition of \"{}\"", object.name))
+}
+
+fn first_version(expr: &Expr) -> ClusterVersion {
+    match expr.form.call().map(|call| call.function) {
+        Some(Function::BuiltIn(oid)) => first_cluster_version(oid),
+        _ if expr.ty.kind == TypeKind::Cstring => CSTRING_CASTS,
+        _ => 0,
+    }
+}
