@@ -32,6 +32,10 @@ pub const TEMPORAL_KEYS: ClusterVersion = 4;
 /// From this version on, a stored definition can cast to and from `cstring`.
 pub const CSTRING_CASTS: ClusterVersion = 4;
 
+/// From this version on, a transaction that calls `setval` increments the version of every table
+/// whose writers it blocks. Before, it may change any part of the catalog instead.
+pub const SETVAL_MARKS_TABLES: ClusterVersion = 4;
+
 /// From this version on, a gateway may ship statements, and a commit marker may hold a result.
 pub const STATEMENT_SHIPPING: ClusterVersion = 4;
 

@@ -113,14 +113,15 @@ pub async fn write(txn: &mut Txn, object: &Descriptor) -> Result<()> {
     Ok(())
 }
 
-/// Writes the newest version of a descriptor again, unchanged, and returns it. Returns `None` if it
-/// is not stored.
+/// Increments the version of a descriptor, and returns it. Returns `None` if it is not stored.
 #[boxed]
 pub async fn touch(txn: &mut Txn, id: Oid) -> Result<Option<Descriptor>> {
     let key = system_key(ids::DESCRIPTORS, id as u64);
     let Some(value) = txn.get_for_update(&key).await? else { return Ok(None) };
-    txn.put(key, value.clone()).await?;
-    codec::decode(&value).map(Some)
+    let mut object = codec::decode(&value)?;
+    object.header_mut().version += 1;
+    txn.put(key, codec::encode(&object)?.into()).await?;
+    Ok(Some(object))
 }
 
 /// Deletes a descriptor. An initial database or schema is replaced by a tombstone: a descriptor

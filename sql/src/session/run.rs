@@ -471,11 +471,13 @@ impl Session {
                 locked = compiled.clone();
                 let executable = locked.query.as_ref().expect("a query");
                 let footprint = self.route_statement(executable, params)?;
-                if self.try_lock_free_read(
-                    executable,
-                    compiled.version,
-                    fetch.open_only || attempt.locks_first,
-                ) || !attempt.locks_first && self.try_defer_table_locks(executable, compiled.version)
+                let planned_with =
+                    self.derived.as_ref().filter(|derived| derived.version == compiled.version);
+                let locks_first = attempt.locks_first
+                    || planned_with
+                        .is_some_and(|derived| executable.may_use_any_object(&derived.view.catalog));
+                if self.try_lock_free_read(executable, compiled.version, fetch.open_only || locks_first)
+                    || !locks_first && self.try_defer_table_locks(executable, compiled.version)
                 {
                     break footprint;
                 }

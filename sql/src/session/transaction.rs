@@ -1052,11 +1052,12 @@ impl Transaction {
     ///
     /// An INSERT with deferred table locks calls `nextval` before it waits. If the lock holder then
     /// inserts explicit keys and calls `setval`, that value is taken. The INSERT restarts with a
-    /// new one when it finds the catalog changed.
+    /// new one when it finds a new version of its table.
     #[boxed]
     async fn restart_waiting_inserts(&mut self) -> Result<()> {
         for (relation, strength) in &self.locked {
-            if self.changes.has_shared_changes() || !strength.conflicts().contains(LockStrength::RowExclusive)
+            if self.changes.descriptors.contains_key(relation)
+                || !strength.conflicts().contains(LockStrength::RowExclusive)
             {
                 continue;
             }

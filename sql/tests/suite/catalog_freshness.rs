@@ -307,17 +307,29 @@ fn run_after_remote_changes(gateway: usize, faults: TestingKnobs) {
             CREATE TABLE t (id int PRIMARY KEY, m mood); INSERT INTO t VALUES (1, 'sad')
             CREATE TABLE links AS SELECT 'other'::regclass AS r
             CREATE FUNCTION f(bigint) RETURNS int RETURN 8
-            GRANT ALL ON t, links TO me; GRANT ALL ON SCHEMA s TO me
+            CREATE TABLE log (id serial PRIMARY KEY, t int REFERENCES t); CREATE TABLE mine AS SELECT 'me' AS who
+            ALTER TABLE mine ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON mine USING (who = current_user)
+            CREATE ROLE staff; CREATE POLICY hide ON mine AS RESTRICTIVE TO staff USING (false)
+            CREATE TEXT SEARCH CONFIGURATION words (COPY = english)
+            GRANT ALL ON t, links, log, log_id_seq, mine TO me; GRANT ALL ON SCHEMA s TO me
             SET search_path = late, s, public; SET ROLE me";
         user.script(schema).await;
-        for change in
-            ["ALTER ROLE me SET work_mem = '5MB'", "TRUNCATE other", "CREATE TABLE u ()\nDROP TABLE u"]
-        {
+        for change in [
+            "ALTER ROLE me SET work_mem = '5MB'",
+            "CREATE ROLE r\nDROP ROLE r\nALTER ROLE staff LOGIN",
+            "TRUNCATE other",
+            "CREATE TABLE u ()\nDROP TABLE u",
+        ] {
             for statement in [
                 "SELECT id FROM t WHERE id = 1 => 1",
                 "SELECT count(*) FROM t, pg_sleep(0.1) WHERE id > -random() => 1",
                 "UPDATE t SET m = 'sad' WHERE id = 1",
                 "BEGIN; INSERT INTO t VALUES (2), (3); ROLLBACK",
+                "INSERT INTO log (t) VALUES (1), (1)",
+                "SELECT who FROM mine => me",
+                "SELECT r::text FROM links => other",
+                "SELECT has_table_privilege('t', 'SELECT')::int FROM t => 1",
+                "SELECT length(to_tsvector('words', m::text)) FROM t => 1",
             ] {
                 admin.script(change).await;
                 user.script(statement).await;
@@ -329,6 +341,16 @@ fn run_after_remote_changes(gateway: usize, faults: TestingKnobs) {
             ("ALTER TYPE mood RENAME VALUE 'sad' TO 'low'", "SELECT m::text FROM t => low"),
             ("GRANT SELECT ON other TO me", "SELECT has_table_privilege('other', 'SELECT')::int FROM t => 1"),
             ("ALTER TABLE other RENAME TO renamed", "SELECT to_json(links)->>'r' FROM links => renamed"),
+            ("GRANT staff TO me", "SELECT count(*) FROM mine => 0"),
+            (
+                "ALTER TEXT SEARCH CONFIGURATION words DROP MAPPING FOR asciiword",
+                "SELECT length(to_tsvector('words', m::text)) FROM t => 0",
+            ),
+            (
+                "ALTER SEQUENCE log_id_seq RESTART 1000",
+                "INSERT INTO log (t) VALUES (NULL) RETURNING id => 1000",
+            ),
+            ("REVOKE ALL ON log_id_seq FROM me", "INSERT INTO log (t) VALUES (NULL) => 42501"),
             ("REVOKE UPDATE ON t FROM me", "UPDATE t SET m = NULL WHERE id = 1 => 42501"),
             ("CREATE TABLE s.t AS SELECT 2 AS id; GRANT ALL ON s.t TO me", "SELECT id FROM t => 2"),
             (

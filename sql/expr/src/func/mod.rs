@@ -75,7 +75,7 @@ pub use registry::{
     BuiltinRoutine, FUNCTION_SIGNATURES, OPERATOR_SIGNATURES, RoutineList, all_aggregates, all_functions,
     all_routines, cairn_operators, first_cluster_version, function_by_oid, lookup_aggregate, lookup_function,
     lookup_operator, lookup_table_function, lookup_window_function, operator_between, operator_oid, proc_oid,
-    reads_catalog, register, routine_by_oid,
+    reads_catalog, register, routine_by_oid, uses_text_search,
 };
 pub use sample::TABLESAMPLE;
 pub use search::{SEARCH_SORT_KEY, TSVECTOR_UPDATE_TRIGGER, search_token_type, tsvector_update_trigger};

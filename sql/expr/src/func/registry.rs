@@ -32,9 +32,9 @@ static LISTS: &[RoutineList] = &[
     RoutineList::Scalar(super::array_order::LISTS),
     RoutineList::Scalar(super::random::LISTS),
     RoutineList::Scalar(datetime::LISTS),
-    RoutineList::Scalar(sequence::LISTS),
+    RoutineList::OfCatalog(&[RoutineList::Scalar(sequence::LISTS)]),
     RoutineList::Scalar(waiting::LISTS),
-    RoutineList::Scalar(large_object::LISTS),
+    RoutineList::OfCatalog(&[RoutineList::Scalar(large_object::LISTS)]),
     RoutineList::Scalar(enums::LISTS),
     RoutineList::Scalar(json::LISTS),
     RoutineList::Scalar(network::LISTS),
@@ -231,6 +231,12 @@ pub fn all_aggregates() -> impl Iterator<Item = (Oid, &'static Aggregate)> {
 /// Returns the routine with this OID.
 pub fn routine_by_oid(oid: Oid) -> Option<BuiltinRoutine> {
     registry().by_oid().get(&oid).copied()
+}
+
+/// Returns whether a function may look up a text search configuration or dictionary.
+pub fn uses_text_search(function: &Builtin) -> bool {
+    let mut lists = search::LISTS.iter().chain(unaccent::LISTS);
+    lists.any(|list| list.as_ptr_range().contains(&std::ptr::from_ref(function)))
 }
 
 /// Returns the cluster version from which all nodes have a routine, or 0 if every release has it.

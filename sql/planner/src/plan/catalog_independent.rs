@@ -9,40 +9,13 @@
 //! The test uses the syntax tree, because a plan does not show everything that was looked up for
 //! it. It is conservative: anything not listed here counts as dependent, which only costs one
 //! request.
-//!
-//! A second test, which is also conservative, recognizes plans that need no catalog while they run.
 
 use cairn_sql_catalog::settings::Settings;
-use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::{lookup_function, reads_clock};
 use cairn_sql_parser::ast::{
     Distinct, Expr, ExprKind, FunctionCall, Literal, QueryBody, SelectItem, Statement,
 };
-use cairn_sql_types::{Category, TypeKind, type_by_name};
-
-use super::logical::{Op, Plan};
-use super::physical::RowSource;
-use crate::optimize::walk;
-
-/// Prefixes of the names of functions that need no catalog, except for the types of their values.
-const PLAIN_FUNCTIONS: &[&str] = &[
-    "array_to_",
-    "concat",
-    "from_text",
-    "gen_random_",
-    "generate_",
-    "json",
-    "pg_sleep",
-    "random",
-    "regexp_",
-    "row_to_json",
-    "string_to_",
-    "to_char",
-    "to_json",
-    "to_text",
-    "unnest",
-    "uuid",
-];
+use cairn_sql_types::{TypeKind, type_by_name};
 
 /// Returns true for a SELECT without FROM whose expressions are all catalog-independent.
 pub(super) fn is_independent_query(statement: &Statement) -> bool {
@@ -89,42 +62,6 @@ pub fn is_independent_type(kind: TypeKind) -> bool {
 pub fn names_objects(kind: TypeKind) -> bool {
     let kind = kind.element().unwrap_or(kind);
     kind.is_oid_alias() || kind == TypeKind::Aclitem
-}
-
-/// Returns true if the functions of a plan may look up objects or roles while it runs.
-pub(super) fn plan_may_read_catalog(plan: &Plan) -> bool {
-    let mut found = walk::any_operator(plan, scans_other_functions);
-    walk::for_each_scalar(plan, &mut |scalar| found |= may_read_catalog(scalar));
-    found
-}
-
-/// Like [`plan_may_read_catalog`], for one expression.
-pub(super) fn may_read_catalog(value: &Scalar) -> bool {
-    value.any(&mut |scalar| {
-        names_objects(scalar.ty().kind)
-            || match scalar {
-                Scalar::Call { function, args, .. } if scalar.is_mutable_call() => {
-                    let uses_time = args.iter().any(|arg| arg.ty().kind.category() == Category::DateTime);
-                    !(uses_time || function.reads_session || reads_clock(function) || is_plain(function.name))
-                }
-                Scalar::Routine { .. } => true,
-                _ => false,
-            }
-    })
-}
-
-fn scans_other_functions(op: &Op) -> bool {
-    let is_other = |source: &RowSource| match source {
-        RowSource::Call { function, .. } => !is_plain(function.name),
-        RowSource::Blocking { function, .. } => !is_plain(function.name),
-        RowSource::Routine { .. } => true,
-        RowSource::Value(_) => false,
-    };
-    matches!(op, Op::FunctionScan { sources, .. } if sources.iter().any(is_other))
-}
-
-fn is_plain(function: &str) -> bool {
-    PLAIN_FUNCTIONS.iter().any(|prefix| function.starts_with(prefix))
 }
 
 fn is_built_in(schema: Option<&str>) -> bool {

@@ -10,6 +10,7 @@ pub mod access;
 pub mod aggregate;
 pub mod assumptions;
 pub mod catalog_independent;
+pub mod catalog_use;
 pub mod choice;
 pub mod column_needs;
 mod constraints;
@@ -38,6 +39,7 @@ use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::record::RecordTypes;
 use cairn_sql_types::{Oid, Result, TextContext, Type, interrupt};
 
+use self::catalog_use::CatalogUse;
 use self::logical::{Op, Plan};
 use self::privileges::RequiredPrivileges;
 use crate::bind::{Binder, BoundStatement};
@@ -259,9 +261,8 @@ pub struct QueryPlan {
     /// True if the statement and its parameter types do not depend on the catalog. See
     /// [`catalog_independent`].
     pub is_catalog_independent: bool,
-    /// True if its functions may look up objects or roles while it runs. This includes `nextval`,
-    /// whose result a catalog commit can invalidate without changing a descriptor.
-    pub may_read_catalog: bool,
+    /// What its functions may look up while it runs.
+    pub catalog_use: CatalogUse,
     /// The constraints and triggers that apply to the modified rows.
     pub constraints: Arc<WriteConstraints>,
     /// Views that were expanded into the plan, and tables whose policies were.
@@ -453,14 +454,19 @@ fn finish_plan(
     let mut sequences: Vec<Oid> = sequences.iter().filter_map(SequenceRef::constant).collect();
     sequences.sort_unstable();
     sequences.dedup();
-    let mut checks = constraints.tables.values().flat_map(|rules| &rules.checks);
-    let may_read_catalog = !sequences.is_empty()
-        || !policies.is_empty()
-        || catalog_independent::plan_may_read_catalog(&plan)
-        || checks.any(|(_, condition)| catalog_independent::may_read_catalog(condition))
-        || changed
-            .iter()
-            .any(|table| table.row_expressions().any(|stored| stored.objects().next().is_some()));
+    let mut catalog_use = CatalogUse::Nothing;
+    if changed.iter().any(|table| table.row_expressions().any(|stored| stored.objects().next().is_some())) {
+        // These expressions are immutable, but a configuration that they name uses dictionaries.
+        catalog_use = CatalogUse::TextSearch;
+    }
+    catalog_use.add_plan(&plan);
+    for (_, condition) in constraints.tables.values().flat_map(|rules| &rules.checks) {
+        catalog_use.add_scalar(condition);
+    }
+    for check in &policies {
+        catalog_use.add_scalar(&check.condition);
+        check.subqueries.iter().for_each(|subquery| catalog_use.add_plan(&subquery.subplan));
+    }
     let initial_slots = stable_calls::hoist_stable_calls(&mut plan, slots);
     let slots = slots + initial_slots.len();
     parameter_folding::fold_parameters(&mut plan, settings);
@@ -499,7 +505,7 @@ fn finish_plan(
         reads_with_side_effects,
         needs_fresh_privileges,
         is_catalog_independent,
-        may_read_catalog,
+        catalog_use,
         constraints: Arc::new(constraints),
         views,
         roles,

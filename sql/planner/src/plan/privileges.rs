@@ -80,6 +80,11 @@ impl RequiredPrivileges {
         self.0.keys().map(|(_, object)| *object)
     }
 
+    /// Returns the roles other than the current one that need privileges, such as view owners.
+    pub fn other_roles(&self) -> impl Iterator<Item = Oid> + '_ {
+        self.0.keys().map(|(role, _)| *role).filter(|role| *role != 0)
+    }
+
     /// Fails with 42501 if a privilege is missing. `current` is the role that runs the statement.
     pub fn check(&self, catalog: &Catalog, current: Oid) -> Result<()> {
         self.check_bound(catalog, catalog, current)

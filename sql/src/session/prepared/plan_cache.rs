@@ -83,6 +83,8 @@ pub struct Executable {
     pub follows_demand: bool,
     /// The catalog lookups that produced the plan, if they were recorded.
     pub(super) reads: OnceLock<Arc<CatalogReadSet>>,
+    /// See [`Executable::may_use_any_object`].
+    pub(super) uses_any_object: OnceLock<bool>,
     footprint: OnceLock<FootprintPlan>,
     pub shard_predictor: ShardPredictor,
 }
@@ -139,6 +141,7 @@ impl Executable {
             writes: plan.changes_rows || plan.locks_rows,
             plan: plan.clone(),
             reads: OnceLock::new(),
+            uses_any_object: OnceLock::new(),
             footprint: OnceLock::new(),
             shard_predictor: ShardPredictor::default(),
         })

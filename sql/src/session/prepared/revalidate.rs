@@ -22,7 +22,9 @@ use cairn_raft::injected;
 use cairn_sql_catalog::{Catalog, Descriptor, TableDesc, oids};
 use cairn_sql_expr::SessionView;
 use cairn_sql_planner::plan::catalog_independent::names_objects;
+use cairn_sql_planner::plan::catalog_use::CatalogUse;
 use cairn_sql_types::Oid;
+use cairn_txn::cluster_version::SETVAL_MARKS_TABLES;
 use cairn_txn::{CatalogVersion, Isolation, OpaquePlan, PlanValidator, TxnError};
 
 use super::plan_cache::Executable;
@@ -185,6 +187,40 @@ impl SessionContext {
             let schema = old.schema_named(name);
             schema == new.schema_named(name) && schema.is_none_or(is_unchanged)
         };
+        let used = executable.used_objects(old);
+        let search_objects = |catalog: &Catalog| -> Vec<_> {
+            let objects = catalog.all().filter(|object| matches!(object, Descriptor::TextSearch(_)));
+            objects.map(|object| (object.id, object.version)).collect()
+        };
+        // See `Transaction::restart_waiting_inserts`.
+        let has_valid_sequence_values =
+            plan.sequences.is_empty() || self.node.db().cluster_version() >= SETVAL_MARKS_TABLES;
+        let has_same_lookups = || {
+            !executable.may_use_any_object(old)
+                && has_valid_sequence_values
+                && (plan.catalog_use == CatalogUse::Nothing || search_objects(old) == search_objects(new))
+        };
+        let users = [self.acting.current.id, self.acting.session.id];
+        (is_concurrent || has_same_lookups())
+            && (reads.finds_same_objects_in(new) || injected!(self.node.db().faults(), keep_stale_plan))
+            && executable.has_current_tables(new)
+            && plan.constraints.is_logging_current(new)
+            && used.into_iter().chain([old.database]).all(is_unchanged)
+            && self.settings.search_path(&self.acting.current.name).iter().all(has_same_schema)
+            && old.roles.cluster() == new.roles.cluster()
+            && users
+                .into_iter()
+                .chain(plan.required_privileges.other_roles())
+                .all(|user| old.roles.has_same_memberships(&new.roles, user))
+            && plan.required_privileges.check(new, users[0]).is_ok()
+            && plan.required_privileges.check_policies(new, old, users[0]).is_ok()
+    }
+}
+
+impl Executable {
+    /// Returns whether it may look up objects or roles that its plan does not name. No later check
+    /// could show that a change is unrelated, so it locks its tables before it starts.
+    pub(crate) fn may_use_any_object(&self, catalog: &Catalog) -> bool {
         let stores_names = |object: &Descriptor| {
             let columns = object.as_table().into_iter().flat_map(|table| &table.columns);
             let fields = object.as_type().and_then(|ty| ty.fields()).unwrap_or_default();
@@ -193,23 +229,29 @@ impl SessionContext {
                 .chain(fields.iter().map(|field| field.ty.kind))
                 .any(names_objects)
         };
-        let mut used: Vec<Oid> =
-            reads.objects().chain(executable.tables.iter().map(|table| table.id)).collect();
-        used.extend(plan.parameter_types.iter().map(|ty| ty.named_oid().0));
-        let contained = components(old, used.iter().copied());
+        *self.uses_any_object.get_or_init(|| {
+            self.plan.catalog_use == CatalogUse::Anything
+                || self.used_objects(catalog).into_iter().filter_map(|id| catalog.get(id)).any(stores_names)
+        })
+    }
+
+    /// Returns the objects that the plan is known to use, possibly with duplicates.
+    fn used_objects(&self, catalog: &Catalog) -> Vec<Oid> {
+        let mut used = self.plan.sequences.clone();
+        used.extend(self.reads.get().into_iter().flat_map(|reads| reads.objects()));
+        used.extend(self.tables.iter().map(|table| table.id));
+        used.extend(self.plan.parameter_types.iter().map(|ty| ty.named_oid().0));
+        if self.plan.changes_rows {
+            let tables = used.iter().filter_map(|id| catalog.table(*id));
+            let named: Vec<Oid> = tables
+                .flat_map(|table| table.row_expressions())
+                .flat_map(|stored| stored.objects())
+                .collect();
+            used.extend(named);
+        }
+        let contained = components(catalog, used.iter().copied());
         used.extend(contained);
-        let may_read_catalog =
-            plan.may_read_catalog || used.iter().filter_map(|id| old.get(*id)).any(stores_names);
-        let users = [self.acting.current.id, self.acting.session.id];
-        (is_concurrent || !may_read_catalog)
-            && (reads.finds_same_objects_in(new) || injected!(self.node.db().faults(), keep_stale_plan))
-            && executable.is_current(new)
-            && used.into_iter().chain([old.database]).all(is_unchanged)
-            && self.settings.search_path(&self.acting.current.name).iter().all(has_same_schema)
-            && old.roles.cluster() == new.roles.cluster()
-            && users.into_iter().all(|user| old.roles.has_same_memberships(&new.roles, user))
-            && plan.required_privileges.check(new, users[0]).is_ok()
-            && plan.required_privileges.check_policies(new, old, users[0]).is_ok()
+        used
     }
 }
 
