@@ -325,6 +325,9 @@ fn run_after_remote_changes(gateway: usize, faults: TestingKnobs) {
                 "SELECT count(*) FROM t, pg_sleep(0.1) WHERE id > -random() => 1",
                 "UPDATE t SET m = 'sad' WHERE id = 1",
                 "BEGIN; INSERT INTO t VALUES (2), (3); ROLLBACK",
+                "INSERT INTO log (t) VALUES (NULL)",
+                "INSERT INTO log (t) VALUES (1)",
+                "INSERT INTO t VALUES (1) => 23505",
                 "INSERT INTO log (t) VALUES (1), (1)",
                 "SELECT who FROM mine => me",
                 "SELECT r::text FROM links => other",
@@ -336,7 +339,9 @@ fn run_after_remote_changes(gateway: usize, faults: TestingKnobs) {
                 assert_eq!(nodes[gateway].metrics().statement_retries.get(), 0, "{change}: {statement}");
             }
         }
+        user.script("SELECT count(*) FROM log => 16").await;
         for (change, statement) in [
+            ("ALTER TABLE log ADD CHECK (id > 0)", "INSERT INTO log VALUES (0) => 23514"),
             ("CREATE FUNCTION f(int) RETURNS int RETURN 4", "SELECT f(id) FROM t => 4"),
             ("ALTER TYPE mood RENAME VALUE 'sad' TO 'low'", "SELECT m::text FROM t => low"),
             ("GRANT SELECT ON other TO me", "SELECT has_table_privilege('other', 'SELECT')::int FROM t => 1"),

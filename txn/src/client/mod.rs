@@ -1138,6 +1138,7 @@ impl RemoteTxnHandle {
         cancel: &CancelToken,
     ) -> Result<CommitStatus, TxnError> {
         assert!(objects.is_none() || !self.is_open(), "only a first request commits with locks");
+        let has_locks = objects.is_some();
         let is_commit = matches!(body, RequestBody::Commit(_));
         self.has_unanswered_commit = true;
         let reply = self.send_next(body, objects, None, cancel).await;
@@ -1158,6 +1159,12 @@ impl RemoteTxnHandle {
                 self.txn = TxnRef { number: 0, request_seq: 0, ..self.txn };
                 self.is_ended = false;
                 Ok(CommitStatus::NotCommitted)
+            }
+            Err(RequestError::Failed(TxnError::StaleCatalog)) if has_locks => {
+                // It has had no effect, and can be sent again as the first request of a new transaction.
+                self.txn = TxnRef { number: 0, request_seq: 0, ..self.txn };
+                self.is_ended = false;
+                Err(TxnError::StaleCatalog)
             }
             Err(RequestError::WrongShard) => Ok(CommitStatus::WrongShard),
             Ok(_) => Err(TxnError::Ambiguous("the response is malformed".into())),

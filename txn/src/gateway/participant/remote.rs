@@ -826,8 +826,8 @@ impl RemoteParticipant {
         reads: &ReadSet,
         writes: CommitWrites,
     ) -> Result<Timestamp, TxnError> {
-        let deferred = self.deferred.as_ref().filter(|_| self.commits_with_locks());
-        let objects = deferred.map(|deferred| deferred.to_wire(Some(deferred.expected)));
+        let deferred = if self.commits_with_locks() { self.deferred.take() } else { None };
+        let objects = deferred.as_ref().map(|deferred| deferred.to_wire(Some(deferred.expected)));
         let reads = self.send_excess_reads(ctx, locks, reads).await?;
         let mut commit = commit_request(ctx, &writes, reads);
         commit.lease = self.client().newest_lease();
@@ -838,6 +838,10 @@ impl RemoteParticipant {
             // The response revealed the current lease.
             commit.lease = self.client().newest_lease();
             status = self.handle.commit_with_locks(RequestBody::Commit(commit), objects, cancel).await;
+        }
+        if matches!(status, Err(TxnError::StaleCatalog)) {
+            // The commit may be repeated under the new catalog version.
+            self.deferred = deferred;
         }
         let status = status.inspect_err(|error| self.note_duplicate(error))?;
         self.finish_commit(ctx, &writes.identity, status).await

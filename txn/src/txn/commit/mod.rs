@@ -60,8 +60,10 @@ impl Txn {
             return Ok(self.finish());
         }
         self.participants.last_used_mut().participant.set_early_ack(early_ack);
-        // A refused commit has consumed the buffer, and cannot be repeated.
-        self.locks.set_plan_validator(None);
+        if !self.participants.commits_with_locks() || !self.snapshot.read_ts().is_zero() {
+            // Only `Txn::commit_without_snapshot` can repeat a commit after a catalog change.
+            self.locks.set_plan_validator(None);
+        }
         let is_read_only = !self.has_writes();
         let may_move = !self.db.store().is_alone();
         let result = following_moves!(

@@ -17,6 +17,7 @@
 
 use cairn_kv::{Timestamp, boxed};
 
+use crate::txn::moves::following_moves;
 use crate::{Isolation, Txn, TxnError};
 
 impl Txn {
@@ -45,7 +46,7 @@ impl Txn {
             return Ok(false);
         }
         let handle = self.route_to_shard(shard_id)?;
-        self.assign_deferred_locks(handle, true).await?;
+        following_moves!(self, self.assign_deferred_locks(handle, true).await)?;
         let is_alone = self
             .participants
             .except(handle)
@@ -58,7 +59,7 @@ impl Txn {
     pub(crate) async fn try_defer_unique_check(&mut self, key: &[u8]) -> Result<bool, TxnError> {
         self.check_writable()?;
         let handle = self.route_to_key(key)?;
-        self.assign_deferred_locks(handle, true).await?;
+        following_moves!(self, self.assign_deferred_locks(handle, true).await)?;
         if self.participants[handle].participant.defer_unique_check(key) {
             return Ok(true);
         }
@@ -74,8 +75,22 @@ impl Txn {
     pub(crate) async fn commit_without_snapshot(&mut self) -> Result<Timestamp, TxnError> {
         self.use_nominal_snapshot(self.last_used()).await?;
         let isolation = std::mem::replace(&mut self.options.isolation, Isolation::ReadCommitted);
-        let outcome = self.commit_writes().await;
+        let outcome = following_moves!(self, self.commit_or_keep_writes().await);
+        self.locks.set_plan_validator(None);
         self.options.isolation = isolation;
+        outcome
+    }
+
+    /// Commits. Keeps the writes if the leaseholder refuses the catalog version of the locks.
+    async fn commit_or_keep_writes(&mut self) -> Result<Timestamp, TxnError> {
+        let copy: Option<Vec<_>> = self
+            .participants
+            .commits_with_locks()
+            .then(|| self.writes.buffer().iter().map(|(key, entry)| (key.clone(), entry.clone())).collect());
+        let outcome = self.commit_writes().await;
+        if let (Some(entries), Err(TxnError::StaleCatalog)) = (copy, &outcome) {
+            self.writes.restore_buffer(entries.into_iter().collect());
+        }
         outcome
     }
 }

@@ -65,9 +65,23 @@ impl Participant {
     /// would not be the first request.
     pub(crate) fn defer_locks_to_commit(&mut self) -> bool {
         let Some(remote) = self.as_remote().filter(|remote| !remote.handle.is_open()) else { return false };
-        let Some(deferred) = &mut remote.deferred else { return false };
         let own = remote.handle.client.own_catalog_commits();
+        self.expect_own_commits(own)
+    }
+
+    /// If the commit is to carry the locks, returns the number of this node's catalog commits that
+    /// the leaseholder has reported.
+    pub(crate) fn own_catalog_commits(&mut self) -> Option<CatalogVersion> {
+        let remote = self.as_remote().filter(|remote| remote.commits_with_locks())?;
+        Some(remote.handle.client.own_catalog_commits())
+    }
+
+    /// Makes the deferred locks conditional on that number. Returns false if it is of another lease.
+    pub(crate) fn expect_own_commits(&mut self, own: CatalogVersion) -> bool {
+        let Some(deferred) = self.as_remote().and_then(|remote| remote.deferred.as_mut()) else {
+            return false;
+        };
         deferred.own_catalog_commits = (own.lease == deferred.expected.lease).then_some(own.count);
-        remote.commits_with_locks()
+        deferred.own_catalog_commits.is_some()
     }
 }
