@@ -44,6 +44,6 @@ grep -q '"ledger" is .* COPY processes' "$folder/said"
 contents "$(cairn returned)" | diff "$folder/expected" -
 
 printf '[exclude-table]\npublic.badge\n' > "$folder/filter"
-# Filters use temporary tables, and a transaction that imports a snapshot is read-only in Cairn.
-clone "$(cairn original)" "$(peer filtered)" --filters "$folder/filter" --not-consistent
+# Filters write temporary tables in a transaction that has imported a snapshot.
+clone "$(cairn original)" "$(peer filtered)" --filters "$folder/filter"
 [ "$(sql "$(peer filtered)" -c "SELECT to_regclass('badge') IS NULL, count(*) FROM person")" = 't|2000' ]

@@ -62,6 +62,18 @@ async fn catalog_at(node: Arc<SqlNode>, ts: Timestamp, database: Oid) -> Result<
     Ok(Arc::new(catalog))
 }
 
+/// Returns whether a transaction with the snapshot `ts` would notice all later changes of tables. A
+/// node does not know the times of those that precede its start.
+async fn knows_changes_since(node: &SqlNode, ts: Timestamp) -> Result<bool> {
+    let past = node.catalog_at(ts).await?;
+    let present = node.catalog();
+    let mut undated = present
+        .all()
+        .filter_map(|object| object.as_table())
+        .filter(|table| table.layout_changed_at.is_zero());
+    Ok(undated.all(|table| past.table(table.id).is_none_or(|old| old.version == table.version)))
+}
+
 impl Session {
     /// Evaluates a statement's AS OF SYSTEM TIME. Returns `None` if it has none or if it depends on
     /// parameters.
@@ -122,7 +134,8 @@ impl Session {
         Ok(())
     }
 
-    /// Adopts an exported snapshot. The transaction becomes a historical read, and so read-only.
+    /// Adopts an exported snapshot. The transaction becomes a historical read, unless it is READ
+    /// WRITE and the exporter is still open.
     pub(super) async fn import_snapshot(&mut self, name: &str) -> Result<()> {
         self.ensure_transaction();
         let txn = self.txn.as_deref().expect("the transaction was just opened");
@@ -140,14 +153,23 @@ impl Session {
             let message = format!("invalid snapshot identifier: \"{name}\"");
             return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
         };
-        self.begin_historical_read(ts).await?;
+        let may_write = !txn.modes.read_only && txn.historical_catalog.is_none() && !txn.has_explicit_locks;
         // Anyone can make up a name. Without a live exporter this is an ordinary historical read.
-        if self.txn.as_ref().is_some_and(|txn| !txn.is_recent_history) {
+        let mut has_exporter = false;
+        if may_write || !self.is_recent(ts) {
             let (locks, _) = Box::pin(self.node.db().reachable_locks(&self.cancel)).await?;
             let key = snapshot_lock(ts);
-            let txn = self.txn.as_deref_mut().expect("checked above");
-            txn.is_recent_history = locks.iter().any(|lock| lock.key == key);
+            has_exporter = locks.iter().any(|lock| lock.key == key);
         }
+        if may_write && has_exporter && Box::pin(knows_changes_since(&self.node, ts)).await? {
+            let txn = self.txn.as_deref_mut().expect("checked above");
+            txn.replace_txn(self.node.db().begin(txn.options.clone()));
+            // As after a query, the transaction cannot start again or change its isolation level.
+            txn.statements = 1;
+            return Ok(txn.txn.import_snapshot(ts)?);
+        }
+        self.begin_historical_read(ts).await?;
+        self.txn.as_deref_mut().expect("checked above").is_recent_history |= has_exporter;
         Ok(())
     }
 

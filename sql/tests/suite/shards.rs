@@ -559,6 +559,39 @@ fn exported_snapshot_does_not_advance() {
     });
 }
 
+#[test]
+fn transaction_with_an_imported_snapshot_can_write() {
+    let cluster = Cluster::new(8, config());
+    cluster.run(async {
+        let [catalog_node, _, third_node] = start_with_table_shard(&cluster).await;
+        let mut exporter = connect(&cluster, catalog_node).await;
+        let mut importer = connect(&cluster, third_node).await;
+        exporter.sql("CREATE TABLE u (id int PRIMARY KEY)").await;
+        for (id, level) in ["REPEATABLE READ", "SERIALIZABLE"].into_iter().enumerate() {
+            let begin = format!("BEGIN ISOLATION LEVEL {level}");
+            let name = exporter.sql(&format!("{begin}; SELECT pg_export_snapshot()")).await.remove(0);
+            let sum = exporter.sql("SELECT sum(v) FROM t").await.remove(0);
+            let import = format!("{begin}; SET TRANSACTION SNAPSHOT '{name}'");
+            importer
+                .script(&format!(
+                    "UPDATE t SET v = v + 1
+                 {import}
+                 CREATE TEMP TABLE filter (id int); INSERT INTO filter VALUES (1)
+                 SELECT sum(v) FROM t, filter => {sum}
+                 ROLLBACK
+                 {import}
+                 UPDATE t SET v = 0 => 40001
+                 ROLLBACK
+                 {import}; INSERT INTO u VALUES ({id}); COMMIT
+                 SELECT max(id) FROM u => {id}"
+                ))
+                .await;
+            exporter.sql("COMMIT; SELECT pg_sleep(1)").await;
+            importer.script(&format!("{import}; DELETE FROM u => 25006\nROLLBACK")).await;
+        }
+    });
+}
+
 /// `pg_dump --serializable-deferrable` uses this mode.
 #[test]
 fn deferrable_transaction_does_not_fail_at_second_shard() {

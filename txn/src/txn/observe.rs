@@ -25,7 +25,11 @@ impl Txn {
             let is_global =
                 self.options.isolation != Isolation::Serializable && self.snapshot.is_newest_and_unscoped();
             let freshness = match is_global {
-                _ if self.options.as_of.is_some() || is_prediction || read.purpose == Purpose::Dependent => {
+                _ if self.options.as_of.is_some()
+                    || self.snapshot.is_imported()
+                    || is_prediction
+                    || read.purpose == Purpose::Dependent =>
+                {
                     Freshness::None
                 }
                 true => Freshness::All,

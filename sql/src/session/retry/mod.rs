@@ -515,7 +515,7 @@ impl Session {
             return false;
         }
         let Some(txn) = self.txn.as_deref() else { return true };
-        if txn.historical_catalog.is_some() {
+        if txn.historical_catalog.is_some() || txn.txn.snapshot.is_imported() {
             return false;
         }
         let is_lost = txn.options.isolation == Isolation::Serializable && !is_deadlock;

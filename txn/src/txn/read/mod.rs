@@ -232,7 +232,7 @@ impl Txn {
             // Advance the snapshot to see the predecessors' commits. If that conflicts with an
             // earlier read, keep the old snapshot. Any other error will resurface in the read
             // itself.
-            if !self.snapshot.is_pending() {
+            if !self.snapshot.is_pending() && !self.snapshot.is_imported() {
                 let _ = self.advance_snapshot(handle, None).await;
             }
         }

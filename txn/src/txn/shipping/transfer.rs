@@ -32,7 +32,7 @@ impl Txn {
         if self.options.tracks_reads() && !self.leased.is_empty() {
             return Err(DeclineReason::OtherShard);
         }
-        if self.options.as_of.is_some() || self.has_deferred_locks() {
+        if self.options.as_of.is_some() || self.snapshot.is_imported() || self.has_deferred_locks() {
             return Err(DeclineReason::Unsupported);
         }
         let requests = self.existence_requests.iter().map(|ExistenceRequest { seq, key, strength }| {

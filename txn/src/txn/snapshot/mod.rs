@@ -47,6 +47,8 @@ pub struct Snapshot {
     /// SERIALIZABLE: the snapshot is valid at all shards and never has to move for one
     /// ([`Txn::fix_snapshot`]).
     is_fixed: bool,
+    /// See [`Txn::import_snapshot`].
+    is_imported: bool,
     /// READ COMMITTED: an earlier statement's snapshot is still in use, so the pin must not
     /// advance.
     has_view: bool,
@@ -75,6 +77,11 @@ impl Snapshot {
     #[inline]
     pub fn current(&self) -> Option<Timestamp> {
         (!self.is_pending).then_some(self.read_ts)
+    }
+
+    /// Returns whether the snapshot is that of another transaction.
+    pub fn is_imported(&self) -> bool {
+        self.is_imported
     }
 
     /// Returns false if no read has returned a version above the snapshot.
@@ -194,6 +201,18 @@ impl Txn {
         following_moves!(self, self.snapshot(self.last_used()).await)
     }
 
+    /// Adopts `ts`, the fixed snapshot of another transaction. This must be the first operation. A
+    /// conflict then fails the transaction instead of moving its snapshot.
+    pub fn import_snapshot(&mut self, ts: Timestamp) -> Result<(), TxnError> {
+        let handle = self.last_used();
+        self.db.store().hlc().observe(ts);
+        let pin = self.snapshot_registry(handle).pin_at(ts);
+        self.participants[handle].pin =
+            Some(pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts: ts, threshold })?);
+        (self.snapshot.is_fixed, self.snapshot.is_imported) = (true, true);
+        self.adopt_snapshot(handle, ts, true)
+    }
+
     /// Advances the read timestamp to at least `ts`, for example past a newer descriptor (invariant
     /// `catalog-freshness`). Fails with [`TxnError::Retry`] if something that was read has changed,
     /// or if the isolation level does not allow the snapshot to move.
@@ -223,7 +242,7 @@ impl Txn {
     ) -> Result<bool, TxnError> {
         match self.options.isolation {
             Isolation::ReadCommitted if !self.snapshot.has_read => self.snapshot.is_pending = true,
-            Isolation::Serializable => {}
+            Isolation::Serializable if !self.snapshot.is_imported => {}
             _ => return Ok(false),
         }
         self.advance_snapshot(handle, min_ts).await.map(|()| true)

@@ -271,6 +271,7 @@ impl Txn {
             }
             Isolation::RepeatableRead if self.snapshot.read_ts.is_zero() => Ok(()),
             Isolation::RepeatableRead => Err(concurrent_update(b"")),
+            Isolation::Serializable if self.snapshot.is_imported => Err(concurrent_update(b"")),
             Isolation::Serializable => {
                 following_moves!(self, self.advance_snapshot(self.last_used(), None).await)
             }
