@@ -136,7 +136,7 @@ fn a_transaction_in_a_distributed_schema_writes_one_log_entry() {
         client.script("SELECT count(DISTINCT shardid), count(*) FROM citus_shards => 3|6").await;
         for n in 0..3 {
             let statements = [format!(
-                "INSERT INTO t{n}.users (mail) VALUES ('a'); INSERT INTO t{n}.notes VALUES (1, '{{1}}')"
+                "INSERT INTO t{n}.users (mail) VALUES ('a'); INSERT INTO t{n}.notes VALUES (lastval(), '{{1}}')"
             )];
             assert_eq!(log_entries(cluster, &mut client, &statements).await, 1);
         }

@@ -14,6 +14,7 @@ const SCHEMA: &str = "
     CREATE INDEX ON orders (region);
     CREATE TABLE line (t bigint, id int, n int, amount numeric, PRIMARY KEY (t, id, n));
     CREATE INDEX ON line (t DESC, n);
+    CREATE UNIQUE INDEX ON orders ((t * 10 + id));
     CREATE TABLE region (id int PRIMARY KEY, name text);
     CREATE TABLE log (t int, n int);
     CREATE TABLE named (name text PRIMARY KEY, n int);
@@ -58,12 +59,12 @@ const QUERIES: &[(&str, bool)] = &[
     ("SELECT t, id, n, note FROM orders JOIN line USING (t, id) WHERE amount + region > 145", true),
     ("SELECT t, id, n FROM orders JOIN line USING (t, id) ORDER BY amount + region, t, id, n LIMIT 5", true),
     ("SELECT sum(a.n + b.n) FROM named a JOIN named b USING (name)", true),
+    ("SELECT count(*), sum(n) FROM orders JOIN log USING (t)", true),
     // Unmatched regions would be returned for each bucket.
     ("SELECT name, count(o.t) FROM region r LEFT JOIN orders o ON r.id = region GROUP BY 1", false),
     // Matching rows are in different buckets.
     ("SELECT count(*) FROM orders o JOIN line l ON l.t = o.t + 1 AND l.id = o.id", false),
     ("SELECT count(*) FROM orders o JOIN line l ON l.n = o.t", false),
-    ("SELECT count(*), sum(n) FROM orders JOIN log USING (t)", false),
     ("SELECT count(*) FROM named a JOIN sorted b USING (name)", false),
     ("SELECT count(*), count(l.t) FROM orders o FULL JOIN line l USING (t, id) WHERE o.t IN (3, 30)", false),
 ];

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::Bytes;
 use cairn_raft::{Ranges, ShardId};
 use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::rowenc::bucket::BucketRule;
 use cairn_sql_catalog::rowenc::key;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::func::{Comparison, Volatility};
@@ -90,13 +91,19 @@ impl FootprintPlan {
                 if access.nearest_to().is_some() {
                     // The search of a vector index can read all rows that are not in it yet.
                     self.is_restartable = false;
-                    self.add_other_indexes(table);
+                    if access.buckets.is_none() {
+                        self.add_other_indexes(table);
+                    }
                 }
                 let is_keyed = self.add_keyed(table, access);
                 if !is_keyed {
                     self.probed.push(index_span(table, access.index));
                 }
-                if access.index != 0 {
+                // Such entries lead to rows of the same buckets.
+                let is_with_rows = access.buckets.is_some()
+                    && table.bucket_rule(&table.indexes[access.index]) == Some(BucketRule::Row);
+                let rows = || AccessPath { buckets: access.buckets.clone(), ..AccessPath::whole_index(0) };
+                if access.index != 0 && !(is_with_rows && self.add_keyed(table, &rows())) {
                     self.probed.push(index_span(table, 0));
                 }
             }
