@@ -376,7 +376,7 @@ impl Session {
                 return Err(error);
             }
             tries += 1;
-            self.undo_statement(&error, tries).await?;
+            self.undo_query(&compiled, &error, tries).await?;
             // Keeping the row locks once spares a statement on a few busy rows the table lock
             // below.
             let keeps_locks =
@@ -410,6 +410,23 @@ impl Session {
     pub(super) fn can_retry_statement(&self, error: &SqlError, tries: u32) -> bool {
         let is_possible = !self.routines.is_nested() && !self.routines.is_unrepeatable();
         error.fields().retryable && is_possible && tries < MAX_RETRIES && !self.cancel.is_canceled()
+    }
+
+    /// Like [`Session::undo_statement`]. If the catalog version was refused although the tables of
+    /// the query are unchanged, the retry gets the same volatile values. Otherwise every schema
+    /// change would leave a gap in the sequence of the next INSERT at each shard.
+    #[boxed]
+    async fn undo_query(&mut self, compiled: &Compiled, error: &SqlError, tries: u32) -> Result<()> {
+        let values = self.effects.lock().volatile_log.consumed();
+        self.undo_statement(error, tries).await?;
+        let (catalog, tables) = (self.node.catalog(), &compiled.query.as_ref().expect("a query").tables);
+        // After a conflict, new values keep the order in which the statements have locked the row.
+        if error.fields().stale
+            && tables.iter().all(|old| catalog.get(old.id).is_some_and(|new| new.version == old.version))
+        {
+            self.effects.lock().volatile_log.repeat(values);
+        }
+        Ok(())
     }
 
     /// Resets the session state for retry number `tries` of a statement. The caller must undo the

@@ -83,6 +83,19 @@ impl VolatileLog {
         self.current.truncate(self.marked);
     }
 
+    /// Returns the values of the current attempt.
+    pub fn consumed(&self) -> Vec<VolatileValue> {
+        self.current.clone()
+    }
+
+    /// Lets a statement retry use the `values` of its abandoned attempt, if any is from a sequence.
+    pub fn repeat(&mut self, values: Vec<VolatileValue>) {
+        let has_sequence = values.iter().any(|(source, _)| matches!(source, VolatileSource::Sequence(_)));
+        if has_sequence && !self.is_unrepeatable && values.len() > self.previous.len() {
+            self.previous = values;
+        }
+    }
+
     /// Starts a statement. `previous` holds the values of its previous attempt, if any.
     pub fn begin(&mut self, previous: Vec<VolatileValue>) {
         self.current.clear();
