@@ -627,7 +627,8 @@ impl Session {
         }
         if txn.explicit && txn.txn.options.has_strict_snapshot() {
             // As in PostgreSQL, take the snapshot before waiting for any row, even if no row is
-            // read.
+            // read. It must not move when a later statement reaches another shard.
+            txn.txn.snapshot.fix_first_snapshot();
             Box::pin(txn.txn.read_ts()).await?;
         }
         if let Some(point) = fetch.read_point {
