@@ -5,6 +5,7 @@
 //!
 //! - `--! differs: reason`: Cairn's response differs from PostgreSQL's.
 //! - `--! cairn: reason`: only Cairn runs the statement.
+//! - `--! single-node: reason`: the response is not compared on a cluster.
 //! - `--! unordered`: the rows may come in any order, and are sorted before comparison.
 //! - `--! simple`: always use the simple protocol, which allows several statements in one message.
 //! - `--! bind NAME`: bind the statement to the portal NAME without executing it.
@@ -47,6 +48,7 @@ pub struct Statement {
     /// Data for COPY FROM STDIN.
     pub data: Option<String>,
     pub deviation: Option<Deviation>,
+    pub is_single_node: bool,
     pub unordered: bool,
     /// The SQL of a concurrent transaction.
     pub concurrent: Option<String>,
@@ -69,6 +71,7 @@ impl Script {
             sql: String::new(),
             data: None,
             deviation: None,
+            is_single_node: false,
             unordered: false,
             concurrent: None,
             send_mode: SendMode::Either,
@@ -88,6 +91,7 @@ impl Script {
                         ("differs:", reason) => next.deviation = Some(Deviation::Differs(reason.to_owned())),
                         ("cairn:", reason) => next.deviation = Some(Deviation::CairnOnly(reason.to_owned())),
                         ("concurrent:", sql) => next.concurrent = Some(sql.to_owned()),
+                        ("single-node:", _) => next.is_single_node = true,
                         ("unordered", "") => next.unordered = true,
                         ("simple", "") => next.send_mode = SendMode::Simple,
                         ("bind", name) => next.send_mode = SendMode::Bind(name.to_owned()),

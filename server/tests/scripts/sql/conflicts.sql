@@ -95,12 +95,15 @@ UPDATE seats SET taken = true WHERE id = 1;
 COMMIT;
 
 --! session main
+--! single-node: a cluster detects this conflict only at the commit
 --! differs: the retry sees that a seat is taken
 INSERT INTO seats SELECT 3, NOT bool_or(taken) FROM seats RETURNING taken;
 
+--! single-node: on a cluster, it fails here
 --! differs: the transaction has not failed
 COMMIT;
 
+--! single-node: on a cluster, the transaction has failed
 --! differs: the row was inserted
 DELETE FROM seats WHERE id = 3;
 

@@ -96,6 +96,7 @@ ROLLBACK;
 BEGIN;
 LOCK TABLE t IN ACCESS EXCLUSIVE MODE;
 --! session two
+--! single-node: a node without leases does not know of the lock, and reads at a snapshot
 --! differs: PostgreSQL waits during parse analysis and reports a position
 SELECT * FROM t;
 SELECT count(*) FROM u;

@@ -27,6 +27,7 @@ ALTER SEQUENCE new MAXVALUE 5;
 ALTER SEQUENCE new START 1 MINVALUE 1 MAXVALUE 5;
 ALTER SEQUENCE new MAXVALUE 14 CYCLE CACHE 7 START 2;
 SELECT nextval('new'), nextval('new'), nextval('new');
+--! single-node: only sessions on a node without the lease cache values
 --! differs: values in a session's cache count as used
 SELECT * FROM pg_sequences ORDER BY sequencename;
 SELECT seqtypid::regtype, seqstart, seqincrement, seqmax, seqmin, seqcache, seqcycle FROM pg_sequence
