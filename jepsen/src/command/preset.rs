@@ -75,6 +75,7 @@ fn check_commands() -> Vec<String> {
         &format!("cluster {CATCH} --multi-shard --seed 1 --seeds 6 --twice 1"),
         &format!("cluster {STATEMENTS} --multi-shard --seed 1 --seeds 2 --seconds 3 --twice 1"),
         "cluster --multi-shard --distributed --seed 1 --seeds 4 --twice 1",
+        "cluster --multi-shard --random-sql --operations --consumers --seed 1 --seeds 2 --twice 1",
         "cluster --mixed --seed 21 --seeds 6 --twice 2",
     ];
     lines.map(|line| format!("{line} --quiet")).into()
@@ -86,7 +87,9 @@ fn search_commands(arguments: &SearchArgs) -> Vec<String> {
     let mut simulate = |options: &str, seeds: u64| {
         lines.push(format!("cluster --seed {seed} --seeds {seeds} --quiet {options}"));
     };
-    for options in ["", "--nodes 5", "--stragglers", CATCH, "--random-sql"] {
+    for options in
+        ["", "--nodes 5", "--stragglers", "--operations", CATCH, "--random-sql", "--random-sql --consumers"]
+    {
         simulate(options, cluster_seeds);
         simulate(&format!("--multi-shard {options}"), cluster_seeds);
     }

@@ -73,8 +73,11 @@ fn clients_learn_that_a_needed_follower_lacks_space() {
                 drop(sender.send(session.query("DELETE FROM t WHERE a = 0").await.map(drop)));
             });
             let error = outcome.await.unwrap().unwrap_err();
-            let expected =
-                format!("node {} lacks the disk space", cluster.db(paused).store().identity().store);
+            let expected = match loses_leader {
+                true => format!("node {} lacks the disk space", cluster.id(paused)),
+                // The leaseholder refuses the write before it would wait for a quorum.
+                false => format!("free disk space on node {} is below its reserve", cluster.id(paused)),
+            };
             assert!(error.message().contains(&expected), "{error}");
 
             cluster.set_free_space(paused, None);

@@ -7,6 +7,7 @@ mod dropped_statement;
 mod injected_bugs;
 mod multi_shard;
 mod node_replacement;
+mod operations;
 mod random_sql;
 mod same_answers;
 mod scale;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cairn_kv::engine::Cf;
 use cairn_kv::env::Runtime;
-use cairn_kv::{boxed, version};
+use cairn_kv::{boxed, tunable, version};
 use cairn_sql_catalog::change_log::LogLevel;
 use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
@@ -139,7 +139,8 @@ fn needs_owner(node: &SqlNode, job: &JobRecord) -> bool {
     let idle_micros = now(node).saturating_sub(job.updated);
     let has_restarted = job.owner == node.db().node() && job.updated < node.started;
     let is_archive = job.spec.kind() == JobKind::ContinuousBackup;
-    let timeout_micros = if is_archive { ARCHIVE_CLAIM_TIMEOUT_MICROS } else { CLAIM_TIMEOUT_MICROS };
+    let timeout_micros =
+        if is_archive { ARCHIVE_CLAIM_TIMEOUT_MICROS } else { tunable!(CLAIM_TIMEOUT_MICROS) };
     owner::handler(&job.spec).is_some()
         && job.state() != JobState::Paused
         && (job.owner == 0 || has_restarted || idle_micros > timeout_micros)

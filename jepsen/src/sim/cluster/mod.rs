@@ -271,6 +271,8 @@ impl ClusterConfig {
             let all = <Workload as clap::ValueEnum>::value_variants();
             let clients = [*rng.choose(all), *rng.choose(all)].repeat(3);
             ClusterConfig { swarm: true, fault_ms: 2_000, clients, ..ClusterConfig::multi_shard(seed, 3) }
+        } else if SimRng::stream(seed, "consumers").one_in(8) {
+            ClusterConfig::random_sql(seed, 3).with_consumers()
         } else {
             ClusterConfig::random_sql(seed, 3)
         };
@@ -283,6 +285,7 @@ impl ClusterConfig {
             spares: if rng.one_in(6) { 2 } else { 0 },
             resizes: rng.one_in(6),
             stragglers: rng.one_in(2),
+            operations: SimRng::stream(seed, "operations").one_in(6),
             ..base
         }
     }

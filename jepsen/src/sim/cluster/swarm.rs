@@ -42,6 +42,8 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
     &[("SAMPLE_KEYS", &[2, 4]), ("RESOLVE_KEYS", &[2, 8]), ("MAX_RECORD_SPANS", &[1, 2])],
     &[("MIN_LOCKS_FOR_DELETE_RANGE", &[2])],
     &[("MAX_ENTRIES", &[4, 16]), ("MAX_UNRESOLVED_COMMITS", &[0, 2])],
+    // Jobs that get a new owner while the former one still runs.
+    &[("CLAIM_TIMEOUT_MICROS", &[1_500_000])],
     // Commits.
     &[("MAX_POINTS", &[2, 8]), ("MAX_SPANS", &[2, 8])],
     &[("MAX_LATCH_WAITS", &[0]), ("MAX_INLINE_KEYS", &[0, 2]), ("MAX_CACHED_VALUE", &[0])],

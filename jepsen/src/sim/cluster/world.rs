@@ -176,21 +176,11 @@ impl SimCluster {
 
     /// Frees the nodes and all tasks, which refer to each other and to the cluster.
     pub fn shut_down(&self) {
-        let layers = (0..self.machines.len()).filter_map(|node| self.layers(node));
-        let weak = Vec::from_iter(
-            layers.map(|l| (Arc::downgrade(&l.store), Arc::downgrade(&l.db), Arc::downgrade(&l.sql))),
-        );
         for node in 0..self.machines.len() {
             self.erase(node);
             self.crash(node);
         }
         self.harness.crash();
-        let counts = Vec::from_iter(
-            weak.iter().map(|(a, b, c)| (a.strong_count(), b.strong_count(), c.strong_count())),
-        );
-        let engines =
-            Vec::from_iter(self.machines.iter().map(|machine| Arc::strong_count(&machine.engine) - 2));
-        self.harness.trace.note("leak", || format!("{counts:?} {engines:?}"));
     }
 
     /// Deletes a machine's log and engine.

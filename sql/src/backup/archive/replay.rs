@@ -248,7 +248,7 @@ impl Window {
             key.len() + value.map_or(0, <[u8]>::len) + CHANGE_OVERHEAD_BYTES
         };
         while let Some((index, change)) = take_change(&mut changes)? {
-            let is_last = change.ts <= upto
+            let is_last = !cairn_kv::safeguard!(stop_at_restore_time, change.ts > upto)
                 && in_span(change.key, &self.start, &self.end)
                 && self.indexes.get(&index).is_some_and(|exported_at| change.ts > *exported_at)
                 && self.changes.get(change.key).is_none_or(|(known, _)| change.ts > *known);

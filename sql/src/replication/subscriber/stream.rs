@@ -232,7 +232,7 @@ impl<'a> Stream<'a> {
         }
         let (table, ignored) = (target.table(), &mut worker.state.ignored_tables);
         if let Some(subscribed) = worker.tables.get(&table.id) {
-            return Ok(lsn >= subscribed.copied_lsn);
+            return Ok(cairn_kv::safeguard!(apply_after_copy, lsn >= subscribed.copied_lsn));
         }
         if ignored.len() < MAX_IGNORED_TABLES && !ignored.contains(&table.id) {
             ignored.push(table.id);
