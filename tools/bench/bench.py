@@ -6,9 +6,9 @@ compared. Both use READ COMMITTED, their default, unless a row names another iso
 PostgreSQL runs with fsync on, shared_buffers at 1 GiB on one node (the same as Cairn's cache) and
 max_wal_size 4 GB. A failed transaction or inconsistent balances fail the benchmark.
 
-Prints the results as Markdown. --nodes 3, --limits, --tpcc, --everyday and --backup select other
-workloads. Each scale has 18 pgbench rows, and each takes 2 * --runs * --seconds. pages.py has the
-options of the published results.
+Prints the results as Markdown. --nodes 3, --limits, --tpcc, --everyday, --busy and --backup select
+other workloads. Each scale has 18 pgbench rows, and each takes 2 * --runs * --seconds. pages.py has
+the options of the published results.
 """
 
 import argparse
@@ -21,6 +21,7 @@ import tempfile
 import applications
 import backup
 import bulk
+import busy
 import everyday
 import limits
 import oltp
@@ -52,6 +53,8 @@ def main():
     parser.add_argument("--steps", type=int, default=1_000_000, help="iterations of the PL/pgSQL loop")
     parser.add_argument("--tpcc", action="store_true", help="only TPC-C, on one node")
     parser.add_argument("--everyday", nargs="?", const="default", choices=everyday.CACHE_MIB, help=everyday.__doc__.splitlines()[0])
+    parser.add_argument("--busy", action="store_true", help="a table that is larger than the cache and in use")
+    parser.add_argument("--busy-rows", type=int, default=6_000_000, help="with --busy: rows in the table")
     parser.add_argument("--cache-mib", type=int, help="each server's cache on one node (default: 1024, or that of the --everyday variant)")
     parser.add_argument("--nodes", type=int, choices=[1, replicated.NODES], default=1, help=replicated.__doc__.splitlines()[0])
     parser.add_argument("--backup", action="store_true", help=backup.__doc__)
@@ -64,7 +67,7 @@ def main():
     parser.add_argument("--smoke", action="store_true", help="only check that the benchmark runs")
     args = parser.parse_args()
     if args.smoke:
-        args.scale = 1
+        args.scale, args.busy_rows = 1, 20_000
         args.seconds, args.runs, args.scales, args.clients, args.modes = 1, 1, "1", "2", "prepared"
         args.copy_rows, args.oltp_rows, args.count_rows, args.scan_rows = 20_000, 4_000, 100_000, 20_000
         args.child_rows, args.tables, args.steps = 200, 5, 10_000
@@ -86,6 +89,8 @@ def measure_selected(args, root):
         return limits.measure(args, root)
     if args.everyday:
         return everyday.measure(args, root, compare)
+    if args.busy:
+        return busy.measure(args, root, compare)
     if args.nodes > 1:
         return replicated.measure(args, root)
     peers = [Postgres(root), Cairn(root, args.cairn)]
@@ -197,6 +202,8 @@ def report(results):
     lines = comparison(results)
     if "everyday" in results:
         lines += everyday.report(results)
+    if "busy" in results:
+        lines += busy.report(results)
     if "archiving" in results:
         lines += backup.report(results["archiving"])
     if "tls" in results:
@@ -206,9 +213,11 @@ def report(results):
 
 def comparison(results):
     """Returns the lines of the table that compares the two databases."""
-    kinds = ["pgbench", "sysbench", "tpcc", "applications", "bulk", "scans", "everyday", "backup"]
+    kinds = ["pgbench", "sysbench", "tpcc", "applications", "bulk", "scans", "everyday", "busy", "backup"]
     rows = [row for kind in kinds for row in results.get(kind, [])] + ([results["count"]] if "count" in results else [])
     unit = "Seconds" if "everyday" in results else f"Transactions per second in runs of {results['seconds']} s, unless a row says seconds"
+    if "busy" in results:
+        unit = "Milliseconds"
     lines = [
         f"{unit}. Median of {results['runs']}, interleaved. Ratios above 1: Cairn is faster.",
         "",
