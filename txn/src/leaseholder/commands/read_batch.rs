@@ -1,17 +1,19 @@
 //! Evaluation of several point reads or short scans at once.
 //!
 //! The steps are those of a single read ([`super::read`]), but each is taken for the whole batch:
-//! admission, the check for intents, and then the engine. A batch never waits and never merges
-//! intents. It leaves out the keys and spans that would need either, and the caller reads those
-//! one at a time.
+//! admission, the check for intents, and then the engine. A batch never waits, and a batch of scans
+//! never merges intents. It leaves out the keys and spans that would need either, and the caller
+//! reads those one at a time.
 
 use std::hint::black_box;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_kv::mvcc::{GetResults, Scanner};
+use cairn_kv::mvcc::{GetResult, GetResults, Scanner};
 use cairn_kv::tunable;
+use cairn_raft::injected;
 
+use super::read::BlockReader;
 use crate::TxnError;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::{Leaseholder, OwnWrites};
@@ -33,6 +35,16 @@ pub struct PointBatch {
     /// The hash of each key, and its slot version before the read.
     slots: Vec<(KeyHash, SlotVersion)>,
     versions: GetResults,
+    /// The source of each key's value. Empty if `versions` has all keys.
+    sources: Vec<ValueSource>,
+}
+
+#[derive(Clone)]
+enum ValueSource {
+    /// A position in [`PointBatch::versions`].
+    Version(usize),
+    /// A committed but unresolved value or deletion, and its commit timestamp.
+    Intent(Option<Bytes>, Timestamp),
 }
 
 /// The leading rows of a span.
@@ -49,19 +61,34 @@ impl PointBatch {
     /// Returns the hash, slot version and value of the key at `position`; see
     /// [`super::read::PointLookup`].
     pub fn get(&self, position: usize) -> (KeyHash, SlotVersion, Option<&[u8]>) {
-        let ((hash, slot_version), (found, value)) = (self.slots[position], self.versions.get(position));
+        let ((hash, slot_version), (found, value)) = (self.slots[position], self.find(position));
         (hash, if found.newer { slot_version.before_last_write() } else { slot_version }, value)
     }
 
     /// Returns the commit timestamp of the value at `position`, or zero if there is none.
     pub(crate) fn commit_ts(&self, position: usize) -> Timestamp {
-        let (found, _) = self.versions.get(position);
+        let (found, _) = self.find(position);
         if found.exists { found.ts } else { Timestamp::ZERO }
     }
 
     /// Returns the number of bytes that were read.
     pub fn bytes(&self) -> usize {
-        self.versions.bytes()
+        let intents = self.sources.iter().map(|source| match source {
+            ValueSource::Intent(Some(value), _) => value.len(),
+            _ => 0,
+        });
+        self.versions.bytes() + intents.sum::<usize>()
+    }
+
+    #[inline]
+    fn find(&self, position: usize) -> (GetResult, Option<&[u8]>) {
+        match self.sources.get(position) {
+            None => self.versions.get(position),
+            Some(ValueSource::Version(position)) => self.versions.get(*position),
+            Some(ValueSource::Intent(value, ts)) => {
+                (GetResult { ts: *ts, exists: value.is_some(), newer: false }, value.as_deref())
+            }
+        }
     }
 }
 
@@ -130,15 +157,49 @@ impl Leaseholder {
                 break;
             }
             let Ok(admitted) = self.admit_point(key, *hash, (ts, ts), own) else { break };
-            let holders = &self.intent_holders;
-            if !holders.is_empty() && !holders.committed(key, &next_key(key), ts).is_empty() {
-                break;
-            }
             (*slot_version, count) = (admitted, count + 1);
         }
-        batch.versions.read(self.engine(), &keys[..count], ts)?;
+        batch.sources.clear();
+        if self.intent_holders.is_empty() || injected!(self.faults, ignore_unresolved_intents) {
+            batch.versions.read(self.engine(), &keys[..count], ts)?;
+        } else {
+            let others = self.read_unresolved(&keys[..count], ts, &mut batch.sources)?;
+            batch.versions.read(self.engine(), &others, ts)?;
+        }
         self.check_not_collected(ts)?;
         Ok(count)
+    }
+
+    /// Finds the source of each admitted key, and returns the keys that have no committed intent.
+    /// Ascending keys share the reads of intent blocks.
+    fn read_unresolved(
+        &self,
+        keys: &[Bytes],
+        ts: Timestamp,
+        sources: &mut Vec<ValueSource>,
+    ) -> Result<Vec<Bytes>, TxnError> {
+        let mut others = Vec::new();
+        for run in keys.chunk_by(|a, b| a < b) {
+            let mut intents: Vec<Option<ValueSource>> = vec![None; run.len()];
+            let commits = self.intent_holders.commits(&run[0], &next_key(&run[run.len() - 1]), ts);
+            // Finish with a later commit before reading any block of an earlier one. If the later
+            // intent on a key has been resolved, the earlier one is then gone too.
+            for (commit_ts, holder) in commits.iter().rev() {
+                let mut blocks = BlockReader::new(holder);
+                for (key, intent) in run.iter().zip(&mut intents).filter(|(_, intent)| intent.is_none()) {
+                    let written = self.visible_intent_with(holder.as_versions(), key, &mut blocks)?;
+                    *intent =
+                        written.map(|written| ValueSource::Intent(written.value().cloned(), *commit_ts));
+                }
+            }
+            for (key, intent) in run.iter().zip(intents) {
+                sources.push(intent.unwrap_or_else(|| {
+                    others.push(key.clone());
+                    ValueSource::Version(others.len() - 1)
+                }));
+            }
+        }
+        Ok(others)
     }
 
     /// Reads the leading rows of the leading `spans` at `ts`, with one iterator. The spans must be
