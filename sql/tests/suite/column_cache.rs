@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use cairn_sql::session::SqlNode;
+use cairn_txn::{DbConfig, TestingKnobs};
 
 use crate::cluster::{Cluster, NODES};
 use crate::nodes::{Client, config};
@@ -116,7 +117,17 @@ const SUMMARY: &str = "SELECT count(*), sum(v), sum(v * id) FROM t";
 
 #[test]
 fn each_snapshot_sees_its_own_rows() {
-    let cluster = Cluster::new(0, config());
+    scan_between_writes(TestingKnobs::default());
+}
+
+#[test]
+#[should_panic(expected = "differs")]
+fn unmerged_changes_are_detected() {
+    scan_between_writes(TestingKnobs { unmerged_row_groups: true, ..TestingKnobs::default() });
+}
+
+fn scan_between_writes(faults: TestingKnobs) {
+    let cluster = Cluster::new(0, DbConfig { faults, ..config() });
     cluster.run(async {
         let mut sessions = Sessions::open(&cluster, cluster.start_all().await).await;
         let mut old = Client::new(&sessions.node, 3);

@@ -14,6 +14,7 @@ use cairn_kv::mvcc::{ScanMode, Scanner};
 use cairn_kv::probe::{Event, ObservedRead};
 use cairn_kv::version::in_span;
 use cairn_kv::{Timestamp, probe};
+use cairn_raft::injected;
 use futures_util::FutureExt;
 
 use crate::client::LeaseholderClient;
@@ -129,13 +130,19 @@ impl SpanReader {
     /// Like [`ColumnCache::lookup`] for part of the span. The caller must call
     /// [`SpanReader::confirm`] before using the columns.
     pub fn lookup_columns(&self, start: &Bytes, end: &Bytes, ids: &[Bytes]) -> (ColumnLookup, Bytes) {
-        // Check intents first: their resolution removes the row group before they disappear.
+        // Check intents first: their resolution updates the row group before they disappear.
         let has_intents = matches!(&self.source, ReadSource::Leaseholder(leaseholder)
             if !leaseholder.intent_holders.committed(start, end, self.read_ts).is_empty());
-        match self.column_cache() {
+        let mut found = match self.column_cache() {
             Some(cache) if !has_intents && start < end => cache.lookup((start, end), self.read_ts, ids),
             _ => (ColumnLookup::Miss, end.clone()),
+        };
+        if let (ColumnLookup::Hit(hit), ReadSource::Leaseholder(leaseholder)) = (&mut found.0, &self.source)
+            && injected!(leaseholder.faults, unmerged_row_groups, !hit.changed.is_empty())
+        {
+            hit.changed = Arc::default();
         }
+        found
     }
 
     /// Like [`ColumnCache::record_scan`].
