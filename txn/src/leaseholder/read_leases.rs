@@ -82,6 +82,13 @@ impl GrantedLeases {
         state.spans.iter().find(|(start, span)| overlaps(start, &span.end)).map(|(start, _)| start.clone())
     }
 
+    /// Returns whether another node may have a copy of any of the written keys.
+    pub(crate) fn is_promised(&self, writes: &[KeyWrite]) -> bool {
+        let state = self.state.lock();
+        let mut granted = state.spans.iter().filter(|(_, span)| !span.holders.is_empty());
+        granted.any(|(start, span)| writes.iter().any(|write| in_span(&write.key, start, &span.end)))
+    }
+
     /// Returns the start of a leased span with any of the ascending `writes`.
     #[inline]
     pub(crate) fn find_written(&self, writes: &[KeyWrite]) -> Option<Bytes> {
@@ -149,7 +156,11 @@ impl Leaseholder {
     }
 
     fn unregister(&self, state: &mut Grants, start: &Bytes) {
-        state.spans.remove(start);
+        let removed = state.spans.remove(start);
+        assert!(
+            removed.is_none_or(|span| span.is_recalled || span.holders.is_empty()),
+            "a span with holders is recalled before it is forgotten (read-leases)"
+        );
         if state.spans.is_empty() {
             self.read_leases.is_any.store(false, Ordering::SeqCst);
             // A later lease of this store may have promises of its own.

@@ -37,6 +37,7 @@ use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, VersionWrite};
 use cairn_kv::engine::{AscendingReader, Cf};
 use cairn_kv::env::BoxFuture;
 use cairn_kv::mvcc::{self};
+use cairn_kv::sim_assert;
 use cairn_kv::tunable;
 use cairn_kv::{Timestamp, boxed, local_keys};
 use cairn_raft::store::FIRST_SHARD;
@@ -126,6 +127,9 @@ impl Leaseholder {
         self.committers.record(commit_ts, requester.session);
         // A reader below the latches' timestamp does not wait for them.
         assert_eq!(latch.set().held_at(), commit_ts, "the latches are held at the commit timestamp");
+        sim_assert!(commit_ts >= floor, "a commit follows its writes and allocations");
+        sim_assert!(commit_ts > self.lease.start, "a commit is above the reads of earlier leases");
+        sim_assert!(!self.read_leases.is_promised(&writes), "a key under a read lease is not written");
         self.store.fault_point(FaultPoint::CommitValidated, self.shard_id).await;
         let mut effects = self.evaluate(writes, &identity, commit_ts);
         if let Some(marker) = effects.local[0].value.as_mut().filter(|_| !result.is_empty()) {

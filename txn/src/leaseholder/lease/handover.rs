@@ -95,6 +95,19 @@ impl Reservation {
         let (entries, locks) = (Vec::new(), HeldLocks::default());
         Reservation { requester, entries, locks, holder: None, is_attached: false, has_local: false }
     }
+
+    /// Returns false if a lock of the first claim to an entry is neither reserved nor `held`, although
+    /// no request without a response can have released it.
+    fn has_locks_for(&self, claim: &ClaimRequest, held: &HeldLocks, config: &DbConfig) -> bool {
+        let is_kept =
+            |key: &Bytes| [&self.locks, held].iter().any(|set| set.find(key, KeyHash::of(key)).is_some());
+        let is_first = |entry: &&HandedTxn| {
+            (entry.origin, entry.request_seq) == (claim.origin, claim.request_seq) && !entry.is_claimed
+        };
+        self.entries.iter().filter(is_first).all(|entry| {
+            claim.locks.iter().all(|lock| is_kept(&lock.key) || !covers_lock(config, entry, &lock.key))
+        })
+    }
 }
 
 impl NodeState {
@@ -355,6 +368,10 @@ impl Leaseholder {
         let mut all = self.reservations.by_txn.lock();
         let mut reservation =
             all.get_mut(&remote_txn.txn).filter(|found| found.requester == remote_txn.requester);
+        sim_assert!(
+            reservation.as_ref().is_none_or(|found| found.has_locks_for(claim, locks, &self.node.config)),
+            "locks stay reserved until they are claimed"
+        );
         let is_match =
             |entry: &&mut HandedTxn| entry.origin == claim.origin && entry.request_seq >= claim.request_seq;
         let mut missing = HandedTxn::default();

@@ -178,6 +178,8 @@ impl Leaseholder {
             request;
         let (PreparedTxn { identity, writes, .. }, commit_ts) = (&**prepared, Timestamp(commit_ts));
         self.lease()?;
+        sim_assert!(commit_ts >= writes.held_at(), "a commit is at or above its prepared timestamps");
+        sim_assert!(!self.read_leases.is_promised(&writes.values), "a key under a read lease is not written");
         // Raise the timestamp before waiting for anything, because others may be waiting for it.
         writes.raise(commit_ts);
         self.check_key(&record_key)?;
