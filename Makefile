@@ -119,6 +119,16 @@ jepsen: setup $(if $(CAIRN),,unpack) ## run long simulations from SEED, then rea
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen preset search $(if $(SEED),--seed $(SEED)) $(SEARCH)
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen $(PACKAGED_FAULTS)
 
+.PHONY: search past-bugs safeguards
+
+search: setup ## simulate new seeds for MINUTES of CPU time, and add to the totals in jepsen-out/search.tsv
+	$(BUILD_JEPSEN)
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen search --revision $$(git describe --always --dirty) $(MINUTES:%=--cpu-minutes %)
+
+past-bugs safeguards: setup ## report which disabled safeguards the search detects in MINUTES of CPU time
+	$(BUILD_JEPSEN)
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen $@ $(MINUTES:%=--cpu-minutes %)
+
 jepsen-smoke: test ## run a real three-node cluster with a few kills and pauses
 	$(BUILT)/cairn-jepsen real --cairn $(BUILT)/cairn --faults 4 --kinds kill,pause --workload bank --out $(CARGO_TARGET_DIR)/jepsen-smoke
 
