@@ -299,6 +299,23 @@ fn all_test_files_are_declared() {
     }
 }
 
+/// The simulator refers to limits and safeguards by name, so a rename would silently lose them.
+#[test]
+fn the_simulator_names_existing_limits_and_safeguards() {
+    let read = |path: &Path| fs::read_to_string(workspace_root().join(path)).unwrap();
+    let files = crates_except(["jepsen", "server"])
+        .flat_map(|name| sources(&workspace_root().join(name).join("src")));
+    let code: String = files.map(|(_, text)| text.split_whitespace().collect::<String>()).collect();
+    let limits = read(Path::new("jepsen/src/sim/cluster/swarm.rs"));
+    for name in names_after(&limits, "(\"").filter(|name| *name == name.to_uppercase()) {
+        assert!(code.contains(&format!("tunable!({name})")), "{name}");
+    }
+    for (name, _) in read(Path::new("jepsen/safeguards.tsv")).lines().filter_map(|line| line.split_once('\t'))
+    {
+        assert!(code.contains(&format!("safeguard!({name},")), "{name}");
+    }
+}
+
 /// A switch that is read directly would leave its bug in the shipped binary.
 #[test]
 fn the_server_builds_without_injected_bugs() {
@@ -518,6 +535,21 @@ fn source_scanner_recognizes_patterns() {
 
 /// Directories of build output, data and third-party code that a checkout may contain.
 const UNTRACKED: [&str; 4] = ["target", "node_modules", "cairn-data", "jepsen-out"];
+
+#[test]
+fn every_invariant_names_a_check_that_exists() {
+    let page = fs::read_to_string(workspace_root().join("docs/design/invariants.md")).unwrap();
+    let files = repository_files(&workspace_root(), "rs");
+    let code: String = files.iter().map(|path| fs::read_to_string(path).unwrap()).collect();
+    for section in page.split("\n### ").skip(1) {
+        let name = section.lines().next().unwrap();
+        let item = section.split("\n- ").find(|item| item.starts_with("**Checked by:**"));
+        let item = item.unwrap_or_else(|| panic!("{name} names no check")).replace("\n  ", " ");
+        for rule in item.split('"').skip(1).step_by(2) {
+            assert!(code.contains(&format!("\"{rule}\"")), "{name}: there is no rule \"{rule}\"");
+        }
+    }
+}
 
 #[test]
 fn cited_invariants_are_documented() {

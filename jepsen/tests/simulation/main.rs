@@ -5,6 +5,7 @@ mod determinism;
 mod disk_health;
 mod dropped_statement;
 mod injected_bugs;
+mod model;
 mod multi_shard;
 mod node_replacement;
 mod operations;

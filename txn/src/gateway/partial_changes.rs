@@ -37,6 +37,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
+use cairn_kv::sim_assert;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ShardId, injected};
@@ -187,6 +188,7 @@ impl Db {
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
         let known = &self.partial_changes;
+        sim_assert!(count >= known.count(), "the count of partial changes only grows");
         if count > known.count() {
             let locked = unless_canceled(cancel, self.list_strong_locks()).await??;
             let (mut covered, mut listed) = (self.covered_versions.lock(), known.locked.lock());

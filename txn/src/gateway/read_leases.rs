@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
+use cairn_kv::tunable;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::ShardId;
 use futures_util::future::join_all;
@@ -227,7 +228,7 @@ impl Db {
         }
         let demand = all.entry(start.clone()).or_default();
         demand.reads = demand.reads.saturating_add(1);
-        if demand.reads < READS_BEFORE_REQUEST || now < demand.next_request || demand.is_requested {
+        if demand.reads < tunable!(READS_BEFORE_REQUEST) || now < demand.next_request || demand.is_requested {
             return None;
         }
         let interval = (demand.interval * 2).clamp(MIN_REQUEST_INTERVAL, MAX_REQUEST_INTERVAL);

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::probe::TxnEvent;
+use cairn_kv::tunable;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{Ranges, ShardId};
 
@@ -378,7 +379,7 @@ impl Unclaimed {
         let (mut requests, mut bytes) = (vec![first], 0);
         for lock in self.locks.iter().flat_map(OpenLock::of) {
             bytes += lock.key.len() + size_of::<OpenLock>();
-            if bytes > MAX_CLAIM_BYTES {
+            if bytes > tunable!(MAX_CLAIM_BYTES) {
                 bytes = 0;
                 requests.push(empty.clone());
             }

@@ -19,7 +19,7 @@
 mod client;
 pub mod fault_points;
 mod log;
-mod model;
+pub mod model;
 mod operator;
 pub mod past_bugs;
 mod probe;
@@ -481,6 +481,9 @@ fn run_on_this_thread(config: &ClusterConfig, probe: &Arc<ClusterProbe>) -> Clus
     db.propose_commit_ts = config.propose_commit_ts;
     if config.swarm {
         swarm::draw_limits(config.seed, &mut store, &mut db);
+        if config.random_sql.as_ref().is_some_and(|scenario| scenario.focus == Some(Feature::BulkWrites)) {
+            swarm::favor_bulk_writes(&mut db);
+        }
     }
     let sizing = SplitPolicy {
         max_bytes: 2 << 10,

@@ -12,6 +12,9 @@ use parking_lot::Mutex;
 use super::model::Model;
 use super::{ClusterConfig, swarm};
 
+/// A disabled safeguard that is triggered this often has left a loop without an exit.
+const MAX_TRIGGERS: u64 = 100_000;
+
 /// For each safeguard that a run has evaluated, how often it was triggered.
 pub type TriggerCounts = BTreeMap<&'static str, u64>;
 
@@ -72,8 +75,13 @@ impl Probe for ClusterProbe {
     }
 
     fn is_disabled(&self, name: &'static str, is_triggered: bool) -> bool {
-        *self.triggers.lock().entry(name).or_default() += u64::from(is_triggered);
-        is_triggered && self.disabled.iter().any(|disabled| disabled == name)
+        let mut triggers = self.triggers.lock();
+        let count = triggers.entry(name).or_default();
+        *count += u64::from(is_triggered);
+        let is_disabled = is_triggered && self.disabled.iter().any(|disabled| disabled == name);
+        // A loop that never waits does not advance virtual time, so no timeout would end it.
+        assert!(!is_disabled || *count < MAX_TRIGGERS, "an endless loop without {name}");
+        is_disabled
     }
 
     fn should_fail(&self, operation: &'static str) -> bool {

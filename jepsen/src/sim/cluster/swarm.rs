@@ -36,7 +36,11 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
     &[("CHUNK_ROWS", &[3, 16]), ("CHUNK_INTENTS", &[1, 4]), ("MAX_SPAN_KEYS", &[1, 3])],
     &[("MAX_RESPONSE_BYTES", &[200, 2_000])],
     // Read leases.
-    &[("QUIET_PERIOD_MICROS", &[0, 20_000]), ("RECALL_COOLDOWN_NANOS", &[0, 50_000_000])],
+    &[
+        ("READS_BEFORE_REQUEST", &[1]),
+        ("QUIET_PERIOD_MICROS", &[0, 20_000]),
+        ("RECALL_COOLDOWN_NANOS", &[0, 50_000_000]),
+    ],
     // Intents in several blocks and spans.
     &[("MAX_KEYS", &[2, 4]), ("MAX_FINGERPRINTED_BLOCKS", &[0, 1])],
     &[("SAMPLE_KEYS", &[2, 4]), ("RESOLVE_KEYS", &[2, 8]), ("MAX_RECORD_SPANS", &[1, 2])],
@@ -48,6 +52,9 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
     &[("MAX_POINTS", &[2, 8]), ("MAX_SPANS", &[2, 8])],
     &[("MAX_LATCH_WAITS", &[0]), ("MAX_INLINE_KEYS", &[0, 2]), ("MAX_CACHED_VALUE", &[0])],
     &[("MAX_CACHED_RESPONSES", &[1, 2])],
+    // The gateway.
+    &[("MAX_KEYS_PER_REQUEST", &[1, 3]), ("MAX_CLAIM_BYTES", &[200]), ("MAX_VERIFIED_KEYS", &[1])],
+    &[("MIN_COSTLY_FLUSH_KEYS", &[2]), ("MIN_BULK_ROWS", &[1, 2]), ("PRUNE_MARKS_THRESHOLD", &[2])],
     // Transactions that do not survive a lease change.
     &[("MAX_LOCK_BYTES", &[0, 100]), ("MAX_HANDOVER_BYTES", &[0, 200, 1 << 20])],
     // Foreign keys and the vector index.
@@ -123,6 +130,13 @@ pub(super) fn draw_limits(seed: u64, store: &mut StoreConfig, db: &mut DbConfig)
     if std::env::var_os("CAIRN_SHIPPING").is_some() {
         db.shipping = *rng.choose(&[ShippingMode::Force, ShippingMode::Random]);
     }
+}
+
+/// Adjusts the drawn limits for a workload of bulk writes. Independent draws would rarely enable
+/// all of their code at once.
+pub(super) fn favor_bulk_writes(db: &mut DbConfig) {
+    (db.bulk_threshold_rows, db.resolve_lag_micros) = (2, db.resolve_lag_micros.max(5_000));
+    (db.tombstone_span_min_keys, db.tombstone_span_lag_micros) = (2, 1_000);
 }
 
 /// Draws the constants that the seed lowers, and their values.

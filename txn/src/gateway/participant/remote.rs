@@ -14,6 +14,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use cairn_kv::mvcc::block::Row as BlockRow;
 use cairn_kv::mvcc::{ProvisionalValue, SeqNum};
+use cairn_kv::tunable;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 
@@ -611,7 +612,7 @@ impl RemoteParticipant {
         locks: &mut HeldLocks,
         objects: Vec<(Bytes, LockStrength)>,
     ) -> Result<(), TxnError> {
-        for objects in not_held(locks, objects).chunks(MAX_KEYS_PER_REQUEST) {
+        for objects in not_held(locks, objects).chunks(tunable!(MAX_KEYS_PER_REQUEST)) {
             self.send_with_locks(ctx, locks, objects, noop_request()).await?;
         }
         Ok(())
@@ -641,11 +642,11 @@ impl RemoteParticipant {
         cache: &mut ReadCache,
     ) -> Result<Timestamp, TxnError> {
         let objects = not_held(locks, objects);
-        if objects.is_empty() || objects.len() > MAX_KEYS_PER_REQUEST {
+        if objects.is_empty() || objects.len() > tunable!(MAX_KEYS_PER_REQUEST) {
             self.lock_objects(ctx, locks, objects).await?;
             return ctx.db.now().await;
         }
-        let keys: Vec<Bytes> = keys.iter().take(MAX_KEYS_PER_REQUEST).cloned().collect();
+        let keys: Vec<Bytes> = keys.iter().take(tunable!(MAX_KEYS_PER_REQUEST)).cloned().collect();
         let own = self.own_view(ctx, ctx.seq);
         let points = GetRequest { keys: keys.clone(), read_ts: 0, own, is_skip_locked_scan: false };
         let response = self.send_with_locks(ctx, locks, &objects, RequestBody::Get(points)).await?;

@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::tunable;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 use hashbrown::HashTable;
@@ -70,7 +71,7 @@ impl VerifiedKeys {
         if self.last_delete_seq > seen {
             return;
         }
-        if self.keys.len() >= MAX_VERIFIED_KEYS {
+        if self.keys.len() >= tunable!(MAX_VERIFIED_KEYS) {
             self.keys.clear();
         }
         let entry = self.keys.entry(hash.0, |(_, known)| *known == key, |(hash, _)| hash.0);

@@ -160,6 +160,7 @@ impl Txn {
     /// `[start, end)`.
     pub(crate) fn is_in_declared_spans(&self, start: &[u8], end: Option<&[u8]>) -> bool {
         let ScopeKind::Spans(spans) = &self.snapshot.scope.kind else { return true };
+        debug_assert!(spans.is_sorted_by(|a, b| a.1 <= b.0), "a scope has disjoint spans (snapshot-scope)");
         let before = &spans[..spans.partition_point(|(from, _)| *from <= start)];
         before.last().is_some_and(|(_, to)| match end {
             Some(end) => !end.is_empty() && *to >= end,

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use cairn_kv::mvcc::block;
 use cairn_kv::mvcc::block::Row;
 use cairn_kv::probe::TxnEvent;
+use cairn_kv::tunable;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::MAX_COMMAND_BYTES;
 use cairn_raft::{ShardId, unless_injected};
@@ -188,7 +189,7 @@ impl Txn {
         }
         let buffered = self.writes.buffer.iter().len();
         self.intents.is_none()
-            && buffered >= MIN_COSTLY_FLUSH_KEYS
+            && buffered >= tunable!(MIN_COSTLY_FLUSH_KEYS)
             && keys <= self.db.config.locks_per_intent * buffered
             && self.writes.buffer.bytes() + bytes <= self.db.config.max_buffer_bytes / 2
     }

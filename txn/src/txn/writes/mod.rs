@@ -14,6 +14,7 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::probe::TxnEvent;
+use cairn_kv::tunable;
 use cairn_kv::version::in_span;
 
 use super::KeyFilter;
@@ -77,7 +78,7 @@ pub struct Writes {
 
 impl Writes {
     pub(super) fn new() -> Writes {
-        Writes { seq: 1, prune_marks_at: PRUNE_MARKS_THRESHOLD, ..Writes::default() }
+        Writes { seq: 1, prune_marks_at: tunable!(PRUNE_MARKS_THRESHOLD), ..Writes::default() }
     }
 
     /// Returns the sequence number of new writes.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_kv::mvcc::block::Row;
+use cairn_kv::tunable;
 
 use super::Precondition;
 use crate::state::key_hash::KeyHash;
@@ -48,7 +49,7 @@ impl Txn {
                     run = 1;
                     count
                 }
-                Outcome::Obstacle(position) if position >= MIN_BULK_ROWS => {
+                Outcome::Obstacle(position) if position >= tunable!(MIN_BULK_ROWS) => {
                     limit = position;
                     continue;
                 }

@@ -1,0 +1,64 @@
+//! The model accepts a correct history, and names the rule that each incorrect one violates.
+
+use bytes::Bytes;
+use cairn_jepsen::sim::cluster::model::Model;
+use cairn_kv::Timestamp;
+use cairn_kv::effects::{Effects, VersionWrite};
+use cairn_kv::probe::{Event, Freshness, ObservedRead, TxnEvent};
+
+/// Checks steps on one key. Each has a transaction, an action, a timestamp and a value.
+fn check(history: &str) -> Result<(), String> {
+    let (mut model, key) = (Model::default(), Bytes::from_static(b"key"));
+    for (index, step) in (1..).zip(history.split("; ")) {
+        let words: Vec<&str> = step.split(' ').collect();
+        let ts = Timestamp(words.get(2).map_or(0, |ts| ts.parse().unwrap()));
+        let value = words.get(3).map(|value| Bytes::copy_from_slice(value.as_bytes()));
+        let event = match words[1] {
+            "begins" => TxnEvent::Begin,
+            "reads" => {
+                let read = ObservedRead::point(&key, ts, value.as_deref());
+                TxnEvent::Read(ObservedRead { freshness: Freshness::Keys, ..read }, 1)
+            }
+            "locks" => TxnEvent::LockedRead { key: &key, value: value.as_ref(), seq: 1, snapshot: ts },
+            "writes" => TxnEvent::Write { key: &key, value: value.as_ref(), seq: 1, is_certain: true },
+            "commits" => TxnEvent::Commit { ts, is_read_only: false, is_serializable: true },
+            _ => {
+                let write = VersionWrite {
+                    key: key.clone(),
+                    ts: ts.0,
+                    value: value.clone(),
+                    ..VersionWrite::default()
+                };
+                let effects = Effects { writes: vec![write], ..Effects::default() };
+                model.observe(Event::Applied { shard: 1, index, effects: &effects });
+                continue;
+            }
+        };
+        model.observe(Event::Txn(1, words[0].parse().unwrap(), event));
+    }
+    model.check_transactions(true);
+    model.verdict()
+}
+
+#[test]
+fn model_rejects_each_anomaly() {
+    // Transaction 2 is concurrent with the first commit, and transaction 3 follows it.
+    let start = "1 begins; 2 begins; 1 writes 0 a; 1 stores 10 a; 1 commits 10; 3 begins";
+    assert_eq!(
+        check(&format!("{start}; 2 reads 5; 3 reads 20 a; 3 writes 0 b; 3 stores 21 b; 3 commits 21")),
+        Ok(())
+    );
+    for (rest, rule) in [
+        ("3 reads 20", "a read returns the versions at its timestamp"),
+        ("3 reads 20 a; 2 stores 15 b", "no version appears below a finished read"),
+        ("3 reads 5", "a snapshot has the acknowledged commits"),
+        ("3 writes 0 b; 3 reads 20 a", "a transaction reads its own writes"),
+        ("3 writes 0 b; 3 commits 20", "an acknowledged write is stored"),
+        ("2 reads 5; 2 commits 20", "serializable reads hold at the commit"),
+        ("3 locks 11 a; 2 stores 15 b; 3 writes 0 c; 3 stores 20 c; 3 commits 20", "no update is lost"),
+        ("2 stores 5 b", "a write is above the latest version"),
+    ] {
+        let violation = check(&format!("{start}; {rest}")).unwrap_err();
+        assert!(violation.contains(rule), "{rest}: {violation}");
+    }
+}
