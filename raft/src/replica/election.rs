@@ -174,7 +174,7 @@ impl Replica {
         now: ClockReading,
     ) -> std::result::Result<(), String> {
         let shard = self.shard;
-        if !self.is_leader() || self.has_started_transfer() {
+        if cairn_kv::safeguard!(s01_transfer_leadership, !self.is_leader() || self.has_started_transfer()) {
             return Err(format!("this replica of shard {shard} does not lead"));
         }
         let raft = &self.raw.raft;
@@ -187,7 +187,10 @@ impl Replica {
         // Also require an entry of this term, because a new leader's commit index may be far behind
         // what the target needs.
         let is_caught_up = |matched| matched >= committed && raft.raft_log.match_term(matched, raft.term);
-        if !raft.prs().get(to).is_some_and(|progress| is_caught_up(progress.matched)) {
+        if cairn_kv::safeguard!(
+            s02_transfer_leadership,
+            !raft.prs().get(to).is_some_and(|progress| is_caught_up(progress.matched))
+        ) {
             return Err(format!("the replica of shard {shard} on store {store} is behind"));
         }
         let until_nanos = now.nanos + TRANSFER_TIMEOUT.as_nanos() as u64;

@@ -346,7 +346,7 @@ async fn step_liveness(
     // Stop as soon as a bad clock is detected. Each further support request would delay this
     // store's replacement.
     let stores = inner.cluster.peers.read().len() + 1;
-    if liveness.has_minority_max_offset(stores) {
+    if cairn_kv::safeguard!(s03_step_liveness, liveness.has_minority_max_offset(stores)) {
         let millis = inner.config.liveness.max_offset_micros / 1000;
         return Err(format!(
             "this node's maximum clock offset of {millis} ms differs from that of most nodes"

@@ -301,7 +301,7 @@ impl StoreInner {
                 WorkItem::Propose { .. } => queue.refusal.is_some(),
                 _ => queue.failed,
             };
-            if refused {
+            if cairn_kv::safeguard!(s04_submit_with_notifier, refused) {
                 let reason = queue.refusal.clone().unwrap_or_default();
                 return Err(ProposeError::Unavailable(reason));
             }

@@ -190,7 +190,10 @@ pub(crate) struct LocalState {
 impl LocalState {
     /// Rejects a store that a binary with one Raft group per range has divided.
     fn check_layout(&self) -> Result<(), StoreError> {
-        if self.descriptors.values().any(ShardDescriptor::is_legacy_part) {
+        if cairn_kv::safeguard!(
+            s05_check_layout,
+            self.descriptors.values().any(ShardDescriptor::is_legacy_part)
+        ) {
             return Err(StoreError::LogPerRange);
         }
         Ok(())

@@ -91,7 +91,7 @@ impl Store {
         lease: Lease,
     ) -> Result<(), ProposeError> {
         let Some((start, _)) = spans.first() else { return Ok(()) };
-        if self.is_alone() {
+        if cairn_kv::safeguard!(s06_split_off_spans, self.is_alone()) {
             // A single-node store relies on its lease never changing, to avoid checking it.
             let reason = "cannot create a shard on a single-node cluster";
             return Err(ProposeError::Unavailable(reason.into()));

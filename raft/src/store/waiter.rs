@@ -78,7 +78,7 @@ impl Waiter {
     pub(crate) fn offer(&self, leader: GroupCommitLeader) -> Result<(), GroupCommitLeader> {
         let waker = {
             let mut state = self.state.lock();
-            if state.abandoned {
+            if cairn_kv::safeguard!(s07_offer, state.abandoned) {
                 return Err(leader);
             }
             state.signal = Some(Signal::Drive(leader));

@@ -364,7 +364,7 @@ impl<'a> Items<'a> {
 
     fn slice(&mut self) -> Result<&'a [u8], &'static str> {
         let len = self.varint()?;
-        if len > self.rest.len() as u64 {
+        if cairn_kv::safeguard!(s08_slice, len > self.rest.len() as u64) {
             return Err("record body ends early");
         }
         let (slice, rest) = self.rest.split_at(len as usize);

@@ -416,7 +416,7 @@ impl Storage for ShardLog {
         max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        if low <= self.truncated.0 {
+        if cairn_kv::safeguard!(s09_entries, low <= self.truncated.0) {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
         if high > self.last() + 1 {
@@ -451,7 +451,7 @@ impl Storage for ShardLog {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index < self.truncated.0 {
+        if cairn_kv::safeguard!(s10_term, index < self.truncated.0) {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
         self.term_of(index).ok_or(raft::Error::Store(StorageError::Unavailable))

@@ -81,7 +81,7 @@ impl Leaseholder {
         let now = self.get_timestamp().await?;
         let keys = self.catalog_commits.keys_after(Timestamp(request.after));
         let keys = keys.filter(|_| Timestamp(request.upto) <= now);
-        self.confirm_read(now, &CancelToken::default()).await?;
+        cairn_kv::safeguard!(s13_catalog_changes, self.confirm_read(now, &CancelToken::default()).await)?;
         Ok(CatalogChangesResponse { is_known: keys.is_some(), keys: keys.unwrap_or_default() })
     }
 }

@@ -331,7 +331,7 @@ pub async fn clear(
 ) -> Result<(), TxnError> {
     // The caller may have seen another shard's threshold, while a snapshot here is still older.
     let threshold = leaseholder.snapshots.raise_gc_threshold(dropped_at);
-    if threshold < dropped_at {
+    if cairn_kv::safeguard!(s29_clear, threshold < dropped_at) {
         return Err(TxnError::Unavailable(UnavailableCause::SnapshotInUse {
             shard: leaseholder.shard_id,
             dropped_at,

@@ -206,7 +206,7 @@ impl Leaseholder {
         if !has_room || mvcc::changed_in(self.engine(), start, end, since, now)?.is_some() {
             return Ok(None);
         }
-        self.confirm_read(now, &no_cancel).await?;
+        cairn_kv::safeguard!(s30_copy_if_quiet, self.confirm_read(now, &no_cancel).await)?;
         Ok(Some(ReadLeaseGrant { valid_from: now.0, rows: rows.rows, ..ReadLeaseGrant::default() }))
     }
 

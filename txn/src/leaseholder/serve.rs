@@ -397,7 +397,7 @@ impl Leaseholder {
     pub async fn stable_catalog_version(&self, node: NodeId) -> Result<CatalogVersion, TxnError> {
         let no_cancel = CancelToken::default();
         let version = self.while_leased(&no_cancel, self.catalog_commits.stable(node)).await?;
-        self.confirm_lease(&no_cancel).await?;
+        cairn_kv::safeguard!(s31_stable_catalog_version, self.confirm_lease(&no_cancel).await)?;
         self.catalog_commits.start_log();
         Ok(version)
     }
@@ -539,7 +539,7 @@ impl Leaseholder {
         let read = self.scan_chunk((&span.start, &span.end), mode, read_ts, intents, nothing, &mut row)?;
         let has_more = may_scan_locally && read.resume.is_some();
         let applied = if has_more { self.required_indexes(&span, read_ts)? } else { Vec::new() };
-        self.confirm_read(read_ts, cancel).await?;
+        cairn_kv::safeguard!(s32_handle_scan, self.confirm_read(read_ts, cancel).await)?;
         Ok(ResponseBody::Scan(ScanResponse {
             rows: collector.rows,
             resume: read.resume,
@@ -860,7 +860,10 @@ impl Leaseholder {
             let own = IntentView { holder, ignored: &view.ignored(), seq: view.seq };
             if let Some(written) = self.visible_intent(own, &key)? {
                 let value = written.value().cloned();
-                self.confirm_read(read_ts, ctx.wait_policy.cancel).await?;
+                cairn_kv::safeguard!(
+                    s33_handle_lock,
+                    self.confirm_read(read_ts, ctx.wait_policy.cancel).await
+                )?;
                 self.check_catalog_version(ctx.node, ctx.expected_catalog.filter(|_| acquires_snapshot))?;
                 let own = LockResponse { value, is_own: true, read_ts: read_ts.0, ..LockResponse::default() };
                 return Ok(ResponseBody::Locked(own));
@@ -874,7 +877,7 @@ impl Leaseholder {
         if found.newer && read.may_move {
             (read_ts, found.newer) = (self.get_timestamp().await?, false);
         }
-        self.confirm_lease(ctx.wait_policy.cancel).await?;
+        cairn_kv::safeguard!(s34_handle_lock, self.confirm_lease(ctx.wait_policy.cancel).await)?;
         self.check_catalog_version(ctx.node, ctx.expected_catalog.filter(|_| acquires_snapshot))?;
         let value = found.exists.then(|| Bytes::from(value));
         // Same rule as at the gateway ([`crate::Txn::get_locked`]).
@@ -1019,7 +1022,10 @@ impl Leaseholder {
             }
         }
         let written = commit.writes.first().zip(commit.writes.last());
-        self.check_no_notification_needed(written.map(|(first, last)| (&first.key, &last.key)))?;
+        cairn_kv::safeguard!(
+            s35_handle_commit,
+            self.check_no_notification_needed(written.map(|(first, last)| (&first.key, &last.key)))
+        )?;
         self.add_reads(reads, &commit.reads);
         let request = CommitArgs {
             requester: ctx.txn.requester,
@@ -1053,8 +1059,11 @@ impl Leaseholder {
         // All its intents may have been rejected.
         let holder = ctx.txn.holder().ok_or_else(leaseholder_changed)?;
         let RemoteTxnState { locks, reads, .. } = ctx.state;
-        self.check_no_notification_needed(
-            holder.written_bounds().as_ref().map(|(first, last)| (first, last)),
+        cairn_kv::safeguard!(
+            s36_handle_commit_intents,
+            self.check_no_notification_needed(
+                holder.written_bounds().as_ref().map(|(first, last)| (first, last)),
+            )
         )?;
         self.add_reads(reads, &commit.reads);
         let request = CommitIntentsArgs {
@@ -1134,7 +1143,10 @@ impl Leaseholder {
         }
         if end.confirm_at != 0 {
             let (locks, cancel) = (ctx.state.locks.iter(), ctx.wait_policy.cancel);
-            self.validate_locks(locks, Timestamp(end.confirm_at), cancel).await?;
+            cairn_kv::safeguard!(
+                s37_handle_end,
+                self.validate_locks(locks, Timestamp(end.confirm_at), cancel).await
+            )?;
         }
         Ok(DONE)
     }

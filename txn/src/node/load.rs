@@ -36,7 +36,7 @@ impl Db {
         others: bool,
         at: Option<Timestamp>,
     ) -> Result<(), TxnError> {
-        self.check_disk_space(None)?;
+        cairn_kv::safeguard!(s38_load, self.check_disk_space(None))?;
         let others_upto = if others { self.now().await? } else { Timestamp::ZERO };
         // If such a load were executed twice, the duplicate check could not distinguish its own
         // keys from earlier ones by their timestamp.
@@ -72,7 +72,7 @@ impl Db {
                 return outcome;
             }
         }
-        if !may_repeat {
+        if cairn_kv::safeguard!(s39_load_into, !may_repeat) {
             return Err(leaseholder_changed());
         }
         let load = BulkLoad { ts: at.map_or(0, |at| at.0), entries: load.entries.clone() };

@@ -411,7 +411,7 @@ impl Leaseholder {
 
     async fn transfer_leadership(&self, to: NodeId) -> Result<(), ProposeError> {
         let _gates = self.prepare_move(Move::Transfer).await;
-        if self.store.is_unresponsive(to) {
+        if cairn_kv::safeguard!(s40_transfer_leadership, self.store.is_unresponsive(to)) {
             return Err(ProposeError::Unavailable(format!("node {to} does not respond")));
         }
         self.store.transfer_leadership(self.shard_id, to).await

@@ -118,7 +118,7 @@ impl Router {
             if sent > copied {
                 (copied, progress_at) = (sent, now);
             }
-            if self.store().is_closed() {
+            if cairn_kv::safeguard!(s41_wait_for_balance, self.store().is_closed()) {
                 return Err(TxnError::Unavailable(UnavailableCause::NodeStopping));
             }
             if now - progress_at > BALANCE_TIMEOUT.as_nanos() as u64 {

@@ -45,7 +45,10 @@ impl Router {
                 if self.shard_starting_at(&at).is_none() {
                     self.request_bucket_split(&at).await?;
                 }
-                self.check_serving(self.shard_starting_at(&at).ok_or_else(leaseholder_changed)?).await?;
+                cairn_kv::safeguard!(
+                    s42_spread_buckets,
+                    self.check_serving(self.shard_starting_at(&at).ok_or_else(leaseholder_changed)?).await
+                )?;
                 let exists = self.store().cached_ranges().has_shard(parent);
                 if exists { self.check_serving(parent).await } else { Ok(()) }
             };
@@ -136,7 +139,7 @@ impl Router {
 impl Leaseholder {
     /// Moves this shard's buckets from `at` on to a new shard. This ends the lease.
     pub(crate) async fn split_off_buckets(&self, router: &Router, at: &Bytes) -> Result<(), TxnError> {
-        self.check_key(at)?;
+        cairn_kv::safeguard!(s43_split_off_buckets, self.check_key(at))?;
         let end = router.buckets_end();
         self.split_off(&[(at.clone(), end)], SplitReason::Size).await
     }

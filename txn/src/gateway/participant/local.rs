@@ -207,7 +207,7 @@ impl LocalParticipant {
         let cancel = &ctx.options.cancel;
         self.leaseholder.record_read(self.requester.node, &scan.start);
         let skipped = if ctx.skips_locked {
-            self.leaseholder.check_span(&scan.start, &scan.end)?;
+            cairn_kv::safeguard!(s11_scan, self.leaseholder.check_span(&scan.start, &scan.end))?;
             let (span, own) = ((&scan.start[..], &scan.end[..]), self.holder.as_ref());
             Some(Box::pin(self.leaseholder.admit_skip_locked_scan(span, read_ts, own, cancel)).await?)
         } else {
@@ -337,7 +337,7 @@ impl LocalParticipant {
         read_ts: Timestamp,
         out: &mut Vec<u8>,
     ) -> Result<LockedReadResult, TxnError> {
-        self.leaseholder.check_key(key)?;
+        cairn_kv::safeguard!(s12_read_locked, self.leaseholder.check_key(key))?;
         self.leaseholder.record_read(self.requester.node, key);
         if let Some(exists) = self.own_intent(ctx, key, out)? {
             let (ts, slot_version) = (Timestamp::ZERO, SlotVersion(0));

@@ -181,7 +181,7 @@ impl Leaseholder {
         // A writer without a lock checks the lock table after latching, and large transactions
         // write their intents under those latches. So check latches first, then intents.
         self.wait_for_writes_and_intents(requester, own, &guard, strength, wait_policy).await?;
-        self.check_lease()?;
+        cairn_kv::safeguard!(s14_lock_in_table, self.check_lease())?;
         sim_assert!(
             !self.node.config.is_catalog_lock(key)
                 || !self.prepared.has_abandoned_catalog_commit()
@@ -381,7 +381,7 @@ impl Leaseholder {
             found.push((position, seen.map(|newest| newest.ts)));
         }
         self.check_lease()?;
-        self.confirm_lease(cancel).await?;
+        cairn_kv::safeguard!(s15_lock_skip_locked, self.confirm_lease(cancel).await)?;
         Ok(found)
     }
 

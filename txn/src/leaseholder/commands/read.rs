@@ -405,7 +405,7 @@ impl Leaseholder {
             .and_then(|tombstone_spans| tombstone_spans.skip_ahead(start, read_ts));
         let first = behind.as_deref().filter(|first| in_span(first, start, end)).unwrap_or(start);
         let mut scanner = Scanner::with_mode(self.engine(), first, end, read_ts, mode)?;
-        self.check_not_collected(read_ts)?;
+        cairn_kv::safeguard!(s16_merge_chunk, self.check_not_collected(read_ts))?;
         if let Some(tombstone_spans) = tombstone_spans {
             scanner.use_tombstone_cache(tombstone_spans);
         }

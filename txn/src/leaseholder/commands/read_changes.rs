@@ -48,7 +48,7 @@ impl Leaseholder {
             env::blocking(&*self.store.env().runtime, "change feed", read).await?
         };
         self.check_not_collected(after)?;
-        self.confirm_read(upto, &CancelToken::default()).await?;
+        cairn_kv::safeguard!(s17_read_changes, self.confirm_read(upto, &CancelToken::default()).await)?;
         let (resume_key, resume_ts) = page.resume.unzip();
         Ok(ReadChangesResponse {
             changes: page.changes.into(),

@@ -133,7 +133,7 @@ impl Leaseholder {
                 self.wait_for(ReadBlocker::Latch(set), upto, cancel).await?;
             }
             if read.slot_version != self.slots.version(read.hash) {
-                check(read.key, &next_key(read.key))?;
+                cairn_kv::safeguard!(s18_check_unchanged, check(read.key, &next_key(read.key)))?;
             }
         }
         for (start, end) in reads.spans() {
@@ -172,9 +172,11 @@ impl Leaseholder {
                     Err(blocker) => self.wait_as(own, blocker, ts, cancel).await?,
                 }
             };
-            if slot_version != read.slot_version
-                && !mvcc::get(self.engine(), read.key, ts, &mut value)?.exists
-            {
+            if cairn_kv::safeguard!(
+                s19_validate_references,
+                slot_version != read.slot_version
+                    && !mvcc::get(self.engine(), read.key, ts, &mut value)?.exists
+            ) {
                 return Err(self.with_other_session(read_write_conflict(read.key)));
             }
         }

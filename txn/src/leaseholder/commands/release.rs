@@ -49,7 +49,7 @@ impl Leaseholder {
                     held.and_then(|held| held.observed.as_ref()).ok_or_else(leaseholder_changed)?;
                 *slot_version = self.validate_observed(&lock.key, lock.hash, observed, read_ts)?;
             }
-            self.confirm_read(read_ts, cancel).await?;
+            cairn_kv::safeguard!(s20_release_locks, self.confirm_read(read_ts, cancel).await)?;
         }
         locks.record_release(released);
         for LockRelease { key, hash, retained, .. } in released {
@@ -77,9 +77,11 @@ impl Leaseholder {
             self.slots.read(hash, ts);
         }
         let slot_version = self.slots.version(hash);
-        if slot_version != observed.slot_version
-            && mvcc::changed_since(self.engine(), key, observed.upto, &mut Vec::new())?
-        {
+        if cairn_kv::safeguard!(
+            s21_validate_observed,
+            slot_version != observed.slot_version
+                && mvcc::changed_since(self.engine(), key, observed.upto, &mut Vec::new())?
+        ) {
             return Err(self.with_other_session(concurrent_update(key)));
         }
         Ok(slot_version)

@@ -119,7 +119,7 @@ impl Leaseholder {
             let found = find_duplicate(self.engine(), rows)?;
             if let (Some(duplicate), false) = (found.duplicate, injected!(self.faults, no_bulk_unique_check))
             {
-                self.confirm_lease(wait_policy.cancel).await?;
+                cairn_kv::safeguard!(s22_write_blocks, self.confirm_lease(wait_policy.cancel).await)?;
                 return Err(TxnError::Exists { key: duplicate });
             }
             fresh = found.fresh && !injected!(self.faults, no_validation);
@@ -149,7 +149,7 @@ impl Leaseholder {
                 Err(other) => other,
             };
             self.while_leased(wait_policy.cancel, other.released()).await?;
-            if other.is_poisoned() {
+            if cairn_kv::safeguard!(s23_latch_span, other.is_poisoned()) {
                 return Err(self.outcome_unknown());
             }
         }

@@ -140,7 +140,7 @@ impl Leaseholder {
                 if let Some(mut latch) = latch {
                     latch.did_not_write();
                 }
-                if self.store.is_alone() || self.store.is_closed() {
+                if cairn_kv::safeguard!(s24_finish_command, self.store.is_alone() || self.store.is_closed()) {
                     return Err(self.lease().err().unwrap_or_else(|| store_unavailable(reason)));
                 }
                 // Raft is the first to know that the lease is being lost.

@@ -83,7 +83,10 @@ impl Leaseholder {
         if isolation == Isolation::Serializable {
             self.refresh(reads, (read_ts, commit_ts), own, wait_policy.cancel, |_| false).await?;
         }
-        self.validate_references(reads, commit_ts, own, wait_policy.cancel).await?;
+        cairn_kv::safeguard!(
+            s26_commit_intents,
+            self.validate_references(reads, commit_ts, own, wait_policy.cancel).await
+        )?;
         self.protect_locked_reads(holder, ignored, commit_ts);
         if !holder.claim_ending() {
             return Err(TxnError::Canceled);

@@ -120,7 +120,7 @@ impl Leaseholder {
             },
             ReadBlocker::Commit(holder, until) => {
                 let at = holder.commits_at();
-                if is_tie(at) {
+                if cairn_kv::safeguard!(s27_wait_as, is_tie(at)) {
                     return Err(read_write_conflict(b""));
                 }
                 if at > ts {
@@ -149,7 +149,7 @@ impl Leaseholder {
     ) -> Result<(), TxnError> {
         while let Some(set) = self.writer_of(key, hash) {
             Box::pin(self.while_leased(cancel, set.released())).await?;
-            if set.is_poisoned() {
+            if cairn_kv::safeguard!(s28_wait_for_writer_of, set.is_poisoned()) {
                 return Err(self.outcome_unknown());
             }
         }

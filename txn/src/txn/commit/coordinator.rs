@@ -338,7 +338,7 @@ impl CommitCoordinator<'_> {
             vote => matches!(vote, Ok(false)),
         });
         let error = votes.into_iter().find_map(Result::err);
-        if is_refused {
+        if cairn_kv::safeguard!(s44_commit_at, is_refused) {
             self.end_prepared(parts, Outcome::Aborted).await;
             return Err(error.unwrap_or_else(leaseholder_changed));
         }

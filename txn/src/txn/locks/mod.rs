@@ -249,7 +249,10 @@ impl Txn {
         }
         let (ctx, participants) = self.all_participants();
         for state in participants {
-            state.participant.check_alive(&ctx, &mut state.locks, is_forced).await?;
+            cairn_kv::safeguard!(
+                s45_check_locks_once,
+                state.participant.check_alive(&ctx, &mut state.locks, is_forced).await
+            )?;
         }
         Ok(())
     }

@@ -152,7 +152,7 @@ impl Txn {
             return Err(DeclineReason::Failed);
         }
         let state = self.export_state(home, outgoing.max_state_bytes)?;
-        if state.encoded_len() > outgoing.max_state_bytes {
+        if cairn_kv::safeguard!(s46_execute_request, state.encoded_len() > outgoing.max_state_bytes) {
             return Err(DeclineReason::LargeState);
         }
         let is_whole_txn = outgoing.is_whole_txn

@@ -175,7 +175,7 @@ impl ShippedStatement {
 
     /// Any error except [`TxnError::Ambiguous`] declines the attempt.
     async fn conclude(&self, txn: &mut Txn, ending: Ending, output: Bytes) -> WorkResult {
-        self.check_attempt()?;
+        cairn_kv::safeguard!(s47_conclude, self.check_attempt())?;
         let home = txn.route_to_shard(self.work.leaseholder.shard_id)?;
         let assumed_keys: Vec<Bytes> =
             std::mem::take(&mut *self.attempt.assumed_keys.lock()).into_iter().collect();

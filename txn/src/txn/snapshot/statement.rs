@@ -252,7 +252,7 @@ impl Txn {
         if self.partial.is_overtaken {
             return Err(TxnError::StaleCatalog);
         }
-        if self.has_lost_locks() {
+        if cairn_kv::safeguard!(s48_restart_statement, self.has_lost_locks()) {
             return Err(leaseholder_changed());
         }
         self.finish_expected_locks().await?;

@@ -80,7 +80,7 @@ impl Txn {
         lock: Locking,
         is_in_table: &(dyn Fn(&[u8]) -> bool + Sync),
     ) -> Result<Option<RowVersion>, TxnError> {
-        if !self.db.can_follow_rows() {
+        if cairn_kv::safeguard!(s49_follow_row, !self.db.can_follow_rows()) {
             return Err(concurrent_update(&key));
         }
         let mut position = (read_ts, u32::MAX);

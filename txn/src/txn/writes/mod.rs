@@ -235,7 +235,7 @@ impl Txn {
     ) -> Result<(), TxnError> {
         self.check_writable()?;
         self.check_key_writable(&key)?;
-        self.db.check_disk_space(Some(&key[..]))?;
+        cairn_kv::safeguard!(s50_write, self.db.check_disk_space(Some(&key[..])))?;
         let len = check_size(&key, value.value().map_or(0, Bytes::len))?;
         if self.writes.buffer.bytes() + len > self.db.config.max_buffer_bytes {
             self.flush_buffer(false).await?;

@@ -262,7 +262,7 @@ impl Leaseholder {
             prepared.update(|state| state.stage = Stage::Decided);
             self.delay_resolution().await;
             resolve_and_finish(self, holder, &holder.spans(), (commit_ts, ignored), has_committed).await;
-            if holder.is_outcome_unknown() {
+            if cairn_kv::safeguard!(s25_resolve_prepared, holder.is_outcome_unknown()) {
                 return Err(self.outcome_unknown());
             }
         }
