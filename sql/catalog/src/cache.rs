@@ -612,6 +612,9 @@ impl CatalogView {
         if let Some(kind) = object.search_kind() {
             return self.search_object_oid(kind, None, &object.name) == Some(object.id);
         }
+        if crate::citus::routine_by_oid(object.id).is_some() {
+            return true;
+        }
         let exists = |schema: &Oid| match object.kind {
             DescriptorKind::Collation => self.catalog.find_collation(*schema, &object.name).is_some(),
             DescriptorKind::Type => self.catalog.find_type(*schema, &object.name).is_some(),

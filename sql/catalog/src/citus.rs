@@ -63,7 +63,7 @@ pub(crate) fn routines_named(name: &str) -> impl Iterator<Item = &'static Arc<Ro
 }
 
 /// Finds a function by OID.
-pub(crate) fn routine_by_oid(id: Oid) -> Option<&'static Arc<RoutineDesc>> {
+pub fn routine_by_oid(id: Oid) -> Option<&'static Arc<RoutineDesc>> {
     ROUTINES.get(id.checked_sub(FIRST_OID)? as usize)
 }
 

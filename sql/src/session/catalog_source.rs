@@ -310,7 +310,9 @@ impl CatalogSource for SessionCatalogSource {
             let is_superuser = catalog.roles.get(role).is_some_and(|role| role.is_superuser);
             return Some(if is_superuser { (all, all) } else { (Privileges::SELECT, Privileges::NONE) });
         }
-        if cairn_sql_expr::func::FUNCTION_SIGNATURES.get(object).is_some() {
+        if cairn_sql_expr::func::FUNCTION_SIGNATURES.get(object).is_some()
+            || cairn_sql_catalog::citus::routine_by_oid(object).is_some()
+        {
             return Some((Privileges::EXECUTE.union(Privileges::USAGE), Privileges::NONE));
         }
         if is_built_in(object) || TypeKind::from_oid(object).is_some() {

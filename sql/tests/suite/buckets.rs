@@ -3,10 +3,11 @@
 
 use cairn_sql::session::SqlNode;
 use cairn_sql_catalog::rowenc::bucket::BUCKET_BYTES;
+use cairn_sql_catalog::system::NodeEntry;
 use cairn_txn::DbConfig;
 use cairn_txn::cluster_version::BUCKET_LAYOUTS;
 
-use crate::cluster::{Cluster, NODES};
+use crate::cluster::{Cluster, NODES, id};
 use crate::distribution::{cluster, connect, log_entries};
 use crate::nodes::{Client, config, with_node};
 use crate::world::World;
@@ -176,7 +177,7 @@ fn a_primary_key_can_lack_the_distribution_column() {
         let mut client = Client::new(&node, 1);
         client.script(
             "CREATE EXTENSION citus WITH SCHEMA pg_catalog
-             SELECT count(*) FROM pg_proc WHERE proname = 'create_distributed_table' => 1
+             SELECT oid::regproc::text = proname, has_function_privilege(oid, 'execute') FROM pg_proc WHERE proname = 'create_distributed_table' => t|t
              CREATE TABLE t (id int PRIMARY KEY, org int) PARTITION BY HASH (id); CREATE TABLE r (id int REFERENCES t)
              CREATE TABLE t0 PARTITION OF t FOR VALUES WITH (MODULUS 2, REMAINDER 0)
              SELECT create_distributed_table('t', 'org'), truncate_local_data_after_distributing_table('t')
@@ -192,6 +193,49 @@ fn a_primary_key_can_lack_the_distribution_column() {
         ).await;
         let error = client.run("ALTER TABLE t ADD PRIMARY KEY (id)").await.unwrap_err();
         assert_eq!(error.fields().detail.as_deref(), Some("Key (id)=(2) is duplicated."));
+    });
+}
+
+#[test]
+fn a_row_without_a_key_follows_its_distribution_column() {
+    with_node(0, |_, node| async move {
+        Client::new(&node, 1).script(
+            "CREATE TABLE t (org int, n int, body text) WITH (distribution_column = org)
+             CREATE FUNCTION shift() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN new.org = new.org + 1; RETURN new; END'
+             CREATE TRIGGER shift BEFORE INSERT OR UPDATE ON t FOR EACH ROW EXECUTE FUNCTION shift()
+             INSERT INTO t SELECT 1, 0, string_agg(md5(g::text), '') FROM generate_series(1, 2000) g
+             UPDATE t SET n = 1 WHERE org = 2
+             DROP TRIGGER shift ON t; UPDATE t SET org = 9 WHERE org = 3
+             SELECT n, right(body, 32) = md5('2000') FROM t WHERE org = 9 => 1|t",
+        ).await;
+    });
+}
+
+#[test]
+fn a_stopped_node_is_not_listed_and_prevents_rebalancing() {
+    let cluster = cluster(0);
+    cluster.run(async {
+        let first = cluster.start_all().await;
+        let node = SqlNode::open(cluster.db(first).expect("node is running")).await.expect("opens");
+        let member = move |n: usize| NodeEntry {
+            id: id((first + n) % NODES),
+            cluster_id: String::new(),
+            sql_address: format!("[::{n}]:5432"),
+            locality: format!("region=eu,zone={n}"),
+            is_leaving: false,
+        };
+        assert!(node.members.set(Box::new(move || (0..NODES).map(member).collect())).is_ok());
+        let mut client = Client::new(&node, 1);
+        client.sql("CREATE ROLE app; CREATE TABLE t (k int) WITH (distribution_column = k)").await;
+        cluster.crash((first + 1) % NODES);
+        cluster.sleep_ms(2_000).await;
+        let error = client.run("SELECT rebalance_table_shards()").await.unwrap_err();
+        assert!(format!("{error:?}").contains("is down") && cluster.now_ms() < 60_000, "{error:?}");
+        client
+            .script(
+                "SET ROLE app; SELECT host, port, zone FROM yb_servers() ORDER BY 1 => ::0|5432|0,::2|5432|2",
+            )
+            .await;
     });
 }
 
