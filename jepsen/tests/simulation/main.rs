@@ -1,6 +1,7 @@
 //! The simulator's tests. They share one binary, because linking one test takes as long as linking
 //! all.
 
+mod advisory_locks;
 mod determinism;
 mod disk_health;
 mod dropped_statement;

@@ -10,8 +10,19 @@
 //! transaction. The counts are tracked separately from the locks actually held. A statement that is
 //! retried after a conflict restarts from the counts it began with, but keeps the locks. Locks that
 //! are no longer needed are released when the statement finishes.
+//!
+//! # The commit fence
+//!
+//! A session confirms its locks before it commits, but a lease change can lose them while the commit
+//! is in flight. The next holder would then miss that commit. In a cluster, a transaction that has
+//! written therefore takes a shared lock on [`FENCE`] before the confirmation. Each node passes the
+//! fence once per lease of the first shard, by locking it exclusively, before a session uses an
+//! advisory lock from that lease. Each earlier commit has then either ended, or lost its lock on the
+//! fence and so cannot succeed.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_kv::boxed;
@@ -29,11 +40,16 @@ use crate::{Result, SqlError, SqlState};
 /// spaces.
 type AdvisoryKey = [u8; 10];
 
+/// The key of the commit fence. No function has 0 arguments.
+const FENCE: AdvisoryKey = [ADVISORY_LOCK, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+
 /// The advisory locks of a session.
 #[derive(Default)]
 pub struct AdvisoryLocks {
     /// The dedicated transaction that holds the locks.
     lock_txn: Option<Txn>,
+    /// The newest lease under which the node has passed the fence.
+    fenced_lease: Arc<AtomicU64>,
     held: BTreeMap<AdvisoryKey, LockStrength>,
     counts: AdvisoryCounts,
     /// `counts` as of the start of the running statement.
@@ -95,6 +111,11 @@ fn strength(shared: bool) -> LockStrength {
 }
 
 impl AdvisoryLocks {
+    /// Creates the state of a session. All sessions of a node share `fenced_lease`.
+    pub fn new(fenced_lease: Arc<AtomicU64>) -> AdvisoryLocks {
+        AdvisoryLocks { fenced_lease, ..AdvisoryLocks::default() }
+    }
+
     /// Executes an advisory lock function. Returns false if a try-lock failed, or if the lock to
     /// unlock was not held.
     pub async fn execute(
@@ -111,6 +132,7 @@ impl AdvisoryLocks {
                 if !self.acquire(key, strength, nowait, timeout, begin).await? {
                     return Ok(false);
                 }
+                self.pass_fence().await?;
                 if transaction_level {
                     self.counts.by_transaction.push((key, strength));
                 } else {
@@ -199,6 +221,22 @@ impl AdvisoryLocks {
         };
         self.check_not_lost()?;
         keep.map_err(SqlError::from)
+    }
+
+    /// Waits for the commits that may have lost their advisory locks with an earlier lease.
+    #[boxed]
+    async fn pass_fence(&mut self) -> Result<()> {
+        let Some(lock_txn) = &mut self.lock_txn else { return Ok(()) };
+        let lease = lock_txn.participants.catalog_version(&lock_txn.db).lease;
+        if !lock_txn.db.store().is_alone() && lease > self.fenced_lease.load(Ordering::SeqCst) {
+            lock_txn.lock(&FENCE, LockStrength::Exclusive).await?;
+            // If the unlock fails, the end of the statement repeats it.
+            self.held.insert(FENCE, LockStrength::Exclusive);
+            lock_txn.unlock(&FENCE, StrengthSet::NONE).await?;
+            self.held.remove(&FENCE);
+            self.fenced_lease.fetch_max(lease, Ordering::SeqCst);
+        }
+        Ok(())
     }
 
     /// Makes the lock transaction resumable (see [`Txn::make_resumable`]). Needed if its first lock
@@ -292,7 +330,9 @@ impl AdvisoryLocks {
         timeout: Option<Duration>,
         begin: impl FnOnce() -> Txn,
     ) -> Result<bool> {
-        self.acquire(decode_key(lock)?, strength(lock.is_shared), lock.nowait, timeout, begin).await
+        let is_granted =
+            self.acquire(decode_key(lock)?, strength(lock.is_shared), lock.nowait, timeout, begin).await?;
+        self.pass_fence().await.map(|()| is_granted)
     }
 
     /// Keeps the locks that a worker has used until the transaction ends.
@@ -320,6 +360,17 @@ impl Session {
         }
         let mut advisory = Box::pin(self.advisory.lock()).await;
         Box::pin(advisory.verify()).await
+    }
+
+    /// Makes the commit depend on the fence. Call this before the locks are confirmed.
+    #[boxed]
+    pub(super) async fn fence_commit(&mut self) -> Result<()> {
+        let holds_any = self.advisory.lock().await.holds_any();
+        let Some(txn) = self.txn.as_deref_mut().map(|txn| &mut txn.txn) else { return Ok(()) };
+        if cairn_kv::safeguard!(advisory_fence, holds_any && txn.has_writes() && !txn.db.store().is_alone()) {
+            txn.lock(&FENCE, LockStrength::Share).await?;
+        }
+        Ok(())
     }
 
     /// Makes the statement's advisory lock changes final, after it succeeded or failed with no

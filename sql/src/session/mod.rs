@@ -439,7 +439,7 @@ impl Session {
             derived: None,
             private_plans: PlanCache::default(),
             effects: Arc::default(),
-            advisory: Arc::default(),
+            advisory: Arc::new(AdvisoryLocks::new(node.fenced_lease.clone()).into()),
             has_advisory: false,
             scratch: PointBuffers::default(),
             routines: RoutineState::default(),
@@ -809,7 +809,7 @@ impl Session {
         self.copy = None;
         self.rollback().await;
         // Dropping the transaction that holds the advisory locks releases them.
-        *self.advisory.lock().await = AdvisoryLocks::default();
+        *self.advisory.lock().await = AdvisoryLocks::new(self.node.fenced_lease.clone());
         self.node.listeners().unregister(self.id);
         self.node.unregister(self.id);
         self.drop_temporary_slots().await;

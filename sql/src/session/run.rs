@@ -635,7 +635,8 @@ impl Session {
             txn.txn.writes.read_as_of(point);
         }
         if let Some(direct) = executable.direct.as_ref().filter(|_| !fetch.open_only) {
-            if fetch.is_last && txn.can_defer_unique_checks(direct) {
+            // A commit under advisory locks needs a lock of its own first.
+            if fetch.is_last && !self.has_advisory && txn.can_defer_unique_checks(direct) {
                 txn.txn.defer_unique_checks();
             }
             let (memory, txn_continues) = (MemoryAccount::new(usize::MAX), txn.explicit);

@@ -460,6 +460,9 @@ impl Session {
             self.hold_temporary_roles().await?;
         }
         let allocated_at = self.finish_sequences().await;
+        if self.has_advisory {
+            self.fence_commit().await?;
+        }
         self.check_advisory().await?;
         let Some(mut txn) = self.txn.take() else { return Ok(()) };
         txn.txn.writes.commit_no_earlier_than(allocated_at);

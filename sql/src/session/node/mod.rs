@@ -11,7 +11,7 @@ pub mod statement_stats;
 use super::isolated::maintenance_context;
 use std::collections::BTreeMap;
 use std::ops::Deref;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -66,6 +66,8 @@ pub struct SqlNode {
     /// Set while the disk is close to its reserve. Lagging replication slots are then
     /// invalidated.
     pub is_disk_low: AtomicBool,
+    /// The newest lease under which a session has passed the commit fence of advisory locks.
+    pub(super) fenced_lease: Arc<AtomicU64>,
 }
 
 impl Deref for SqlNode {
@@ -169,6 +171,7 @@ impl SqlNode {
             job_env: OnceLock::new(),
             data_directory: OnceLock::new(),
             is_disk_low: AtomicBool::new(false),
+            fenced_lease: Arc::default(),
         });
         let weak = Arc::downgrade(&node);
         node.context_source.get_or_init(|| {

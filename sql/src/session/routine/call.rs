@@ -19,8 +19,8 @@ use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_planner::plan::{OutputColumn, Utility};
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, Field, Record, TypeKind};
-use cairn_txn::{Txn, View};
 use cairn_txn::shipping::DeclineReason;
+use cairn_txn::{Txn, View};
 
 use super::frame::{Frame, RuntimeType};
 use super::{CompiledRoutine, MAX_DEPTH, StatementStartState};
