@@ -39,6 +39,10 @@ pub const SETVAL_MARKS_TABLES: ClusterVersion = 4;
 /// From this version on, a gateway may ship statements, and a commit marker may hold a result.
 pub const STATEMENT_SHIPPING: ClusterVersion = 4;
 
+/// From this version on, a batch of scans can carry table locks, and a leaseholder confirms its
+/// lease before it answers a request for one lock.
+pub const COMBINED_LOCK_REQUESTS: ClusterVersion = 4;
+
 /// An inclusive range of cluster versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionRange {

@@ -494,7 +494,9 @@ impl Session {
                     || planned_with
                         .is_some_and(|derived| executable.may_use_any_object(&derived.view.catalog));
                 if self.try_lock_free_read(executable, compiled.version, fetch.open_only || locks_first)
-                    || !locks_first && self.try_defer_table_locks(executable, compiled.version)
+                    || !locks_first
+                        && (executable.writes || !fetch.open_only)
+                        && self.try_defer_table_locks(executable, compiled.version)
                 {
                     break footprint;
                 }
@@ -734,7 +736,7 @@ impl Session {
         if let Some(planned_with) = self.take_revalidation(batch.as_ref().err()) {
             self.revalidate(executable, &planned_with).await?;
         }
-        if let Some(txn) = self.txn.as_deref_mut().filter(|_| executable.writes && batch.is_ok()) {
+        if let Some(txn) = self.txn.as_deref_mut().filter(|_| batch.is_ok()) {
             txn.txn.take_deferred_locks(true).await?;
         }
         // Without locks, only the snapshot validates the plan, and no read may have acquired one

@@ -952,14 +952,18 @@ impl Session {
         Ok(true)
     }
 
-    /// Tries to send a plan's table locks with its first request, which must be a row lock that may
-    /// go to another node. Returns false if the tables must be locked beforehand. The leaseholder
-    /// then detects schema changes by other nodes, and [`Session::check_unlocked_plan`] detects
-    /// local ones.
+    /// Tries to send a plan's table locks with its first request, which must be a row lock or a
+    /// read that may go to another node. Returns false if the tables must be locked beforehand. The
+    /// leaseholder then detects schema changes by other nodes, and [`Session::check_unlocked_plan`]
+    /// detects local ones.
     pub(super) fn try_defer_table_locks(&mut self, executable: &Arc<Executable>, version: u64) -> bool {
+        let is_outermost = !self.routines.is_nested();
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
-        let can_defer =
-            executable.locks_first(txn.txn.db.bulk_threshold_rows()) && txn.txn.should_defer_locks();
+        if !txn.txn.should_defer_locks() {
+            return false;
+        }
+        let is_read = is_outermost && txn.can_lock_with_first_read(executable);
+        let can_defer = is_read || executable.locks_first(txn.txn.db.bulk_threshold_rows());
         if !can_defer || txn.historical_catalog.is_some() || !txn.changes.is_empty() {
             return false;
         }
@@ -979,6 +983,10 @@ impl Session {
             return false;
         }
         txn.txn.defer_locks(requested.iter().map(|(id, strength)| (object_lock(*id), *strength)), watch);
+        if is_read {
+            txn.prepare_read(executable);
+            txn.txn.locks.lock_before_reads();
+        }
         txn.locked.extend(requested);
         txn.begin_unlocked_plan(executable, version, self.derived.as_ref());
         true
@@ -1005,6 +1013,24 @@ impl Transaction {
         if self.options.read_only && (self.shared || executable.direct.is_none()) {
             self.txn.snapshot.fix_first_snapshot();
         }
+    }
+
+    /// Returns whether a query's first read can carry its table locks.
+    fn can_lock_with_first_read(&self, executable: &Executable) -> bool {
+        let needs_current_plan = executable.writes
+            || executable.may_leak()
+            || executable.reads_catalog
+            || executable.needs_catalog_check
+            || executable.plan.needs_fresh_privileges;
+        // A stale plan restarts the statement, which must not fail. Locks that have timed out stay
+        // deferred, so they would outlast a rollback to a savepoint.
+        let can_restart = self.options.isolation == Isolation::ReadCommitted || self.is_untouched();
+        !needs_current_plan
+            && can_restart
+            && self.savepoints.is_empty()
+            && !self.is_watched
+            && self.changes.has_no_overlay()
+            && self.txn.should_prefetch()
     }
 
     /// Records that a plan from catalog `version` starts without having locked its objects.

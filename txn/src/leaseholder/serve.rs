@@ -232,12 +232,12 @@ impl Leaseholder {
         self.record_remote_reads(gateway.node, &body);
         let expected_catalog = expected_catalog.map(CatalogVersion::from);
         let no_cancel = CancelToken::default();
-        // Point reads are sequenced if they follow object locks.
+        // Reads are sequenced if they follow object locks.
         let is_sequenced = txn.is_some_and(|txn| txn.request_seq > 0);
         let sees_own_intents = match &body {
             RequestBody::Get(points) => !is_sequenced && points.own.is_some(),
             RequestBody::Scan(chunk) => chunk.own.is_some(),
-            RequestBody::ScanBatch(batch) => batch.own.is_some(),
+            RequestBody::ScanBatch(batch) => !is_sequenced && batch.own.is_some(),
             RequestBody::Refresh(refresh) => refresh.has_intents,
             _ => false,
         };
@@ -254,7 +254,9 @@ impl Leaseholder {
             RequestBody::Get(points) if !is_sequenced => self.handle_get(points, holder, &no_cancel).await,
             RequestBody::Scan(chunk) => self.handle_scan(chunk, holder, &no_cancel).await,
             RequestBody::Fragment(request) => self.handle_fragment(request).await.map(ResponseBody::Fragment),
-            RequestBody::ScanBatch(batch) => self.handle_scan_batch(batch, holder, &no_cancel).await,
+            RequestBody::ScanBatch(batch) if !is_sequenced => {
+                self.handle_scan_batch(batch, holder, &no_cancel).await
+            }
             RequestBody::Refresh(refresh) => self.handle_refresh(refresh, holder, &no_cancel).await,
             RequestBody::GetTimestamp(_) | RequestBody::GetTimestampForSpans(_) => {
                 let ts = self.get_timestamp().await?;
@@ -665,6 +667,9 @@ impl Leaseholder {
             RequestBody::Get(points) => {
                 self.handle_get(points, ctx.txn.holder(), ctx.wait_policy.cancel).await
             }
+            RequestBody::ScanBatch(batch) => {
+                self.handle_scan_batch(batch, ctx.txn.holder(), ctx.wait_policy.cancel).await
+            }
             RequestBody::LockSkipLocked(some) => self.handle_lock_skip_locked(ctx, some).await,
             RequestBody::Release(release) => self.handle_release(ctx, release).await,
             RequestBody::Claim(claim) => {
@@ -853,7 +858,12 @@ impl Leaseholder {
         self.lock_for_txn(&mut ctx, key.clone(), hash, strength).await?;
         let holder = ctx.txn.holder();
         let locks = &mut ctx.state.locks;
-        let Some(read) = read else { return Ok(DONE) };
+        let Some(read) = read else {
+            return self
+                .confirm_read(self.store.hlc().reading(), ctx.wait_policy.cancel)
+                .await
+                .map(|()| DONE);
+        };
         let acquires_snapshot = read.read_ts == 0;
         let mut read_ts = self.read_ts_or_now(read.read_ts).await?;
         if let (Some(holder), Some(view)) = (&holder, &read.own) {

@@ -6,6 +6,7 @@ mod autocommit_insert;
 mod local_reads;
 mod locks;
 mod request_counts;
+mod round_trips;
 mod single_shard;
 
 use std::sync::Arc;

@@ -420,11 +420,13 @@ impl Participant {
     }
 
     /// Reads the leading rows of a prefix of `scans`, with one request or one iterator. The result
-    /// is `None` for a scan that must be read by itself.
+    /// is `None` for a scan that must be read by itself. With `locks`, the request carries the
+    /// deferred locks.
     #[boxed]
     pub(crate) async fn scan_batch(
         &mut self,
         ctx: &RequestContext<'_>,
+        locks: Option<&mut HeldLocks>,
         scans: &[BatchedScan<'_>],
         max_rows: u32,
         at: ReadTime,
@@ -433,7 +435,7 @@ impl Participant {
             Participant::Local(local) => {
                 Ok(Unconfirmed::new(local.scan_batch(ctx, scans, at.local())?, Condition::Lease(at.local())))
             }
-            Participant::Remote(remote) => remote.scan_batch(ctx, scans, max_rows, at).await,
+            Participant::Remote(remote) => remote.scan_batch(ctx, locks, scans, max_rows, at).await,
         }
     }
 

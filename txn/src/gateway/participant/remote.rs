@@ -27,6 +27,7 @@ use super::{
 use crate::client::follower::LocalScan;
 use crate::client::{CommitStatus, LeaseholderClient, RemoteTxnHandle, Reply};
 use crate::error::leaseholder_changed;
+use crate::gateway::deadlock::with_deadlock_detection;
 use crate::gateway::read::ReadTime;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
@@ -47,7 +48,7 @@ use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::{HeldLocks, LockRelease, ObservedVersion};
 use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
-use crate::{LockStrength, Scan, TxnError, TxnOptions};
+use crate::{Db, LockStrength, Scan, TxnError, TxnOptions};
 use batch::Prefetched;
 
 /// Maximum number of keys or object locks per request.
@@ -318,6 +319,22 @@ impl RemoteParticipant {
         Ok(response)
     }
 
+    /// Sends a read. If the transaction's `locks` are given, the leaseholder takes the deferred
+    /// ones first.
+    async fn send_read(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: Option<&mut HeldLocks>,
+        body: RequestBody,
+        at: ReadTime,
+    ) -> Result<Reply, TxnError> {
+        let Some(locks) = locks else { return self.send_idempotent(ctx, body, at == ReadTime::New).await };
+        let request = self.send_sequenced(ctx, locks, body);
+        let response = Box::pin(with_deadlock_detection(ctx.db, ctx.options, request)).await?;
+        self.keys_gained_at = response.keys_gained_at;
+        Ok(response)
+    }
+
     /// Wraps the result of a read that was requested at `at` and made at `read_ts`.
     fn unconfirmed<T>(&self, value: T, at: ReadTime, read_ts: u64) -> Unconfirmed<T> {
         let condition = match at {
@@ -346,7 +363,7 @@ impl RemoteParticipant {
         at: ReadTime,
         out: &mut Vec<u8>,
     ) -> Result<Unconfirmed<PointResult>, TxnError> {
-        let found = self.fetch_points(ctx, vec![Bytes::copy_from_slice(key)], at).await?;
+        let found = self.fetch_points(ctx, None, vec![Bytes::copy_from_slice(key)], at).await?;
         Ok(self.unconfirmed(PointResult::unpack(&found.points[0], out), at, found.read_ts))
     }
 
@@ -354,18 +371,20 @@ impl RemoteParticipant {
     async fn fetch_points(
         &mut self,
         ctx: &RequestContext<'_>,
+        locks: Option<&mut HeldLocks>,
         keys: Vec<Bytes>,
         at: ReadTime,
     ) -> Result<GetResponse, TxnError> {
         let read_ts = at.to_wire();
-        if let Some(admitted) = self.admitted_index(ctx, &keys[0], at).await?
+        if locks.is_none()
+            && let Some(admitted) = self.admitted_index(ctx, &keys[0], at).await?
             && let Some(points) = self.client().read_local_points(&admitted, &keys)?
         {
             return Ok(GetResponse { points, read_ts });
         }
         let (own, is_skip_locked_scan) = (self.own_view(ctx, ctx.seq), ctx.skips_locked);
         let request = RequestBody::Get(GetRequest { keys, read_ts, own, is_skip_locked_scan });
-        let response = self.send_idempotent(ctx, request, at == ReadTime::New).await?;
+        let response = self.send_read(ctx, locks, request, at).await?;
         self.accept_points(response)
     }
 
@@ -390,9 +409,9 @@ impl RemoteParticipant {
         expected_rows: u32,
     ) -> Result<Unconfirmed<Scanned>, TxnError> {
         let from = if scan.reverse { &scan.end } else { &scan.start };
-        let ((next, rows), min_rows) = (&self.next_chunk, ctx.db.config.remote_scan_rows);
-        let first_rows = expected_rows.clamp(min_rows, min_rows * CHUNK_GROWTH * CHUNK_GROWTH);
-        let max_rows = if next == from && *rows > 0 { *rows } else { first_rows };
+        let (next, rows) = &self.next_chunk;
+        let max_rows =
+            if next == from && *rows > 0 { *rows } else { first_chunk_rows(ctx.db, expected_rows) };
         let span = Span { start: scan.start.clone(), end: scan.end.clone() };
         let own = self.own_view(ctx, ctx.seq);
         let (reverse, read_ts, is_skip_locked_scan) = (scan.reverse, at.to_wire(), ctx.skips_locked);
@@ -986,11 +1005,12 @@ impl Participant {
     pub(crate) async fn get_batch(
         &mut self,
         ctx: &RequestContext<'_>,
+        locks: Option<&mut HeldLocks>,
         keys: Vec<Bytes>,
         at: ReadTime,
     ) -> Result<Unconfirmed<Vec<GetResult>>, TxnError> {
         let Some(remote) = self.as_remote() else { return Ok(Unconfirmed::new(Vec::new(), Condition::None)) };
-        let found = remote.fetch_points(ctx, keys, at).await?;
+        let found = remote.fetch_points(ctx, locks, keys, at).await?;
         Ok(remote.unconfirmed(found.points, at, found.read_ts))
     }
 
@@ -1030,6 +1050,12 @@ impl Participant {
         }
         Ok(is_claimed)
     }
+}
+
+/// Returns the number of rows that the first request of a scan asks for.
+pub(crate) fn first_chunk_rows(db: &Db, expected_rows: u32) -> u32 {
+    let min_rows = db.config.remote_scan_rows;
+    expected_rows.clamp(min_rows, min_rows * CHUNK_GROWTH * CHUNK_GROWTH)
 }
 
 /// Filters out the locks that are already held.

@@ -146,10 +146,34 @@ impl Txn {
     /// that the plan has been executed, so its catalog version must still be current.
     pub async fn take_deferred_locks(&mut self, check_version: bool) -> Result<(), TxnError> {
         if self.has_deferred_locks() {
-            following_moves!(self, self.take_all_deferred_locks(check_version).await)
-        } else {
-            Ok(())
+            following_moves!(self, self.take_all_deferred_locks(check_version).await)?;
         }
+        self.locks.precede_reads = false;
+        Ok(())
+    }
+
+    /// Takes the deferred locks that must precede a read at `handle`. If `may_carry`, it can
+    /// instead leave them to that read's request, and then returns true.
+    #[boxed]
+    pub(crate) async fn lock_before_read(
+        &mut self,
+        handle: ParticipantHandle,
+        may_carry: bool,
+    ) -> Result<bool, TxnError> {
+        // Making room for the locks can acquire a snapshot, which must not come back here.
+        self.locks.precede_reads = false;
+        let mut outcome = self.assign_deferred_locks(handle, true).await;
+        let is_carried = outcome.is_ok()
+            && may_carry
+            && self
+                .participants
+                .iter()
+                .all(|state| state.participant.has_deferred_locks() == (state.handle() == handle));
+        if outcome.is_ok() && !is_carried {
+            outcome = self.take_all_deferred_locks(true).await;
+        }
+        self.locks.precede_reads = self.has_deferred_locks();
+        outcome.map(|()| is_carried)
     }
 
     #[boxed]

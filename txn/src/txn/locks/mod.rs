@@ -41,10 +41,23 @@ pub struct PendingLocks {
     prefetch: Option<Box<LockPrefetch>>,
     /// See [`Txn::defer_unique_checks`].
     defers_unique_checks: bool,
+    /// See [`PendingLocks::lock_before_reads`].
+    precede_reads: bool,
     timed_out_lock: Option<(Bytes, LockStrength)>,
 }
 
 impl PendingLocks {
+    /// Makes the locks of [`Txn::defer_locks`] precede the next snapshot or read, instead of the
+    /// next row lock. The statement then sees the commit that it has waited for.
+    pub fn lock_before_reads(&mut self) {
+        self.precede_reads = true;
+    }
+
+    #[inline]
+    pub(crate) fn precede_reads(&self) -> bool {
+        self.precede_reads
+    }
+
     /// Returns whether [`Txn::defer_unique_checks`] applies to the running statement.
     pub fn defers_unique_checks(&self) -> bool {
         self.defers_unique_checks

@@ -28,6 +28,7 @@ use cairn_kv::{Timestamp, boxed, probe};
 
 use super::moves::following_moves;
 use super::routing::TxnParts;
+use crate::gateway::participant::remote::first_chunk_rows;
 use crate::gateway::participant::set::ParticipantHandle;
 use crate::gateway::participant::{PointResult, Scanned};
 use crate::gateway::read::ReadTime;
@@ -278,6 +279,14 @@ impl Txn {
                     handle = self.prefetch_keys(handle, keys, read).await?
                 }
                 ReadTarget::Run(..) => return Ok(PointResult::ABSENT),
+                // Only a batch can carry table locks.
+                ReadTarget::Key(key, _) if self.locks.precede_reads() => {
+                    handle = self.prefetch_keys(handle, &[Bytes::copy_from_slice(key)], read).await?;
+                }
+                ReadTarget::Span(scan, ..) if self.locks.precede_reads() => {
+                    let rows = first_chunk_rows(&self.db, read.expected_rows);
+                    self.fetch_spans(&[(scan.clone(), rows)], rows, read, &mut []).await?;
+                }
                 _ => {}
             }
         }

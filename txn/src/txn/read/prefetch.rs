@@ -50,7 +50,8 @@ impl Txn {
 
     /// Puts the rows of each scan into `results`, if that has a place for them and they need no
     /// further step, and otherwise into the cache.
-    async fn fetch_spans(
+    #[boxed]
+    pub(super) async fn fetch_spans(
         &mut self,
         scans: &[(Scan, u32)],
         max_rows: u32,
@@ -73,7 +74,7 @@ impl Txn {
         if batches.items == 0 {
             return Ok(handled);
         }
-        let (issuer, at) = self.batch_read_time(&batches.shard_ids()).await?;
+        let (issuer, at, carries_locks) = self.begin_batch(&batches.shard_ids()).await?;
         let (ctx, participants, _) = self.split(Some(issuer), read);
         let (ctx, mut requests) = (&ctx, Vec::new());
         for state in participants.in_request_order() {
@@ -82,7 +83,8 @@ impl Txn {
             group.retain(|(_, scan, _)| state.cache.span(&state.participant, ctx, scan, at).is_none());
             if !group.is_empty() {
                 requests.push(async move {
-                    let found = state.participant.scan_batch(ctx, &group, max_rows, at).await;
+                    let locks = carries_locks.then_some(&mut state.locks);
+                    let found = state.participant.scan_batch(ctx, locks, &group, max_rows, at).await;
                     (state.handle(), group, found)
                 });
             }
@@ -138,9 +140,9 @@ impl Txn {
                 break;
             }
         }
-        let (issuer, at) = match fixed {
-            Some(at) => (self.open_participants(&batches.shard_ids()).await?, at),
-            None => self.batch_read_time(&batches.shard_ids()).await?,
+        let (issuer, at, carries_locks) = match fixed {
+            Some(at) => (self.open_participants(&batches.shard_ids()).await?, at, false),
+            None => self.begin_batch(&batches.shard_ids()).await?,
         };
         let (ctx, participants, _) = self.split(Some(issuer), read);
         let (ctx, mut requests) = (&ctx, Vec::new());
@@ -152,7 +154,8 @@ impl Txn {
             {
                 group.retain(is_missing);
                 requests.push(async move {
-                    let found = state.participant.get_batch(ctx, group.clone(), at).await;
+                    let locks = carries_locks.then_some(&mut state.locks);
+                    let found = state.participant.get_batch(ctx, locks, group.clone(), at).await;
                     (state.handle(), group, found)
                 });
             }

@@ -17,6 +17,7 @@ use cairn_raft::{ShardId, injected};
 use super::KeyFilter;
 use super::moves::following_moves;
 use super::routing::TxnParts;
+use crate::cluster_version::COMBINED_LOCK_REQUESTS;
 use crate::error::{concurrent_update, store_unavailable};
 use crate::gateway::participant::confirm::{Condition, Unconfirmed};
 use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
@@ -267,6 +268,9 @@ impl Txn {
         shard_ids: &[ShardId],
     ) -> Result<Timestamp, TxnError> {
         self.check_running()?;
+        if self.locks.precede_reads() {
+            self.lock_before_read(handle, false).await?;
+        }
         if let Some(as_of) = self.options.as_of {
             let now = self.db.now().await?;
             if as_of > now {
@@ -332,12 +336,38 @@ impl Txn {
     /// can.
     #[inline]
     pub(crate) async fn read_time(&mut self, handle: ParticipantHandle) -> Result<ReadTime, TxnError> {
+        if self.locks.precede_reads() {
+            self.lock_before_read(handle, false).await?;
+        }
         if !self.snapshot.is_pending || !self.uses_remote_snapshot(handle) {
             return self.snapshot(handle).await.map(ReadTime::At);
         }
         self.check_running()?;
         self.ensure_pinned(handle).await?;
         Ok(ReadTime::New)
+    }
+
+    /// Like [`Txn::batch_read_time`], and also returns whether the only request must carry the
+    /// deferred locks.
+    pub(crate) async fn begin_batch(
+        &mut self,
+        shard_ids: &[ShardId],
+    ) -> Result<(ParticipantHandle, ReadTime, bool), TxnError> {
+        if self.locks.precede_reads() {
+            let handle = self.route_for_access(shard_ids[0])?;
+            let is_one_request = shard_ids.len() == 1
+                && if self.snapshot.is_pending {
+                    self.uses_remote_snapshot(handle)
+                } else {
+                    !self.must_move_for(shard_ids[0])
+                };
+            let may_carry = is_one_request && self.db.cluster_version() >= COMBINED_LOCK_REQUESTS;
+            if self.lock_before_read(handle, may_carry).await? {
+                self.ensure_pinned(handle).await?;
+                return Ok((handle, self.snapshot.time(), true));
+            }
+        }
+        self.batch_read_time(shard_ids).await.map(|(handle, at)| (handle, at, false))
     }
 
     /// Unwraps the result of a read at a participant, and adopts the snapshot that it has acquired.

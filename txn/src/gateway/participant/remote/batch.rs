@@ -33,6 +33,7 @@ impl RemoteParticipant {
     pub(crate) async fn scan_batch(
         &mut self,
         ctx: &RequestContext<'_>,
+        locks: Option<&mut HeldLocks>,
         scans: &[BatchedScan<'_>],
         max_rows: u32,
         at: ReadTime,
@@ -57,8 +58,7 @@ impl RemoteParticipant {
             }
         }
         let request = ScanBatchRequest { scans: chunks, max_rows, own: self.own_view(ctx, ctx.seq) };
-        let response =
-            self.send_idempotent(ctx, RequestBody::ScanBatch(request), at == ReadTime::New).await?;
+        let response = self.send_read(ctx, locks, RequestBody::ScanBatch(request), at).await?;
         let ResponseBody::ScanBatch(found) = response.body else { return Err(malformed()) };
         let read_ts = found.scans.first().ok_or_else(malformed)?.read_ts;
         Ok(self.unconfirmed(

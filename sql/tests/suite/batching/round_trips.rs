@@ -1,0 +1,74 @@
+//! The round trips of short statements at a node without leases.
+
+use super::{LEVELS, Nodes, start};
+use crate::cluster::{Cluster, NODES, delayed, id};
+use crate::nodes::{Client, config};
+
+const RTT_MS: u64 = 10;
+
+const SCHEMA: &str = "
+    CREATE TABLE a (id int PRIMARY KEY, v int);
+    CREATE TABLE b (id int PRIMARY KEY, v int);
+    INSERT INTO a VALUES (1, 0), (2, 0), (11, 0), (12, 0);
+    INSERT INTO b TABLE a";
+
+/// Runs `test` with a READ COMMITTED client of the gateway, and one of the first leaseholder.
+fn with_clients(splits: &[(&str, u32)], test: impl AsyncFnOnce(&Cluster, Client, Client)) {
+    let cluster = Cluster::new(0, config());
+    cluster.run(async {
+        let Nodes { leaseholder, gateway, gateway_index } = start(&cluster, SCHEMA, splits).await;
+        (0..NODES).for_each(|to| cluster.network.set_link(id(gateway_index), id(to), delayed(RTT_MS)));
+        let mut client = Client::new(&gateway, 2);
+        client.sql("SET default_transaction_isolation = 'read committed'; SET enable_seqscan = off").await;
+        test(&cluster, client, Client::new(&leaseholder, 3)).await;
+    });
+}
+
+/// Returns the round trips of each statement, when they all run for the second time.
+async fn trips(cluster: &Cluster, client: &mut Client, statements: &[&str]) -> Vec<u64> {
+    let mut trips = Vec::new();
+    for sql in statements.iter().chain(statements) {
+        let start_ms = cluster.now_ms();
+        client.sql(sql).await;
+        trips.push((cluster.now_ms() - start_ms) / RTT_MS);
+    }
+    trips.split_off(statements.len())
+}
+
+#[test]
+fn the_first_read_of_a_table_carries_its_lock() {
+    for splits in [&[][..], &[("a", 10)]] {
+        with_clients(splits, async |cluster, mut client, mut other| {
+            for condition in ["= 11", "IN (11, 12)", "BETWEEN 11 AND 15"] {
+                let [a, b] = ["a", "b"].map(|table| format!("SELECT v FROM {table} WHERE id {condition}"));
+                let found = trips(cluster, &mut client, &["BEGIN", &a, &b, "COMMIT"]).await;
+                assert_eq!(found, [0, 1, 1, 1], "{condition}, {splits:?}");
+                client.sql(&format!("BEGIN; {a}")).await;
+                let refused = other.run("BEGIN; LOCK a NOWAIT").await.unwrap_err();
+                assert_eq!(refused.state().as_str(), "55P03");
+                futures_util::join!(client.sql("COMMIT"), other.sql("ROLLBACK"));
+            }
+        });
+    }
+}
+
+#[test]
+fn a_read_sees_the_commit_that_its_table_lock_has_waited_for() {
+    for splits in [&[][..], &[("a", 10)]] {
+        with_clients(splits, async |_, mut client, mut other| {
+            for level in LEVELS {
+                for query in ["SELECT v FROM a WHERE id = 11", "SELECT max(v) FROM a"] {
+                    for change in ["LOCK a", "ALTER TABLE a ALTER v TYPE int USING v + 1"] {
+                        client.sql(query).await;
+                        client.sql(&format!("BEGIN ISOLATION LEVEL {level}")).await;
+                        other.sql(&format!("BEGIN; {change}")).await;
+                        let finish = "SELECT pg_sleep(0.1); UPDATE a SET v = v + 1; COMMIT";
+                        let (seen, _) = futures_util::join!(client.sql(query), other.sql(finish));
+                        assert_eq!(seen, other.sql(query).await, "{level}: {query} after {change}");
+                        client.sql("COMMIT").await;
+                    }
+                }
+            }
+        });
+    }
+}
