@@ -29,6 +29,7 @@ use cairn_kv::boxed;
 use cairn_sql_catalog::rowenc::ADVISORY_LOCK;
 use cairn_sql_expr::func::AsyncOp;
 use cairn_sql_types::Datum;
+use cairn_txn::cluster_version::COMBINED_LOCK_REQUESTS;
 use cairn_txn::strength::StrengthSet;
 use cairn_txn::{LockStrength, Txn};
 
@@ -142,7 +143,7 @@ impl AdvisoryLocks {
             }
             AsyncOp::Unlock { shared } => {
                 // The result tells the client that it held the lock up to now.
-                self.verify().await?;
+                self.verify(false).await?;
                 let Some(counts) = self.counts.by_session.get_mut(&encode_key(args)) else {
                     return Ok(false);
                 };
@@ -181,11 +182,12 @@ impl AdvisoryLocks {
     ) -> Result<bool> {
         let held = self.held.get(&key).copied();
         if held == Some(LockStrength::Exclusive) || held == Some(strength) {
-            self.verify().await?;
+            self.verify(false).await?;
             return Ok(true);
         }
         let lock_txn = self.lock_txn.get_or_insert_with(begin);
         lock_txn.options.lock_timeout = timeout;
+        let is_grant_unconfirmed = lock_txn.db.cluster_version() < COMBINED_LOCK_REQUESTS;
         if tries {
             if !lock_txn.try_lock(&key, strength).await? {
                 return Ok(false);
@@ -196,7 +198,7 @@ impl AdvisoryLocks {
         self.held.insert(key, strength);
         // A partitioned leaseholder can grant a lock that its successor has already granted to
         // another session.
-        self.verify().await?;
+        self.verify(is_grant_unconfirmed).await?;
         Ok(true)
     }
 
@@ -214,9 +216,10 @@ impl AdvisoryLocks {
 
     /// Like [`AdvisoryLocks::check_not_lost`], but asks the leaseholder first. The lock transaction
     /// sends no requests while it only holds locks, so it may not know of the loss.
-    async fn verify(&mut self) -> Result<()> {
+    /// Unless `is_forced`, a recent confirmation is enough ([`Txn::check_locks`]).
+    async fn verify(&mut self, is_forced: bool) -> Result<()> {
         let keep = match &mut self.lock_txn {
-            Some(lock_txn) if !self.held.is_empty() => lock_txn.check_locks(true).await,
+            Some(lock_txn) if !self.held.is_empty() => lock_txn.check_locks(is_forced).await,
             _ => Ok(()),
         };
         self.check_not_lost()?;
@@ -279,6 +282,10 @@ impl AdvisoryLocks {
             self.counts_at_start = self.counts.clone();
         }
         let Some(lock_txn) = &mut self.lock_txn else { return };
+        if !lock_txn.has_lost_locks() && self.held.keys().all(|key| self.counts.strength(key).is_none()) {
+            // The rollback below releases them all with one request.
+            self.held.clear();
+        }
         for (key, held) in std::mem::take(&mut self.held) {
             let needed = self.counts.strength(&key);
             // If the unlock fails, it is attempted again after the next statement.
@@ -299,7 +306,8 @@ impl AdvisoryLocks {
 
 /// Transaction-level locks of shipped statements ([`super::shipping`]).
 impl AdvisoryLocks {
-    /// In a worker, executes a lock function. Returns `None` if the gateway has yet to try that lock.
+    /// In a worker, executes a lock function. Returns `None` if the gateway has yet to try that
+    /// lock.
     pub fn take_lent(&mut self, args: &[Datum], is_shared: bool, nowait: bool) -> Option<bool> {
         let key = encode_key(args);
         let lock = AdvisoryLock { nowait, ..encode_lock(&key, strength(is_shared)) };
@@ -354,12 +362,22 @@ fn decode_key(lock: &AdvisoryLock) -> Result<AdvisoryKey> {
 
 impl Session {
     /// Fails if the session has lost its advisory locks. See [`AdvisoryLocks::check_not_lost`].
+    ///
+    /// Session-level locks are confirmed before each statement, and before a commit that depends on
+    /// data. Transaction-level locks need that only at such a commit, and only with several shards.
+    /// With one, the responses to the transaction itself reveal a new lease or an expired gateway.
     pub(super) async fn check_advisory(&mut self) -> Result<()> {
         if !self.has_advisory {
             return Ok(());
         }
         let mut advisory = Box::pin(self.advisory.lock()).await;
-        Box::pin(advisory.verify()).await
+        let has_session_locks = !advisory.counts.by_session.is_empty();
+        let is_forced =
+            self.txn.as_deref().filter(|txn| txn.is_committing).map_or(has_session_locks, |txn| {
+                let uses_data = txn.txn.has_writes() || txn.txn.snapshot.was_acquired();
+                uses_data && (has_session_locks || txn.txn.db.is_multi_shard())
+            });
+        Box::pin(advisory.verify(is_forced)).await
     }
 
     /// Makes the commit depend on the fence. Call this before the locks are confirmed.

@@ -575,9 +575,15 @@ impl LeaseholderClient {
         let nanos = self.store.env().clock.monotonic_nanos();
         if is_forced || nanos >= self.confirmed_until.load(Ordering::SeqCst) {
             self.send_idempotent(None, RequestBody::GetTimestamp(EmptyRequest {}), None, cancel).await?;
-            self.confirmed_until.fetch_max(nanos + LOCK_CHECK_INTERVAL.as_nanos() as u64, Ordering::SeqCst);
+            self.note_confirmed(nanos);
         }
         Ok(())
+    }
+
+    /// Records that the leaseholder has confirmed its lease for a request sent at the monotonic
+    /// time `nanos`.
+    pub(crate) fn note_confirmed(&self, nanos: u64) {
+        self.confirmed_until.fetch_max(nanos + LOCK_CHECK_INTERVAL.as_nanos() as u64, Ordering::SeqCst);
     }
 
     pub(crate) fn add_scanned_rows(&self, rows: usize) {
@@ -1161,7 +1167,8 @@ impl RemoteTxnHandle {
                 Ok(CommitStatus::NotCommitted)
             }
             Err(RequestError::Failed(TxnError::StaleCatalog)) if has_locks => {
-                // It has had no effect, and can be sent again as the first request of a new transaction.
+                // It has had no effect, and can be sent again as the first request of a new
+                // transaction.
                 self.txn = TxnRef { number: 0, request_seq: 0, ..self.txn };
                 self.is_ended = false;
                 Err(TxnError::StaleCatalog)

@@ -26,6 +26,7 @@ use super::{
 };
 use crate::client::follower::LocalScan;
 use crate::client::{CommitStatus, LeaseholderClient, RemoteTxnHandle, Reply};
+use crate::cluster_version::COMBINED_LOCK_REQUESTS;
 use crate::error::leaseholder_changed;
 use crate::gateway::deadlock::with_deadlock_detection;
 use crate::gateway::read::ReadTime;
@@ -508,8 +509,13 @@ impl RemoteParticipant {
         let read =
             reads.map(|LockingRead { at, may_move }| ReadLocked { read_ts: at.to_wire(), own, may_move });
         let body = RequestBody::Lock(LockRequest { key: key.clone(), strength: strength.to_wire(), read });
+        let is_confirming = reads.is_none() && ctx.db.cluster_version() >= COMBINED_LOCK_REQUESTS;
+        let sent_nanos = is_confirming.then(|| ctx.db.store().env().clock.monotonic_nanos());
         let response = self.send_sequenced(ctx, locks, body).await?;
-        let Some(LockingRead { at, .. }) = reads else { return Ok(Unconfirmed::new(None, Condition::None)) };
+        let Some(LockingRead { at, .. }) = reads else {
+            sent_nanos.into_iter().for_each(|nanos| self.client().note_confirmed(nanos));
+            return Ok(Unconfirmed::new(None, Condition::None));
+        };
         let ResponseBody::Locked(locked) = response.body else { return Err(malformed()) };
         let read_ts = Timestamp(locked.read_ts);
         self.locked = Some((key.clone(), self.visibility(ctx, read_ts), locked));

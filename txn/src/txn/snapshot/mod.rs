@@ -85,6 +85,11 @@ impl Snapshot {
         self.is_imported
     }
 
+    /// Returns whether any statement of the transaction has acquired a snapshot.
+    pub fn was_acquired(&self) -> bool {
+        !self.start_ts.is_zero()
+    }
+
     /// Returns false if no read has returned a version above the snapshot.
     #[inline]
     pub fn has_read_later(&self) -> bool {
