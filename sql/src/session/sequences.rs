@@ -19,6 +19,13 @@ use super::Session;
 use super::context::{SessionContext, SessionEffects};
 use crate::Result;
 
+/// After this many requests for one sequence, a statement doubles the size of each further one.
+const EXACT_REFILLS: u32 = 8;
+
+/// A statement reserves at most this many values ahead, and at most one in this many of a
+/// sequence's.
+const MAX_VALUES_AHEAD: u64 = 1 << 14;
+
 /// A session's view of sequences. All keys are [`SequenceDesc::state_id`].
 #[derive(Debug, Default)]
 pub struct SessionSequences {
@@ -26,6 +33,8 @@ pub struct SessionSequences {
     reserved: BTreeMap<Oid, Reservation>,
     /// Values left by earlier statements, of sequences with `CACHE n`.
     cached: BTreeMap<Oid, Reservation>,
+    /// The number of requests that the running statement has sent.
+    refills: BTreeMap<Oid, u32>,
     /// Positions as of the last scan of `pg_sequences`.
     pub positions: BTreeMap<Oid, SequenceState>,
     /// The latest timestamp at which a value that the session used was logged (invariant
@@ -96,6 +105,15 @@ impl SessionSequences {
     /// Drops all cached values, for DISCARD SEQUENCES.
     pub fn discard_cached(&mut self) {
         self.cached.clear();
+    }
+
+    /// Counts a request, and returns the least number of values that it should ask for.
+    fn next_refill(&mut self, state: Oid, sequence: &Sequence) -> u64 {
+        let refills = self.refills.entry(state).or_default();
+        *refills = refills.saturating_add(1);
+        let doubled = 2_u64.saturating_pow(refills.saturating_sub(EXACT_REFILLS));
+        let range = sequence.max.abs_diff(sequence.min) / sequence.increment.unsigned_abs();
+        doubled.min(MAX_VALUES_AHEAD).min(range / MAX_VALUES_AHEAD)
     }
 
     /// Returns the values that the running statement may use.
@@ -169,11 +187,12 @@ impl SessionContext {
                 )
             };
             let is_local = db.has_lease();
+            let least = self.effects.lock().sequences.next_refill(state, &sequence);
             let operation = match missing {
-                _ if is_local => Operation::LogAhead(count),
+                _ if is_local => Operation::LogAhead(count.max(least)),
                 // Only renews the cache lease.
                 0 => Operation::Take(0),
-                _ => Operation::Take(missing.max(desc.cache.unsigned_abs())),
+                _ => Operation::Take(missing.max(least).max(desc.cache.unsigned_abs())),
             };
             let sent_nanos = db.store().env().clock.monotonic_nanos();
             let (mut block, logged_at) =
@@ -223,6 +242,7 @@ impl Session {
         let (has_reserved, logged_at) = {
             let own = &mut self.effects.lock().sequences;
             own.spare.clear();
+            own.refills.clear();
             (!own.reserved.is_empty(), own.logged_at)
         };
         if has_reserved {

@@ -88,3 +88,15 @@ fn an_advisory_lock_costs_one_trip_to_take_and_one_to_release() {
         assert_eq!(trips(cluster, &mut client, &session).await, [1, 2]);
     });
 }
+
+#[test]
+fn a_loop_doubles_its_sequence_reservations() {
+    with_clients(&[], async |cluster, mut client, mut other| {
+        // READ COMMITTED would also request a snapshot for each nested statement.
+        client.sql("CREATE SEQUENCE s; SET default_transaction_isolation = 'repeatable read'").await;
+        let block = "DO 'BEGIN FOR i IN 1..500 LOOP PERFORM nextval(''s''); END LOOP; END'";
+        let found = trips(cluster, &mut client, &[block]).await;
+        assert!(found[0] <= 30, "{found:?}");
+        assert_eq!(other.sql("SELECT nextval('s')").await, ["1001"], "unused values are returned");
+    });
+}
