@@ -21,7 +21,7 @@ use crate::strength::StrengthSet;
 
 /// Maximum size in bytes of the locks tracked for one transaction. A larger transaction cannot be
 /// resumed.
-const MAX_LOCK_BYTES: usize = 128 << 10;
+const MAX_LOCK_BYTES: usize = 1 << 20;
 /// Bytes counted per lock in addition to its key.
 const OVERHEAD: usize = 24;
 
@@ -340,15 +340,19 @@ impl OpenTxns {
             open.locks = state.locks.iter().map(|held| held.lock.clone()).collect();
             open.bytes = open.locks.iter().map(|lock| lock.key.len() + OVERHEAD).sum();
         }
+        let mut released: BTreeMap<&Bytes, Option<u64>> =
+            sent.released.iter().map(|(key, _)| (key, None)).collect();
+        if !released.is_empty() {
+            open.locks.retain(|lock| {
+                let Some(observed_ts) = released.get_mut::<Bytes>(&lock.key) else { return true };
+                *observed_ts = observed_ts.or(lock.observed_ts);
+                open.bytes -= lock.key.len() + OVERHEAD;
+                false
+            });
+        }
         for (key, retained) in &sent.released {
             // As in `HeldLocks::record_release`.
-            let observed_ts = match retained.allows_writing() {
-                true => open.locks.iter().filter(|lock| lock.key == *key).find_map(|lock| lock.observed_ts),
-                false => None,
-            };
-            let before = open.locks.len();
-            open.locks.retain(|lock| lock.key != *key);
-            open.bytes -= (before - open.locks.len()) * (key.len() + OVERHEAD);
+            let observed_ts = released.remove::<Bytes>(key).flatten().filter(|_| retained.allows_writing());
             for strength in retained.iter() {
                 open.bytes += key.len() + OVERHEAD;
                 open.locks.push(OpenLock { key: key.clone(), strength: strength.to_wire(), observed_ts });
@@ -434,13 +438,15 @@ impl OpenTxns {
                 + open.intent_identity.as_ref().map_or(0, |intent_identity| intent_identity.anchor.len());
             bytes <= MAX_REPORT_BYTES
         };
-        let txns = self.open.values().filter(is_resumable).take_while(fits);
+        // Large transactions must not displace small ones.
+        let mut txns: Vec<&TrackedTxn> = self.open.values().filter(is_resumable).collect();
+        txns.sort_by_key(|open| open.bytes);
         let to_wire = |open: &TrackedTxn| OpenTxn {
             txn: open.txn,
             locks: open.locks.clone(),
             intent_identity: open.intent_identity.clone(),
         };
-        txns.map(to_wire).collect()
+        txns.into_iter().take_while(fits).map(to_wire).collect()
     }
 }
 

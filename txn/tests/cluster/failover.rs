@@ -346,6 +346,21 @@ fn resumable_transaction_keeps_parallel_reads_and_early_conflict_checks() {
     });
 }
 
+#[test]
+fn transaction_with_5000_row_locks_survives_a_failover() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let leader = cluster.start_all().await;
+        let mut txn = cluster.db((leader + 1) % NODES).expect("node is running").begin(TxnOptions::default());
+        let keys: Vec<_> = (0..5_000).map(|row| bytes(&format!("k{row:015}"))).collect();
+        let locked = txn.lock_skip_locked(&keys, LockStrength::Exclusive, usize::MAX, None).await;
+        assert_eq!(locked.expect("free").len(), keys.len());
+        cluster.crash(leader);
+        txn.put(keys[0].clone(), bytes("1")).await.expect("put");
+        txn.commit().await.expect("the next leaseholder has resumed it");
+    });
+}
+
 /// The transaction continues as a local one and keeps its locks.
 #[test]
 fn transaction_with_too_many_locks_is_not_made_resumable() {
@@ -355,7 +370,7 @@ fn transaction_with_too_many_locks_is_not_made_resumable() {
         let db = cluster.db(leader).expect("node is running");
         let mut txn = db.begin(TxnOptions::default());
         for row in 0..200 {
-            txn.get_for_update(format!("{row:01000}").as_bytes()).await.expect("free");
+            txn.get_for_update(format!("{row:08000}").as_bytes()).await.expect("free");
         }
         assert!(txn.make_resumable().await, "another try would not help");
         assert!(!txn.should_defer_locks(), "the transaction is still local");
