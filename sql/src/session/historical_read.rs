@@ -35,6 +35,10 @@ const MAX_AHEAD_MICROS: u64 = 1_000_000;
 /// Maximum age of a read that needs no history privilege; about twice the follower read lag.
 const MAX_RECENT_MICROS: u64 = 10_000_000;
 
+/// `cairn.follower_reads` rounds its time down to a multiple of this, so that transactions share a
+/// historical catalog.
+const FOLLOWER_READ_STEP_MICROS: u64 = 200_000;
+
 /// Returns a statement's AS OF SYSTEM TIME expression.
 fn as_of_expr(statement: &Statement) -> Option<&Expr> {
     match statement {
@@ -110,6 +114,23 @@ impl Session {
             Some(ts) => self.begin_historical_read(ts).await,
             None => Ok(()),
         }
+    }
+
+    /// Returns the time to which `cairn.follower_reads` moves the transaction before it runs
+    /// `compiled`.
+    pub(super) fn follower_read_time(&self, compiled: &Compiled) -> Option<Timestamp> {
+        let txn = self.txn.as_deref().filter(|txn| txn.options.read_only)?;
+        let applies = self.settings.flag("cairn.follower_reads")
+            && self.is_top_level_current(compiled)
+            && !self.is_worker()
+            && txn.is_untouched()
+            && txn.savepoint_count() == 0
+            && txn.changes.has_no_overlay();
+        applies.then(|| {
+            let now = self.node.db().store().env().clock.wall_micros();
+            let micros = now.saturating_sub(cairn_txn::FOLLOWER_READ_LAG.as_micros() as u64);
+            Timestamp::from_micros(micros - micros % FOLLOWER_READ_STEP_MICROS)
+        })
     }
 
     /// Makes the transaction a historical read at `ts`. It must already be at `ts`, or have run no

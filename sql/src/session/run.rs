@@ -330,6 +330,9 @@ impl Session {
         }
         loop {
             self.ensure_transaction();
+            if let Some(ts) = self.follower_read_time(&compiled) {
+                self.begin_historical_read(ts).await?;
+            }
             // Fix the snapshot up front in two cases. A cursor cannot be retried. A retried query
             // could fail at every new shard again if writers are active there.
             if fetch.open_only || tries > 0 {
@@ -466,8 +469,10 @@ impl Session {
         }
         let mut locked;
         let footprint = if self.txn.as_ref().is_some_and(|t| t.historical_catalog.is_some()) {
-            if compiled.version != self.derived().version {
-                let statement = prepared.statement.as_ref().expect("historical reads are not fingerprinted");
+            if prepared.original_text.is_some() {
+                *compiled = self.replan_stale(prepared, params).await?;
+            } else if compiled.version != self.derived().version {
+                let statement = prepared.statement.as_ref().expect("it is not fingerprinted");
                 let mut replanned = self.compile_statement(statement, &prepared.declared_types, None).await?;
                 // The parameter values were already parsed as these types.
                 let types = compiled.parameter_types();

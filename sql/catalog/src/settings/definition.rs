@@ -222,6 +222,12 @@ static IMPLEMENTED: &[SettingDefinition] = &[
         "How long old row versions stay readable with AS OF SYSTEM TIME.",
     ),
     setting(
+        "cairn.follower_reads",
+        "off",
+        SettingKind::Bool,
+        "Whether read-only transactions read about 5 seconds in the past, where any replica can serve them.",
+    ),
+    setting(
         "cairn.retry_conflicts",
         "on",
         SettingKind::Bool,

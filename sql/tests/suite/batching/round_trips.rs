@@ -100,3 +100,18 @@ fn a_loop_doubles_its_sequence_reservations() {
         assert_eq!(other.sql("SELECT nextval('s')").await, ["1001"], "unused values are returned");
     });
 }
+
+#[test]
+fn a_setting_makes_read_only_transactions_follower_reads() {
+    with_clients(&[], async |cluster, mut client, _| {
+        let query = "SELECT v FROM a WHERE id = 1";
+        cluster.sleep_ms(6_000).await;
+        client.sql("SET cairn.follower_reads = on; UPDATE a SET v = 1").await;
+        assert_eq!(client.sql(query).await, ["1"]);
+        assert_eq!(trips(cluster, &mut client, &["BEGIN READ ONLY", query, "COMMIT"]).await, [0, 0, 0]);
+        client.sql("SET default_transaction_read_only = on").await;
+        assert_eq!(client.sql(query).await, ["0"]);
+        cluster.sleep_ms(5_100).await;
+        assert_eq!(client.sql(query).await, ["1"]);
+    });
+}
