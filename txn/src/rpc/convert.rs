@@ -199,8 +199,13 @@ pub fn decode_block_rows(writes: Vec<Write>) -> Result<(Vec<block::Row>, SeqNum)
 }
 
 /// Encodes a read set in pieces of about `max_bytes`. `lease` is the lease that issued its slot
-/// versions.
-pub fn encode_reads(reads: &ReadSet, lease: u64, max_bytes: usize) -> Vec<Reads> {
+/// versions. `parts_of` returns the parts of a span that are to be sent.
+pub fn encode_reads(
+    reads: &ReadSet,
+    parts_of: impl Fn(&Bytes, &Bytes) -> Vec<Span>,
+    lease: u64,
+    max_bytes: usize,
+) -> Vec<Reads> {
     /// Framing bytes per point or span.
     const OVERHEAD: usize = 16;
     let empty = || Reads { lease, ..Reads::default() };
@@ -220,9 +225,9 @@ pub fn encode_reads(reads: &ReadSet, lease: u64, max_bytes: usize) -> Vec<Reads>
             slot_version: point.slot_version.0,
         });
     }
-    for (start, end) in reads.spans() {
-        room_for(&mut piece, start.len() + end.len());
-        piece.spans.push(Span { start: start.clone(), end: end.clone() });
+    for span in reads.spans().iter().flat_map(|(start, end)| parts_of(start, end)) {
+        room_for(&mut piece, span.start.len() + span.end.len());
+        piece.spans.push(span);
     }
     for point in reads.referenced() {
         room_for(&mut piece, point.key.len());

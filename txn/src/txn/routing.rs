@@ -159,6 +159,7 @@ impl Txn {
         let ctx = RequestContext {
             db: &self.db,
             options: &self.options,
+            ranges: &self.moves.ranges,
             intents: self.intents.as_deref(),
             buffer: self.writes.buffer(),
             seq: self.writes.visible_seq(read.sees_all_writes),

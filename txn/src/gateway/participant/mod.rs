@@ -21,8 +21,8 @@ use bytes::Bytes;
 use cairn_kv::mvcc::block::Row as BlockRow;
 use cairn_kv::mvcc::{RowVisitor, SeqNum};
 use cairn_kv::{Timestamp, boxed};
-use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
+use cairn_raft::{Ranges, ShardId};
 
 use super::deadlock::with_deadlock_detection;
 use super::intents::Intents;
@@ -59,6 +59,8 @@ pub(crate) enum Participant {
 pub(crate) struct RequestContext<'a> {
     pub(crate) db: &'a Arc<Db>,
     pub(crate) options: &'a TxnOptions,
+    /// The ranges by which the transaction has assigned its reads to participants.
+    pub(crate) ranges: &'a Ranges,
     pub(crate) intents: Option<&'a Intents>,
     pub(crate) buffer: &'a WriteBuffer,
     /// The request sees the transaction's own writes up to this sequence number.

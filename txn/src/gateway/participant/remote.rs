@@ -29,6 +29,7 @@ use crate::client::{CommitStatus, LeaseholderClient, RemoteTxnHandle, Reply};
 use crate::cluster_version::COMBINED_LOCK_REQUESTS;
 use crate::error::leaseholder_changed;
 use crate::gateway::deadlock::with_deadlock_detection;
+use crate::gateway::intents::divide_span;
 use crate::gateway::read::ReadTime;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
@@ -735,7 +736,7 @@ impl RemoteParticipant {
     ) -> Result<(), TxnError> {
         for reads in reads {
             let mut index = 0;
-            for piece in encode_reads(reads, self.read_set_lease(), MAX_BATCH_BYTES) {
+            for piece in self.encode_own_reads(ctx, reads) {
                 let (points, has_intents) = (piece.points.len(), self.flushes > 0);
                 let body = RefreshRequest { reads: piece, after: after.0, upto: upto.0, has_intents };
                 let response = self.send_idempotent(ctx, RequestBody::Refresh(body), true).await?;
@@ -755,6 +756,23 @@ impl RemoteParticipant {
         Ok(())
     }
 
+    /// Encodes a read set for this shard. A large set merges neighboring reads into one span, which
+    /// can enclose ranges of other shards. Those are left out, since the leaseholder rejects them.
+    fn encode_own_reads(&self, ctx: &RequestContext<'_>, reads: &ReadSet) -> Vec<Reads> {
+        let shard_id = self.client().shard_id();
+        let own_parts = |start: &Bytes, end: &Bytes| {
+            let parts = divide_span(ctx.ranges, start, end);
+            let encloses_others =
+                matches!(&parts[..], [first, .., last] if first.0 == shard_id && last.0 == shard_id);
+            if !cairn_kv::safeguard!(enclosed_ranges, encloses_others) {
+                return vec![Span { start: start.clone(), end: end.clone() }];
+            }
+            let own = parts.into_iter().filter(|part| part.0 == shard_id);
+            own.map(|(_, start, end)| Span { start, end }).collect()
+        };
+        encode_reads(reads, own_parts, self.read_set_lease(), MAX_BATCH_BYTES)
+    }
+
     /// Sends the part of the read set that does not fit in the commit request, and returns the part
     /// that does.
     async fn send_excess_reads(
@@ -766,7 +784,7 @@ impl RemoteParticipant {
         self.handle.set_lock_timeout(ctx.lock_timeout);
         // Any deferred locks belong to a failed statement.
         self.deferred = None;
-        let mut pieces = encode_reads(reads, self.read_set_lease(), MAX_BATCH_BYTES).into_iter();
+        let mut pieces = self.encode_own_reads(ctx, reads).into_iter();
         // Keep a full piece for the commit. The receiver uses the request's size to recognize a
         // commit that may take long ([`crate::rpc::endpoint`]).
         let first = pieces.next().unwrap_or_default();

@@ -1,0 +1,91 @@
+//! Transactions that exceed an internal limit. Each test runs with and without its safeguard.
+
+use std::sync::Arc;
+
+use cairn_jepsen::sim::scale::cluster::{ScaleCluster, Topology};
+use cairn_kv::probe::{self, Event, Probe};
+use cairn_kv::sim::Link;
+use cairn_raft::store::FIRST_SHARD;
+use futures_util::future::join;
+
+/// Lowers one limit, and optionally disables one safeguard.
+struct LowLimit {
+    limit: (&'static str, u64),
+    disabled: Option<&'static str>,
+}
+
+impl Probe for LowLimit {
+    fn observe(&self, _: Event<'_>) {}
+
+    fn limit(&self, name: &'static str) -> Option<u64> {
+        (name == self.limit.0).then_some(self.limit.1)
+    }
+
+    fn is_disabled(&self, name: &'static str, _: bool) -> bool {
+        self.disabled == Some(name)
+    }
+
+    fn should_fail(&self, _: &'static str) -> bool {
+        false
+    }
+}
+
+#[test]
+fn merged_reads_may_enclose_another_shard() {
+    ScaleCluster::run(1, Topology { rebalances_leases: false, ..Topology::local(3) }, async |cluster| {
+        cluster.create_tables(1, 1).await;
+        cluster.sql(0, "ALTER TABLE t SPLIT AT VALUES (20)").await;
+        cluster.sql(0, "ALTER TABLE t SPLIT AT VALUES (10) WITH NEW SHARD").await;
+        cluster.sleep(500).await;
+        for (disabled, has_conflict) in [(None, false), (None, true), (Some("enclosed_ranges"), false)] {
+            probe::install(Some(Arc::new(LowLimit { limit: ("MAX_SPANS", 2), disabled })));
+            let mut session = cluster.connect(1);
+            session
+                .query("BEGIN ISOLATION LEVEL SERIALIZABLE; SET LOCAL enable_seqscan = off")
+                .await
+                .unwrap();
+            for start in [2, 30, 40] {
+                let sql = format!("SELECT n FROM t WHERE id > {start} AND id < {}", start + 5);
+                session.query(&sql).await.unwrap();
+            }
+            if has_conflict {
+                cluster.sql(0, "INSERT INTO t SELECT 42, n FROM t WHERE id = 0").await;
+            }
+            let commit = session.query("UPDATE t SET n = n + 1 WHERE id = 0; COMMIT").await;
+            assert_eq!(commit.is_ok(), disabled.is_none() && !has_conflict, "{disabled:?}, {commit:?}");
+            session.query("ROLLBACK").await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn next_advisory_lock_holder_misses_no_commit_of_the_former_one() {
+    const LOCK: &str = "BEGIN; SELECT pg_advisory_xact_lock(1)";
+    const READ: &str = "SELECT n FROM t WHERE id = 8";
+    for has_fence in [true, false] {
+        ScaleCluster::run(1, Topology { rebalances_leases: false, ..Topology::local(3) }, async |cluster| {
+            // A lease transfer loses the transactions of the former leaseholder's node.
+            let disabled = (!has_fence).then_some("advisory_fence");
+            probe::install(Some(Arc::new(LowLimit { limit: ("MAX_HANDOVER_BYTES", 0), disabled })));
+            cluster.create_tables(2, 1).await;
+            cluster.transfer_lease(cluster.shard_ids().pop_last().unwrap(), 1);
+            cluster.sleep(500).await;
+            // With a cached plan, the update needs only the row's shard.
+            cluster.sql(0, "UPDATE t SET n = 0 WHERE id = 8").await;
+            let (mut former, mut next) = (cluster.connect(0), cluster.connect(2));
+            former.query(LOCK).await.unwrap();
+            former.query("UPDATE t SET n = 1 WHERE id = 8").await.unwrap();
+
+            let slow = Link { delay_nanos: (100_000_000, 100_000_000), ..Link::default() };
+            cluster.network.set_link(cluster.id(0), cluster.id(1), slow);
+            let read_under_lock = async {
+                cluster.sleep(5).await;
+                cluster.transfer_leadership(FIRST_SHARD, 2, || {});
+                next.query(LOCK).await.unwrap();
+                next.query_text(READ).await.unwrap().0
+            };
+            let (commit, seen) = join(former.query("COMMIT"), read_under_lock).await;
+            assert_eq!(seen == cluster.sql(2, READ).await, has_fence, "{commit:?}, {seen:?}");
+        });
+    }
+}
