@@ -13,12 +13,12 @@
 //!
 //! # The commit fence
 //!
-//! A session confirms its locks before it commits, but a lease change can lose them while the commit
-//! is in flight. The next holder would then miss that commit. In a cluster, a transaction that has
-//! written therefore takes a shared lock on [`FENCE`] before the confirmation. Each node passes the
-//! fence once per lease of the first shard, by locking it exclusively, before a session uses an
-//! advisory lock from that lease. Each earlier commit has then either ended, or lost its lock on the
-//! fence and so cannot succeed.
+//! A session confirms its locks before it commits, but a lease change can lose them while the
+//! commit is in flight. The next holder would then miss that commit. In a cluster, a transaction
+//! that has written therefore takes a shared lock on [`FENCE`] before the confirmation. Each node
+//! passes the fence once per lease of the first shard, by locking it exclusively, before a session
+//! uses an advisory lock from that lease. Each earlier commit has then either ended, or lost its
+//! lock on the fence and so cannot succeed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

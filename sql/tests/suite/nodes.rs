@@ -6,7 +6,7 @@ use crate::sink::TextSink;
 use crate::world::World;
 use cairn_sql::Result;
 use cairn_sql::session::{ClientInfo, Session, SqlNode};
-use cairn_txn::DbConfig;
+use cairn_txn::{DbConfig, ShippingMode};
 
 /// Opens a superuser session whose default isolation level is SERIALIZABLE.
 pub fn session(node: &Arc<SqlNode>, id: u32) -> Session {
@@ -35,6 +35,8 @@ pub fn config() -> DbConfig {
         existence_lock_prefix: Some(cairn_sql_catalog::rowenc::EXISTENCE_LOCK),
         contention_wait_micros: 500_000,
         locks_per_intent: 0,
+        // Most tests are about the gateway's own requests, and many count them.
+        shipping: std::env::var_os("CAIRN_FORCE_SHIPPING").map_or(ShippingMode::Off, |_| ShippingMode::Force),
         ..DbConfig::default()
     }
 }

@@ -53,8 +53,8 @@ impl LeaseholderClient {
 }
 
 impl RemoteTxnHandle {
-    /// Sends a statement. Fails with [`TxnError::Ambiguous`] if it may have committed. If the remote
-    /// transaction has ended with the request, the next request begins another.
+    /// Sends a statement. Fails with [`TxnError::Ambiguous`] if it may have committed. If the
+    /// remote transaction has ended with the request, the next request begins another.
     #[boxed]
     pub(crate) async fn execute(
         &mut self,

@@ -58,9 +58,7 @@ impl Txn {
     /// Like [`Txn::route_to_shard`], but also invalidates the snapshot if the shard has since
     /// gained keys from a shard whose clock may have been ahead.
     pub(crate) fn route_for_access(&mut self, shard_id: ShardId) -> Result<ParticipantHandle, TxnError> {
-        if let Some(attempt) = &self.options.attempt {
-            self.check_worker_access(attempt, shard_id)?;
-        }
+        self.participants.check_worker_access(&self.db, &self.options, shard_id)?;
         if !self.db.is_multi_shard() {
             return Ok(self.last_used());
         }

@@ -46,7 +46,7 @@ use cairn_raft::{ShardId, SnapshotConfig, Store, StoreConfig};
 use cairn_server::cluster::allocator::placement::REPLICATION_FACTOR;
 use cairn_server::node::layers;
 use cairn_txn::cluster_version::BINARY_VERSIONS;
-use cairn_txn::{CancelToken, DbConfig, SplitPolicy};
+use cairn_txn::{CancelToken, DbConfig, ShippingMode, SplitPolicy};
 use futures_util::future::OptionFuture;
 
 use self::client::SimConnection;
@@ -576,6 +576,8 @@ fn configs(injected_bug: Option<ClusterInjectedBug>) -> (StoreConfig, DbConfig) 
         remote_scan_rows: 2,
         // The detection rates of the injected bugs were measured without the contention queue.
         contention_wait_micros: if injected_bug.is_none() { 5_000 } else { 0 },
+        // Shipped statements would bypass the bugs in a gateway's own requests.
+        shipping: if injected_bug.is_none() { ShippingMode::Auto } else { ShippingMode::Off },
         ..layers::db_config()
     };
     store.faults.fault_points = true;

@@ -127,8 +127,9 @@ pub(super) fn draw_limits(seed: u64, store: &mut StoreConfig, db: &mut DbConfig)
     }
     db.faults.lose_handovers = rng.one_in(5);
     db.requests_before_local_reads = *rng.choose(&[0, 1, usual.requests_before_local_reads]);
-    if std::env::var_os("CAIRN_SHIPPING").is_some() {
-        db.shipping = *rng.choose(&[ShippingMode::Force, ShippingMode::Random]);
+    if db.shipping == ShippingMode::Auto {
+        use ShippingMode::{Auto, Force, Off, Random};
+        db.shipping = *SimRng::stream(seed, "shipping").choose(&[Auto, Off, Force, Random]);
     }
 }
 

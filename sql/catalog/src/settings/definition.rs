@@ -235,7 +235,7 @@ static IMPLEMENTED: &[SettingDefinition] = &[
     ),
     setting(
         "cairn.statement_shipping",
-        "off",
+        "auto",
         SettingKind::Enum(&["auto", "off", "force", "random"]),
         "Which statements run at the node that holds the lease for their rows.",
     ),

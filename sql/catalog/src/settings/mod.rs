@@ -168,8 +168,8 @@ impl Settings {
             .chain(unset.map(|name| (name.as_str(), "", 0)))
     }
 
-    /// The inverse of [`Settings::changed_values`]. RESET does not work in the result. Returns `None`
-    /// if a name is unknown to this release.
+    /// The inverse of [`Settings::changed_values`]. RESET does not work in the result. Returns
+    /// `None` if a name is unknown to this release.
     pub fn from_changed_values<'a>(
         changed: impl Iterator<Item = (&'a str, &'a str, i64)>,
     ) -> Option<Settings> {

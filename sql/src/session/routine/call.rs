@@ -485,7 +485,7 @@ impl Session {
             self.ensure_transaction();
             let first = self.txn.as_ref().is_some_and(|txn| txn.is_untouched());
             let ended = self.routines.ended_transactions;
-            let outcome = self.try_procedure(utility, params, is_atomic).await;
+            let outcome = self.try_procedure(utility, params, is_atomic, tries).await;
             let error = match outcome {
                 Ok(returned) => {
                     self.apply_effects().await?;
@@ -505,7 +505,13 @@ impl Session {
                 return Err(error);
             }
             tries += 1;
+            let values = self.effects.lock().volatile_log.consumed();
             self.undo_statement(&error, tries).await?;
+            if self.is_worker() && self.txn.as_deref_mut().is_some_and(|txn| txn.txn.snapshot.end_statement())
+            {
+                // A snapshot that was too narrow must leave no gap in a sequence.
+                self.effects.lock().volatile_log.repeat(values);
+            }
             if first {
                 self.restart_transaction().await;
             } else if self
@@ -529,9 +535,15 @@ impl Session {
         utility: &Utility,
         params: &Arc<[Datum]>,
         is_atomic: bool,
+        tries: u32,
     ) -> Result<Option<(Vec<OutputColumn>, Vec<Datum>)>> {
+        // A worker cannot commit in a procedure, so it can always restart one.
+        let is_restartable = self.is_worker() && tries == 0 && !self.routines.is_nested();
         let txn = self.txn.as_deref_mut().expect("the caller opened one");
         txn.txn.begin_statement().await?;
+        if is_restartable && txn.txn.db.is_multi_shard() {
+            txn.txn.expect_one_shard();
+        }
         // The procedure may end the transaction, so keep the enclosing statement in the session,
         // where COMMIT can replace it.
         let before = self.enter_nested(false)?;

@@ -31,7 +31,8 @@ const MAX_INTERRUPTIONS: usize = 2;
 /// How often it is shipped again with a further advisory lock or more row ids.
 const MAX_ROUNDS: usize = 8;
 
-/// The number of row ids that a statement gets first. It grows by the same factor, up to the maximum.
+/// The number of row ids that a statement gets first. It grows by the same factor, up to the
+/// maximum.
 const FIRST_ROW_IDS: u64 = 256;
 const MAX_ROW_IDS: u64 = 1 << 16;
 
@@ -52,13 +53,13 @@ struct Candidate<'a> {
     fetch: FetchOptions<'a>,
 }
 
-/// The command tag or error of a shipped statement. Otherwise the reason why it was not shipped, which
-/// is `None` if it has no remote leaseholder.
+/// The command tag or error of a shipped statement. Otherwise the reason why it was not shipped,
+/// which is `None` if it has no remote leaseholder.
 type ShipOutcome = Result<Result<String>, Option<DeclineReason>>;
 
 impl Session {
-    /// Tries to run a query at its leaseholder, which may also commit an implicit transaction. Returns
-    /// the command tag or the error, or `None` if the caller must run the query.
+    /// Tries to run a query at its leaseholder, which may also commit an implicit transaction.
+    /// Returns the command tag or the error, or `None` if the caller must run the query.
     #[boxed]
     pub(in crate::session) async fn ship_query(
         &mut self,
@@ -228,7 +229,8 @@ impl Session {
         Ok(self.check_session_shippable()?)
     }
 
-    /// Returns whether nothing precedes the statement in its transaction, and only the commit follows.
+    /// Returns whether nothing precedes the statement in its transaction, and only the commit
+    /// follows.
     fn is_whole_txn(&self, candidate: &Candidate<'_>) -> bool {
         let txn = self.txn.as_deref().expect("statements run in transactions");
         candidate.fetch.is_last
@@ -380,8 +382,8 @@ impl Session {
         Ok((shipped, result))
     }
 
-    /// Returns whether rows can be formatted without the catalog or a conversion, either of which could
-    /// fail after the commit.
+    /// Returns whether rows can be formatted without the catalog or a conversion, either of which
+    /// could fail after the commit.
     fn can_always_send(&self, columns: &[OutputColumn]) -> bool {
         !needs_catalog(columns) && (columns.is_empty() || self.settings.encoding() == Encoding::default())
     }
@@ -395,7 +397,8 @@ impl Session {
         self.advisory.lock().await.acquire_wanted(lock, timeout, || view.begin_advisory_txn(op)).await
     }
 
-    /// Applies the result of an attempt that was not declined, and returns its command tag or error.
+    /// Applies the result of an attempt that was not declined, and returns its command tag or
+    /// error.
     async fn accept(
         &mut self,
         candidate: &Candidate<'_>,

@@ -87,8 +87,8 @@ impl Session {
         ShippingReport { remote_requests: requests.saturating_sub(report.remote_requests), ..report }
     }
 
-    /// Starts the report of a client's statement. Returns false if the statement cannot have a remote
-    /// leaseholder, or is not the outermost one.
+    /// Starts the report of a client's statement. Returns false if the statement cannot have a
+    /// remote leaseholder, or is not the outermost one.
     #[inline]
     pub(super) fn begin_shippable(&mut self) -> bool {
         if self.routines.is_nested() || self.is_worker() {
@@ -96,6 +96,6 @@ impl Session {
         }
         self.shipping.report =
             ShippingReport { remote_requests: self.cancel.remote_requests(), ..ShippingReport::default() };
-        self.node.db().has_remote_leaseholders()
+        self.node.db().may_ship_statements()
     }
 }

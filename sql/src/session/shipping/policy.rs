@@ -16,8 +16,8 @@ use crate::session::Session;
 use crate::session::commands::constraints::ConstraintTiming;
 use crate::session::prepared::plan_cache::Executable;
 
-/// The estimated cost of about 15,000 row fetches. A larger plan hides its requests behind its work,
-/// and the gateway can do that work on its own replica.
+/// The estimated cost of about 15,000 row fetches. A larger plan hides its requests behind its
+/// work, and the gateway can do that work on its own replica.
 const MAX_PLAN_COST: f64 = 5_000.0;
 
 /// Maximum estimated number of rows that a statement returns or writes.

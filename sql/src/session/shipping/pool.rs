@@ -1,8 +1,8 @@
 //! The threads that run shipped statements.
 //!
-//! A statement can compute for long or wait for a lock, so each gets a thread to itself, as it would
-//! on a connection. Statements never queue for one: all workers might be waiting for a lock whose
-//! holder is in that queue.
+//! A statement can compute for long or wait for a lock, so each gets a thread to itself, as it
+//! would on a connection. Statements never queue for one: all workers might be waiting for a lock
+//! whose holder is in that queue.
 
 use std::sync::{Arc, Weak};
 

@@ -1,7 +1,8 @@
 //! Runs a shipped statement in a worker session.
 //!
-//! Each statement gets a new session, so nothing of an earlier client can remain in it. Only decoded
-//! settings and compiled routines are reused, and only for the same role, database and settings.
+//! Each statement gets a new session, so nothing of an earlier client can remain in it. Only
+//! decoded settings and compiled routines are reused, and only for the same role, database and
+//! settings.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -105,8 +106,8 @@ pub(super) async fn serve(node: &Arc<SqlNode>, cache: &mut WorkerCache, shipped:
     shipped.finish(txn, ending, result.encode_to_vec().into(), if_declined).await;
 }
 
-/// Runs a statement on this node until it needs a table or would wait, and returns a key that it was
-/// about to access. The transaction is read-only, so this has no effect.
+/// Runs a statement on this node until it needs a table or would wait, and returns a key that it
+/// was about to access. The transaction is read-only, so this has no effect.
 pub(super) fn probe(
     node: &Arc<SqlNode>,
     cache: &mut WorkerCache,
@@ -205,8 +206,8 @@ impl Session {
         open.replace_txn(txn);
         (open.explicit, open.shared, open.start) =
             (request.is_explicit, request.is_shared, request.transaction_time);
-        // Counting a statement keeps retries from replacing the transaction, and reads from skipping
-        // their table locks.
+        // Counting a statement keeps retries from replacing the transaction, and reads from
+        // skipping their table locks.
         (open.statements, open.locked) = (1, codec::decode_locks(&request.locked));
         self.apply_modes(modes);
         self.sync_txn_settings();
@@ -254,7 +255,8 @@ impl Session {
             };
             run_utility(self, work, sink, false).await?;
         }
-        // The gateway reports a violation after the statement's output, so it must find that itself.
+        // The gateway reports a violation after the statement's output, so it must find that
+        // itself.
         if is_whole_txn && self.queued_notifications().is_none() && check_all_deferred(self).await.is_err() {
             sink.attempt.decline(DeclineReason::Failed);
         }

@@ -61,7 +61,8 @@ fn the_reads_of_a_shipped_statement_are_validated() {
             TestingKnobs { forget_shipped_reads, ..TestingKnobs::default() },
             async |_, mut client, mut other| {
                 let begin = "BEGIN ISOLATION LEVEL SERIALIZABLE; SAVEPOINT s";
-                // The error reveals the balance, and the update must move the snapshot past its change.
+                // The error reveals the balance, and the update must move the snapshot past its
+                // change.
                 client.sql(begin).await;
                 assert_eq!(
                     error_of(&mut client, "SELECT 1 / balance FROM account WHERE id = 1").await,

@@ -11,6 +11,7 @@
 
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
@@ -23,11 +24,15 @@ use super::cache::ReadCache;
 use super::remote::RemoteParticipant;
 use crate::leaseholder::snapshot_registry::SnapshotPin;
 use crate::shards::router::Target;
+use crate::state::attempt::DeclineReason;
 use crate::state::held_locks::HeldLocks;
 use crate::state::key_hash::KeyHash;
 use crate::state::read_set::ReadSet;
 use crate::strength::StrengthSet;
-use crate::{CatalogVersion, Db, TxnOptions};
+use crate::{CatalogVersion, Db, TxnError, TxnOptions};
+
+/// The number of reads at other nodes that a worker makes before it declines.
+const MAX_REMOTE_READS: u32 = 8;
 
 /// The participants of a transaction: at least one, and at most one per shard.
 pub struct Participants {
@@ -172,6 +177,22 @@ impl Participants {
             Some(state) => state.participant.is_remote(),
             None => options.is_resumable || matches!(db.shard(shard_id).target(), Target::Remote(_)),
         }
+    }
+
+    /// Declines a shipped statement that may not access the rows of a shard.
+    #[inline]
+    pub(crate) fn check_worker_access(
+        &self,
+        db: &Db,
+        options: &TxnOptions,
+        shard_id: ShardId,
+    ) -> Result<(), TxnError> {
+        let Some(attempt) = &options.attempt else { return Ok(()) };
+        let is_allowed = attempt.home == Some(shard_id)
+            || attempt.may_read_elsewhere
+                && (!self.is_remote_shard(db, options, shard_id)
+                    || attempt.remote_reads.fetch_add(1, Ordering::Relaxed) < MAX_REMOTE_READS);
+        if is_allowed { attempt.checkpoint() } else { Err(attempt.decline(DeclineReason::OtherShard)) }
     }
 
     /// Returns the participant to which the transaction routed last.

@@ -67,8 +67,8 @@ impl Leaseholder {
             return Ok(ExecuteResponse::of_decline(DeclineReason::Failed));
         };
         let gateway = self.local_gateway.upgrade().ok_or_else(leaseholder_changed)?;
-        // Failed requests may have left locks that the gateway does not know. The worker could release
-        // one, which this copy would then still list.
+        // Failed requests may have left locks that the gateway does not know. The worker could
+        // release one, which this copy would then still list.
         self.reduce_locks(ctx.txn.requester.owner, &ctx.state.locks, &kept);
         ctx.state.locks = kept;
         let work = StatementWork {

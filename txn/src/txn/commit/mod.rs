@@ -200,7 +200,7 @@ impl Txn {
         keys: Vec<KeyWrite>,
     ) -> Result<Timestamp, TxnError> {
         debug_assert!(keys.is_sorted_by(|a, b| a.key < b.key), "committed keys are ascending and distinct");
-        if self.participants[handle].participant.is_remote() {
+        if self.participants[handle].participant.is_remote() || self.options.attempt.is_some() {
             self.use_local_snapshot_if_unused(handle).await?;
         }
         let read_ts = self.snapshot(handle).await?;

@@ -1,5 +1,6 @@
-//! The foreign key checks of a [shipped statement](crate::shipping) outside its home shard. The worker
-//! cannot lock there, so it assumes that the keys exist, and they are checked when it has finished.
+//! The foreign key checks of a [shipped statement](crate::shipping) outside its home shard. The
+//! worker cannot lock there, so it assumes that the keys exist, and they are checked when it has
+//! finished.
 
 use bytes::Bytes;
 
@@ -27,8 +28,8 @@ impl Txn {
         is_assumed
     }
 
-    /// Checks and locks assumed keys in leased copies. Returns false, with no effect, if one is not in
-    /// a copy.
+    /// Checks and locks assumed keys in leased copies. Returns false, with no effect, if one is not
+    /// in a copy.
     pub(crate) fn lock_assumed_in_copies(&mut self, keys: &[Bytes]) -> Result<bool, TxnError> {
         if !keys
             .iter()

@@ -18,7 +18,7 @@ pub use worker::{Ending, ShippedStatement};
 impl Db {
     /// Returns whether another node may hold a lease.
     #[inline]
-    pub fn has_remote_leaseholders(&self) -> bool {
+    pub fn may_ship_statements(&self) -> bool {
         if self.is_multi_shard() { !self.leads_all_shards() } else { !self.has_lease() }
     }
 

@@ -1,12 +1,11 @@
 //! The copy of a transaction in which a worker runs a shipped statement.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::AtomicU32;
 
 use bytes::Bytes;
 use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
-use cairn_raft::ShardId;
 use prost::Message;
 use tokio::sync::oneshot;
 
@@ -19,9 +18,6 @@ use crate::rpc::{ExecuteResponse, MAX_MESSAGE_BYTES};
 use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::HeldLocks;
 use crate::{Db, Participants, Txn, TxnError, TxnOptions};
-
-/// The number of reads at other nodes that a worker makes before it declines.
-const MAX_REMOTE_READS: u32 = 8;
 
 /// Leaves room for the envelope.
 const MAX_RESPONSE_BYTES: usize = MAX_MESSAGE_BYTES - (64 << 10);
@@ -48,7 +44,8 @@ pub struct ShippedStatement {
 }
 
 impl Db {
-    /// Lets this node run shipped statements. Until then, it declines them. `runner` must not block.
+    /// Lets this node run shipped statements. Until then, it declines them. `runner` must not
+    /// block.
     pub fn set_statement_runner(&self, runner: Box<dyn Fn(ShippedStatement) + Send + Sync>) {
         let start = move |db, work, sender| runner(ShippedStatement::new(db, work, sender));
         self.statement_runner.get_or_init(|| Box::new(start));
@@ -257,17 +254,6 @@ impl Drop for ShippedStatement {
         {
             self.work.leaseholder.reduce_locks(self.work.requester.owner, &locks, &self.work.locks);
         }
-    }
-}
-
-impl Txn {
-    /// In a worker, checks an access to rows of a shard.
-    pub(crate) fn check_worker_access(&self, attempt: &Attempt, shard_id: ShardId) -> Result<(), TxnError> {
-        let is_allowed = attempt.home == Some(shard_id)
-            || attempt.may_read_elsewhere
-                && (!self.participants.is_remote_shard(&self.db, &self.options, shard_id)
-                    || attempt.remote_reads.fetch_add(1, Ordering::Relaxed) < MAX_REMOTE_READS);
-        if is_allowed { attempt.checkpoint() } else { Err(attempt.decline(DeclineReason::OtherShard)) }
     }
 }
 
