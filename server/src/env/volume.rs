@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use cairn_kv::damage::DamageFlag;
 use cairn_kv::engine::{Cf, Engine};
@@ -36,7 +36,8 @@ pub struct DirectoryVolume {
     /// See [`DiskSpace::measure`].
     reserve: Option<u64>,
     ballast: Arc<Ballast>,
-    engine: OnceLock<Arc<RocksEngine>>,
+    /// Weak, because the engine's damage flag refers to the volume.
+    engine: OnceLock<Weak<RocksEngine>>,
 }
 
 impl DirectoryVolume {
@@ -51,9 +52,9 @@ impl DirectoryVolume {
         })
     }
 
-    /// Returns the engine once it is open.
-    pub fn engine(&self) -> Option<&Arc<RocksEngine>> {
-        self.engine.get()
+    /// Returns the engine while it is open.
+    pub fn engine(&self) -> Option<Arc<RocksEngine>> {
+        self.engine.get()?.upgrade()
     }
 
     async fn open_engine(&self, damage: DamageFlag) -> Result<Arc<RocksEngine>> {
@@ -84,7 +85,9 @@ impl DirectoryVolume {
             .await
             .map_err(|_| Error::new("opening the store panicked"))?
             .map_err(|error| store_error(&self.path, &error.into()))?;
-        Ok(Arc::clone(self.engine.get_or_init(|| Arc::new(engine))))
+        let engine = Arc::new(engine);
+        self.engine.get_or_init(|| Arc::downgrade(&engine));
+        Ok(engine)
     }
 
     fn open_directory(&self, name: &str) -> Result<DirectoryDisk> {
