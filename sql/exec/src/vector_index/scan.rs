@@ -172,6 +172,8 @@ struct Search {
     /// Keys that have been looked up, and how many are allowed.
     seen: HashSet<Bytes>,
     max_lookups: usize,
+    /// Fewest candidates that are ranked at once.
+    min_ranked: usize,
     returned: usize,
 }
 
@@ -186,11 +188,14 @@ impl Search {
             ranked: BinaryHeap::new(),
             seen: HashSet::new(),
             max_lookups: 0,
+            min_ranked: MIN_RANKED,
             returned: 0,
         };
         if let Some((effort, point)) = plan.effort(cx.eval).zip(reader.space.point(&search.query)) {
             let parts =
                 reader.parts(plan.access.buckets(&reader.layout.indexes[plan.position], cx.eval, &[])?);
+            // Each bucket clusters a thinner sample of the rows, so more candidates need ranking.
+            search.min_ranked *= parts.len().isqrt().max(1);
             IndexReader::prefetch(cx.txn, &parts).await?;
             let mut segments = Vec::new();
             for part in &parts {
@@ -243,7 +248,7 @@ impl Search {
                 self.rank_all(cx).await?;
                 continue;
             }
-            let count = (2 * (wanted - keys.len())).max(MIN_RANKED).max(self.ranked.len() / 4);
+            let count = (2 * (wanted - keys.len())).max(self.min_ranked).max(self.ranked.len() / 4);
             let next = (0..count).map_while(|_| Some(self.plan.reader.row_key(candidates.pop()?))).collect();
             self.rank(cx, next).await?;
         }
