@@ -102,7 +102,7 @@ impl StatementStats {
         report: ShippingReport,
     ) {
         let add = |counters: &mut StatementCounters| {
-            counters.add(millis, rows, is_cross_shard);
+            counters.add(millis, rows, is_cross_shard || report.is_cross_shard);
             counters.shipped_calls += i64::from(report.is_shipped);
             counters.remote_requests += report.remote_requests.cast_signed();
             counters.not_shipped =

@@ -197,6 +197,7 @@ impl Session {
             return Err(shipped.declined);
         }
         (self.shipping.report.is_shipped, self.shipping.report.not_shipped) = (true, None);
+        self.shipping.report.is_cross_shard = result.is_cross_shard;
         let outcome = self.accept(candidate, &shipped, result, sink).await;
         Ok(outcome.map_err(|error| match shipped.has_committed_writes {
             true => TxnError::Ambiguous(format!("its result could not be sent: {}", error.message())).into(),

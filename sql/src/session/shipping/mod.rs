@@ -53,6 +53,8 @@ pub(super) struct ShippingState {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ShippingReport {
     pub is_shipped: bool,
+    /// Whether its worker has accessed several shards.
+    pub is_cross_shard: bool,
     /// `None` if it was shipped, or if its leaseholder is on this node.
     pub not_shipped: Option<DeclineReason>,
     pub remote_requests: u64,

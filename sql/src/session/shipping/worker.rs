@@ -353,6 +353,7 @@ impl Session {
         is_whole_txn: bool,
         result: &mut StatementResult,
     ) -> Result<Ending, DeclineReason> {
+        result.is_cross_shard = self.cross_shard_accesses() > 0;
         result.taken_locks = self.advisory.lock().await.xact_locks();
         let mut effects = self.effects.lock();
         let mut consumed = effects.volatile_log.take().ok_or(DeclineReason::SessionState)?;

@@ -88,3 +88,15 @@ fn explain_analyze_shows_where_a_statement_ran() {
         assert_eq!(plan[plan.len() - 2], "Not Shipped: shipping is disabled");
     });
 }
+
+#[test]
+fn a_read_of_another_shard_counts_as_cross_shard() {
+    with_fixture(async |fixture, mut client, _| {
+        fixture.split(&mut client).await;
+        fixture
+            .shipped(&mut client, "SELECT balance, (SELECT count(*) FROM kind) FROM account WHERE id = 1")
+            .await;
+        let entries = fixture.nodes[fixture.gateway].statement_stats.snapshot();
+        assert_eq!(entries[0].1.cross_shard_calls, 1);
+    });
+}
