@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use cairn_kv::damage::DamageFlag;
 use cairn_kv::env::{NodeId, Transport};
 use cairn_kv::sim::SimRuntime;
 use cairn_raft::Store;
@@ -40,8 +39,6 @@ pub(super) struct Process {
     node: usize,
     runtime: SimRuntime,
     volume: Arc<SimVolume>,
-    /// Set once the engine is open.
-    damage: OnceLock<DamageFlag>,
     /// Set once the node has an identity.
     endpoint: OnceLock<(NodeId, Arc<dyn Transport>)>,
     /// The machine on which the node expects each peer.
@@ -67,7 +64,6 @@ impl Process {
             node,
             runtime: world.machines[node].env.executor.runtime(),
             volume: Arc::clone(&world.volumes[node]),
-            damage: OnceLock::new(),
             endpoint: OnceLock::new(),
             peers: Mutex::default(),
             peers_changed: Notify::new(),

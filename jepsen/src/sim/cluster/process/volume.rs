@@ -125,7 +125,6 @@ impl StoreVolume for Process {
 
     fn open(&self, damage: DamageFlag) -> BoxFuture<'_, Result<StoreFiles>> {
         let (world, volume) = (self.world(), Arc::clone(&self.volume));
-        let _ = self.damage.set(damage.clone());
         let check = move |key: &[u8]| {
             let blocks = volume.corrupt_blocks.load(Ordering::Relaxed);
             let is_corrupt = blocks != 0 && blocks & (1_u64 << (hash_bytes(key) >> 58)) != 0;
@@ -158,8 +157,8 @@ impl StoreVolume for Process {
     }
 
     fn verify_files(&self) -> cairn_kv::Result<()> {
-        match self.damage.get() {
-            Some(damage) if self.volume.is_corrupt() => Err(report_corruption(damage)),
+        match self.world().state(self.node) {
+            Some(state) if self.volume.is_corrupt() => Err(report_corruption(&state.repair.damage)),
             _ => Ok(()),
         }
     }
