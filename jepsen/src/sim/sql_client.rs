@@ -76,6 +76,11 @@ impl SqlClient {
         Ok(sink.messages)
     }
 
+    /// Restarts the count of queries after which the session is treated as idle.
+    pub fn postpone_idleness(&mut self) {
+        self.queries = 0;
+    }
+
     /// Runs a query string, and classifies any error for the workloads.
     pub async fn run(&mut self, sql: &str) -> Result<Vec<OutputMessage>, OpError> {
         self.query(sql).await.map_err(|error| self.classify_error(&error, sql))

@@ -68,14 +68,21 @@ fn next_advisory_lock_holder_misses_no_commit_of_the_former_one() {
             let disabled = (!has_fence).then_some("advisory_fence");
             probe::install(Some(Arc::new(LowLimit { limit: ("MAX_HANDOVER_BYTES", 0), disabled })));
             cluster.create_tables(2, 1).await;
-            cluster.transfer_lease(cluster.shard_ids().pop_last().unwrap(), 1);
             cluster.sleep(500).await;
+            let shard_id = cluster.shard_ids().pop_last().unwrap();
+            for _ in 0..3 {
+                cluster.transfer_lease(shard_id, 1);
+                cluster.sleep(50).await;
+            }
             // With a cached plan, the update needs only the row's shard.
             cluster.sql(0, "UPDATE t SET n = 0 WHERE id = 8").await;
             let (mut former, mut next) = (cluster.connect(0), cluster.connect(2));
+            // The locks of an idle session would survive.
+            former.postpone_idleness();
             former.query(LOCK).await.unwrap();
             former.query("UPDATE t SET n = 1 WHERE id = 8").await.unwrap();
 
+            assert_eq!([FIRST_SHARD, shard_id].map(|id| cluster.leaseholder(id)), [Some(0), Some(1)]);
             let slow = Link { delay_nanos: (100_000_000, 100_000_000), ..Link::default() };
             cluster.network.set_link(cluster.id(0), cluster.id(1), slow);
             let read_under_lock = async {
