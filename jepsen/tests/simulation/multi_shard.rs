@@ -48,6 +48,19 @@ fn three_shard_config(
     }
 }
 
+/// The other tests would pass with all leases on one node, or miss their bugs.
+#[test]
+fn lease_can_move_as_soon_as_a_run_begins() {
+    // The run ends before a failed transfer would lead to an election.
+    let report = run(&ClusterConfig {
+        fault_ms: 150,
+        events: Some(vec![event(20, 1, ClusterFault::TakeLease(0))]),
+        clients: Vec::new(),
+        ..ClusterConfig::new(1, 3)
+    });
+    assert_eq!((report.failure, report.leases), (None, 2));
+}
+
 fn assert_atomic_under_all_faults(propose_commit_ts: bool) {
     let mut stats = CrossShardStats::default();
     for seed in 0..30 {

@@ -685,6 +685,9 @@ impl ClusterRun<'_> {
             world.machines[node].env.clock.jump(skew_micros as i64);
         }
         world.bootstrap().await?;
+        // A store does not vote for this long after its start. The lease transfers with which a
+        // schedule begins would fail, and leave all shards on the first node.
+        world.sleep(world.store.liveness.support.as_millis() as u64).await;
         world.start_spares().await?;
         let mut client = self.connect_within(0, 10_000).await?;
         if !self.plan.clients.is_empty() {
