@@ -15,6 +15,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::io::Errno;
 
 /// Further blocks come from the heap.
 const MAX_BLOCKS: usize = 2048;
@@ -30,7 +31,14 @@ static BLOCKS: [AtomicUsize; MAX_BLOCKS] = [const { AtomicUsize::new(0) }; MAX_B
 static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// Puts the files in `directory`. If a process has several nodes, the first one decides.
+///
+/// Does nothing if the file system cannot reserve space. Every block would then come from the heap,
+/// although the memory check has not counted it.
 pub(crate) fn enable(directory: PathBuf, reserved_bytes: u64) {
+    let probe = tempfile::tempfile_in(&directory).map(|file| fallocate(&file, FallocateFlags::empty(), 0, 1));
+    if probe.is_ok_and(|reserved| reserved == Err(Errno::OPNOTSUPP)) {
+        return;
+    }
     DIRECTORY.get_or_init(|| (directory, reserved_bytes));
     cairn_sql_types::memory::enable_file_blocks(has_space);
 }
