@@ -16,6 +16,7 @@ use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::store::system_key;
 use cairn_sql_parser::ast::JobAction;
 use cairn_sql_types::Oid;
+use cairn_txn::cluster_version::ARCHIVE_COMPACTION;
 use cairn_txn::{CancelToken, history_pin, unless_canceled};
 
 use super::catalog::{CatalogTracker, read_commits};
@@ -253,7 +254,10 @@ impl<'a> Archiver<'a> {
             }
         }
         let current = period_of(self.checkpoint.archived);
-        if self.compaction.is_empty() && current > self.compacted.end {
+        if self.compaction.is_empty()
+            && current > self.compacted.end
+            && self.exporter.db.cluster_version() >= ARCHIVE_COMPACTION
+        {
             self.compacted.end = current;
             let (repository, stop) = (self.exporter.repository.clone(), self.exporter.stop.clone());
             let (scope, periods) = (self.exporter.scope, self.compacted.clone());

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use cairn_sql::backup::archive_lag;
 use cairn_sql::session::SqlNode;
 use cairn_txn::DbConfig;
+use cairn_txn::cluster_version::ARCHIVE_COMPACTION;
 use futures_util::future::join;
 
 use super::faults::{collect_garbage, open_node, seeds};
@@ -219,6 +220,31 @@ fn compaction_keeps_every_point_and_a_running_restore() {
         assert!(storage.names("b/changes/").len() <= 3, "{:?}", storage.names("b/changes/"));
         assert!(!storage.names("b/log/").contains(&records[5]));
         restore(&node, &mut admin, &times[2]).await.script("SELECT sum(v) FROM t => 6").await;
+    });
+}
+
+#[test]
+fn compaction_awaits_finalization_and_survives_storage_faults() {
+    let config = DbConfig { cluster_version: ARCHIVE_COMPACTION - 1, ..config() };
+    with_configured_cluster(1, config, &MemoryStorage::default(), async |node, mut admin, storage| {
+        admin.script("BACKUP DATABASE postgres INTO 'b' WITH (continuous)\nCREATE TABLE t (v int)").await;
+        let mut points = Vec::new();
+        for count in 1..=50 {
+            admin.sql("INSERT INTO t VALUES (1)").await;
+            points.push((count, now(&node, &mut admin).await));
+            sleep_ms(&node, 10_000).await;
+            if count == 13 {
+                let is_merged = |name: &String| name[name.len() - 16..].starts_with("00000000");
+                assert!(!storage.names("b/log/").iter().any(is_merged), "compacted before the finalization");
+                node.db().activate_cluster_version(ARCHIVE_COMPACTION);
+                storage.state().failure_percent = 15;
+            }
+        }
+        storage.state().failure_percent = 0;
+        assert!(storage.names("b/changes/").len() < 40, "{:?}", storage.names("b/changes/"));
+        for (count, time) in points.into_iter().step_by(11) {
+            restore(&node, &mut admin, &time).await.script(&format!("SELECT sum(v) FROM t => {count}")).await;
+        }
     });
 }
 
