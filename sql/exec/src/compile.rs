@@ -575,7 +575,7 @@ impl Compiler<'_> {
                 right: self.compile_node(right)?,
                 on: compile_optional(on)?,
             })),
-            Op::HashJoin { kind, left, right, left_keys, right_keys, residual } => {
+            Op::HashJoin { kind, left, right, left_keys, right_keys, is_incremental, residual } => {
                 let plan = Arc::new(HashJoinPlan {
                     filters_build_side: filters_build_side(
                         *kind,
@@ -593,8 +593,9 @@ impl Compiler<'_> {
                     right_keys: Program::compile_all(right_keys)?,
                     residual: compile_optional(residual)?,
                 });
-                if *kind == JoinKind::Semi && residual.is_none() && self.locks_rows(right) {
-                    return Ok(Arc::new(IncrementalSemiJoinPlan(plan)));
+                if *is_incremental || *kind == JoinKind::Semi && residual.is_none() && self.locks_rows(right)
+                {
+                    return Ok(Arc::new(IncrementalSemiJoinPlan { plan, keeps_order: *is_incremental }));
                 }
                 Arc::new(plan)
             }

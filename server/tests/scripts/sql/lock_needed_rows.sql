@@ -143,3 +143,15 @@ FETCH ALL c;
 TABLE locked;
 --! session worker
 ROLLBACK;
+BEGIN;
+SELECT id FROM jobs WHERE id IN (TABLE free) ORDER BY id LIMIT 2;
+--! session other
+TABLE locked;
+--! session worker
+ROLLBACK;
+BEGIN;
+SELECT id FROM jobs WHERE id IN (TABLE free) ORDER BY id DESC LIMIT 2;
+--! session other
+TABLE locked;
+--! session worker
+ROLLBACK;

@@ -16,8 +16,12 @@ use crate::row_hash::{RowHashTable, hash_rows};
 use crate::scan::runtime_filter::RuntimeFilter;
 use crate::{ALL_ROWS, Context, ExecState, Operator, Plan};
 
-/// Wraps a semi-join without a residual condition, which runs unchanged if all rows are demanded.
-pub struct IncrementalSemiJoinPlan(pub Arc<HashJoinPlan>);
+/// Wraps a semi-join without a residual condition.
+pub struct IncrementalSemiJoinPlan {
+    pub plan: Arc<HashJoinPlan>,
+    /// If this is false and all rows are demanded, `plan` runs unchanged, and may spill.
+    pub keeps_order: bool,
+}
 
 /// Chooses the method by the first demand.
 struct SemiJoin {
@@ -38,9 +42,12 @@ struct IncrementalSemiJoin {
 
 impl Plan for IncrementalSemiJoinPlan {
     fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        if self.keeps_order {
+            return Box::new(IncrementalSemiJoin::new(self.plan.clone(), exec_state));
+        }
         Box::new(SemiJoin {
-            operator: self.0.open(exec_state),
-            unstarted: Some((self.0.clone(), exec_state.clone())),
+            operator: self.plan.open(exec_state),
+            unstarted: Some((self.plan.clone(), exec_state.clone())),
         })
     }
 }
@@ -57,11 +64,7 @@ impl Operator for SemiJoin {
 
     fn set_demand(&mut self, rows: usize) {
         if let Some((plan, exec_state)) = self.unstarted.take_if(|_| rows != ALL_ROWS) {
-            let kinds: Vec<TypeKind> = plan.right_keys.iter().map(|key| key.ty().kind).collect();
-            let (mut left, right) = (plan.left.open(&exec_state), Some(plan.right.open(&exec_state)));
-            left.set_demand(1);
-            let right_keys = RowHashTable::new(&kinds);
-            self.operator = Box::new(IncrementalSemiJoin { plan, left, pending: None, right, right_keys });
+            self.operator = Box::new(IncrementalSemiJoin::new(plan, &exec_state));
         }
     }
 }
@@ -91,6 +94,14 @@ impl Operator for IncrementalSemiJoin {
 }
 
 impl IncrementalSemiJoin {
+    fn new(plan: Arc<HashJoinPlan>, exec_state: &ExecState) -> IncrementalSemiJoin {
+        let kinds: Vec<TypeKind> = plan.right_keys.iter().map(|key| key.ty().kind).collect();
+        let (mut left, right) = (plan.left.open(exec_state), Some(plan.right.open(exec_state)));
+        left.set_demand(1);
+        let right_keys = RowHashTable::new(&kinds);
+        IncrementalSemiJoin { plan, left, pending: None, right, right_keys }
+    }
+
     /// Returns the positions of the rows of a dense left batch that have a match.
     async fn find_matches(&mut self, batch: &Batch, cx: &mut Context<'_>) -> Result<Vec<u32>> {
         let keys = Program::eval_all(&self.plan.left_keys, cx.eval, batch)?;

@@ -154,6 +154,7 @@ impl WireNode {
                     right: input(1)?,
                     left_keys: exprs,
                     right_keys,
+                    is_incremental: false,
                     residual: condition,
                 }
             }

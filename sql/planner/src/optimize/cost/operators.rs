@@ -121,7 +121,7 @@ pub fn startup_cost(node: &Node) -> f64 {
         Op::TableScan { table, access, .. } => {
             buckets::startup_cost(table, access) + if access.is_keyed() { 0.3 } else { 0.0 }
         }
-        Op::HashJoin { left, right, .. } | Op::NestedLoopJoin { left, right, .. } => {
+        Op::HashJoin { left, right, is_incremental: false, .. } | Op::NestedLoopJoin { left, right, .. } => {
             startup_cost(left) + right.cost + right.rows * CPU_TUPLE_COST
         }
         Op::Apply { input, subplan, slots, .. } if slots.is_empty() => startup_cost(input) + subplan.cost,

@@ -183,7 +183,7 @@ fn describe_parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<NodeD
             vec![("", &**left), ("", &**right)],
             filter("Join Filter", &both(left, &right.schema), on),
         ),
-        Op::HashJoin { kind, left, right, left_keys, right_keys, residual } => {
+        Op::HashJoin { kind, left, right, left_keys, right_keys, residual, .. } => {
             let pairs: Vec<String> = left_keys
                 .iter()
                 .zip(right_keys)

@@ -15,6 +15,8 @@ use crate::optimize::cost::operators::{Cost, SPAN_REQUEST_COST, existence_cost};
 use crate::optimize::cost::system_view::MAX_VIEW_LOOKUPS;
 use crate::optimize::physical::Path;
 use crate::optimize::rules::parameterized_join::Parameterized;
+use crate::optimize::walk::any_operator;
+use crate::plan::logical::Op as Logical;
 use crate::plan::physical::JoinKind;
 use crate::plan::physical::Op;
 
@@ -96,6 +98,20 @@ impl JoinPlanner<'_> {
                 offer(self, Method::SwappedHash, hash_join_cost(settings, kind, inner, outer, rows));
             }
         }
+        // A sort above the join would make it lock rows that the limit does not need.
+        if has_key
+            && keeps_order
+            && self.fraction < 1.0
+            && kind == JoinKind::Semi
+            && self.is_hashable_locking_input(right.set, on)
+        {
+            let total = hash_join_cost(settings, kind, outer, inner, rows).total;
+            offer(
+                self,
+                Method::IncrementalHash,
+                Cost { startup: left.cost.startup + right.cost.startup, total },
+            );
+        }
         // An estimate of few rows is no reason to compare all pairs. It saves little if it is
         // right, and takes quadratic time if it is wrong.
         // With many left rows, even one right row is worth hashing, for the runtime filter.
@@ -111,6 +127,14 @@ impl JoinPlanner<'_> {
                 offer(self, method, left.cost.plus(first, cost - first));
             }
         }
+    }
+
+    /// Returns whether `set` is one input that locks rows, and all conditions `on` are hash keys.
+    fn is_hashable_locking_input(&self, set: InputSet, on: &[usize]) -> bool {
+        let (cx, plan) = (self.planner.cx, &self.graph.inputs[set.ilog2() as usize].plan);
+        set.is_power_of_two()
+            && any_operator::<ColumnId>(plan, |op| matches!(op, Logical::LockRows { .. }))
+            && on.iter().all(|n| hash_key(cx, &self.graph.conditions[*n].predicate, &plan.schema).is_some())
     }
 
     /// Returns the cheapest method that reads only the matches of each left row from input `n`, and

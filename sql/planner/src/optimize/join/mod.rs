@@ -88,6 +88,8 @@ enum Method {
     Hash,
     /// An outer hash join that hashes its left side.
     SwappedHash,
+    /// A hash semi-join that reads its right side on demand.
+    IncrementalHash,
     NestedLoop,
     Lookup,
     Parameterized(Rc<Parameterized>),
@@ -261,6 +263,7 @@ impl<'a> JoinPlanner<'a> {
                 let kind = if kind == JoinKind::Left { JoinKind::Right } else { kind };
                 planner.hash_join(kind, side(right), left, &on, rows)
             }
+            Method::IncrementalHash => planner.incremental_semi_join(left, side(right), &on, rows),
             Method::NestedLoop => planner.nested_loop_join(kind, left, side(right), &on),
             Method::Lookup => {
                 planner.lookup_join(kind, left, &graph.inputs[right.set.ilog2() as usize].plan, &on)
