@@ -95,6 +95,26 @@ async fn tokio_postgres_prepares_fetches_and_pipelines() {
 }
 
 #[tokio::test]
+async fn suspended_portal_continues_with_the_current_role() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), &[]);
+    let mut client = connect(&node).await;
+    let setup = "CREATE ROLE ann; CREATE ROLE bob; CREATE TABLE mail (id int PRIMARY KEY, recipient name);
+        INSERT INTO mail VALUES (1, 'ann'), (2, 'ann'), (3, 'bob'), (4, 'ann');
+        CREATE POLICY own ON mail USING (recipient = current_user);
+        ALTER TABLE mail ENABLE ROW LEVEL SECURITY; GRANT SELECT ON mail TO PUBLIC; SET ROLE ann";
+    client.batch_execute(setup).await.unwrap();
+    let transaction = client.transaction().await.unwrap();
+    let portal = transaction.bind("SELECT concat(id, current_user) FROM mail", &[]).await.unwrap();
+    let mut rows = transaction.query_portal(&portal, 1).await.unwrap();
+    transaction.batch_execute("SET ROLE bob").await.unwrap();
+    rows.extend(transaction.query_portal(&portal, 0).await.unwrap());
+    assert_eq!(rows.iter().map(|row| row.get::<_, &str>(0)).collect::<Vec<_>>(), ["1ann", "3bob"]);
+    transaction.rollback().await.unwrap();
+    node.stop();
+}
+
+#[tokio::test]
 async fn sql_execute_can_be_described_and_fetched_in_batches() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);

@@ -51,6 +51,8 @@ pub struct FetchOptions<'a> {
     pub describe: bool,
     /// Only open the query and return no rows, for a cursor.
     pub open_only: bool,
+    /// The query belongs to a named portal, and other statements may run before its last row.
+    pub is_interleaved: bool,
     /// An implicit transaction commits right after the query.
     pub is_last: bool,
 }
@@ -66,6 +68,7 @@ impl FetchOptions<'_> {
         read_point: None,
         describe: true,
         open_only: false,
+        is_interleaved: false,
         is_last: false,
     };
 }
@@ -668,9 +671,11 @@ impl Session {
             self.record_query_stats(compiled, text, started, rows, is_cross_shard);
             return Ok((Some(command_tag(plan.kind, rows)), PortalState::Done));
         }
+        let portal_root = if fetch.is_interleaved { executable.portal_root()? } else { None };
         let mut running = Box::new(RunningQuery {
             compiled: compiled.clone(),
-            operator: executable.root.open(&self.exec_state()),
+            operator: portal_root.unwrap_or(&executable.root).open(&self.exec_state()),
+            follows_demand: executable.follows_demand || portal_root.is_some(),
             eval,
             context: self.query_context(),
             memory: self.memory(),

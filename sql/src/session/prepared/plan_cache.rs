@@ -81,6 +81,8 @@ pub struct Executable {
     pub calls_routines: bool,
     /// Whether computing rows before they are needed would be observable.
     pub follows_demand: bool,
+    /// See [`Executable::portal_root`].
+    portal_root: OnceLock<Option<PlanRef>>,
     /// The catalog lookups that produced the plan, if they were recorded.
     pub(super) reads: OnceLock<Arc<CatalogReadSet>>,
     /// See [`Executable::may_use_any_object`].
@@ -132,6 +134,7 @@ impl Executable {
             direct: if calls || policy_subqueries().next().is_some() { None } else { PointPlan::new(plan)? },
             calls_routines: calls,
             follows_demand: plan.locks_rows || plan.has_effects || reads_session,
+            portal_root: OnceLock::new(),
             tables,
             strengths,
             reads_catalog,
@@ -145,6 +148,20 @@ impl Executable {
             footprint: OnceLock::new(),
             shard_predictor: ShardPredictor::default(),
         })
+    }
+
+    /// Returns the operator tree for a portal whose role and settings can change between two rows,
+    /// or `None` if `root` serves as well. It is compiled on first use.
+    pub fn portal_root(&self) -> Result<Option<&PlanRef>> {
+        if self.plan.changes_rows {
+            return Ok(None);
+        }
+        if let Some(root) = self.portal_root.get() {
+            return Ok(root.as_ref());
+        }
+        let (root, reads_session) = cairn_sql_exec::compile_cursor(&self.plan.root)?;
+        let root = root.with_initial_slots(&self.plan.initial_slots)?;
+        Ok(self.portal_root.get_or_init(|| reads_session.then_some(root)).as_ref())
     }
 
     /// Returns the relation locks to take. If the transaction continues after the statement, the

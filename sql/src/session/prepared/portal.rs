@@ -60,6 +60,7 @@ pub struct Portal {
     pub params: Arc<[Datum]>,
     /// The parameters as received, kept if they may have to be parsed again as other types.
     pub raw_params: Option<Box<[Option<Bytes>]>>,
+    pub is_named: bool,
     /// Result formats.
     pub formats: Arc<[Format]>,
     /// Sequence number, never reused within the session.
@@ -88,6 +89,8 @@ pub struct RunningQuery {
     pub compiled: Arc<Compiled>,
     /// Root of the operator tree.
     pub operator: Box<dyn Operator>,
+    /// Whether computing rows before they are needed would be observable.
+    pub follows_demand: bool,
     pub eval: EvalContext,
     /// The session as `eval` sees it, and the SECURITY DEFINER role at that time.
     pub context: (Arc<SessionContext>, Option<Oid>),
@@ -157,7 +160,7 @@ impl Portal {
 impl RunningQuery {
     /// Limits the side effects of each later batch to `rows` rows; see [`Operator::set_demand`].
     pub fn set_demand(&mut self, rows: usize) {
-        if self.compiled.query.as_ref().is_some_and(|query| query.follows_demand) {
+        if self.follows_demand {
             self.operator.set_demand(rows);
         }
     }
@@ -383,6 +386,7 @@ impl Session {
             compiled,
             params: params.into(),
             raw_params,
+            is_named: !name.is_empty(),
             formats: result_formats.into(),
             number: self.last_portal,
             size_bytes,
@@ -510,6 +514,8 @@ impl Session {
                 max_rows,
                 read_point,
                 is_last,
+                // Drivers limit the unnamed portal to get one row, which must keep its pushed filters.
+                is_interleaved: portal.is_named && max_rows > 0,
                 ..FetchOptions::PLAIN
             };
             let (tag, state) = self.run_query(&compiled, &prepared, params, fetch, sink).await?;
@@ -558,7 +564,12 @@ impl Session {
             let reads = |compiled: &Arc<Compiled>| matches!(&compiled.planned, PlannedStatement::Query(plan) if !plan.changes_rows);
             let compiled =
                 self.compile_prepared(&portal.prepared).await?.filter(reads).ok_or_else(unsupported)?;
-            let opens = FetchOptions { read_point: portal.bound_at, open_only: true, ..FetchOptions::PLAIN };
+            let opens = FetchOptions {
+                read_point: portal.bound_at,
+                open_only: true,
+                is_interleaved: true,
+                ..FetchOptions::PLAIN
+            };
             let (_, state) =
                 self.run_query(&compiled, &portal.prepared, portal.params.clone(), opens, sink).await?;
             (portal.compiled, portal.state) = (Some(compiled), state);

@@ -228,6 +228,7 @@ impl Session {
         }
         let mut running = Box::new(RunningQuery {
             operator: executable.root.open(&transition_tables(frame)),
+            follows_demand: executable.follows_demand,
             compiled: compiled.clone(),
             eval,
             context: self.query_context(),
