@@ -83,6 +83,9 @@ async fn inconsistent_recovery_reports_wrong_indexes_and_foreign_keys() {
     execute(
         &cluster.nodes[0].connect().await,
         &[
+            "CREATE TABLE lease (a int4range, b int4range, PRIMARY KEY (a, b WITHOUT OVERLAPS))",
+            "CREATE TABLE visit (LIKE lease, FOREIGN KEY (a, PERIOD b) REFERENCES lease)",
+            "INSERT INTO lease VALUES ('[1,1]', '[1,5)'); INSERT INTO visit VALUES ('[1,1]', '[2,3)')",
             "CREATE TABLE parent (a int PRIMARY KEY, b int UNIQUE); INSERT INTO parent VALUES (1, 1), (2, 2)",
             "CREATE TABLE child (a int REFERENCES parent); INSERT INTO child VALUES (1), (2), (2), (NULL)",
             "ALTER TABLE parent SPLIT AT VALUES (2) WITH NEW SHARD",
@@ -96,6 +99,7 @@ async fn inconsistent_recovery_reports_wrong_indexes_and_foreign_keys() {
     let (success, output) = apply(&[&cluster.nodes[0]], &into, &["--allow-inconsistent"]);
     assert!(!success && output.contains("an entry without its row"), "{output}");
     assert!(output.contains("2 rows violate foreign key child_a_fkey of table public.child"), "{output}");
+    assert!(!output.contains("of table public.visit"), "{output}");
     let (node, _) = start(&into, &[], &[]);
     execute(&node.connect().await, &["REINDEX TABLE parent", "INSERT INTO parent VALUES (2, 2)"]).await;
 }
