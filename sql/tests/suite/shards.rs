@@ -582,6 +582,15 @@ fn transaction_with_an_imported_snapshot_can_write() {
                  {import}
                  UPDATE t SET v = 0 => 40001
                  ROLLBACK
+                 {import}
+                 UPDATE t SET v = 0 WHERE id = 1 => 40001
+                 ROLLBACK
+                 INSERT INTO u VALUES (-1)
+                 {import}; ALTER TABLE u ADD CHECK (id < 9)
+                 SELECT sum(v) FROM t => {sum}
+                 ALTER TABLE u ADD CHECK (id >= 0) => 23514
+                 ROLLBACK
+                 DELETE FROM u WHERE id = -1
                  {import}; INSERT INTO u VALUES ({id}); COMMIT
                  SELECT max(id) FROM u => {id}"
                 ))

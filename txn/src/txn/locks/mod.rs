@@ -25,7 +25,7 @@ use crate::leaseholder::commands::lock::SkipLockedParams;
 use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
-use crate::{Isolation, LockKind, LockStrength, Locking, OpaquePlan, PlanValidator, Purpose, Txn, TxnError};
+use crate::{LockKind, LockStrength, Locking, OpaquePlan, PlanValidator, Purpose, Txn, TxnError};
 use catalog::DeferredLocks;
 use prefetch::LockPrefetch;
 
@@ -337,7 +337,7 @@ impl Txn {
         handle: ParticipantHandle,
         lock: Locking,
     ) -> Result<LockingRead, TxnError> {
-        let may_move = self.options.isolation == Isolation::Serializable
+        let may_move = self.has_advancing_snapshot()
             && self.may_pass_updates(lock)
             && !self.snapshot.is_pending()
             && self.snapshot.expected_catalog().is_none()

@@ -174,6 +174,7 @@ impl Snapshot {
 
     /// Advances a SERIALIZABLE snapshot that has no reads to refresh.
     pub(crate) fn advance_unread(&mut self, ts: Timestamp) {
+        assert!(!self.is_imported || ts <= self.read_ts, "an imported snapshot does not advance");
         self.read_ts = self.read_ts.max(ts);
     }
 

@@ -138,6 +138,7 @@ impl Txn {
         if matches!(view, View::Locked) && !self.may_have_seen_newer() {
             return OuterView(None);
         }
+        let advances = self.has_advancing_snapshot();
         let snapshot = &mut self.snapshot;
         let Snapshot { read_ts, is_pending, has_read, validates_scans, .. } = *snapshot;
         let (read_seq, scope) = (self.writes.read_seq(), snapshot.scope.clone());
@@ -162,9 +163,9 @@ impl Txn {
         if matches!(entered, Entered::Latest) {
             (snapshot.validates_scans, saved.has_read) = (matches!(view, View::Checked(_)), true);
         }
-        // A SERIALIZABLE snapshot is already at the latest timestamp, may have advanced further on
+        // An advancing snapshot is already at the latest timestamp, may have advanced further on
         // reaching another shard, and must never move back.
-        if let Some((ts, scope)) = position.filter(|_| self.options.isolation != Isolation::Serializable) {
+        if let Some((ts, scope)) = position.filter(|_| !advances) {
             (snapshot.read_ts, snapshot.scope, snapshot.is_pending) = (ts, scope, false);
         }
         OuterView(Some((entered, saved)))
@@ -172,6 +173,7 @@ impl Txn {
 
     /// Takes the result of [`Txn::enter`].
     pub fn leave(&mut self, outer: OuterView) {
+        let advances = self.has_advancing_snapshot();
         let (Some((entered, saved)), snapshot) = (outer.0, &mut self.snapshot) else { return };
         let restores_snapshot = match entered {
             Entered::Statement(nesting) => {
@@ -189,7 +191,7 @@ impl Txn {
                 self.writes.read_as_of(Savepoint(saved.read_seq));
                 snapshot.has_view
             }
-            Entered::Latest => self.options.isolation != Isolation::Serializable,
+            Entered::Latest => !advances,
         };
         snapshot.validates_scans = saved.validates_scans;
         if restores_snapshot {
@@ -212,22 +214,33 @@ impl Txn {
 
     /// Returns a current timestamp for [`View::Latest`]. Under SERIALIZABLE this advances
     /// the snapshot to it, because the transaction must not read anything newer than its snapshot.
+    /// An imported snapshot stays, and the commit is ordered after the result instead.
     pub async fn latest_timestamp(&mut self) -> Result<Timestamp, TxnError> {
         following_moves!(self, self.latest_timestamp_once().await)
     }
 
     async fn latest_timestamp_once(&mut self) -> Result<Timestamp, TxnError> {
         let handle = self.last_used();
-        if self.options.isolation == Isolation::Serializable {
+        if self.has_advancing_snapshot() {
             self.advance_snapshot(handle, None).await?;
             return Ok(self.snapshot.read_ts);
         }
         self.snapshot(handle).await?;
-        if self.db.is_multi_shard() {
-            self.get_shard_timestamp(handle, true).await
+        let now = if self.db.is_multi_shard() {
+            self.get_shard_timestamp(handle, true).await?
         } else {
-            self.db.now().await
+            self.db.now().await?
+        };
+        if self.options.tracks_reads() {
+            self.writes.commit_no_earlier_than(now);
         }
+        Ok(now)
+    }
+
+    /// Returns whether the snapshot advances in order to see later commits.
+    #[inline]
+    pub(crate) fn has_advancing_snapshot(&self) -> bool {
+        self.options.isolation == Isolation::Serializable && !self.snapshot.is_imported
     }
 
     /// Returns false if [`Txn::get_locked`] has returned no version above the snapshot.
