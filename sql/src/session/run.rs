@@ -500,7 +500,8 @@ impl Session {
                     self.derived.as_ref().filter(|derived| derived.version == compiled.version);
                 let locks_first = attempt.locks_first
                     || planned_with
-                        .is_some_and(|derived| executable.may_use_any_object(&derived.view.catalog));
+                        .is_some_and(|derived| executable.may_use_any_object(&derived.view.catalog))
+                        && !self.has_current_catalog();
                 if self.try_lock_free_read(executable, compiled.version, fetch.open_only || locks_first)
                     || !locks_first
                         && (executable.writes || !fetch.open_only)
@@ -570,6 +571,13 @@ impl Session {
             self.check_unlocked_plan(executable).await?;
         }
         outcome
+    }
+
+    /// Returns whether the leaseholders are on this node, and have no catalog change that the
+    /// node's cache lacks.
+    fn has_current_catalog(&self) -> bool {
+        let txn = &self.txn.as_deref().expect("statements run in transactions").txn;
+        !txn.should_prefetch() && txn.participants.catalog_version(&txn.db) == self.node.watch()
     }
 
     /// Verifies the transaction's locks after an internal error (class XX). Rows can look corrupt

@@ -219,7 +219,7 @@ impl SessionContext {
 
 impl Executable {
     /// Returns whether it may look up objects or roles that its plan does not name. No later check
-    /// could show that a change is unrelated, so it locks its tables before it starts.
+    /// could show that a change is unrelated, so it starts only with a current catalog.
     pub(crate) fn may_use_any_object(&self, catalog: &Catalog) -> bool {
         let stores_names = |object: &Descriptor| {
             let columns = object.as_table().into_iter().flat_map(|table| &table.columns);
