@@ -428,6 +428,7 @@ impl Session {
         let (catalog, tables) = (self.node.catalog(), &compiled.query.as_ref().expect("a query").tables);
         // After a conflict, new values keep the order in which the statements have locked the row.
         if error.fields().stale
+            && self.node.db().cluster_version() >= cairn_txn::cluster_version::SETVAL_MARKS_TABLES
             && tables.iter().all(|old| catalog.get(old.id).is_some_and(|new| new.version == old.version))
         {
             self.effects.lock().volatile_log.repeat(values);
