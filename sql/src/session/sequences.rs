@@ -109,6 +109,10 @@ impl SessionSequences {
 
     /// Counts a request, and returns the least number of values that it should ask for.
     fn next_refill(&mut self, state: Oid, sequence: &Sequence) -> u64 {
+        if sequence.is_cached {
+            // The session would keep the surplus, which must not exceed `CACHE n`.
+            return 0;
+        }
         let refills = self.refills.entry(state).or_default();
         *refills = refills.saturating_add(1);
         let doubled = 2_u64.saturating_pow(refills.saturating_sub(EXACT_REFILLS));

@@ -98,6 +98,9 @@ fn a_loop_doubles_its_sequence_reservations() {
         let found = trips(cluster, &mut client, &[block]).await;
         assert!(found[0] <= 30, "{found:?}");
         assert_eq!(other.sql("SELECT nextval('s')").await, ["1001"], "unused values are returned");
+        client.sql("ALTER SEQUENCE s RESTART CACHE 10").await;
+        client.sql(block).await;
+        assert_eq!(other.sql("SELECT nextval('s')").await, ["501"], "a session caches at most 10 values");
     });
 }
 
