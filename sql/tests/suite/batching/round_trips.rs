@@ -42,7 +42,9 @@ fn the_first_read_of_a_table_carries_its_lock() {
             for condition in ["= 11", "IN (11, 12)", "BETWEEN 11 AND 15"] {
                 let [a, b] = ["a", "b"].map(|table| format!("SELECT v FROM {table} WHERE id {condition}"));
                 let found = trips(cluster, &mut client, &["BEGIN", &a, &b, "COMMIT"]).await;
-                assert_eq!(found, [0, 1, 1, 1], "{condition}, {splits:?}");
+                // After the split, `b` is read at one shard, and locked at that of `a`.
+                let second = if splits.is_empty() { 1 } else { 2 };
+                assert_eq!(found, [0, 1, second, 1], "{condition}, {splits:?}");
                 client.sql(&format!("BEGIN; {a}")).await;
                 let refused = other.run("BEGIN; LOCK a NOWAIT").await.unwrap_err();
                 assert_eq!(refused.state().as_str(), "55P03");
@@ -50,6 +52,16 @@ fn the_first_read_of_a_table_carries_its_lock() {
             }
         });
     }
+}
+
+#[test]
+fn a_read_at_another_shard_adds_nothing_to_the_commit() {
+    with_clients(&[("a", 10)], async |cluster, mut client, _| {
+        let (update, read) = ("UPDATE a SET v = 1 WHERE id = 11", "SELECT v FROM b WHERE id = 1");
+        let without = trips(cluster, &mut client, &["BEGIN", update, "COMMIT"]).await;
+        let with = trips(cluster, &mut client, &["BEGIN", update, read, "COMMIT"]).await;
+        assert_eq!(with[3], without[2]);
+    });
 }
 
 #[test]

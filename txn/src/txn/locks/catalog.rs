@@ -60,11 +60,16 @@ impl Txn {
             return Ok(());
         }
         let preferred = self.options.home_shard().unwrap_or_else(|| self.shard_of(key));
+        self.route_to_shard(self.shard_with_locks(preferred)).map(drop)
+    }
+
+    /// Returns `preferred`, unless the transaction has locks only at other shards.
+    fn shard_with_locks(&self, preferred: ShardId) -> ShardId {
         let holders =
             self.participants.iter().filter(|state| state.has_locks() || state.participant.has_begun());
         let holder =
             holders.map(|state| state.shard_id).min_by_key(|shard_id| (*shard_id != preferred, *shard_id));
-        self.route_to_shard(holder.unwrap_or(preferred)).map(drop)
+        holder.unwrap_or(preferred)
     }
 
     /// Adopts the current catalog version after a leaseholder has refused the expected one. Fails
@@ -160,9 +165,13 @@ impl Txn {
         handle: ParticipantHandle,
         may_carry: bool,
     ) -> Result<bool, TxnError> {
+        // The pin keeps the reading participant while the locks go to another. They must not add a
+        // participant to the commit.
+        self.ensure_pinned(handle).await?;
+        let holder = self.route_to_shard(self.shard_with_locks(handle.shard_id()))?;
         // Making room for the locks can acquire a snapshot, which must not come back here.
         self.locks.precede_reads = false;
-        let mut outcome = self.assign_deferred_locks(handle, true).await;
+        let mut outcome = self.assign_deferred_locks(holder, true).await;
         let is_carried = outcome.is_ok()
             && may_carry
             && self
@@ -173,7 +182,8 @@ impl Txn {
             outcome = self.take_all_deferred_locks(true).await;
         }
         self.locks.precede_reads = self.has_deferred_locks();
-        outcome.map(|()| is_carried)
+        outcome?;
+        self.route_to_shard(handle.shard_id()).map(|_| is_carried)
     }
 
     #[boxed]
