@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::SequenceDesc;
 use cairn_sql_types::Oid;
 use cairn_txn::sequence::{Block, CACHE_LEASE, Operation, Sequence, SequenceState, Version};
@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use super::Session;
 use super::context::{SessionContext, SessionEffects};
 use crate::Result;
+use crate::proto::SequenceValues;
 
 /// After this many requests for one sequence, a statement doubles the size of each further one.
 const EXACT_REFILLS: u32 = 8;
@@ -40,9 +41,6 @@ pub struct SessionSequences {
     /// The latest timestamp at which a value that the session used was logged (invariant
     /// `commit-after-allocation`).
     pub logged_at: u64,
-    /// Values that a declined attempt of the running statement has taken. They are used first, so
-    /// that the attempt leaves no gap.
-    pub spare: BTreeMap<Oid, VecDeque<i64>>,
     /// In a worker, the values that the statement has taken.
     pub taken: Option<BTreeMap<Oid, Vec<i64>>>,
 }
@@ -61,11 +59,7 @@ struct Reservation {
 impl SessionSequences {
     /// Takes the next value if that needs no waiting.
     pub fn try_next(&mut self, db: &Db, state: Oid) -> Option<i64> {
-        let value = self
-            .spare
-            .get_mut(&state)
-            .and_then(VecDeque::pop_front)
-            .or_else(|| self.try_allocate(db, state))?;
+        let value = self.try_allocate(db, state)?;
         if let Some(taken) = &mut self.taken {
             taken.entry(state).or_default().push(value);
         }
@@ -83,9 +77,6 @@ impl SessionSequences {
 
     /// Whether `count` calls of `nextval` can return a value or 2200H without waiting.
     pub fn has_values(&mut self, db: &Db, state: Oid, count: u64) -> bool {
-        if self.spare.get(&state).is_some_and(|spare| spare.len() as u64 >= count) {
-            return true;
-        }
         self.reservation(db, state).is_some_and(|held| held.is_exhausted || held.count() >= count)
             || db.has_next_values(state.into(), count)
     }
@@ -97,7 +88,6 @@ impl SessionSequences {
 
     /// Drops the values of one sequence.
     pub fn discard(&mut self, state: Oid) {
-        self.spare.remove(&state);
         self.reserved.remove(&state);
         self.cached.remove(&state);
     }
@@ -245,7 +235,6 @@ impl Session {
     pub(super) async fn finish_sequences(&mut self) -> Timestamp {
         let (has_reserved, logged_at) = {
             let own = &mut self.effects.lock().sequences;
-            own.spare.clear();
             own.refills.clear();
             (!own.reserved.is_empty(), own.logged_at)
         };
@@ -254,6 +243,58 @@ impl Session {
         }
         Timestamp(logged_at).max(self.node.ids_allocated_at())
     }
+
+    /// Returns the values that a declined attempt has `taken`, unless another session has taken
+    /// later ones. `logged_at` is the latest timestamp at which one of them was logged.
+    ///
+    /// The next attempt cannot simply reuse them. The row locks have been released, and values that
+    /// are taken under a lock must follow those of its earlier holders.
+    #[boxed]
+    pub(super) async fn return_declined_values(
+        &mut self,
+        taken: &[SequenceValues],
+        logged_at: u64,
+    ) -> Result<()> {
+        let catalog = self.derived().view.catalog.clone();
+        let (mut used, mut reads, mut returns) = (Vec::new(), Vec::new(), Vec::new());
+        for table in catalog.tables() {
+            if let Some(desc) = &table.sequence
+                && let Some(own) = taken.iter().find(|own| own.id == desc.state_id)
+            {
+                reads.push(desc.counter().request(Operation::Read(())));
+                used.push(&own.values);
+            }
+        }
+        let responses = self.node.db().sequence_batch(&reads, &self.cancel).await?;
+        for ((read, values), response) in reads.iter().zip(used).zip(responses) {
+            // A later epoch may be due to `setval`.
+            if let Some(current) = response.block
+                && current.version.epoch <= logged_at
+                && let Some(block) = block_ending_at(&read.sequence, values, current)
+            {
+                returns.push(read.sequence.request(Operation::Return(block)));
+            }
+        }
+        if !returns.is_empty() {
+            self.node.db().sequence_batch(&returns, &self.cancel).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns `values` as a block, if they are consecutive and end at the `current` position.
+fn block_ending_at(sequence: &Sequence, values: &[i64], current: Block) -> Option<Block> {
+    let first = *values.first()?;
+    let position = match first.checked_sub(sequence.increment) {
+        Some(value) if first != sequence.start && (sequence.min..=sequence.max).contains(&value) => {
+            SequenceState { value, called: true }
+        }
+        _ => SequenceState::next_is(first),
+    };
+    let block = Block { position, count: values.len() as u64, version: current.version };
+    let mut rest = block;
+    let are_consecutive = values.iter().all(|value| rest.pop(sequence) == Some(*value));
+    (are_consecutive && rest.position == current.position).then_some(block)
 }
 
 /// Caches the unused reserved values or returns them to the leaseholder.

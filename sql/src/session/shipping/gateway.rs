@@ -1,6 +1,5 @@
 //! Sends a statement to a leaseholder, and applies its result to the session.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use cairn_kv::boxed;
@@ -19,7 +18,7 @@ use prost::Message;
 use super::worker::{self, MAX_DATA_BYTES};
 use super::{History, codec, policy};
 use crate::Result;
-use crate::proto::{AdvisoryLock, OutputItem, SequenceValues, StatementRequest, StatementResult};
+use crate::proto::{AdvisoryLock, OutputItem, StatementRequest, StatementResult};
 use crate::session::prepared::plan_cache::{Compiled, Executable};
 use crate::session::prepared::portal::{Prepared, utility_of};
 use crate::session::run::FetchOptions;
@@ -339,15 +338,7 @@ impl Session {
             (request.first_row_id, request.row_id_count) = (first, row_ids);
         }
         request.held_locks = self.advisory.lock().await.held_locks();
-        let logged_at = {
-            let own = &self.effects.lock().sequences;
-            request.spare_values = own
-                .spare
-                .iter()
-                .map(|(id, spare)| SequenceValues { id: *id, values: spare.iter().copied().collect() })
-                .collect();
-            cairn_kv::Timestamp(own.logged_at)
-        };
+        let logged_at = cairn_kv::Timestamp(self.effects.lock().sequences.logged_at);
         let (mode, has_routines) =
             (self.shipping_mode(), candidate.executable.is_none_or(|plan| plan.calls_routines));
         let may_write = has_routines || candidate.executable.is_some_and(|plan| plan.plan.changes_rows);
@@ -369,16 +360,15 @@ impl Session {
         let txn = self.shipped_txn();
         txn.writes.commit_no_earlier_than(allocated_at);
         let shipped = shipping::ship(txn, outgoing).await?;
-        let mut result = StatementResult::decode(shipped.output.clone())
+        let result = StatementResult::decode(shipped.output.clone())
             .map_err(|_| TxnError::Ambiguous("the response is malformed".into()))?;
         self.cancel.add_remote_requests(result.remote_requests);
-        let own = &mut self.effects.lock().sequences;
-        own.logged_at = own.logged_at.max(result.logged_at);
-        match shipped.declined {
-            Some(_) => own
-                .spare
-                .extend(result.taken_values.drain(..).map(|taken| (taken.id, VecDeque::from(taken.values)))),
-            None => own.spare.clear(),
+        self.effects.lock().sequences.logged_at = logged_at.0.max(result.logged_at);
+        if shipped.declined.is_some()
+            && !result.taken_values.is_empty()
+            && let Err(error) = self.return_declined_values(&result.taken_values, result.logged_at).await
+        {
+            tracing::debug!(error = error.message(), "skipped the sequence values of a declined attempt");
         }
         Ok((shipped, result))
     }

@@ -4,7 +4,6 @@
 //! decoded settings and compiled routines are reused, and only for the same role, database and
 //! settings.
 
-use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -219,11 +218,6 @@ impl Session {
         let replayed = codec::import_values(&mut effects, &request.values);
         effects.volatile_log.begin(replayed);
         effects.min_clock_micros = (request.statement_time + EPOCH_UNIX_MICROS).cast_unsigned();
-        effects.sequences.spare = request
-            .spare_values
-            .iter()
-            .map(|spare| (spare.id, VecDeque::from(spare.values.clone())))
-            .collect();
         effects.sequences.taken = Some(Default::default());
     }
 
@@ -332,10 +326,7 @@ impl Session {
         };
         sequences::release(self.node.db(), &self.effects, &cancel).await;
         let own = &mut self.effects.lock().sequences;
-        let mut taken = own.taken.take().unwrap_or_default();
-        for (id, unused) in std::mem::take(&mut own.spare) {
-            taken.entry(id).or_default().extend(unused);
-        }
+        let taken = own.taken.take().unwrap_or_default();
         StatementResult {
             taken_values: taken.into_iter().map(|(id, values)| SequenceValues { id, values }).collect(),
             logged_at: own.logged_at,

@@ -2,6 +2,7 @@
 
 use cairn_txn::cluster_version::STATEMENT_SHIPPING;
 use cairn_txn::{DbConfig, TestingKnobs};
+use futures_util::join;
 
 use super::{error_of, with_cluster, with_faults, with_fixture};
 use crate::cluster::NODES;
@@ -51,6 +52,26 @@ fn a_declined_attempt_leaves_no_write_lock_notice_or_gap() {
         assert_eq!(fixture.shipped(&mut client, "SELECT * FROM audit").await, ["1|0", "2|0"]);
         client.sql("ROLLBACK TO s").await;
         other.sql("SELECT FROM account WHERE id = 2 FOR UPDATE NOWAIT").await;
+    });
+}
+
+#[test]
+fn sequence_values_follow_the_order_of_a_row_lock_after_a_decline() {
+    with_fixture(async |fixture, mut client, mut other| {
+        let work = "DO $$ DECLARE b int := pay(1); BEGIN
+            INSERT INTO audit (account) VALUES (b); PERFORM pg_sleep(0); END $$";
+        let mut holder = fixture.client(fixture.third, 4, "off").await;
+        holder.sql("BEGIN; SELECT pay(1)").await;
+        let overtake = async {
+            fixture.cluster.sleep_ms(50).await;
+            other.sql(work).await;
+        };
+        let unlock = async {
+            fixture.cluster.sleep_ms(100).await;
+            holder.sql("COMMIT").await;
+        };
+        join!(client.sql(work), overtake, unlock);
+        assert_eq!(client.sql("SELECT account FROM audit ORDER BY id").await, ["2", "3"]);
     });
 }
 
