@@ -1,10 +1,8 @@
 //! Sends shipped statements ([`crate::shipping`]), and classifies their failures.
 
-use std::sync::atomic::Ordering;
-
 use cairn_kv::boxed;
 
-use super::{LeaseholderClient, RemoteTxnHandle, Reply, RequestError, new_request};
+use super::{LeaseholderClient, LeaseholderHint, RemoteTxnHandle, Reply, RequestError, new_request};
 use crate::error::commit_abandoned;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::rpc::{
@@ -28,9 +26,9 @@ impl ExecuteStatus {
 }
 
 impl LeaseholderClient {
-    /// Returns whether the presumed leaseholder has stopped responding.
-    pub(crate) fn is_target_unresponsive(&self) -> bool {
-        self.store.is_unresponsive(self.leaseholder.load(Ordering::SeqCst))
+    /// Returns whether the target of requests is known to lead the shard and to respond.
+    pub(crate) fn expects_response(&self) -> bool {
+        self.hints != LeaseholderHint::FromStore || self.confirmed_target().is_some()
     }
 
     /// Looks for the commit marker of a statement that was sent under a lease that has ended.

@@ -40,6 +40,19 @@ fn the_result_of_a_commit_survives_its_leaseholder() {
 }
 
 #[test]
+fn a_statement_that_begins_during_an_outage_has_a_known_outcome() {
+    with_fixture(async |fixture, mut client, _| {
+        fixture.shipped(&mut client, "SELECT pay(1)").await;
+        fixture.cluster.crash(fixture.leaseholder);
+        fixture.cluster.crash(fixture.third);
+        fixture.cluster.sleep_ms(2_000).await;
+        for _ in 0..4 {
+            assert_eq!(error_of(&mut client, "SELECT pay(1)").await, "57P03");
+        }
+    });
+}
+
+#[test]
 fn an_interrupted_statement_takes_effect_once() {
     for (begin, crashes) in
         [("", true), ("", false), ("BEGIN", true), ("BEGIN ISOLATION LEVEL REPEATABLE READ", false)]

@@ -164,7 +164,10 @@ impl Txn {
                 .iter()
                 .all(|state| state.has_no_dependencies() && !state.participant.has_begun());
         // Without a response, a request that may commit leaves the outcome unknown.
-        let may_commit = is_whole_txn && outgoing.may_commit_writes && !client.is_target_unresponsive();
+        let may_commit = is_whole_txn
+            && outgoing.may_commit_writes
+            && !self.options.read_only
+            && client.expects_response();
         let commit_as = may_commit.then(|| {
             let mut identity = self.new_identity(range.start.clone());
             identity.start_ts = identity.start_ts.max(db.store().hlc().last());
