@@ -121,3 +121,21 @@ pub(super) fn response_of_marker(marker: &[u8]) -> Result<ResponseBody, TxnError
         .map_err(|_| TxnError::Ambiguous("its commit marker is malformed".into()))?;
     Ok(ResponseBody::Executed(Box::new(ExecuteResponse { commit_ts: Some(ts.0), has_ended: true, ..stored })))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// These bytes are a stored format, and must never be changed.
+    #[test]
+    fn pinned_commit_markers_are_read() {
+        let plain: &[u8] = &[1, 0, 0, 0, 0, 0, 0, 1, 2];
+        assert!(matches!(response_of_marker(plain), Ok(ResponseBody::Committed(258))));
+        let result: &[u8] = b"\x0a\x03row\x30\x01";
+        let Ok(ResponseBody::Executed(response)) = response_of_marker(&[plain, result].concat()) else {
+            panic!("the marker has a result");
+        };
+        assert_eq!((&response.output[..], response.commit_ts), (&b"row"[..], Some(258)));
+        assert!(response.has_written && response.has_ended);
+    }
+}
