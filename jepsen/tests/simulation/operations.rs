@@ -62,6 +62,16 @@ fn replay_detects_wrong_subscribed_and_restored_rows() {
     }
 }
 
+/// The first seed loses handovers, and its set-up splits shards to distribute tables. The second
+/// delays the resolution of intents for longer than its subscription pauses between commits.
+#[test]
+fn drawn_faults_spare_the_set_up_and_the_final_checks() {
+    for (seed, fault_ms) in [(7407, 0), (7424, 3_000)] {
+        let report = run(&ClusterConfig { fault_ms, ..ClusterConfig::mixed(seed) });
+        assert_eq!(report.failure, None, "seed {seed}");
+    }
+}
+
 /// A long search runs thousands of clusters in one process.
 #[test]
 fn finished_simulation_frees_its_machines() {

@@ -213,6 +213,7 @@ async fn collect_txns(
     }
     if shard.attempted_lease.fetch_max(sequence, Ordering::SeqCst) >= sequence
         || injected!(db.faults(), lose_handovers)
+        || cairn_kv::probe::should_fail("handover")
     {
         // The earlier attempt may have missed the handover, and aborted its intents.
         handed_over.clear();

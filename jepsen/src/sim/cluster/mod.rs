@@ -481,6 +481,8 @@ fn run_on_this_thread(config: &ClusterConfig, probe: &Arc<ClusterProbe>) -> Clus
     db.propose_commit_ts = config.propose_commit_ts;
     if config.swarm {
         swarm::draw_limits(config.seed, &mut store, &mut db);
+        // The set-up and the final checks must survive splits, so they keep their handovers.
+        probe.loses_handovers.store(std::mem::take(&mut db.faults.lose_handovers), Ordering::SeqCst);
         if config.random_sql.as_ref().is_some_and(|scenario| scenario.focus == Some(Feature::BulkWrites)) {
             swarm::favor_bulk_writes(&mut db);
         }
@@ -1234,6 +1236,7 @@ impl ClusterRun<'_> {
         world.harness.trace.note("nemesis", || format!("node {} stays dead", victim + 1));
         world.crash_until(victim, died + CLEANUP_TIMEOUT_MS + CONVERGENCE_TIMEOUT_MS);
         self.stop.store(true, Ordering::SeqCst);
+        self.probe.stop_delays();
         loop {
             self.step_and_restart().await;
             let (clients, elapsed_ms) = (self.clients.load(Ordering::SeqCst), world.now_ms() - died);
@@ -1265,6 +1268,7 @@ impl ClusterRun<'_> {
     async fn converge_and_check(&self, consumers: Option<&Consumers<'_>>) -> Result<(), String> {
         let world = &self.world;
         self.stop.store(true, Ordering::SeqCst);
+        self.probe.stop_delays();
         let start_ms = world.now_ms();
         let mut indexes = BTreeMap::new();
         let find_unfinished = || world.find_unfinished_txn().map_err(|error| error.to_string());

@@ -27,7 +27,10 @@ pub(super) struct ClusterProbe {
     disabled: Vec<String>,
     /// While faults are injected, 1 in this many operations that may fail does.
     failure_ratio: Option<u64>,
+    /// While faults are injected, every handover is lost.
+    pub(super) loses_handovers: AtomicBool,
     has_faults: AtomicBool,
+    skips_delays: AtomicBool,
     rng: SimRng,
 }
 
@@ -45,7 +48,9 @@ impl ClusterProbe {
             limits: if config.swarm { swarm::draw_tunables(config.seed) } else { BTreeMap::new() },
             disabled: config.disabled_safeguards.clone(),
             failure_ratio: rng.choose(&[None, None, Some(20), Some(100)]).filter(|_| config.swarm),
+            loses_handovers: AtomicBool::new(false),
             has_faults: AtomicBool::new(false),
+            skips_delays: AtomicBool::new(false),
             rng,
         }
     }
@@ -57,6 +62,12 @@ impl ClusterProbe {
     pub(super) fn stop_faults(&self) {
         self.has_faults.store(false, Ordering::SeqCst);
         self.model.lock().stop_faults();
+    }
+
+    /// Lets the nodes resolve intents at once. The final checks need a moment without any intent,
+    /// and jobs may commit more often than once per delay.
+    pub(super) fn stop_delays(&self) {
+        self.skips_delays.store(true, Ordering::SeqCst);
     }
 }
 
@@ -85,8 +96,12 @@ impl Probe for ClusterProbe {
     }
 
     fn should_fail(&self, operation: &'static str) -> bool {
-        let fails =
-            self.has_faults.load(Ordering::SeqCst) && self.failure_ratio.is_some_and(|n| self.rng.one_in(n));
+        let fails = match operation {
+            "resolution delay" => return self.skips_delays.load(Ordering::SeqCst),
+            _ if !self.has_faults.load(Ordering::SeqCst) => false,
+            "handover" => self.loses_handovers.load(Ordering::SeqCst),
+            _ => self.failure_ratio.is_some_and(|n| self.rng.one_in(n)),
+        };
         if let Some(trace) = self.trace.get().filter(|_| fails) {
             trace.note("nemesis", || format!("{operation} fails"));
         }

@@ -146,7 +146,7 @@ impl Leaseholder {
     /// Delays intent resolution, so that tests can encounter unresolved intents
     /// ([`crate::DbConfig::resolve_lag_micros`]).
     pub(crate) async fn delay_resolution(&self) {
-        if !self.resolve_lag.is_zero() {
+        if !self.resolve_lag.is_zero() && !cairn_kv::probe::should_fail("resolution delay") {
             self.store.env().runtime.sleep(self.resolve_lag).await;
         }
     }

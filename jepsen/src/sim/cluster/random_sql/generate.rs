@@ -179,7 +179,7 @@ const BULK_WRITES: &[&str] = &[
     "DELETE FROM <t> | INSERT INTO <t> (id, v) SELECT g, <k> FROM generate_series(0, <limit>) g | SELECT * FROM <t>",
     "UPDATE <t> SET v = v + 1 WHERE id BETWEEN <from> AND <to>",
     "UPDATE <t> SET v = (v + <k>) % <limit>",
-"UPDATE <t> SET v = v + 1 | SELECT * FROM <t> WHERE <filter> FOR UPDATE",
+    "UPDATE <t> SET v = v + 1 | SELECT * FROM <t> WHERE <filter> FOR UPDATE",
 ];
 
 const SCHEMA_CHANGES: &[&str] = &[
