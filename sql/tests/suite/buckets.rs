@@ -206,7 +206,10 @@ fn a_row_without_a_key_follows_its_distribution_column() {
              INSERT INTO t SELECT 1, 0, string_agg(md5(g::text), '') FROM generate_series(1, 2000) g
              UPDATE t SET n = 1 WHERE org = 2
              DROP TRIGGER shift ON t; UPDATE t SET org = 9 WHERE org = 3
-             SELECT n, right(body, 32) = md5('2000') FROM t WHERE org = 9 => 1|t",
+             SELECT n, right(body, 32) = md5('2000') FROM t WHERE org = 9 => 1|t
+             INSERT INTO t VALUES (9, 2), (9, 3)
+             DECLARE c CURSOR FOR SELECT FROM t WHERE n = 2; MOVE c; UPDATE t SET org = 4 WHERE CURRENT OF c; UPDATE t SET n = 7 WHERE CURRENT OF c
+             SELECT org, n FROM t ORDER BY n => 9|1,9|3,4|7",
         ).await;
     });
 }

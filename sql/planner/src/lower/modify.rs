@@ -10,13 +10,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_sql_catalog::inheritance_tree::TABLE_OID_ATTNUM;
+use cairn_sql_catalog::rowenc::bucket::BUCKETS;
 use cairn_sql_catalog::tree::{
     Action, Assignment, ConflictTarget, Expr, Form, Id, Modify, NO_POSITION, OnConflict, PRESENT_ATTNUM,
     RowCheck, Target, XMAX_ATTNUM, XMIN_ATTNUM,
 };
 use cairn_sql_catalog::{IndexColumn, IndexDesc, TableDesc};
 use cairn_sql_expr::Scalar;
-use cairn_sql_expr::func::CURRENT_XID;
+use cairn_sql_expr::func::{CURRENT_XID, operator_between};
 use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::{Datum, Oid, Result, Type, TypeKind};
 
@@ -378,6 +379,12 @@ impl Planner<'_> {
         let mut predicates = Vec::new();
         for (index, ty) in columns {
             let args = vec![Scalar::Column { index, ty }, Scalar::Outer { slot: self.slots, ty }];
+            if table.distribution_column().is_some()
+                && table.columns.get(index).is_some_and(|column| column.hidden)
+            {
+                self.slots += 1;
+                return Ok(same_row_in_any_bucket(&args[0], &args[1]));
+            }
             let Some(function) = equality_operator(ty.kind) else { continue };
             predicates.push(Scalar::Call {
                 function,
@@ -389,6 +396,24 @@ impl Planner<'_> {
         }
         Ok(predicates)
     }
+}
+
+/// Returns the conditions that two hidden row ids of a distributed table differ at most in their
+/// bucket, which an update of the distribution column changes.
+fn same_row_in_any_bucket(id: &Scalar, fetched: &Scalar) -> Vec<Scalar> {
+    let call = |symbol: &str, args: Vec<Scalar>, result: TypeKind| Scalar::Call {
+        function: operator_between(symbol, TypeKind::Int8).expect("bigint has the operator"),
+        args,
+        ty: result.into(),
+        position: NO_POSITION,
+    };
+    let bound = |comparison: &str, symbol: &str, mask: i64| {
+        let mask = Scalar::Const { value: Datum::Int8(mask), ty: TypeKind::Int8.into() };
+        let limit = call(symbol, vec![fetched.clone(), mask], TypeKind::Int8);
+        call(comparison, vec![id.clone(), limit], TypeKind::Bool)
+    };
+    let bucket_bits = i64::from(BUCKETS) - 1;
+    vec![bound(">=", "&", !bucket_bits), bound("<=", "|", bucket_bits)]
 }
 
 /// Pairs assignments with their lowered values.
