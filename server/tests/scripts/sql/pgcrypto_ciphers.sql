@@ -1,3 +1,7 @@
+-- Until the extension is created, its names are free.
+CREATE FUNCTION encrypt(bytea, bytea, text) RETURNS text RETURN 'own';
+SELECT encrypt('a', 'k', 'aes'), encrypt('a'::bytea, 'k'::bytea, 'aes'::text);
+DROP FUNCTION public.encrypt(bytea, bytea, text);
 -- The ciphertexts equal those of PostgreSQL, so each system decrypts those of the other.
 CREATE EXTENSION pgcrypto;
 SELECT name, k, md5(string_agg(encrypt(data, key, name) || encrypt_iv(data, key, iv, name), '' ORDER BY n)),

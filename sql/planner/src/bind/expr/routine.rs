@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::descriptor::extension::Extension;
 use cairn_sql_catalog::descriptor::routine::{ArgDesc, is_polymorphic_arg};
 use cairn_sql_catalog::tree::{Call, Expr, Form, Function, NO_POSITION, Select, Statement};
 use cairn_sql_catalog::{RoutineDefinition, RoutineDesc};
@@ -160,6 +161,12 @@ impl Binder<'_> {
             })
             .filter_map(|b| expand_signature(b.args, b.variadic, given.len()));
         let mut candidates: Vec<Vec<Type>> = builtins.map(|params| signature_of(&params)).collect();
+        // The function of an extension that was not created gives way to a user's of its signature.
+        let extension = candidates.first().and_then(|_| Extension::of_function(&call.name.name));
+        if extension.is_some_and(|extension| !self.has_extension(extension.name)) {
+            let oids = |types: &[Type]| types.iter().map(|ty| ty.oid()).collect::<Vec<_>>();
+            candidates.retain(|params| matches.iter().all(|own| oids(&own.param_types) != oids(params)));
+        }
         let builtin_count = candidates.len();
         candidates.extend(matches.iter().map(|candidate| candidate.param_types.clone()));
         match select_candidate(&candidates, &given, self.user_casts()) {
