@@ -344,6 +344,7 @@ impl Txn {
     }
 
     /// Passes a chunk of `scan`, which is within one shard, to `row`.
+    #[boxed]
     async fn read_chunk(
         &mut self,
         handle: ParticipantHandle,
