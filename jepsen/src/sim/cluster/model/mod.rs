@@ -30,6 +30,9 @@ pub struct Model {
     versions: Versions,
     transactions: Transactions,
     ended_remote_txns: BTreeSet<[u64; 4]>,
+    /// Those that have begun again, and that no request has ended since. A shipped transaction whose
+    /// response was lost is resent under the next lease, which declines and ends it.
+    revived_remote_txns: BTreeSet<[u64; 4]>,
     violations: Violations,
 }
 
@@ -57,12 +60,11 @@ impl Model {
             Event::Read(read) => self.transactions.observe_read(read, step),
             Event::RemoteTxn { name, has_ended: true } => {
                 self.ended_remote_txns.insert(name);
+                self.revived_remote_txns.remove(&name);
             }
-            Event::RemoteTxn { name, has_ended: false } => violations.require(
-                !self.ended_remote_txns.contains(&name),
-                "a transaction that has ended takes no locks",
-                || format!("shard, gateway, incarnation and number {name:?}"),
-            ),
+            Event::RemoteTxn { name, has_ended: false } => {
+                self.revived_remote_txns.extend(self.ended_remote_txns.get(&name).copied());
+            }
             Event::Violation { rule, location } => violations.require(false, rule, || location.to_string()),
         }
     }
@@ -87,6 +89,10 @@ impl Model {
     /// Checks all transactions against the versions, and returns the number of reads. Snapshots
     /// promise freshness only if the clocks have stayed within the maximum offset.
     pub fn check_transactions(&mut self, are_clocks_bounded: bool) -> u64 {
+        let revived = &self.revived_remote_txns;
+        self.violations.require(revived.is_empty(), "a transaction that has ended takes no locks", || {
+            format!("shard, gateway, incarnation and number {revived:?}")
+        });
         self.transactions.check(&self.versions, are_clocks_bounded, &mut self.violations)
     }
 
