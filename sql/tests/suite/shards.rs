@@ -566,7 +566,7 @@ fn transaction_with_an_imported_snapshot_can_write() {
         let [catalog_node, _, third_node] = start_with_table_shard(&cluster).await;
         let mut exporter = connect(&cluster, catalog_node).await;
         let mut importer = connect(&cluster, third_node).await;
-        exporter.sql("CREATE TABLE u (id int PRIMARY KEY)").await;
+        importer.sql("CREATE TABLE u (id int PRIMARY KEY)").await;
         for (id, level) in ["REPEATABLE READ", "SERIALIZABLE"].into_iter().enumerate() {
             let begin = format!("BEGIN ISOLATION LEVEL {level}");
             let name = exporter.sql(&format!("{begin}; SELECT pg_export_snapshot()")).await.remove(0);
