@@ -123,8 +123,10 @@ pub fn classify_error(state: &str, message: &str, sql: &str, is_historical: bool
     match state {
         // The table did not exist yet, or the time is in the future because a clock was set back.
         "42P01" | "22023" if is_historical => OpError::TooOld,
-        // A full disk, a conflict or a canceled statement.
-        "53100" | "40001" | "40P01" | "57014" => OpError::Retry(message),
+        // A full disk, which its drill recognizes by the code.
+        "53100" => OpError::Retry(format!("{state} {message}")),
+        // A conflict or a canceled statement.
+        "40001" | "40P01" | "57014" => OpError::Retry(message),
         "23505" => OpError::Duplicate,
         "23503" => OpError::ForeignKey,
         "72000" => OpError::TooOld,
