@@ -17,7 +17,6 @@
 //! commit.
 
 mod exclusion;
-mod lookahead;
 mod prefetch;
 mod temporal;
 
@@ -820,11 +819,10 @@ impl ForeignKeyChecks {
         let needs_final_check = |removed: &RemovedKey<'_>| {
             matches!(removed.action(), ReferentialAction::NoAction | ReferentialAction::SetDefault)
         };
-        let (mut next, mut has_final_checks, mut locked, mut narrow_levels) = (0, false, None, 0);
+        let (mut next, mut has_final_checks, mut locked) = (0, false, None);
         while next < events.parent_changes.len() {
             let removed = self.next_removed_keys(events, &mut next)?;
             has_final_checks |= removed.iter().any(needs_final_check);
-            self.look_ahead(cx, &removed, &mut narrow_levels, events).await?;
             locked = self.run_actions(cx, removed, events).await?;
         }
         next = 0;

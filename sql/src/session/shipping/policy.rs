@@ -139,7 +139,9 @@ pub(super) fn check_plan_shippable(executable: &Executable) -> Result<(), Declin
 /// request could also commit.
 pub(super) fn check_benefit(executable: &Executable, is_whole_txn: bool) -> Result<(), DeclineReason> {
     let plan = &executable.plan;
-    let uses_others = executable.tables.len() > 1 || !plan.sequences.is_empty();
+    let mut written = plan.constraints.tables.values();
+    let uses_others = !plan.sequences.is_empty()
+        || written.any(|table| !table.incoming_keys.is_empty() || !table.outgoing_keys.is_empty());
     let saves_requests = match &executable.direct {
         Some(PointPlan::Read(_)) => false,
         Some(PointPlan::Insert(insert)) if insert.can_defer_unique_checks() => uses_others,

@@ -13,9 +13,10 @@ use std::sync::Arc;
 
 use cairn_raft::store::FIRST_SHARD;
 use cairn_sql::session::SqlNode;
+use cairn_txn::{DbConfig, ShippingMode};
 
 use crate::cluster::{Cluster, NODES, id};
-use crate::nodes::Client;
+use crate::nodes::{Client, config};
 
 const LEVELS: [&str; 3] = ["read committed", "repeatable read", "serializable"];
 
@@ -25,6 +26,10 @@ struct Nodes {
     leaseholder: Arc<SqlNode>,
     gateway: Arc<SqlNode>,
     gateway_index: usize,
+}
+
+fn shipping_config() -> DbConfig {
+    DbConfig { shipping: ShippingMode::Auto, ..config() }
 }
 
 /// Starts the cluster, runs `schema`, and starts a new shard at each table and key in `splits`.

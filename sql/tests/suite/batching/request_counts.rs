@@ -1,6 +1,6 @@
 //! The requests and round trips of statements at a node without leases.
 
-use super::{LEVELS, Nodes, start};
+use super::{LEVELS, Nodes, shipping_config, start};
 use crate::cluster::{Cluster, NODES, delayed, id};
 use crate::nodes::{Client, config};
 use crate::sink::TextSink;
@@ -190,7 +190,7 @@ const CHAINS: &str = "
 #[test]
 fn a_long_cascade_needs_no_requests_per_level() {
     for level in LEVELS {
-        let cluster = Cluster::new(0, config());
+        let cluster = Cluster::new(0, shipping_config());
         cluster.run(async {
             let nodes = start(&cluster, CHAINS, &[]).await;
             let (mut other, mut client) =
@@ -198,13 +198,13 @@ fn a_long_cascade_needs_no_requests_per_level() {
             client.sql(&format!("SET default_transaction_isolation = '{level}'")).await;
             let delete = "DELETE FROM reply WHERE id = 3";
             let cost = measure(&cluster, &nodes, &mut client, delete, 0).await;
-            assert!(cost.requests < 100, "{level}: {cost:?}");
+            assert_eq!(cost.requests, 1, "{level}: {cost:?}");
             assert_eq!(
                 client.sql(&format!("BEGIN; {delete}; SELECT count(*) FROM reply; ROLLBACK")).await,
                 ["12"]
             );
 
-            // The chain is cut after the lookahead has read it.
+            // The chain is cut while the cascade waits.
             other.sql("BEGIN; UPDATE reply SET upon = NULL WHERE id = 301").await;
             futures_util::join!(client.sql(delete), other.sql("SELECT pg_sleep(0.5); COMMIT"));
             assert_eq!(client.sql("SELECT count(*) FROM reply").await, ["313"], "{level}");
