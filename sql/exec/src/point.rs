@@ -10,7 +10,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::encoding;
 use cairn_sql_catalog::TableDesc;
-use cairn_sql_catalog::rowenc::MAX_KEY_BYTES;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::large_value::{self, StoredRow, has_references};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
@@ -19,7 +18,7 @@ use cairn_sql_expr::{Program, Scalar, SequenceRef, collect_sequences};
 use cairn_sql_planner::plan::access::AccessPlan;
 use cairn_sql_planner::plan::physical::{Node, Op};
 use cairn_sql_planner::plan::{FastPathKind, QueryPlan, WriteConstraints};
-use cairn_sql_types::{Datum, Result, SqlError, SqlState, TextContext, TypeKind};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
 use cairn_txn::{LockStrength, Txn, WritePredictor};
 
 use crate::Context;
@@ -369,12 +368,7 @@ impl PointPlan {
         };
         // The buffers outlive the statement, and an idle session must not hold a large value.
         buffers.out.clear();
-        match self {
-            PointPlan::Insert(plan) if plan.can_defer_unique_checks() => {
-                plan.drop_large_values(&mut buffers.row)
-            }
-            _ => buffers.row.clear(),
-        }
+        buffers.row.clear();
         outcome
     }
 }
@@ -513,36 +507,6 @@ impl PointDelete {
 }
 
 impl PointInsert {
-    /// Returns whether [`PointInsert::unique_violation`] can describe a duplicate afterwards.
-    pub fn can_defer_unique_checks(&self) -> bool {
-        self.writer.members.is_none()
-    }
-
-    /// Frees the large values of `row` that [`PointInsert::unique_violation`] does not need.
-    fn drop_large_values(&self, row: &mut [Datum]) {
-        let table = &self.writer.table;
-        for (column, value) in row.iter_mut().enumerate().take(table.columns.len()) {
-            if value.heap_size() > MAX_KEY_BYTES
-                && !table.indexes.iter().any(|index| index.unique && index.uses(table, column))
-            {
-                *value = Datum::Null;
-            }
-        }
-    }
-
-    /// Returns the error for the last row that this plan inserted with `buffers`, if `key` is one
-    /// of its unique keys.
-    pub fn unique_violation(
-        &self,
-        key: &[u8],
-        buffers: &PointBuffers,
-        text: &TextContext,
-    ) -> Option<SqlError> {
-        let (index, _) =
-            self.writer.unique_keys(&buffers.row, text).into_iter().find(|(_, own)| own == key)?;
-        Some(self.writer.unique_violation(index, &buffers.row, text))
-    }
-
     async fn run(
         &self,
         cx: &mut Context<'_>,

@@ -12,7 +12,6 @@
 mod advisory;
 mod api;
 pub(crate) mod apply;
-mod autocommit_insert;
 mod catalog_source;
 pub(crate) mod commands;
 mod context;
@@ -294,7 +293,8 @@ pub struct Session {
     /// Whether the connection calls [`Session::run_post_commit`] after each response.
     defers_post_commit: bool,
     shipping: shipping::ShippingState,
-    autocommit_insert: autocommit_insert::AutocommitInsert,
+    /// See [`Session::set_sync_follows`].
+    sync_follows: bool,
     /// See [`Session::last_commit`].
     last_commit: Option<cairn_txn::txn::SerialPosition>,
     /// Remaining work of the last commit.
@@ -456,7 +456,7 @@ impl Session {
             notifications,
             defers_post_commit: false,
             shipping: Default::default(),
-            autocommit_insert: Default::default(),
+            sync_follows: false,
             last_commit: None,
             post_commit: None,
         }
@@ -507,6 +507,12 @@ impl Session {
     /// response. A commit can then be acknowledged before it is applied.
     pub fn defer_post_commit(&mut self) {
         self.defers_post_commit = true;
+    }
+
+    /// Tells the session whether a Sync directly follows the next Execute message. If so, the
+    /// statement may commit its implicit transaction early.
+    pub fn set_sync_follows(&mut self, sync_follows: bool) {
+        self.sync_follows = sync_follows;
     }
 
     /// Runs the remaining work of the last commit. Other transactions may be waiting for it, and

@@ -528,13 +528,7 @@ impl Session {
         // A query that is fetched in parts reads on after its first rows were sent.
         let runs_to_end = fetch.max_rows == 0 || executable.plan.changes_rows || executable.direct.is_some();
         let scope = (footprint, attempt.may_restart && runs_to_end && !fetch.open_only);
-        let mut outcome = self.execute_query((&compiled, &*prepared.text), scope, params, fetch, sink).await;
-        if self.txn.as_ref().is_some_and(|txn| txn.txn.locks.defers_unique_checks()) {
-            outcome = Box::pin(self.finish_autocommit_insert(executable, outcome, (sink, before_rows))).await;
-            if self.txn.is_none() {
-                return outcome;
-            }
-        }
+        let outcome = self.execute_query((&compiled, &*prepared.text), scope, params, fetch, sink).await;
         if let Some(planned_with) = self.take_revalidation(outcome.as_ref().err())
             && let Err(error) = self.revalidate(executable, &planned_with).await
         {
@@ -654,10 +648,6 @@ impl Session {
             txn.txn.writes.read_as_of(point);
         }
         if let Some(direct) = executable.direct.as_ref().filter(|_| !fetch.open_only) {
-            // A commit under advisory locks needs a lock of its own first.
-            if fetch.is_last && !self.has_advisory && txn.can_defer_unique_checks(direct) {
-                txn.txn.defer_unique_checks();
-            }
             let (memory, txn_continues) = (MemoryAccount::new(usize::MAX), txn.explicit);
             let mut cx = txn.context(&self.node, &mut eval, &memory, &self.cancel);
             let before_rows = sink.mark();
@@ -665,9 +655,7 @@ impl Session {
             let rows = direct.run(&mut cx, txn_continues, &mut self.scratch, &mut output).await?;
             sink.check_rows()?;
             // Take the deferred table locks even if the statement touched no row.
-            if !(txn.txn.locks.defers_unique_checks() && Box::pin(txn.txn.defer_locks_to_commit()).await?) {
-                txn.txn.take_deferred_locks(true).await?;
-            }
+            txn.txn.take_deferred_locks(true).await?;
             if txn.needs_snapshot_check() && !plan.changes_rows && !plan.locks_rows {
                 Box::pin(txn.txn.read_ts()).await?;
             }

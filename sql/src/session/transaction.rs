@@ -19,7 +19,6 @@ use cairn_sql_catalog::settings::{SavedSettings, TxnModes};
 use cairn_sql_catalog::{Catalog, Descriptor, TableDesc};
 use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_ddl::index::indexed_objects;
-use cairn_sql_exec::point::PointPlan;
 use cairn_sql_exec::{Context, MemoryAccount};
 use cairn_sql_expr::EvalContext;
 use cairn_sql_parser::ast::{self, TransactionModes};
@@ -481,8 +480,6 @@ impl Session {
         if outcome.is_ok() {
             self.cursors.commit();
             self.last_commit = txn.txn.serial_position();
-        } else {
-            self.autocommit_insert.duplicate = txn.txn.participants.deferred_duplicate();
         }
         self.end_portals();
         self.finish_changes(&txn);
@@ -1053,17 +1050,6 @@ impl Transaction {
     /// Returns whether the statement runs without table locks and has no snapshot yet.
     pub(super) fn needs_snapshot_check(&self) -> bool {
         self.unlocked.is_some() && self.txn.snapshot.current().is_none()
-    }
-
-    /// Returns whether `plan`, as the last statement, is an INSERT that makes up the whole
-    /// transaction and whose table locks are deferred.
-    pub(super) fn can_defer_unique_checks(&self, plan: &PointPlan) -> bool {
-        self.unlocked.is_some()
-            && matches!(plan, PointPlan::Insert(insert) if insert.can_defer_unique_checks())
-            && !self.explicit
-            && !self.shared
-            && self.is_untouched()
-            && self.changes.has_no_overlay()
     }
 
     /// Returns the object locks that a plan needs and the transaction does not hold.

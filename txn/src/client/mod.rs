@@ -95,8 +95,6 @@ pub struct LeaseholderClient {
     unresponsive: Arc<Mutex<BTreeSet<NodeId>>>,
     /// The newest catalog version in any response.
     catalog_version: Mutex<CatalogVersion>,
-    /// The newest [`Response::own_catalog_commits`], with its lease.
-    own_catalog_commits: Mutex<CatalogVersion>,
     /// The highest [`Response::partial_change_at`].
     partial_change_at: AtomicU64,
     heartbeat_seq: AtomicU64,
@@ -225,7 +223,6 @@ impl LeaseholderClient {
             peers: Mutex::default(),
             unresponsive: Arc::default(),
             catalog_version: Mutex::default(),
-            own_catalog_commits: Mutex::default(),
             partial_change_at: AtomicU64::new(0),
             heartbeat_seq: AtomicU64::new(0),
             // In a cluster, start with an impossible state to force a first heartbeat. The
@@ -392,11 +389,6 @@ impl LeaseholderClient {
     /// Returns the newest catalog version in any response.
     pub fn catalog_version(&self) -> CatalogVersion {
         *self.catalog_version.lock()
-    }
-
-    /// Returns the newest count of this node's own catalog commits in any response.
-    pub(crate) fn own_catalog_commits(&self) -> CatalogVersion {
-        *self.own_catalog_commits.lock()
     }
 
     /// Returns the highest mark in any response ([`crate::gateway::partial_changes`]).
@@ -872,8 +864,6 @@ impl LeaseholderClient {
         let catalog_version = CatalogVersion { lease: response.lease, count: response.catalog_commit_count };
         let before = {
             // Responses may arrive out of order.
-            let mut own = self.own_catalog_commits.lock();
-            *own = CatalogVersion { count: response.own_catalog_commits, ..catalog_version }.max(*own);
             let mut newest = self.catalog_version.lock();
             let before = *newest;
             *newest = catalog_version.max(before);
@@ -1133,21 +1123,9 @@ impl RemoteTxnHandle {
         body: RequestBody,
         cancel: &CancelToken,
     ) -> Result<CommitStatus, TxnError> {
-        self.commit_with_locks(body, None, cancel).await
-    }
-
-    /// Like [`Self::commit`], but the leaseholder first takes the locks on `objects`.
-    pub async fn commit_with_locks(
-        &mut self,
-        body: RequestBody,
-        objects: Option<ObjectLocks>,
-        cancel: &CancelToken,
-    ) -> Result<CommitStatus, TxnError> {
-        assert!(objects.is_none() || !self.is_open(), "only a first request commits with locks");
-        let has_locks = objects.is_some();
         let is_commit = matches!(body, RequestBody::Commit(_));
         self.has_unanswered_commit = true;
-        let reply = self.send_next(body, objects, None, cancel).await;
+        let reply = self.send_next(body, None, None, cancel).await;
         self.has_unanswered_commit = matches!(reply, Err(RequestError::Unknown(_) | RequestError::Abandoned));
         let is_over = match &reply {
             Ok(_) | Err(RequestError::UnknownTxn) => true,
@@ -1165,13 +1143,6 @@ impl RemoteTxnHandle {
                 self.txn = TxnRef { number: 0, request_seq: 0, ..self.txn };
                 self.is_ended = false;
                 Ok(CommitStatus::NotCommitted)
-            }
-            Err(RequestError::Failed(TxnError::StaleCatalog)) if has_locks => {
-                // It has had no effect, and can be sent again as the first request of a new
-                // transaction.
-                self.txn = TxnRef { number: 0, request_seq: 0, ..self.txn };
-                self.is_ended = false;
-                Err(TxnError::StaleCatalog)
             }
             Err(RequestError::WrongShard) => Ok(CommitStatus::WrongShard),
             Ok(_) => Err(TxnError::Ambiguous("the response is malformed".into())),

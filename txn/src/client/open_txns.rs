@@ -358,11 +358,10 @@ impl OpenTxns {
                 open.locks.push(OpenLock { key: key.clone(), strength: strength.to_wire(), observed_ts });
             }
         }
-        let objects = sent.objects.iter().map(|ObjectLock { key, strength, must_be_absent }| OpenLock {
+        let objects = sent.objects.iter().map(|ObjectLock { key, strength, .. }| OpenLock {
             key: key.clone(),
             strength: *strength,
-            // If the key has a tombstone, the transaction is not resumed, but retried.
-            observed_ts: must_be_absent.then_some(0),
+            observed_ts: None,
         });
         for lock in objects.chain(sent.acquired_locks(response)) {
             if !open.locks.iter().rev().take(DEDUP_WINDOW).any(|known| *known == lock) {

@@ -803,6 +803,7 @@ impl Leaseholder {
     }
 
     /// Locks objects, then checks the catalog version. They stay locked even if that check fails.
+    /// Only gateways of release 0.1 set `own_catalog_commits` and `must_be_absent`.
     async fn lock_objects(
         &self,
         ctx: &mut SequencedContext<'_>,

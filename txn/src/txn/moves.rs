@@ -43,11 +43,7 @@ macro_rules! following_moves {
         loop {
             let followed = $txn.moves.count;
             match $operation {
-                Err(error)
-                    if $crate::txn::moves::is_move(&error)
-                        && !$txn.locks.defers_unique_checks()
-                        && $may_repeat =>
-                {
+                Err(error) if $crate::txn::moves::is_move(&error) && $may_repeat => {
                     if let Err(error) = $txn.follow_moves().await {
                         break Err(error);
                     }

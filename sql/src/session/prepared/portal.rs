@@ -508,7 +508,7 @@ impl Session {
             None => None,
         };
         if let Some((prepared, compiled, params, read_point)) = query {
-            let is_last = std::mem::take(&mut self.autocommit_insert.sync_follows);
+            let is_last = std::mem::take(&mut self.sync_follows);
             let fetch = FetchOptions {
                 formats: &portal.formats,
                 max_rows,

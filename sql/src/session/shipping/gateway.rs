@@ -113,7 +113,7 @@ impl Session {
         if !self.begin_shippable() {
             return None;
         }
-        let is_last = is_last || !work.is_simple && self.autocommit_insert.sync_follows;
+        let is_last = is_last || !work.is_simple && self.sync_follows;
         let mut fetch =
             FetchOptions { formats: &work.formats, describe: work.is_simple, is_last, ..FetchOptions::ALL };
         for _ in 0..=MAX_INTERRUPTIONS {

@@ -144,7 +144,6 @@ pub(super) fn check_benefit(executable: &Executable, is_whole_txn: bool) -> Resu
         || written.any(|table| !table.incoming_keys.is_empty() || !table.outgoing_keys.is_empty());
     let saves_requests = match &executable.direct {
         Some(PointPlan::Read(_)) => false,
-        Some(PointPlan::Insert(insert)) if insert.can_defer_unique_checks() => uses_others,
         Some(_) => is_whole_txn || uses_others,
         None => executable.writes || executable.calls_routines || dependent_reads(&plan.root) > 1,
     };

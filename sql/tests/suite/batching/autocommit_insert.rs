@@ -1,12 +1,12 @@
-//! A single-row INSERT whose locks and uniqueness checks are sent with its commit.
+//! A single-row INSERT that runs and commits in one request.
 
 use std::cell::Cell;
 
 use cairn_kv::sim::Link;
 
-use super::{LEVELS, Nodes, start};
+use super::{LEVELS, Nodes, shipping_config, start};
 use crate::cluster::{Cluster, NODES, id};
-use crate::nodes::{Client, config};
+use crate::nodes::Client;
 use crate::sink::TextSink;
 
 const SCHEMA: &str = "CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (1);
@@ -18,7 +18,7 @@ const SCHEMA: &str = "CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO pare
 /// Runs a test with one shard, and with `plain` and `t` in shards of their own.
 fn with_nodes(test: impl AsyncFn(&Cluster, Nodes)) {
     for splits in [&[][..], &[("plain", 0), ("t", 0)]] {
-        let cluster = Cluster::new(0, config());
+        let cluster = Cluster::new(0, shipping_config());
         cluster.run(async { test(&cluster, start(&cluster, SCHEMA, splits).await).await });
     }
 }
@@ -135,7 +135,7 @@ fn obeys_a_revocation_at_another_node() {
 
 #[test]
 fn a_resent_commit_does_not_find_its_own_row() {
-    let cluster = Cluster::new(0, config());
+    let cluster = Cluster::new(0, shipping_config());
     cluster.run(async {
         let nodes = start(&cluster, SCHEMA, &[]).await;
         let (mut client, first) = (Client::new(&nodes.gateway, 2), (nodes.gateway_index + 1) % NODES);

@@ -88,8 +88,6 @@ pub(crate) struct RemoteParticipant {
     locked: Option<(Bytes, Visibility, LockResponse)>,
     /// No intent at this participant has a higher sequence number.
     max_intent_seq: SeqNum,
-    /// The key that a deferred uniqueness check has found taken.
-    pub(crate) duplicate: Option<Bytes>,
     /// Number of intent batches written to this participant.
     flushes: u64,
     /// Object locks to send with the next sequenced request.
@@ -105,8 +103,6 @@ pub(crate) struct RemoteParticipant {
 struct PendingObjectLocks {
     locks: Vec<ObjectLock>,
     expected: CatalogVersion,
-    /// Set if the commit is to carry the locks; see [`ObjectLocks::own_catalog_commits`].
-    own_catalog_commits: Option<u64>,
 }
 
 impl PendingObjectLocks {
@@ -115,7 +111,7 @@ impl PendingObjectLocks {
         ObjectLocks {
             locks: self.locks.clone(),
             expected_catalog: planned.map(WireCatalogVersion::from),
-            own_catalog_commits: self.own_catalog_commits,
+            own_catalog_commits: None,
         }
     }
 }
@@ -165,7 +161,6 @@ impl RemoteParticipant {
             local_scan: None,
             prefetched: Prefetched::default(),
             max_intent_seq: 0,
-            duplicate: None,
             locked: None,
             flushes: 0,
             deferred: None,
@@ -274,8 +269,7 @@ impl RemoteParticipant {
         let is_catalog_lock =
             matches!(&body, RequestBody::Lock(lock) if ctx.db.config.is_catalog_lock(&lock.key));
         let response =
-            self.handle.send_sequenced(body, is_catalog_lock, objects, ctx.expected_catalog, cancel).await;
-        let response = response.inspect_err(|error| self.note_duplicate(error))?;
+            self.handle.send_sequenced(body, is_catalog_lock, objects, ctx.expected_catalog, cancel).await?;
         (self.catalog_version, self.is_catalog_version_fresh) = (Some(response.catalog_version), true);
         self.is_multi_shard = response.is_multi_shard;
         for lock in self.deferred.take().into_iter().flat_map(|deferred| deferred.locks) {
@@ -283,12 +277,6 @@ impl RemoteParticipant {
             locks.record_lock(lock.key, hash, strength, 0);
         }
         Ok(response)
-    }
-
-    fn note_duplicate(&mut self, error: &TxnError) {
-        if let TxnError::Exists { key } = error {
-            self.duplicate = Some(key.clone());
-        }
     }
 
     /// Sends an idempotent request. `moves_snapshot` indicates that it acquires or advances the
@@ -606,11 +594,7 @@ impl RemoteParticipant {
         objects: impl IntoIterator<Item = (Bytes, LockStrength)>,
         expected: CatalogVersion,
     ) {
-        let deferred = self.deferred.get_or_insert(PendingObjectLocks {
-            locks: Vec::new(),
-            expected,
-            own_catalog_commits: None,
-        });
+        let deferred = self.deferred.get_or_insert(PendingObjectLocks { locks: Vec::new(), expected });
         deferred.locks.extend(objects.into_iter().map(|(key, strength)| ObjectLock::new(key, strength)));
         deferred.expected = expected;
     }
@@ -870,24 +854,16 @@ impl RemoteParticipant {
         reads: &ReadSet,
         writes: CommitWrites,
     ) -> Result<Timestamp, TxnError> {
-        let deferred = if self.commits_with_locks() { self.deferred.take() } else { None };
-        let objects = deferred.as_ref().map(|deferred| deferred.to_wire(Some(deferred.expected)));
         let reads = self.send_excess_reads(ctx, locks, reads).await?;
         let mut commit = commit_request(ctx, &writes, reads);
         commit.lease = self.client().newest_lease();
         let cancel = &ctx.options.cancel;
-        let mut status =
-            self.handle.commit_with_locks(RequestBody::Commit(commit.clone()), objects.clone(), cancel).await;
-        if matches!(status, Ok(CommitStatus::NotCommitted)) {
+        let mut status = self.handle.commit(RequestBody::Commit(commit.clone()), cancel).await?;
+        if matches!(status, CommitStatus::NotCommitted) {
             // The response revealed the current lease.
             commit.lease = self.client().newest_lease();
-            status = self.handle.commit_with_locks(RequestBody::Commit(commit), objects, cancel).await;
+            status = self.handle.commit(RequestBody::Commit(commit), cancel).await?;
         }
-        if matches!(status, Err(TxnError::StaleCatalog)) {
-            // The commit may be repeated under the new catalog version.
-            self.deferred = deferred;
-        }
-        let status = status.inspect_err(|error| self.note_duplicate(error))?;
         self.finish_commit(ctx, &writes.identity, status).await
     }
 

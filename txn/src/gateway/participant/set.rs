@@ -13,7 +13,6 @@ use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 use cairn_raft::{ShardId, unless_injected};
@@ -135,17 +134,6 @@ impl Participants {
     /// Returns whether the transaction holds row locks, as opposed to object locks only.
     pub fn has_locked_rows(&self) -> bool {
         self.iter().any(|state| state.locks.row_lock_count() > 0)
-    }
-
-    /// Returns whether the commit will carry the deferred locks.
-    pub fn commits_with_locks(&self) -> bool {
-        matches!(&self[self.last_used()].participant, Participant::Remote(remote) if remote.commits_with_locks())
-    }
-
-    /// Returns the key that a deferred uniqueness check has found taken, even after the commit has
-    /// failed.
-    pub fn deferred_duplicate(&mut self) -> Option<Bytes> {
-        self.remotes_mut().find_map(|remote| remote.duplicate.take())
     }
 
     /// Cancels the validation of the spans that were scanned at `ts` from the sequence number

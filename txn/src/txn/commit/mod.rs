@@ -60,10 +60,8 @@ impl Txn {
             return Ok(self.finish());
         }
         self.participants.last_used_mut().participant.set_early_ack(early_ack);
-        if !self.participants.commits_with_locks() || !self.snapshot.read_ts().is_zero() {
-            // Only `Txn::commit_without_snapshot` can repeat a commit after a catalog change.
-            self.locks.set_plan_validator(None);
-        }
+        // A commit cannot be repeated after a catalog change.
+        self.locks.set_plan_validator(None);
         let is_read_only = !self.has_writes();
         let may_move = !self.db.store().is_alone();
         let result = following_moves!(
@@ -101,9 +99,6 @@ impl Txn {
             && self.writes.buffer().iter().any(|(key, _)| self.snapshot.is_exempt_from_snapshot(key))
         {
             self.flush_buffer(true).await?;
-        }
-        if self.locks.defers_unique_checks() && self.snapshot.read_ts().is_zero() {
-            return self.commit_without_snapshot().await;
         }
         if self.db.is_multi_shard() && self.has_writes() && self.relies_on_other_shards() {
             self.check_partial_changes().await?;
@@ -173,10 +168,9 @@ impl Txn {
         if self.writes.buffer().is_empty() && must_recheck_references && self.options.tracks_reads() {
             self.validate_references_at_snapshot().await?;
         }
-        if self.db.is_multi_shard() && !self.participants.commits_with_locks() {
+        if self.db.is_multi_shard() {
             return self.commit_multi_shard().await;
         }
-        // There is only one shard, or `Txn::defer_locks_to_commit` has chosen it.
         let handle = self.last_used();
         if self.writes.buffer().is_empty() {
             let confirm_at = if self.participants[handle].must_confirm_locks(&self.db, false) {

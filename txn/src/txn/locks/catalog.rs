@@ -81,8 +81,6 @@ impl Txn {
         let (validator, plan) =
             self.locks.plan_validator.clone().filter(|_| may_follow).ok_or(TxnError::StaleCatalog)?;
         let is_concurrent = is_watched && !self.snapshot.is_pending();
-        // The validator also checks for this node's changes, so count those first.
-        let own_commits = self.participants.last_used_mut().participant.own_catalog_commits();
         let version = validator.revalidate(plan, is_concurrent).await;
         self.check_running()?;
         let version = version.ok_or(TxnError::StaleCatalog)?;
@@ -97,12 +95,7 @@ impl Txn {
                 state.participant.defer_locks(&[], self.db.expected_version_at(state.shard_id, version));
             }
         }
-        let participant = &mut self.participants.last_used_mut().participant;
-        if own_commits.is_none_or(|own| participant.expect_own_commits(own)) {
-            Ok(())
-        } else {
-            Err(TxnError::StaleCatalog)
-        }
+        Ok(())
     }
 
     pub(crate) fn has_deferred_locks(&self) -> bool {

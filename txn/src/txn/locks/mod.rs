@@ -4,7 +4,6 @@
 //! Locks on catalog objects may involve several shards ([`crate::gateway::catalog`]).
 
 pub(crate) mod catalog;
-mod insert;
 pub(crate) mod prefetch;
 
 use std::sync::Arc;
@@ -39,8 +38,6 @@ pub struct PendingLocks {
     plan_validator: Option<(Arc<dyn PlanValidator>, OpaquePlan)>,
     /// Set while the running statement expects locks ([`Txn::expect_locks`]).
     prefetch: Option<Box<LockPrefetch>>,
-    /// See [`Txn::defer_unique_checks`].
-    defers_unique_checks: bool,
     /// See [`PendingLocks::lock_before_reads`].
     precede_reads: bool,
     timed_out_lock: Option<(Bytes, LockStrength)>,
@@ -58,11 +55,6 @@ impl PendingLocks {
         self.precede_reads
     }
 
-    /// Returns whether [`Txn::defer_unique_checks`] applies to the running statement.
-    pub fn defers_unique_checks(&self) -> bool {
-        self.defers_unique_checks
-    }
-
     /// Names the only plan that relies on [`crate::Snapshot::expect_catalog_version`] or
     /// [`Txn::defer_locks`]. While it is valid, a request that meets a newer catalog version is
     /// repeated under that one.
@@ -77,7 +69,7 @@ impl PendingLocks {
 
     #[inline]
     pub(crate) fn begin_statement(&mut self) {
-        (self.prefetch, self.defers_unique_checks) = (None, false);
+        self.prefetch = None;
     }
 }
 

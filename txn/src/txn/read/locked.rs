@@ -44,9 +44,6 @@ impl Txn {
     /// Locks a key that is about to be inserted, and returns whether it already exists.
     #[boxed]
     pub async fn is_duplicate_key(&mut self, key: &[u8]) -> Result<bool, TxnError> {
-        if self.locks.defers_unique_checks() && self.try_defer_unique_check(key).await? {
-            return Ok(false);
-        }
         // As in PostgreSQL, a duplicate is reported regardless of the snapshot.
         let lock = Locking { on_newer: OnNewer::FindDuplicate, ..Locking::UPSERT };
         let found = self.get_locked(key, lock).await;

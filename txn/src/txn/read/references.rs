@@ -162,10 +162,6 @@ impl Txn {
         if !locks.is_empty() {
             self.release_unused_locks().await?;
         }
-        if self.locks.defers_unique_checks() && self.db.is_multi_shard() {
-            // They come first, and may be at another shard.
-            self.take_deferred_locks(true).await?;
-        }
         for (position, exists) in
             unverified.into_iter().zip(self.read_references(&to_check, locks, read).await?)
         {

@@ -190,11 +190,9 @@ impl Txn {
 
     /// Writes the buffer as intents if the log has filled it.
     pub async fn flush_log(&mut self) -> Result<(), TxnError> {
-        if self.is_buffer_filled_by_log() { self.flush_buffer(false).await } else { Ok(()) }
-    }
-
-    pub(crate) fn is_buffer_filled_by_log(&self) -> bool {
-        self.writes.log.is_some() && self.writes.buffer.bytes() > self.db.config.max_buffer_bytes
+        let is_full =
+            self.writes.log.is_some() && self.writes.buffer.bytes() > self.db.config.max_buffer_bytes;
+        if is_full { self.flush_buffer(false).await } else { Ok(()) }
     }
 }
 

@@ -120,9 +120,4 @@ impl RemoteParticipant {
         let has_same_version = then.read_ts == at || then.read_ts < at && !value.newer;
         (has_same_intents && has_same_version).then_some(value)
     }
-
-    /// Returns whether the commit will carry the deferred locks.
-    pub(crate) fn commits_with_locks(&self) -> bool {
-        self.deferred.as_ref().is_some_and(|deferred| deferred.own_catalog_commits.is_some())
-    }
 }

@@ -4,7 +4,6 @@
 use bytes::Bytes;
 
 use crate::gateway::participant::{Participant, RequestContext};
-use crate::rpc::ObjectLock;
 use crate::state::held_locks::HeldLocks;
 use crate::{CatalogVersion, LockStrength, TxnError};
 
@@ -49,39 +48,5 @@ impl Participant {
         };
         let locks = deferred.locks.extract_if(.., |lock| condition(&lock.key));
         locks.filter_map(|lock| Some((lock.key.clone(), lock.strength().ok()?))).collect()
-    }
-
-    /// Appends a key that must be absent to the deferred locks. Returns false if there are none.
-    pub(crate) fn defer_unique_check(&mut self, key: &[u8]) -> bool {
-        let Some(deferred) = self.as_remote().and_then(|remote| remote.deferred.as_mut()) else {
-            return false;
-        };
-        let lock = ObjectLock::new(Bytes::copy_from_slice(key), LockStrength::NO_KEY_UPDATE);
-        deferred.locks.push(ObjectLock { must_be_absent: true, ..lock });
-        true
-    }
-
-    /// Leaves the deferred locks to the commit. Returns false if there are none, or if the commit
-    /// would not be the first request.
-    pub(crate) fn defer_locks_to_commit(&mut self) -> bool {
-        let Some(remote) = self.as_remote().filter(|remote| !remote.handle.is_open()) else { return false };
-        let own = remote.handle.client.own_catalog_commits();
-        self.expect_own_commits(own)
-    }
-
-    /// If the commit is to carry the locks, returns the number of this node's catalog commits that
-    /// the leaseholder has reported.
-    pub(crate) fn own_catalog_commits(&mut self) -> Option<CatalogVersion> {
-        let remote = self.as_remote().filter(|remote| remote.commits_with_locks())?;
-        Some(remote.handle.client.own_catalog_commits())
-    }
-
-    /// Makes the deferred locks conditional on that number. Returns false if it is of another lease.
-    pub(crate) fn expect_own_commits(&mut self, own: CatalogVersion) -> bool {
-        let Some(deferred) = self.as_remote().and_then(|remote| remote.deferred.as_mut()) else {
-            return false;
-        };
-        deferred.own_catalog_commits = (own.lease == deferred.expected.lease).then_some(own.count);
-        deferred.own_catalog_commits.is_some()
     }
 }
