@@ -251,6 +251,10 @@ pub struct TestingKnobs {
     pub forget_shipped_reads: bool,
     /// Does not report the locks of a shipped statement to the next leaseholder.
     pub forget_shipped_locks: bool,
+    /// Hides a transaction's intents from its shipped statements.
+    pub hide_intents_from_worker: bool,
+    /// Commits a shipped statement although its gateway has revoked the permission.
+    pub commit_after_revocation: bool,
     /// Does not verify the keys that a shipped statement has assumed to exist.
     pub unverified_assumptions: bool,
     /// Trusts slot versions taken under a different lease.

@@ -54,6 +54,10 @@ pub enum TxnEvent<'a> {
     RestartStatement,
     /// The transaction is a worker's copy of another, whose snapshot was requested earlier.
     InheritSnapshot,
+    /// The transaction, whose intents have this id, ships the statement with this sequence number.
+    LendWrites(crate::mvcc::TxnId, SeqNum),
+    /// The transaction is the copy for that statement, and sees the same writes.
+    InheritWrites(crate::mvcc::TxnId, SeqNum),
     /// The transaction takes over what its copy with this node and id has done.
     Join(NodeId, u64),
     /// All reads are discarded.

@@ -24,6 +24,11 @@ pub struct NoticeQueue {
 }
 
 impl NoticeQueue {
+    /// Returns an empty queue with the same observer, for notices whose originals are elsewhere.
+    pub fn with_same_observer(&self) -> NoticeQueue {
+        NoticeQueue { notices: Mutex::default(), observer: self.observer.clone() }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.notices.lock().is_empty()
     }

@@ -443,6 +443,7 @@ impl Session {
         self.node.metrics().statement_retries.inc();
         self.journal.statement_conflicts += u64::from(error.fields().conflict.is_some());
         self.routines.notices.clear();
+        self.shipping.discard_notices();
         self.undo_routines();
         if error.fields().stale {
             self.node.refresh_catalog(&self.cancel).await?;

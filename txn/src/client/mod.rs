@@ -1176,6 +1176,13 @@ impl RemoteTxnHandle {
         self.committed = at;
     }
 
+    fn ensure_number(&mut self) {
+        if self.txn.number == 0 {
+            self.gateway = self.client.gateway();
+            self.txn.number = self.client.open_txns.lock().begin(self.gateway, self.txn);
+        }
+    }
+
     async fn send_next(
         &mut self,
         body: RequestBody,
@@ -1184,10 +1191,7 @@ impl RemoteTxnHandle {
         cancel: &CancelToken,
     ) -> Result<Reply, RequestError> {
         self.client.count_request(cancel);
-        if self.txn.number == 0 {
-            self.gateway = self.client.gateway();
-            self.txn.number = self.client.open_txns.lock().begin(self.gateway, self.txn);
-        }
+        self.ensure_number();
         self.txn.request_seq += 1;
         self.txn.lease = self.client.open_txns.lock().start_request(self.txn);
         let client = &self.client;

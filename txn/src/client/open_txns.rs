@@ -12,6 +12,7 @@ use bytes::Bytes;
 use cairn_kv::tunable;
 
 use crate::leaseholder::lease::lifecycle::GATEWAY_TIMEOUT;
+use crate::proto::TxnState;
 use crate::rpc::{
     BatchedLock, GatewayId, ObjectLock, OpenLock, OpenTxn, ReleasedLock, Request, RequestBody, ResponseBody,
     TxnRef, WireTxnIdentity, survives_failure,
@@ -69,6 +70,13 @@ struct TrackedTxn {
 }
 
 impl TrackedTxn {
+    fn replace_locks(&mut self, state: &TxnState) {
+        self.bytes = state.locks.iter().map(|held| held.lock.key.len() + OVERHEAD).sum();
+        self.is_lease_bound |= self.bytes > tunable!(MAX_LOCK_BYTES);
+        self.locks =
+            state.locks.iter().filter(|_| !self.is_lease_bound).map(|held| held.lock.clone()).collect();
+    }
+
     /// Returns the newest lease that is known to have had the transaction.
     fn last_known_lease(&self) -> u64 {
         // A gap in the sequence numbers ends a resumed transaction, whether or not the gateway sees
@@ -337,8 +345,7 @@ impl OpenTxns {
         if let ResponseBody::Executed(executed) = response
             && let Some(state) = &executed.state
         {
-            open.locks = state.locks.iter().map(|held| held.lock.clone()).collect();
-            open.bytes = open.locks.iter().map(|lock| lock.key.len() + OVERHEAD).sum();
+            open.replace_locks(state);
         }
         let mut released: BTreeMap<&Bytes, Option<u64>> =
             sent.released.iter().map(|(key, _)| (key, None)).collect();
@@ -373,6 +380,12 @@ impl OpenTxns {
             (open.is_lease_bound, open.locks) = (true, Vec::new());
         }
         true
+    }
+
+    /// Like [`Self::apply_response`], for a state that has arrived in pages.
+    pub(crate) fn apply_state(&mut self, number: u64, lease: u64, state: &TxnState) -> bool {
+        let open = self.open.get_mut(&number).filter(|_| lease >= self.fence);
+        open.map(|open| open.replace_locks(state)).is_some()
     }
 
     /// An injected bug: forgets the locks of a transaction that stays resumable.

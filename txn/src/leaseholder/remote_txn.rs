@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::tunable;
 use parking_lot::Mutex;
@@ -18,6 +19,7 @@ use super::intents::holder::IntentHolder;
 use super::snapshot_registry::{SnapshotPin, SnapshotRegistry};
 use crate::CancelToken;
 use crate::rpc::{GatewayId, Request, ResponseBody, TxnKey, TxnRef};
+use crate::state::attempt::Progress;
 use crate::state::held_locks::HeldLocks;
 use crate::state::read_set::ReadSet;
 
@@ -349,6 +351,8 @@ pub struct RemoteTxn {
     pub requester: Requester,
     /// Set once the transaction has intents.
     holder: Mutex<Option<Arc<IntentHolder>>>,
+    /// Of the last shipped statement, with the sequence number of its request.
+    pub(crate) progress: Mutex<Option<(u64, Arc<Mutex<Progress>>)>>,
     sequencer: Mutex<RequestSequencer>,
     changed: Notify,
 }
@@ -366,6 +370,8 @@ pub struct RemoteTxnState {
     pub prepared: Option<Arc<PreparedTxn>>,
     /// Whether it is marked as validated in the lock table.
     pub is_validated: bool,
+    /// The rest of the response to the last shipped statement.
+    pub unsent_pages: Bytes,
 }
 
 /// Orders and deduplicates a transaction's sequenced requests.
@@ -460,6 +466,7 @@ impl RemoteTxn {
             txn,
             requester,
             holder: Mutex::new(holder),
+            progress: Mutex::default(),
             sequencer: Mutex::new(sequencer),
             changed: Notify::new(),
         }

@@ -340,6 +340,7 @@ impl Leaseholder {
                     .map(|()| DONE);
             }
             RequestBody::DropBoundary(at) => return gc::drop_boundary(self, &at.key).await.map(|()| DONE),
+            RequestBody::PollStatement(poll) => return Ok(self.poll_statement(gateway, &poll)),
             RequestBody::Cancel(cancel) => {
                 let txn = TxnRef { number: cancel.number, ..TxnRef::default() };
                 if let TxnLookup::Found(remote_txn) = self.gateways.lookup(gateway, txn, None) {
@@ -663,6 +664,7 @@ impl Leaseholder {
             _ if prepared.is_err() => prepared.map(|()| DONE),
             RequestBody::Lock(lock) => self.handle_lock(ctx, lock).await,
             RequestBody::Execute(execute) => self.handle_execute(ctx, *execute).await,
+            RequestBody::NextPage(_) => Ok(ResponseBody::Executed(Box::new(self.next_page(ctx.state)))),
             RequestBody::LockBatch(batch) => self.handle_lock_batch(ctx, batch).await,
             RequestBody::Get(points) => {
                 self.handle_get(points, ctx.txn.holder(), ctx.wait_policy.cancel).await

@@ -499,7 +499,7 @@ fn is_cheap(request: &Request) -> bool {
         Some(RequestBody::Commit(commit)) => are_points(&commit.reads),
         Some(RequestBody::Prepare(prepare)) => are_points(&prepare.commit.reads),
         // The statement itself runs on a thread of its own.
-        Some(RequestBody::Execute(_)) => true,
+        Some(RequestBody::Execute(_) | RequestBody::PollStatement(_)) => true,
         Some(RequestBody::AddReads(stage)) => are_points(&stage.reads),
         Some(
             RequestBody::Lock(_)

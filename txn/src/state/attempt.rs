@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cairn_kv::env::NodeId;
@@ -12,6 +12,26 @@ use parking_lot::Mutex;
 
 pub use crate::proto::DeclineReason;
 use crate::{CancelToken, TxnError};
+
+/// A worker writes no intents. It may instead exceed [`crate::DbConfig::max_buffer_bytes`] and
+/// [`crate::DbConfig::max_locks`] by these factors. Its locks must still fit in a handover.
+pub(crate) const WORKER_BUFFER_FACTOR: usize = 8;
+pub(crate) const WORKER_LOCKS_FACTOR: usize = 2;
+
+/// Maximum size of [`Progress::messages`].
+const MAX_PROGRESS_BYTES: usize = 1 << 20;
+
+/// Receives the messages of [`Attempt::report_progress`] at the gateway, in order.
+pub type ProgressCallback<'a> = dyn FnMut(Bytes) + Send + 'a;
+
+/// What a gateway can see and change while its statement runs.
+#[derive(Default)]
+pub(crate) struct Progress {
+    pub(crate) messages: Vec<Bytes>,
+    bytes: usize,
+    /// Whether the worker may commit writes. The worker or the gateway sets it, whichever is first.
+    pub(crate) may_commit: Option<bool>,
+}
 
 /// What all parts of a worker share while it runs one statement.
 #[derive(Default)]
@@ -33,6 +53,7 @@ pub struct Attempt {
     pub(crate) checkpoints_left: AtomicU32,
     pub(crate) row_ids: Mutex<Range<u64>>,
     pub(crate) declined: OnceLock<DeclineReason>,
+    pub(crate) progress: Arc<Mutex<Progress>>,
 }
 
 impl Attempt {
@@ -48,6 +69,15 @@ impl Attempt {
     /// Returns the first argument of [`Attempt::decline`], if it has been called.
     pub fn declined(&self) -> Option<DeclineReason> {
         self.declined.get().copied()
+    }
+
+    /// Offers a message to the gateway, which receives it only if the statement runs for long.
+    pub fn report_progress(&self, message: Bytes) {
+        let mut progress = self.progress.lock();
+        progress.bytes += size_of::<Bytes>() + message.len();
+        if progress.bytes <= MAX_PROGRESS_BYTES {
+            progress.messages.push(message);
+        }
     }
 
     /// Marks a point at which [`crate::ShippingMode::Random`] may decline.

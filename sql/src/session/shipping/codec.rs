@@ -6,6 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_sql_catalog::rowenc::value::{decode_datum, put_datum};
 use cairn_sql_catalog::settings::Settings;
+use cairn_sql_catalog::{Catalog, Descriptor};
+use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, Utility};
 use cairn_sql_types::error::{Conflict, ErrorFields};
 use cairn_sql_types::{Datum, Oid, TypeKind};
@@ -14,8 +16,8 @@ use cairn_txn::{DeadlockCycle, LockStrength};
 use prost::Message;
 
 use crate::proto::{
-    ChangedSetting, ChangedSettings, EncodedError, EncodedRow, RecordedValue, RelationLock, SequenceValues,
-    SessionValues,
+    ChangedSetting, ChangedSettings, EncodedError, EncodedRow, OutputItem, RecordedValue, RelationLock,
+    SequenceValues, SessionValues, UncommittedObject,
 };
 use crate::session::context::{SessionCounters, SessionEffects};
 use crate::session::prepared::describe::plan_column;
@@ -25,7 +27,10 @@ use crate::session::{Session, Severity};
 use crate::{Result, SqlError, SqlState};
 
 /// Indexed by the number in a message.
-pub(super) const SEVERITIES: [Severity; 3] = [Severity::Notice, Severity::Warning, Severity::Info];
+const SEVERITIES: [Severity; 3] = [Severity::Notice, Severity::Warning, Severity::Info];
+
+/// Each request carries all of them, and the worker cannot cache its plans.
+const MAX_UNCOMMITTED_OBJECTS: usize = 32;
 
 /// Added to the id of a sequence, as the source of a recorded value.
 const FIRST_SEQUENCE_SOURCE: u64 = 4;
@@ -124,6 +129,61 @@ pub(super) fn decode_error(encoded: EncodedError) -> SqlError {
     fields.cycle =
         encoded.deadlock_cycle.and_then(|cycle| Some(DeadlockCycle(LockList::decode(cycle).ok()?.into())));
     error
+}
+
+pub(super) fn encode_notice(severity: Severity, notice: &SqlError) -> Option<OutputItem> {
+    let severity = SEVERITIES.iter().position(|known| *known == severity)? as u32;
+    Some(OutputItem { row: None, notice: Some(Box::new(encode_error(notice)?)), severity })
+}
+
+pub(super) fn decode_notice(item: OutputItem) -> Option<(Severity, SqlError)> {
+    Some((*SEVERITIES.get(item.severity as usize)?, decode_error(*item.notice?)))
+}
+
+/// Returns `None` unless only a few permanent tables, views and routines have changed. Types and
+/// sequences have state outside their descriptors.
+pub(super) fn encode_changes(changes: &SchemaChanges) -> Option<Vec<UncommittedObject>> {
+    let has_other_changes = !changes.roles.is_empty()
+        || changes.has_pending_writes()
+        || !changes.temporary.relations.is_empty()
+        || !changes.indexes_after_snapshot.is_empty()
+        || !changes.suspended_sequences.is_empty();
+    if has_other_changes || changes.descriptors.iter().nth(MAX_UNCOMMITTED_OBJECTS).is_some() {
+        return None;
+    }
+    let objects = changes.descriptors.iter().map(|(id, object)| {
+        let descriptor = match object {
+            None => None,
+            Some(Descriptor::Relation(table)) if table.sequence.is_some() => return None,
+            Some(object @ (Descriptor::Relation(_) | Descriptor::Routine(_))) if !object.is_temporary() => {
+                Some(Bytes::from(cairn_sql_catalog::codec::encode(object).ok()?))
+            }
+            Some(_) => return None,
+        };
+        Some(UncommittedObject { id: *id, descriptor })
+    });
+    objects.collect()
+}
+
+/// Adds the result of [`encode_changes`] to `changes`.
+pub(super) fn decode_changes(
+    objects: &[UncommittedObject],
+    committed: &Catalog,
+    changes: &mut SchemaChanges,
+) -> Result<()> {
+    for UncommittedObject { id, descriptor } in objects {
+        let mut object = descriptor.as_deref().map(cairn_sql_catalog::codec::decode).transpose()?;
+        if let Some((table, before)) =
+            object.as_mut().and_then(Descriptor::as_table_mut).zip(committed.table(*id))
+        {
+            // These are not stored.
+            (table.header.changed_at, table.layout_changed_at) =
+                (before.changed_at, before.layout_changed_at);
+        }
+        changes.descriptors.insert(*id, object);
+        changes.count += 1;
+    }
+    Ok(())
 }
 
 pub(super) fn encode_settings(settings: &Settings) -> Bytes {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_raft::ShardId;
 use cairn_sql_catalog::notify::NotifyMessage;
@@ -39,6 +40,9 @@ const MAX_ROW_IDS: u64 = 1 << 16;
 /// more requests than plain statements do.
 const MAX_STATE_BYTES: usize = 32 << 10;
 const MAX_STATE_BYTES_FOR_ROUTINES: usize = 256 << 10;
+
+/// The limit for routines until one has saved too few requests for the size of the state.
+const MAX_STATE_BYTES_FOR_LOOPS: usize = 3 << 20;
 
 /// A statement that may be shipped.
 struct Candidate<'a> {
@@ -185,7 +189,7 @@ impl Session {
             }
         };
         if is_auto && shipped.was_sent {
-            let is_needless = !result.has_used_tables && result.error.is_none();
+            let is_needless = result.table_plans == 0 && result.error.is_none();
             self.node.shipping_history.record(
                 key,
                 shipped.declined.or(is_needless.then_some(DeclineReason::NoTables)),
@@ -218,6 +222,10 @@ impl Session {
         if let Some(executable) = candidate.executable {
             if mode == ShippingMode::Auto {
                 policy::check_benefit(executable, self.is_whole_txn(candidate))?;
+                if !executable.calls_routines && !self.local_changes().is_empty() {
+                    // Batching costs less than planning under a private catalog.
+                    return Err(Some(DeclineReason::LocalCatalog));
+                }
             }
             policy::check_plan_shippable(executable)?;
             let may_suspend =
@@ -269,7 +277,9 @@ impl Session {
 
     fn build_request(&mut self, candidate: &Candidate<'_>) -> Result<StatementRequest, DeclineReason> {
         let Candidate { compiled, text, prepared, params, fetch, .. } = *candidate;
-        if text.len() + params.iter().map(Datum::heap_size).sum::<usize>() > MAX_DATA_BYTES {
+        let uncommitted = codec::encode_changes(self.local_changes()).ok_or(DeclineReason::LocalCatalog)?;
+        let catalog_bytes: usize = uncommitted.iter().map(Message::encoded_len).sum();
+        if text.len() + catalog_bytes + params.iter().map(Datum::heap_size).sum::<usize>() > MAX_DATA_BYTES {
             return Err(DeclineReason::LargePlan);
         }
         let (types, generation, now) = (compiled.parameter_types(), self.settings.generation(), self.now());
@@ -314,6 +324,7 @@ impl Session {
             is_explicit: txn.explicit,
             is_shared: txn.shared,
             locked: codec::encode_locks(&txn.locked),
+            uncommitted,
             ..StatementRequest::default()
         })
     }
@@ -346,7 +357,9 @@ impl Session {
             statement: request.encode_to_vec().into(),
             home,
             planned,
-            max_state_bytes: if has_routines || mode != ShippingMode::Auto {
+            max_state_bytes: if has_routines && self.shipping.costly_txn != Some(request.transaction_time) {
+                MAX_STATE_BYTES_FOR_LOOPS
+            } else if has_routines || mode != ShippingMode::Auto {
                 MAX_STATE_BYTES_FOR_ROUTINES
             } else {
                 MAX_STATE_BYTES
@@ -357,11 +370,26 @@ impl Session {
         };
         let allocated_at = logged_at.max(self.node.ids_allocated_at());
         self.prune_read_points(candidate.fetch.read_point);
+        // The connection recognizes these notices when they arrive again with the result.
+        let mut early = self.routines.notices.with_same_observer();
+        let mut show = |message: Bytes| match OutputItem::decode(message).ok().and_then(codec::decode_notice)
+        {
+            Some((severity, notice)) => early.push(severity, notice),
+            None => early.clear(),
+        };
         let txn = self.shipped_txn();
         txn.writes.commit_no_earlier_than(allocated_at);
-        let shipped = shipping::ship(txn, outgoing).await?;
+        let shipped = shipping::ship(txn, outgoing, &mut show).await;
+        early.clear();
+        let shipped = shipped?;
         let result = StatementResult::decode(shipped.output.clone())
             .map_err(|_| TxnError::Ambiguous("the response is malformed".into()))?;
+        let repaid_bytes = MAX_STATE_BYTES.saturating_mul(result.table_plans as usize);
+        if shipped.state_bytes > repaid_bytes.max(MAX_STATE_BYTES_FOR_ROUTINES)
+            || has_routines && shipped.declined == Some(DeclineReason::LargeState)
+        {
+            self.shipping.costly_txn = Some(request.transaction_time);
+        }
         self.cancel.add_remote_requests(result.remote_requests);
         self.effects.lock().sequences.logged_at = logged_at.0.max(result.logged_at);
         if shipped.declined.is_some()
@@ -446,16 +474,11 @@ fn send_output(
     formats: &[Format],
     sink: &mut dyn ResultSink,
 ) -> Result<()> {
-    for OutputItem { row, notice, severity } in output {
-        if let Some(row) = row {
-            sink.row(
-                &codec::decode_row(&row, columns.iter().map(|column| column.ty.kind))?,
-                columns,
-                formats,
-            );
-        } else if let Some(notice) = notice {
-            let severity = codec::SEVERITIES.get(severity as usize).ok_or_else(codec::malformed)?;
-            sink.notice(*severity, &codec::decode_error(*notice));
+    for item in output {
+        if let Some(row) = &item.row {
+            sink.row(&codec::decode_row(row, columns.iter().map(|column| column.ty.kind))?, columns, formats);
+        } else if let Some((severity, notice)) = codec::decode_notice(item) {
+            sink.notice(severity, &notice);
         } else if describe {
             sink.row_description(columns, &[]);
         }

@@ -41,7 +41,10 @@ pub(super) struct ShippingState {
     is_probe: bool,
     /// The key at which a probe has stopped.
     first_key: Option<Bytes>,
-    has_used_tables: bool,
+    /// In a worker, the number of plans with tables so far.
+    table_plans: u64,
+    /// The start time of the last transaction whose state was too large to be worth sending.
+    costly_txn: Option<i64>,
     /// For the running statement. It counts the requests that preceded the statement.
     report: ShippingReport,
     /// The encoded settings, with their generation.
@@ -61,6 +64,11 @@ pub(crate) struct ShippingReport {
 }
 
 impl ShippingState {
+    /// In a worker, tells the gateway that the statement starts again.
+    pub fn discard_notices(&self) {
+        self.attempt.iter().for_each(|attempt| attempt.report_progress(Bytes::new()));
+    }
+
     /// Records a key that a statement is about to access.
     #[inline]
     pub fn note_routing_key(&mut self, key: &Bytes) {

@@ -109,7 +109,7 @@ impl Session {
         {
             return Err(DeclineReason::Unsupported);
         }
-        if !txn.changes.has_no_overlay() || self.temp_guard.is_some() {
+        if self.temp_guard.is_some() {
             return Err(DeclineReason::LocalCatalog);
         }
         let has_state = txn.is_tied_to_node()

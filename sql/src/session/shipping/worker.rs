@@ -33,7 +33,7 @@ use crate::session::prepared::statements::PreparedInfo;
 use crate::session::routine::RoutineState;
 use crate::session::run::FetchOptions;
 use crate::session::transaction::effective_isolation;
-use crate::session::{ResultSink, Session, Severity, SqlNode, StatementToRun, sequences};
+use crate::session::{NoticeObserver, ResultSink, Session, Severity, SqlNode, StatementToRun, sequences};
 use crate::{Result, SqlError};
 
 /// Maximum size of the rows and notices of a statement, and of its text and parameters.
@@ -60,6 +60,9 @@ struct WorkerSink {
     tag: String,
 }
 
+/// Lets the gateway show the notices of a long statement before it ends.
+struct NoticeForwarder(Arc<Attempt>);
+
 /// Runs a statement and sets its response.
 #[boxed]
 pub(super) async fn serve(node: &Arc<SqlNode>, cache: &mut WorkerCache, shipped: &mut ShippedStatement) {
@@ -75,7 +78,8 @@ pub(super) async fn serve(node: &Arc<SqlNode>, cache: &mut WorkerCache, shipped:
         return;
     }
     let Some(mut session) = cache.open_session(node, &request, modes, (txn, &attempt)) else { return };
-    let (mut sink, version) = (WorkerSink::new(&attempt), session.derived().version);
+    session.observe_notices(Arc::new(NoticeForwarder(attempt.clone())));
+    let (mut sink, version) = (WorkerSink::new(&attempt), session.derived().node_version);
     let generation = session.settings.generation();
     let outcome = session.run_request(&request, shipped.is_whole_txn(), &mut sink).await;
     session.flush_notices(&mut sink);
@@ -174,6 +178,8 @@ impl WorkerCache {
         }
         self.0.push(cached);
         session.import_request(request, modes, txn);
+        codec::decode_changes(&request.uncommitted, &catalog, &mut session.txn.as_deref_mut()?.changes)
+            .ok()?;
         attempt.lend_row_ids(request.first_row_id..request.first_row_id.checked_add(request.row_id_count)?);
         let is_detaching = !session.derived().view.catalog.detach_pending().is_empty();
         (!is_detaching && codec::identity(&mut session) == request.identity).then_some(session)
@@ -181,7 +187,10 @@ impl WorkerCache {
 
     /// Keeps the routines of the session that was opened last, and returns its transaction.
     fn close_session(&mut self, session: &mut Session) -> Txn {
-        self.0.last_mut().expect("the session has an entry").routines = session.routines.take_compiled();
+        // The version of a private catalog identifies it only within its session.
+        if session.local_changes().is_empty() {
+            self.0.last_mut().expect("the session has an entry").routines = session.routines.take_compiled();
+        }
         session.txn.take().expect("a worker never ends it").txn
     }
 }
@@ -191,8 +200,8 @@ impl Session {
     pub(in crate::session) fn check_shipped_plan(&mut self, executable: &Executable) -> Result<bool> {
         self.shipping.attempt.as_ref().expect("this is a worker").checkpoint()?;
         policy::check_plan_shippable(executable).or_else(|reason| self.require_gateway(reason))?;
-        self.shipping.has_used_tables |= !executable.tables.is_empty();
-        if self.shipping.is_probe && self.shipping.has_used_tables {
+        self.shipping.table_plans += u64::from(!executable.tables.is_empty());
+        if self.shipping.is_probe && self.shipping.table_plans > 0 {
             self.require_gateway(DeclineReason::OtherShard)?;
         }
         Ok(!self.shipping.is_probe)
@@ -357,8 +366,7 @@ impl Session {
         }
         result.values = Some(codec::export_values(&effects, &consumed));
         result.locked = codec::encode_locks(&self.txn.as_deref().expect("a worker never ends it").locked);
-        (result.output, result.tag, result.has_used_tables) =
-            (sink.items, sink.tag, self.shipping.has_used_tables);
+        (result.output, result.tag, result.table_plans) = (sink.items, sink.tag, self.shipping.table_plans);
         let Err(error) = outcome else {
             result.notifications = self.queued_notifications().ok_or(DeclineReason::DeferredCheck)?;
             return Ok(if result.notifications.is_empty() { Ending::Commit } else { Ending::Continue });
@@ -371,6 +379,17 @@ impl Session {
         // A retry keeps the locks, so that the same conflict cannot recur.
         Ok(if error.fields().retryable { Ending::Continue } else { Ending::Rollback })
     }
+}
+
+impl NoticeObserver for NoticeForwarder {
+    fn queued(&self, severity: Severity, notice: &SqlError) {
+        // After a decline, an exception handler may report an error that the client must not see.
+        if let Some(item) = codec::encode_notice(severity, notice).filter(|_| !self.0.cancel.is_canceled()) {
+            self.0.report_progress(item.encode_to_vec().into());
+        }
+    }
+
+    fn emptied(&self) {}
 }
 
 impl WorkerSink {
@@ -411,10 +430,8 @@ impl ResultSink for WorkerSink {
     }
 
     fn notice(&mut self, severity: Severity, notice: &SqlError) {
-        match codec::encode_error(notice).zip(codec::SEVERITIES.iter().position(|known| *known == severity)) {
-            Some((notice, severity)) => {
-                self.push(OutputItem { row: None, notice: Some(Box::new(notice)), severity: severity as u32 })
-            }
+        match codec::encode_notice(severity, notice) {
+            Some(item) => self.push(item),
             None => self.refuse(),
         }
     }

@@ -93,11 +93,48 @@ fn the_locks_of_a_shipped_statement_survive_a_crash() {
 }
 
 #[test]
-fn a_statement_that_needs_intents_runs_at_the_gateway() {
-    with_cluster(NODES, DbConfig { max_buffer_bytes: 400, ..config() }, async |fixture, mut client, _| {
-        let insert = "INSERT INTO audit (account) SELECT id FROM account";
-        assert_eq!(fixture.run(&mut client, insert).await.1, Some("large transaction"));
-        assert_eq!(client.sql("SELECT count(*), max(id) FROM audit").await, ["20|20"]);
+fn a_long_statement_has_a_known_outcome() {
+    for commit_after_revocation in [false, true] {
+        let faults = TestingKnobs { commit_after_revocation, ..TestingKnobs::default() };
+        with_faults(faults, async |fixture, mut client, mut other| {
+            let cluster = fixture.cluster;
+            other.sql("BEGIN; SELECT pay(1)").await;
+            let lose_quorum = async {
+                cluster.sleep_ms(1_500).await;
+                cluster.network.set_link(
+                    id(fixture.leaseholder),
+                    id(fixture.gateway),
+                    Link { cut: true, ..Link::default() },
+                );
+                other.sql("ROLLBACK").await;
+                cluster.sleep_ms(100).await;
+                let balance = other.sql("SELECT balance FROM account WHERE id = 1").await;
+                assert_eq!(balance == ["1"], commit_after_revocation);
+                cluster.crash(fixture.leaseholder);
+                cluster.crash(fixture.third);
+            };
+            assert_eq!(join!(error_of(&mut client, "SELECT pay(1)"), lose_quorum).0, "57P03");
+        });
+    }
+}
+
+#[test]
+fn a_statement_outlasts_commit_markers_and_its_lease() {
+    let config = DbConfig { marker_lag_micros: 1_000_000, ..config() };
+    with_cluster(NODES, config, async |fixture, mut client, mut other| {
+        let mut writer = fixture.client(fixture.third, 4, "off").await;
+        other.sql("BEGIN; SELECT pay(1)").await;
+        let transfer = async {
+            let begun = fixture.nodes[fixture.third].db().store().hlc().reading().add_micros(500_000);
+            for _ in 0..15 {
+                fixture.cluster.sleep_ms(1_000).await;
+                writer.sql("SELECT pay(2)").await;
+            }
+            assert!(fixture.nodes[fixture.third].db().store().thresholds().marker > begun);
+            assert!(fixture.cluster.transfer_lease(fixture.leaseholder, fixture.third).await);
+            other.sql("ROLLBACK").await;
+        };
+        assert_eq!(join!(client.sql("SELECT pay(1)"), transfer).0, ["1"]);
     });
 }
 

@@ -2,6 +2,7 @@
 //! with those of a single node.
 
 mod failures;
+mod large;
 mod round_trips;
 mod state;
 

@@ -1,5 +1,7 @@
 //! The budgets for sequential round trips, of which replication counts as one.
 
+use cairn_txn::DbConfig;
+
 use super::{Fixture, with_cluster, with_fixture};
 use crate::cluster::{delayed, id};
 use crate::nodes::{Client, config};
@@ -27,7 +29,7 @@ const WORK: [(&str, bool); 7] = [
 ];
 
 impl Fixture<'_> {
-    fn add_delay(&self) {
+    pub(super) fn add_delay(&self) {
         for (from, to) in
             (0..self.nodes.len()).flat_map(|from| (0..self.nodes.len()).map(move |to| (from, to)))
         {
@@ -65,6 +67,23 @@ fn a_statement_takes_one_trip_and_its_commit_adds_one() {
                 let block = ["BEGIN", "UPDATE account SET balance = 0 WHERE id = 20", sql, "COMMIT"];
                 assert_eq!(fixture.trips(&mut client, &block).await, [0, 1, 1, 2], "{size} nodes: {sql}");
             }
+        });
+    }
+}
+
+#[test]
+fn the_trips_of_a_large_loop_follow_its_intent_flushes() {
+    for size in [3, 9] {
+        let config = DbConfig { max_buffer_bytes: 8 << 10, ..config() };
+        with_cluster(size, config, async |fixture, mut client, _| {
+            client.sql("INSERT INTO account SELECT generate_series(21, 200), 0, 0").await;
+            client.sql("SET cairn.statement_shipping = auto").await;
+            fixture.add_delay();
+            // The state has up to 3 pages, and one command writes all intents.
+            let work = "DO $$ BEGIN FOR i IN 1..200 LOOP PERFORM pay(i); END LOOP; END $$";
+            let trips =
+                fixture.trips(&mut client, &["BEGIN", work, "SELECT pay(1), pay(2)", "ROLLBACK"]).await;
+            assert!(trips[1] <= 3 + 2 && trips[2] == 1, "{size} nodes: {trips:?}");
         });
     }
 }

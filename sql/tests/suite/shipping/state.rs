@@ -167,3 +167,22 @@ fn a_foreign_key_to_another_shard_is_verified() {
         );
     }
 }
+
+#[test]
+fn a_worker_sees_the_uncommitted_schema_of_its_client_only() {
+    with_fixture(async |fixture, mut client, _| {
+        for factor in ["2", "3"] {
+            client
+                .sql(&format!(
+                    "BEGIN; CREATE TABLE copy (n int); ALTER TABLE account ADD factor int DEFAULT {factor};
+                CREATE FUNCTION copy() RETURNS trigger LANGUAGE plpgsql AS
+                    'BEGIN INSERT INTO copy VALUES (new.factor); RETURN new; END';
+                CREATE TRIGGER copy AFTER UPDATE ON account FOR EACH ROW EXECUTE FUNCTION copy()"
+                ))
+                .await;
+            fixture.shipped(&mut client, "SELECT pay(1)").await;
+            assert_eq!(client.sql("TABLE copy; ROLLBACK").await, [factor]);
+        }
+        assert_eq!(fixture.shipped(&mut client, "SELECT pay(1)").await, ["1"]);
+    });
+}

@@ -77,6 +77,7 @@ impl Participant {
     /// Creates the participant for the home shard of a shipped statement.
     pub(crate) fn for_worker(work: &StatementWork) -> Participant {
         let mut local = LocalParticipant::with_requester(Arc::clone(&work.leaseholder), work.requester);
+        local.holder.clone_from(&work.holder);
         local.shipped = Some(Box::new(ShippedHome { retained: Arc::clone(&work.locks), commit: None }));
         Participant::Local(local)
     }
@@ -633,7 +634,8 @@ impl LocalParticipant {
     }
 
     fn begin_abort(&mut self) -> Option<oneshot::Receiver<()>> {
-        let holder = self.holder.take()?;
+        // A worker only borrows the intents.
+        let holder = self.holder.take().filter(|_| self.shipped.is_none())?;
         self.leaseholder.abort_intents(&holder)
     }
 

@@ -4,14 +4,18 @@
 use std::sync::Arc;
 
 use cairn_kv::{boxed, local_keys};
+use parking_lot::Mutex;
 use prost::Message;
 
 use super::SequencedContext;
 use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::concurrency::lock_table::{LockOwner, Requester};
-use crate::rpc::{ExecuteRequest, ExecuteResponse, ResponseBody};
-use crate::state::attempt::DeclineReason;
+use crate::leaseholder::intents::holder::IntentHolder;
+use crate::leaseholder::remote_txn::{RemoteTxnState, TxnLookup};
+use crate::proto::{PollStatementRequest, StatementProgress};
+use crate::rpc::{ExecuteRequest, ExecuteResponse, GatewayId, ResponseBody, TxnRef};
+use crate::state::attempt::{DeclineReason, Progress};
 use crate::state::held_locks::HeldLocks;
 use crate::strength::StrengthSet;
 use crate::{CancelToken, TxnError};
@@ -20,12 +24,17 @@ use crate::{CancelToken, TxnError};
 /// commit marker.
 pub(crate) const MAX_KEPT_RESULT_BYTES: usize = 4 << 10;
 
+/// A page has the size of a full write buffer, but at least this one.
+const MIN_PAGE_BYTES: usize = 1 << 10;
+
 /// A statement for a worker.
 pub(crate) struct StatementWork {
     pub(crate) leaseholder: Arc<Leaseholder>,
     pub(crate) requester: Requester,
     /// The locks of the transaction. They all stay held, whatever becomes of the statement.
     pub(crate) locks: Arc<HeldLocks>,
+    pub(crate) holder: Option<Arc<IntentHolder>>,
+    pub(crate) progress: Arc<Mutex<Progress>>,
     pub(crate) request: ExecuteRequest,
     pub(crate) cancel: CancelToken,
 }
@@ -42,7 +51,7 @@ impl Leaseholder {
     ) -> Result<ResponseBody, TxnError> {
         let is_whole_txn = request.is_whole_txn;
         let mut response = self.run_statement(ctx, request).await?;
-        response.has_ended = is_whole_txn && response.state.is_none();
+        response.has_ended = is_whole_txn && response.state.is_none() && response.page.is_empty();
         if !response.has_written {
             // Only a valid leaseholder may state that nothing was committed, or confirm a plan.
             self.confirm_lease(&CancelToken::default()).await?;
@@ -63,7 +72,11 @@ impl Leaseholder {
             return Ok(ExecuteResponse::of_decline(DeclineReason::StaleCatalog));
         }
         let import = || HeldLocks::import(&request.state.locks, Some(&ctx.state.locks));
-        let (Some(kept), Some(lent), None) = (import(), import(), ctx.txn.holder()) else {
+        let holder = ctx.txn.holder();
+        let has_same_intents = holder
+            .as_ref()
+            .map_or(request.intents.is_none(), |holder| holder.is_pending() && request.intents.is_some());
+        let (Some(kept), Some(lent), true) = (import(), import(), has_same_intents) else {
             return Ok(ExecuteResponse::of_decline(DeclineReason::Failed));
         };
         let gateway = self.local_gateway.upgrade().ok_or_else(leaseholder_changed)?;
@@ -75,14 +88,44 @@ impl Leaseholder {
             leaseholder: Arc::clone(self),
             requester: ctx.txn.requester,
             locks: Arc::new(lent),
+            holder,
+            progress: Arc::default(),
             request,
             cancel: ctx.wait_policy.cancel.clone(),
         };
+        *ctx.txn.progress.lock() = Some((ctx.txn.request_seq(), Arc::clone(&work.progress)));
         let (response, locks) = gateway.run_statement(work).await?;
         if let Some(locks) = locks {
             ctx.state.locks = locks;
         }
-        Ok(response)
+        ctx.state.unsent_pages = response.page.clone();
+        Ok(if response.page.is_empty() { response } else { self.next_page(ctx.state) })
+    }
+
+    /// Declines the statement if it has run under an earlier lease.
+    pub(super) fn next_page(&self, state: &mut RemoteTxnState) -> ExecuteResponse {
+        let unsent = &mut state.unsent_pages;
+        if unsent.is_empty() {
+            return ExecuteResponse::of_decline(DeclineReason::Moved);
+        }
+        let page = unsent.split_to(self.node.config.max_buffer_bytes.max(MIN_PAGE_BYTES).min(unsent.len()));
+        ExecuteResponse { page, has_more_pages: !unsent.is_empty(), ..ExecuteResponse::default() }
+    }
+
+    /// This needs no valid lease, because a request that may commit runs only here, and only once.
+    pub(super) fn poll_statement(&self, gateway: GatewayId, poll: &PollStatementRequest) -> ResponseBody {
+        let (txn, mut response) =
+            (TxnRef { number: poll.number, ..TxnRef::default() }, StatementProgress::default());
+        if let TxnLookup::Found(remote_txn) = self.gateways.lookup(gateway, txn, None)
+            && let Some((request_seq, progress)) = remote_txn.progress.lock().clone()
+            && request_seq == poll.request_seq
+        {
+            let mut progress = progress.lock();
+            response.messages =
+                progress.messages.iter().skip(poll.known_messages as usize).cloned().collect();
+            response.is_commit_revoked = poll.revokes_commit && !*progress.may_commit.get_or_insert(false);
+        }
+        ResponseBody::StatementProgress(response)
     }
 
     /// Releases or downgrades the locks that `owner` has `held`, except for those `retained`.

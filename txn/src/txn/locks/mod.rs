@@ -21,6 +21,7 @@ use crate::gateway::participant::LockingRead;
 use crate::gateway::participant::set::ParticipantHandle;
 use crate::gateway::read::ReadTime;
 use crate::leaseholder::commands::lock::SkipLockedParams;
+use crate::state::attempt::WORKER_LOCKS_FACTOR;
 use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
@@ -349,7 +350,8 @@ impl Txn {
         &mut self,
         handle: ParticipantHandle,
     ) -> Result<ParticipantHandle, TxnError> {
-        if self.participants[handle].locks.row_lock_count() < self.db.config.max_locks {
+        let (held, max) = (self.participants[handle].locks.row_lock_count(), self.db.config.max_locks);
+        if held < max || self.options.attempt.is_some() && held / WORKER_LOCKS_FACTOR < max {
             return Ok(handle);
         }
         self.spill_locks().await

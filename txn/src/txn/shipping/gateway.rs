@@ -9,12 +9,12 @@ use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{ShardId, injected};
 use prost::Message;
 
-use super::DeclineReason;
+use super::{DeclineReason, ProgressCallback};
 use crate::client::execute::ExecuteStatus;
 use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
 use crate::proto::{ReadSetState, TxnState};
-use crate::rpc::convert::malformed;
-use crate::rpc::{ExecuteRequest, ExecuteResponse, WireTxnIdentity};
+use crate::rpc::convert::{encode_seq_ranges, malformed};
+use crate::rpc::{ExecuteRequest, ExecuteResponse, OwnIntentView, WireTxnIdentity};
 use crate::state::held_locks::HeldLocks;
 use crate::txn::SerialPosition;
 use crate::txn::moves::{Attempts, is_move};
@@ -52,6 +52,8 @@ pub struct Shipped {
     /// Set if the statement has had no effect, and must run again.
     pub declined: Option<DeclineReason>,
     pub was_sent: bool,
+    /// The size of the transaction's state in the request.
+    pub state_bytes: usize,
     /// Unless it was declined, the caller must end the transaction as the worker has.
     pub has_ended: bool,
     pub has_committed_writes: bool,
@@ -84,13 +86,17 @@ pub fn home_shard(txn: &Txn, key: Option<&[u8]>, only_reads: bool) -> Result<Sha
 /// Begins a statement, and makes one attempt to run it at a leaseholder. After an error the
 /// statement has failed. Only [`TxnError::Ambiguous`] means that it may have committed.
 #[boxed]
-pub async fn ship(txn: &mut Txn, outgoing: Outgoing) -> Result<Shipped, TxnError> {
+pub async fn ship(
+    txn: &mut Txn,
+    outgoing: Outgoing,
+    on_progress: &mut ProgressCallback<'_>,
+) -> Result<Shipped, TxnError> {
     // The gateway's own execution will meet the same error, and knows how to retry.
     let Ok(home) = txn.begin_shipped_statement(outgoing.home).await else {
         return Ok(Shipped::not_sent(DeclineReason::Failed));
     };
-    let response = match txn.execute_request(home, outgoing) {
-        Ok(request) => txn.send_statement(home, request).await?,
+    let (state_bytes, response) = match txn.execute_request(home, outgoing) {
+        Ok(request) => (request.state.encoded_len(), txn.send_statement(home, request, on_progress).await?),
         Err(reason) => return Ok(Shipped::not_sent(reason)),
     };
     let mut declined = response.declined.map(|_| response.declined());
@@ -113,6 +119,8 @@ pub async fn ship(txn: &mut Txn, outgoing: Outgoing) -> Result<Shipped, TxnError
         if declined.is_some() {
             let start = txn.writes.statement_start();
             txn.rollback_to(start).await?;
+        } else if txn.has_overfull_buffer() {
+            txn.flush_buffer(false).await?;
         }
     } else if declined == Some(DeclineReason::Moved) {
         unless_canceled(&txn.options.cancel, txn.db.refresh_range_cache()).await?;
@@ -123,6 +131,7 @@ pub async fn ship(txn: &mut Txn, outgoing: Outgoing) -> Result<Shipped, TxnError
         output: response.output,
         declined,
         was_sent: true,
+        state_bytes,
         has_ended: response.has_ended,
         has_committed_writes: response.has_written,
     })
@@ -175,7 +184,12 @@ impl Txn {
         });
         let elsewhere = self.participants.except(home).flat_map(|state| state.locks.iter());
         let rng = &db.store().env().rng;
+        let intents = self.intents.as_ref().map(|intents| {
+            self.report(|| TxnEvent::LendWrites(intents.identity.txn_id, self.writes.seq()));
+            OwnIntentView { seq: self.writes.seq(), ignored: encode_seq_ranges(&intents.ignored) }
+        });
         Ok(ExecuteRequest {
+            intents,
             statement: outgoing.statement,
             state,
             coverage: self.routed_coverage(home),
@@ -202,10 +216,11 @@ impl Txn {
         &mut self,
         home: ParticipantHandle,
         request: ExecuteRequest,
+        on_progress: &mut ProgressCallback<'_>,
     ) -> Result<ExecuteResponse, TxnError> {
         let (identity, mut attempts) = (request.commit_as.clone(), Attempts::default());
         let TxnParts { participant, ctx, .. } = self.parts(home);
-        let mut status = participant.execute(&ctx, request).await;
+        let mut status = participant.execute(&ctx, request, on_progress).await;
         loop {
             match status {
                 Ok(ExecuteStatus::Answered(response, _)) => return Ok(*response),

@@ -10,7 +10,7 @@ mod transfer;
 mod worker;
 
 use crate::cluster_version::STATEMENT_SHIPPING;
-pub use crate::state::attempt::{Attempt, DeclineReason};
+pub use crate::state::attempt::{Attempt, DeclineReason, ProgressCallback};
 use crate::{Db, ShippingMode};
 pub use gateway::{Outgoing, Shipped, home_shard, ship};
 pub use worker::{Ending, ShippedStatement};

@@ -15,6 +15,12 @@ use crate::{LockStrength, Txn, TxnError};
 const MIN_ITEM_BYTES: usize = 8;
 
 impl Txn {
+    /// Returns whether a worker has buffered more than one command can hold.
+    pub(super) fn has_overfull_buffer(&self) -> bool {
+        self.writes.buffer().bytes() > self.db.config.max_buffer_bytes
+            && self.writes.buffer().iter().len() > 1
+    }
+
     /// Fails if the transaction has state that cannot be copied, or far more than `max_bytes`.
     pub(super) fn export_state(
         &self,
@@ -25,8 +31,11 @@ impl Txn {
             state.locks.iter().len() + state.earlier_reads.point_count() + state.earlier_reads.spans().len()
         };
         let items = self.participants.iter().map(count).sum::<usize>() + self.existence_requests.len();
-        if self.intents.is_some() || self.writes.buffer().bytes() + items * MIN_ITEM_BYTES > max_bytes {
+        if self.writes.buffer().bytes() + items * MIN_ITEM_BYTES > max_bytes {
             return Err(DeclineReason::LargeState);
+        }
+        if self.intents.as_ref().is_some_and(|intents| !intents.spans.keys().eq([&home.shard_id()])) {
+            return Err(DeclineReason::OtherShard);
         }
         // A copy could move the snapshot beyond the end of a read lease.
         if self.options.tracks_reads() && !self.leased.is_empty() {

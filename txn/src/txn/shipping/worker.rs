@@ -6,10 +6,12 @@ use std::sync::atomic::AtomicU32;
 use bytes::Bytes;
 use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
+use cairn_raft::injected;
 use prost::Message;
 use tokio::sync::oneshot;
 
 use super::{Attempt, DeclineReason};
+use crate::gateway::intents::{IntentSpans, Intents};
 use crate::gateway::participant::Participant;
 use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
 use crate::leaseholder::serve::execute::{MAX_KEPT_RESULT_BYTES, StatementWork, WorkResult};
@@ -63,6 +65,7 @@ impl ShippedStatement {
             // Otherwise the copy could not tell whether a partial change has bypassed a table lock.
             may_read_elsewhere: request.objects_elsewhere.is_empty() && !request.has_moved,
             checkpoints_left: AtomicU32::new(request.decline_at),
+            progress: Arc::clone(&work.progress),
             ..Attempt::default()
         });
         let partial_changes = db.partial_changes.count();
@@ -142,6 +145,17 @@ impl ShippedStatement {
                 txn.report(|| TxnEvent::Write { key, value: value.value(), seq: *seq, is_certain: true });
             }
         }
+        if let Some((holder, view)) = work.holder.as_ref().zip(work.request.intents.as_ref()) {
+            txn.report(|| TxnEvent::InheritWrites(holder.identity.txn_id, view.seq));
+            let is_hidden = injected!(self.db.faults(), hide_intents_from_worker);
+            txn.intents = Some(Box::new(Intents {
+                identity: holder.identity.clone(),
+                ignored: if is_hidden { vec![(0, view.seq)] } else { view.ignored() },
+                anchor_shard: shard_id,
+                spans: [(shard_id, IntentSpans::default())].into(),
+                has_voted: false,
+            }));
+        }
         Ok(txn)
     }
 
@@ -192,12 +206,13 @@ impl ShippedStatement {
             return Ok((response, None));
         }
         txn.surrender_leases(|_| true).await?;
-        let state =
-            txn.export_state(home, MAX_RESPONSE_BYTES).map_err(|reason| self.attempt.decline(reason))?;
+        let state = txn.export_state(home, usize::MAX).map_err(|reason| self.attempt.decline(reason))?;
         (response.state, response.assumed_keys, response.worker) =
             (Some(state), assumed_keys, self.db.txn_key(txn.id));
-        if response.encoded_len() > MAX_RESPONSE_BYTES {
-            return Err(self.attempt.decline(DeclineReason::LargeState));
+        if txn.has_overfull_buffer() || response.encoded_len() > MAX_RESPONSE_BYTES {
+            // The leaseholder divides it.
+            response =
+                ExecuteResponse { page: response.encode_to_vec().into(), ..ExecuteResponse::default() };
         }
         self.check_attempt()?;
         Ok((response, Some(std::mem::take(&mut txn.participants[home].locks))))
@@ -231,6 +246,9 @@ impl ShippedStatement {
         let can_commit = committed.encoded_len() <= MAX_KEPT_RESULT_BYTES
             && txn.writes.buffer().iter().all(|(key, _)| txn.shard_of(key) == home.shard_id())
             && txn.participants.except(home).all(ParticipantState::has_no_dependencies)
+            && !txn.has_overfull_buffer()
+            && (*self.attempt.progress.lock().may_commit.get_or_insert(true)
+                || injected!(self.db.faults(), commit_after_revocation))
             && txn.lock_assumed_in_copies(assumed_keys)?;
         if can_commit {
             txn.participants[home]

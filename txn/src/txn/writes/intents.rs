@@ -37,7 +37,7 @@ use crate::gateway::participant::IntentConditions;
 use crate::gateway::participant::set::ParticipantHandle;
 use crate::leaseholder::commands::write_intents::intent_bytes;
 use crate::leaseholder::concurrency::admit::next_key;
-use crate::state::attempt::DeclineReason;
+use crate::state::attempt::{DeclineReason, WORKER_BUFFER_FACTOR};
 use crate::state::buffer::{BufferEntry, BufferedValue, Values};
 use crate::state::held_locks::{HeldLock, LockRelease};
 use crate::state::key_hash::KeyHash;
@@ -70,7 +70,9 @@ impl Txn {
     /// values can be dropped.
     #[boxed]
     pub(crate) async fn flush_buffer(&mut self, is_last: bool) -> Result<(), TxnError> {
-        if self.writes.buffer.is_empty() {
+        let is_left_to_gateway = self.options.attempt.is_some()
+            && self.writes.buffer.bytes() / WORKER_BUFFER_FACTOR < self.db.config.max_buffer_bytes;
+        if self.writes.buffer.is_empty() || is_left_to_gateway {
             return Ok(());
         }
         self.follow_known_moves().await?;

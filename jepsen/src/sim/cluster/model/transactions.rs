@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::env::NodeId;
-use cairn_kv::mvcc::SeqNum;
+use cairn_kv::mvcc::{SeqNum, TxnId};
 use cairn_kv::probe::{Freshness, ObservedRead, ReadUse, TxnEvent};
 use cairn_sql::session::SqlNode;
 use cairn_txn::LockStrength;
@@ -22,6 +22,8 @@ pub(super) struct Transactions {
     all: Vec<Transaction>,
     /// The position in `all` of the latest transaction with each gateway and id.
     by_name: BTreeMap<(NodeId, u64), usize>,
+    /// See [`TxnEvent::LendWrites`].
+    lent: BTreeMap<(TxnId, SeqNum), BTreeMap<Bytes, Vec<Write>>>,
     pub(super) counts_attempts: bool,
 }
 
@@ -61,6 +63,7 @@ struct LatestRead {
     step: Step,
 }
 
+#[derive(Clone)]
 struct Write {
     seq: SeqNum,
     value: Option<Bytes>,
@@ -108,6 +111,11 @@ impl Transactions {
             self.all[self.by_name[&name]].join(copy);
         }
         let txn = &mut self.all[self.by_name[&name]];
+        match event {
+            TxnEvent::LendWrites(id, seq) => drop(self.lent.insert((id, seq), txn.writes.clone())),
+            TxnEvent::InheritWrites(id, seq) => txn.writes.clone_from(&self.lent[&(id, seq)]),
+            _ => {}
+        }
         if self.counts_attempts && matches!(event, TxnEvent::RestartStatement | TxnEvent::Reroute) {
             txn.attempts += 1;
             violations.require(txn.attempts <= MAX_ATTEMPTS, "statements end once the faults stop", || {
@@ -228,7 +236,10 @@ impl Transaction {
             TxnEvent::RestartStatement => self.discard_reads(self.statement_began),
             TxnEvent::Restart => self.discard_reads(0),
             TxnEvent::InheritSnapshot => self.requests.clear(),
-            TxnEvent::Reroute | TxnEvent::Join(..) => {}
+            TxnEvent::Reroute
+            | TxnEvent::Join(..)
+            | TxnEvent::LendWrites(..)
+            | TxnEvent::InheritWrites(..) => {}
             TxnEvent::Commit { ts, is_read_only, is_serializable } => {
                 self.commit = Some(Commit { ts, step, is_read_only, is_serializable });
             }

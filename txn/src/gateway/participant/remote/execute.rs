@@ -7,6 +7,7 @@ use crate::client::LeaseholderClient;
 use crate::client::execute::ExecuteStatus;
 use crate::gateway::participant::{Participant, RequestContext};
 use crate::rpc::ExecuteRequest;
+use crate::state::attempt::ProgressCallback;
 
 impl Participant {
     /// Returns the client of the leaseholder, if [`Participant::execute`] may be called.
@@ -21,9 +22,10 @@ impl Participant {
         &mut self,
         ctx: &RequestContext<'_>,
         request: ExecuteRequest,
+        on_progress: &mut ProgressCallback<'_>,
     ) -> Result<ExecuteStatus, TxnError> {
         let remote = self.as_remote().expect("the participant has a client");
-        let status = remote.handle.execute(request, &ctx.options.cancel).await?;
+        let status = remote.handle.execute(request, on_progress, &ctx.options.cancel).await?;
         if let ExecuteStatus::Answered(_, Some(version)) = &status {
             (remote.catalog_version, remote.is_catalog_version_fresh) = (Some(*version), true);
         }

@@ -1,0 +1,69 @@
+//! Statements that overflow the write buffer, and transactions that have intents.
+
+use cairn_txn::{DbConfig, TestingKnobs};
+use futures_util::join;
+
+use super::{error_of, with_cluster};
+use crate::cluster::NODES;
+use crate::nodes::config;
+
+/// Fills the buffer more than twice.
+const PAY_ALL: &str = "SELECT sum(pay(id)) FROM account";
+
+fn small_buffer() -> DbConfig {
+    DbConfig { max_buffer_bytes: 400, ..config() }
+}
+
+#[test]
+fn a_worker_reads_the_intents_that_are_not_rolled_back() {
+    for hide_intents_from_worker in [false, true] {
+        let faults = TestingKnobs { hide_intents_from_worker, ..TestingKnobs::default() };
+        with_cluster(NODES, DbConfig { faults, ..small_buffer() }, async |fixture, mut client, mut other| {
+            client.sql(&format!("BEGIN; {PAY_ALL}; SAVEPOINT s; {PAY_ALL}; ROLLBACK TO s")).await;
+            assert_eq!(fixture.shipped(&mut client, PAY_ALL).await != ["40"], hide_intents_from_worker);
+            // A decline must leave the intents in place.
+            assert!(fixture.run(&mut client, "SELECT pay(1), pg_sleep(0)").await.1.is_some());
+            assert_eq!(
+                error_of(&mut other, "SELECT FROM account WHERE id = 2 FOR UPDATE NOWAIT").await,
+                "55P03"
+            );
+            client.sql("COMMIT").await;
+            assert_eq!(
+                other.sql("SELECT sum(balance) FROM account").await != ["41"],
+                hide_intents_from_worker
+            );
+        });
+    }
+}
+
+#[test]
+fn a_statement_that_fills_many_buffers_runs_at_the_gateway() {
+    with_cluster(NODES, small_buffer(), async |fixture, mut client, _| {
+        let insert = "INSERT INTO audit (account) SELECT generate_series(1, 200)";
+        assert_eq!(fixture.run(&mut client, insert).await.1, Some("large transaction"));
+        assert_eq!(client.sql("SELECT count(*), max(id) FROM audit").await, ["200|200"]);
+    });
+}
+
+#[test]
+fn a_large_statement_survives_the_end_of_the_lease_at_each_trip() {
+    for (trip, crashes) in (0..4).flat_map(|trip| [(trip, false), (trip, true)]) {
+        with_cluster(NODES, small_buffer(), async |fixture, mut client, mut other| {
+            client.sql("BEGIN; SELECT pay(1)").await;
+            fixture.add_delay();
+            let interrupt = async {
+                fixture.cluster.sleep_ms(7 + 10 * trip).await;
+                if crashes {
+                    fixture.cluster.crash(fixture.leaseholder);
+                } else {
+                    assert!(fixture.cluster.transfer_lease(fixture.leaseholder, fixture.third).await);
+                }
+            };
+            assert_eq!(join!(client.sql(PAY_ALL), interrupt).0, ["21"]);
+            // The statement may have ended first, and a commit of intents is tied to one lease.
+            assert_eq!(client.sql("SELECT sum(balance) FROM account").await, ["21"]);
+            client.sql("COMMIT").await;
+            assert_eq!(other.sql("SELECT sum(balance) FROM account").await, ["21"]);
+        });
+    }
+}
