@@ -255,10 +255,6 @@ impl SessionContext {
     fn sequence_to_advance(&self, sequence: Oid) -> Result<(&Arc<TableDesc>, &SequenceDesc)> {
         let (table, desc) = self.sequence(sequence)?;
         self.check_writable(table, "nextval()")?;
-        // The session's cached values would come after the ones that a worker takes.
-        if let Some(attempt) = self.attempt.as_ref().filter(|_| desc.cache > 1) {
-            return Err(attempt.decline(DeclineReason::Sequence).into());
-        }
         Ok((table, desc))
     }
 

@@ -5,6 +5,8 @@
 //! ends. Only with `CACHE n` does the session keep them for later statements, which check that no
 //! `setval` has intervened once [`CACHE_LEASE`] has passed.
 
+mod lending;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use cairn_kv::{Timestamp, boxed};
@@ -41,11 +43,13 @@ pub struct SessionSequences {
     /// The latest timestamp at which a value that the session used was logged (invariant
     /// `commit-after-allocation`).
     pub logged_at: u64,
-    /// In a worker, the values that the statement has taken.
+    /// In a worker, what `cached` would be if the statement had used none of its values.
+    unspent: Option<BTreeMap<Oid, Reservation>>,
+    /// In a worker, the other values that the statement has taken.
     pub taken: Option<BTreeMap<Oid, Vec<i64>>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Reservation {
     sequence: Sequence,
     /// In the order of use; none is empty.
@@ -59,6 +63,12 @@ struct Reservation {
 impl SessionSequences {
     /// Takes the next value if that needs no waiting.
     pub fn try_next(&mut self, db: &Db, state: Oid) -> Option<i64> {
+        if self.taken.is_some()
+            && let Some(value) =
+                self.reservation(db, state).filter(|held| held.sequence.is_cached).and_then(Reservation::pop)
+        {
+            return Some(value);
+        }
         let value = self.try_allocate(db, state)?;
         if let Some(taken) = &mut self.taken {
             taken.entry(state).or_default().push(value);
@@ -71,6 +81,8 @@ impl SessionSequences {
             return Some(value);
         }
         let (value, logged_at) = db.try_next_value(state.into())?;
+        // The session's values must ascend, so those with an expired lease are of no further use.
+        self.cached.remove(&state);
         self.logged_at = self.logged_at.max(logged_at);
         Some(value)
     }
@@ -221,6 +233,7 @@ impl SessionContext {
                 held.blocks.retain(|old| old.version.epoch == block.version.epoch);
             } else {
                 held.push(block);
+                own.add_unspent(state, &held, block);
             }
             own.reserved.insert(state, held);
             own.logged_at = own.logged_at.max(logged_at);

@@ -123,7 +123,7 @@ impl DeclineReason {
             DeclineReason::Utility => "runs a utility statement",
             DeclineReason::LocalCatalog => "temporary objects or uncommitted schema changes",
             DeclineReason::DeferredCheck => "defers a constraint",
-            DeclineReason::Sequence => "uses a cached or locked sequence",
+            DeclineReason::Sequence => "uses a locked sequence",
             DeclineReason::AdvisoryLock => "takes advisory locks",
             DeclineReason::RowIds => "inserts many rows without a primary key",
             DeclineReason::NoTables => "uses no table",

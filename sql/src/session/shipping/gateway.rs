@@ -349,6 +349,8 @@ impl Session {
             (request.first_row_id, request.row_id_count) = (first, row_ids);
         }
         request.held_locks = self.advisory.lock().await.held_locks();
+        let start_nanos = self.monotonic_nanos();
+        request.cached_values = self.effects.lock().sequences.lend(start_nanos);
         let logged_at = cairn_kv::Timestamp(self.effects.lock().sequences.logged_at);
         let (mode, has_routines) =
             (self.shipping_mode(), candidate.executable.is_none_or(|plan| plan.calls_routines));
@@ -381,9 +383,13 @@ impl Session {
         txn.writes.commit_no_earlier_than(allocated_at);
         let shipped = shipping::ship(txn, outgoing, &mut show).await;
         early.clear();
-        let shipped = shipped?;
-        let result = StatementResult::decode(shipped.output.clone())
-            .map_err(|_| TxnError::Ambiguous("the response is malformed".into()))?;
+        let decoded = shipped.and_then(|shipped| match StatementResult::decode(shipped.output.clone()) {
+            Ok(result) => Ok((shipped, result)),
+            Err(_) => Err(TxnError::Ambiguous("the response is malformed".into())),
+        });
+        let (shipped, result) = decoded.inspect_err(|_| self.effects.lock().sequences.discard_cached())?;
+        let values = if shipped.declined.is_some() { &result.unspent_values } else { &result.cached_values };
+        self.effects.lock().sequences.replace_cached(values, start_nanos);
         let repaid_bytes = MAX_STATE_BYTES.saturating_mul(result.table_plans as usize);
         if shipped.state_bytes > repaid_bytes.max(MAX_STATE_BYTES_FOR_ROUTINES)
             || has_routines && shipped.declined == Some(DeclineReason::LargeState)

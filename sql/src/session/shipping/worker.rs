@@ -67,6 +67,7 @@ struct NoticeForwarder(Arc<Attempt>);
 #[boxed]
 pub(super) async fn serve(node: &Arc<SqlNode>, cache: &mut WorkerCache, shipped: &mut ShippedStatement) {
     let attempt = shipped.attempt().clone();
+    let start_nanos = node.db().store().env().clock.monotonic_nanos();
     let Ok(request) = StatementRequest::decode(shipped.statement()) else { return };
     let modes = TxnModes::unpack(request.modes as u8);
     let Ok(txn) = shipped.begin(txn_options(modes)) else { return };
@@ -78,6 +79,7 @@ pub(super) async fn serve(node: &Arc<SqlNode>, cache: &mut WorkerCache, shipped:
         return;
     }
     let Some(mut session) = cache.open_session(node, &request, modes, (txn, &attempt)) else { return };
+    session.effects.lock().sequences.borrow_values(&request.cached_values, start_nanos);
     session.observe_notices(Arc::new(NoticeForwarder(attempt.clone())));
     let (mut sink, version) = (WorkerSink::new(&attempt), session.derived().node_version);
     let generation = session.settings.generation();
@@ -93,6 +95,8 @@ pub(super) async fn serve(node: &Arc<SqlNode>, cache: &mut WorkerCache, shipped:
         attempt.decline(DeclineReason::StaleCatalog);
     }
     let mut result = session.export_consumed().await;
+    [result.cached_values, result.unspent_values] =
+        session.effects.lock().sequences.changes_to(&request.cached_values, start_nanos);
     if shipped.has_new_row_locks(&session.txn.as_deref().expect("a worker never ends it").txn) {
         // Taking the advisory lock first would reverse the statement's order of locks.
         result.wanted_lock = None;

@@ -186,3 +186,21 @@ fn a_worker_sees_the_uncommitted_schema_of_its_client_only() {
         assert_eq!(fixture.shipped(&mut client, "SELECT pay(1)").await, ["1"]);
     });
 }
+
+#[test]
+fn a_worker_uses_the_cached_sequence_values_of_its_client() {
+    with_fixture(async |fixture, mut client, mut other| {
+        other.sql("ALTER SEQUENCE audit_id_seq CACHE 100").await;
+        fixture.split(&mut client).await;
+        let insert = "INSERT INTO audit (account) VALUES (1) RETURNING id";
+        let declined = "DO $$ BEGIN INSERT INTO audit (account) VALUES (1); PERFORM pg_sleep(0); END $$";
+        assert!(fixture.run(&mut client, declined).await.1.is_some());
+        assert_eq!(fixture.shipped(&mut client, insert).await, ["2"]);
+        assert_eq!(other.sql(insert).await, ["101"]);
+        assert_eq!(client.sql("SELECT nextval('audit_id_seq')").await, ["3"]);
+        assert_eq!(fixture.shipped(&mut client, insert).await, ["4"]);
+        other.sql("SELECT setval('audit_id_seq', 500)").await;
+        assert_eq!(fixture.shipped(&mut client, insert).await, ["501"]);
+        assert_eq!(client.sql("SELECT nextval('audit_id_seq')").await, ["502"]);
+    });
+}
