@@ -24,7 +24,7 @@ use cairn_txn::{Isolation, Read, Savepoint, TxnError, TxnOptions, View};
 use parking_lot::Mutex;
 
 use super::commands::context::CommandContext;
-use super::commands::current_of::bind_current_of;
+use super::commands::current_of::{bind_current_of, current_rows};
 use super::commands::set::change_setting;
 use super::context::SessionContext;
 use super::monitoring::StatementClass;
@@ -627,12 +627,19 @@ impl Session {
         self.admit_plan(&plan)?;
         let accesses = self.cross_shard_accesses();
         let mut eval = self.eval_context(params.clone(), plan.slots);
-        bind_current_of(&self.cursors, &plan, &mut eval)?;
+        let cursor_rows = current_rows(&self.cursors, &plan, &eval)?;
         sink.set_text_context(&eval.text);
         self.prune_read_points(fetch.read_point);
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.txn.begin_statement().await?;
+        if !cursor_rows.is_empty() {
+            bind_current_of(&mut txn.txn, &plan, &cursor_rows, &mut eval).await?;
+        }
+        if !plan.row_locators.is_empty() {
+            txn.txn.writes.remember_key_changes();
+        }
         match footprint {
+            _ if !cursor_rows.is_empty() => {}
             _ if may_restart && executable.direct.is_some() && txn.txn.expect_one_shard() => {}
             Some(footprint) => {
                 footprint.declare_scope(&mut txn.txn, self.node.db(), may_restart);

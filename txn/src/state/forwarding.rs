@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
-use cairn_kv::mvcc::TxnId;
+use cairn_kv::mvcc::{SeqNum, TxnId};
 use cairn_kv::version::LOG_KEY_MARKER;
 use smallvec::SmallVec;
 
@@ -23,6 +24,40 @@ pub(crate) struct DeletedKeys {
     hashes: BTreeSet<u64>,
     /// The lowest and highest of the remaining keys, by table.
     bounds: BTreeMap<u32, (Vec<u8>, Vec<u8>)>,
+}
+
+/// A copy of the entries that a transaction has written since it opened a cursor. No read can find
+/// the entries themselves before the commit.
+#[derive(Default)]
+pub(crate) struct OwnForwardings {
+    /// The sequence number, the old key and the new key of each entry, in the order of writing.
+    entries: Vec<(SeqNum, Bytes, Bytes)>,
+    /// The old key and the index of each entry.
+    by_key: BTreeSet<(Bytes, usize)>,
+}
+
+impl OwnForwardings {
+    pub(crate) fn add(&mut self, seq: SeqNum, old_key: &[u8], new_key: &[u8]) {
+        let old_key = Bytes::copy_from_slice(old_key);
+        self.by_key.insert((old_key.clone(), self.entries.len()));
+        self.entries.push((seq, old_key, Bytes::copy_from_slice(new_key)));
+    }
+
+    pub(crate) fn rollback_to(&mut self, seq: SeqNum) {
+        while let Some((_, old_key, _)) = self.entries.pop_if(|entry| entry.0 > seq) {
+            self.by_key.remove(&(old_key, self.entries.len()));
+        }
+    }
+
+    /// Returns the successive new keys of the row that had `key` at `seq`.
+    pub(crate) fn follow(&self, mut key: Bytes, seq: SeqNum) -> Vec<Bytes> {
+        let (mut next, mut keys) = (self.entries.partition_point(|entry| entry.0 <= seq), Vec::new());
+        while let Some((_, at)) = self.by_key.range((key.clone(), next)..(key, usize::MAX)).next() {
+            (key, next) = (self.entries[*at].2.clone(), at + 1);
+            keys.push(key.clone());
+        }
+        keys
+    }
 }
 
 impl DeletedKeys {

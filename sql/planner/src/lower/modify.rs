@@ -1,23 +1,22 @@
 //! Lowers INSERT, UPDATE and DELETE, whose target the rewriter has prepared.
 //!
 //! For WHERE CURRENT OF, a cursor's query returns the primary key of each table's row in hidden
-//! trailing columns ([`RowLocator`]). The session stores that key in slots before the statement
-//! runs ([`CurrentOf`]). The rows of a table with inheritance children have different primary keys,
-//! so there the storage key is used, which no index covers.
+//! trailing columns ([`RowLocator`]). Before the statement runs, the session follows the changes of
+//! that key and stores the result in slots ([`CurrentOf`]). The members of an inheritance tree can
+//! have different primary keys, so there the storage key is used, which no index covers.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_sql_catalog::inheritance_tree::TABLE_OID_ATTNUM;
-use cairn_sql_catalog::rowenc::bucket::BUCKETS;
 use cairn_sql_catalog::tree::{
     Action, Assignment, ConflictTarget, Expr, Form, Id, Modify, NO_POSITION, OnConflict, PRESENT_ATTNUM,
     RowCheck, Target, XMAX_ATTNUM, XMIN_ATTNUM,
 };
 use cairn_sql_catalog::{IndexColumn, IndexDesc, TableDesc};
 use cairn_sql_expr::Scalar;
-use cairn_sql_expr::func::{CURRENT_XID, operator_between};
+use cairn_sql_expr::func::CURRENT_XID;
 use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::{Datum, Oid, Result, Type, TypeKind};
 
@@ -359,33 +358,40 @@ impl Planner<'_> {
     /// Returns the index that identifies a row of `table`, and the scan columns that form its key.
     /// The index is 0 if the storage key is used instead.
     fn row_locator_columns(&self, table: &TableDesc) -> (Oid, Vec<(usize, Type)>) {
-        if !table.is_partitioned() && !self.catalog.children(table.id).is_empty() {
+        if table.is_partitioned() || !self.catalog.children(table.id).is_empty() {
             return (0, vec![(table.columns.len(), TypeKind::Bytea.into())]);
         }
-        let index = table.identity_index();
+        let index = &table.indexes[0];
         (index.id, index.positions().map(|position| (position, table.columns[position].ty)).collect())
     }
 
     /// Returns the conditions that select the current row of a cursor.
-    fn current_of(&mut self, table: &TableDesc, cursor: &Expr) -> Result<Vec<Scalar>> {
-        let ((index, columns), cursor) = (self.row_locator_columns(table), self.scalar(cursor)?);
+    fn current_of(&mut self, table: &Arc<TableDesc>, cursor: &Expr) -> Result<Vec<Scalar>> {
+        let ((index, _), cursor) = (self.row_locator_columns(table), self.scalar(cursor)?);
+        let tree = if table.is_partitioned() { self.load_inheritance_tree(table)? } else { None };
+        let mut columns: Vec<usize> = table.identity_index().positions().collect();
+        if index == 0 {
+            // The columns that all partitions have allow an index scan.
+            columns.retain(|at| {
+                tree.as_ref()
+                    .is_some_and(|tree| tree.members.iter().all(|member| member.columns[*at].is_some()))
+            });
+            columns.push(table.columns.len());
+        }
         self.cursor_rows.push(CurrentOf {
             cursor,
-            table: table.id,
-            table_name: table.name.clone(),
+            table: table.clone(),
+            tree,
             index,
+            columns: columns.clone(),
             slot: self.slots,
         });
         let mut predicates = Vec::new();
-        for (index, ty) in columns {
+        for index in columns {
+            let ty = table.columns.get(index).map_or(Type::new(TypeKind::Bytea), |column| column.ty);
             let args = vec![Scalar::Column { index, ty }, Scalar::Outer { slot: self.slots, ty }];
-            if table.distribution_column().is_some()
-                && table.columns.get(index).is_some_and(|column| column.hidden)
-            {
-                self.slots += 1;
-                return Ok(same_row_in_any_bucket(&args[0], &args[1]));
-            }
-            let Some(function) = equality_operator(ty.kind) else { continue };
+            let function = equality_operator(ty.kind)
+                .ok_or_else(|| SqlError::unsupported(format!("WHERE CURRENT OF with a key of type {ty}")))?;
             predicates.push(Scalar::Call {
                 function,
                 args,
@@ -396,24 +402,6 @@ impl Planner<'_> {
         }
         Ok(predicates)
     }
-}
-
-/// Returns the conditions that two hidden row ids of a distributed table differ at most in their
-/// bucket, which an update of the distribution column changes.
-fn same_row_in_any_bucket(id: &Scalar, fetched: &Scalar) -> Vec<Scalar> {
-    let call = |symbol: &str, args: Vec<Scalar>, result: TypeKind| Scalar::Call {
-        function: operator_between(symbol, TypeKind::Int8).expect("bigint has the operator"),
-        args,
-        ty: result.into(),
-        position: NO_POSITION,
-    };
-    let bound = |comparison: &str, symbol: &str, mask: i64| {
-        let mask = Scalar::Const { value: Datum::Int8(mask), ty: TypeKind::Int8.into() };
-        let limit = call(symbol, vec![fetched.clone(), mask], TypeKind::Int8);
-        call(comparison, vec![id.clone(), limit], TypeKind::Bool)
-    };
-    let bucket_bits = i64::from(BUCKETS) - 1;
-    vec![bound(">=", "&", !bucket_bits), bound("<=", "|", bucket_bits)]
 }
 
 /// Pairs assignments with their lowered values.

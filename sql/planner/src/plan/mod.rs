@@ -217,11 +217,15 @@ pub struct CurrentOf {
     /// The cursor's name: a constant or a parameter.
     pub cursor: Scalar,
     /// The target table.
-    pub table: Oid,
-    pub table_name: String,
+    pub table: Arc<TableDesc>,
+    /// Its partitions, if it is partitioned.
+    pub tree: Option<Arc<InheritanceTree>>,
     /// As in [`RowLocator`].
     pub index: Oid,
-    /// The first of the slots that receive the row's key.
+    /// The columns by which the statement selects the row. The position after the table's last
+    /// column stands for the storage key.
+    pub columns: Vec<usize>,
+    /// The first of the slots that receive the values of `columns`.
     pub slot: usize,
 }
 

@@ -19,7 +19,7 @@ use cairn_sql_exec::{ALL_ROWS, ExecState};
 use cairn_sql_parser::ast::{self, CursorDirection, Statement};
 use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, QueryPlan};
 use cairn_sql_types::batch::Batch;
-use cairn_sql_types::{Datum, TypeKind};
+use cairn_sql_types::TypeKind;
 use cairn_txn::View;
 use parking_lot::Mutex;
 
@@ -159,21 +159,21 @@ impl Cursors {
         self.queries().filter_map(|running| running.view.as_ref().map(|view| view.point()))
     }
 
-    /// Returns a cursor's query and the primary keys of its current row, if it is on a row.
-    pub fn current_row(&self, name: &str) -> Result<(Arc<QueryPlan>, Option<Vec<Datum>>)> {
-        if let Some((plan, keys)) = self.loops.get(name) {
-            return Ok((plan.clone(), Some(keys.clone())));
+    /// Returns the current row of a cursor.
+    pub fn current_row(&self, name: &str) -> Result<CursorRow> {
+        if let Some(row) = self.loops.get(name) {
+            return Ok(row.clone());
         }
         let cursor = self.open.get(name).ok_or_else(|| no_cursor(name))?;
-        if cursor.running.is_none() {
+        let Some(running) = &cursor.running else {
             let message = format!("cursor \"{name}\" is held from a previous transaction");
             return Err(SqlError::new(SqlState::INVALID_CURSOR_STATE, message));
-        }
+        };
         let found = if cursor.position == 0 { None } else { cursor.rows.find(cursor.position)? };
-        let keys = found.map(|(batch, index)| {
+        let keys = found.map_or_else(Vec::new, |(batch, index)| {
             batch.columns[cursor.plan.columns.len()..].iter().map(|column| column.get(index)).collect()
         });
-        Ok((cursor.plan.clone(), keys))
+        Ok(CursorRow::new(running, keys).expect("a cursor has a read view"))
     }
 
     /// Sets the current row of a cursor FOR loop. `None` means that the loop has ended.

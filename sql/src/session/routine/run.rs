@@ -24,6 +24,7 @@ use super::rows::{NestedRows, ResultBuffer};
 use super::value::TypedValue;
 use super::value::field_values;
 use super::{INVALID_TRANSACTION_TERMINATION, NO_DATA_FOUND, TOO_MANY_ROWS};
+use crate::session::commands::current_of::CursorRow;
 use crate::session::{Session, Severity};
 use crate::{Result, SqlError, SqlState};
 
@@ -212,10 +213,10 @@ impl Session {
                 let mut row = self.next_row(&mut rows).await;
                 let columns = rows.columns.clone();
                 if let (Some(name), Ok(row)) = (&rows.cursor, &mut row) {
-                    let plan = rows.running.as_ref().and_then(|running| running.compiled.planned.query());
                     // A cursor row has its primary keys after the visible columns.
                     let keys = row.as_mut().map(|row| row.split_off(columns.len().min(row.len())));
-                    self.cursors.set_loop_row(name, plan.cloned().zip(keys));
+                    let current = keys.and_then(|keys| CursorRow::new(rows.running.as_deref()?, keys));
+                    self.cursors.set_loop_row(name, current);
                 }
                 frame.rows[*number] = Some(rows);
                 let Some(row) = row? else {

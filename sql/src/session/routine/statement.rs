@@ -21,7 +21,7 @@ use super::frame::Frame;
 use super::prepare::PreparedFragment;
 use super::rows::{NestedRows, ResultBuffer, fields};
 use super::run::add_statement_context;
-use crate::session::commands::current_of::bind_current_of;
+use crate::session::commands::current_of::{bind_current_of, current_rows};
 use crate::session::commands::ddl::{ddl_command_tag, run_blocking_ddl};
 use crate::session::commands::execute::{execute_arguments, resolve_execute};
 use crate::session::commands::fill::{QueryInputs, lock_sources};
@@ -210,11 +210,17 @@ impl Session {
             return Err(SqlError::unsupported("AS OF SYSTEM TIME in a function"));
         }
         let mut eval = self.eval_context(params, plan.slots);
-        bind_current_of(&self.cursors, &plan, &mut eval)?;
+        let cursor_rows = current_rows(&self.cursors, &plan, &eval)?;
         eval.statement_time = frame.eval.statement_time;
         let txn = self.txn.as_deref_mut().expect("routines run in transactions");
         txn.txn.begin_statement().await?;
-        if let Some(footprint) = footprint {
+        if !cursor_rows.is_empty() {
+            bind_current_of(&mut txn.txn, &plan, &cursor_rows, &mut eval).await?;
+        }
+        if !plan.row_locators.is_empty() {
+            txn.txn.writes.remember_key_changes();
+        }
+        if let Some(footprint) = footprint.filter(|_| cursor_rows.is_empty()) {
             footprint.declare_scope(&mut txn.txn, self.node.db(), true);
         }
         let columns = fields(&plan.columns);

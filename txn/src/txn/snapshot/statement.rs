@@ -29,6 +29,11 @@ impl ReadView {
     pub fn point(&self) -> Savepoint {
         Savepoint(self.seq)
     }
+
+    /// Returns the timestamp of the statement's own snapshot, if it has one.
+    pub(crate) fn read_ts(&self) -> Option<Timestamp> {
+        self.snapshot.as_ref().map(|(ts, _)| *ts)
+    }
 }
 
 /// What reads see between [`Txn::enter`] and [`Txn::leave`].

@@ -25,7 +25,7 @@ use crate::error::concurrent_update;
 use crate::state::buffer::BufferedValue;
 use crate::state::forwarding::entry_prefix;
 use crate::state::key_hash::KeyHash;
-use crate::{LockStrength, LockedVersion, Locking, OnNewer, Txn, TxnError, Value, Writes};
+use crate::{LockStrength, LockedVersion, Locking, OnNewer, ReadView, Txn, TxnError, Value, Writes};
 
 /// The topic and the record count.
 const HEADER: [u8; 12] = [0; 12];
@@ -40,6 +40,17 @@ pub struct RowVersion {
 }
 
 impl Writes {
+    /// Keeps the transaction's later key changes in memory, for [`Writes::follow_own_changes`].
+    pub fn remember_key_changes(&mut self) {
+        self.own_forwardings.get_or_insert_default();
+    }
+
+    /// Returns the keys that the transaction has given to the row at `key` since `view`, in order.
+    /// The last is empty if the row was deleted and its key reused.
+    pub fn follow_own_changes(&self, key: Bytes, view: &ReadView) -> Vec<Bytes> {
+        self.own_forwardings.as_ref().map_or_else(Vec::new, |own| own.follow(key, view.point().0))
+    }
+
     /// Records the deletion of a row for [`Writes::may_have_deleted_row`]. `table` is its table's
     /// ID.
     pub fn note_deleted_row(&mut self, table: u32, key: &[u8]) {
@@ -61,6 +72,9 @@ impl Txn {
     pub async fn forward_row(&mut self, old_key: &[u8], new_key: &[u8]) -> Result<(), TxnError> {
         if injected!(self.db.faults(), no_forwarding) {
             return Ok(());
+        }
+        if let Some(own) = self.writes.own_forwardings.as_mut().filter(|_| old_key != new_key) {
+            own.add(self.writes.seq, old_key, new_key);
         }
         let key = [&entry_prefix(old_key)[..], &self.writes.forwarded_rows.to_be_bytes()].concat();
         self.writes.forwarded_rows = self.writes.forwarded_rows.wrapping_add(1);
@@ -99,6 +113,41 @@ impl Txn {
         Ok(None)
     }
 
+    /// Returns the key that other transactions have given to the row that had `key` in `view`, or
+    /// `None` like [`Txn::follow_row`]. Unlike that, it ignores the transaction's own writes. If
+    /// `locks` is set, it waits for writers and locks the keys on the way.
+    #[boxed]
+    pub async fn follow_committed_changes(
+        &mut self,
+        mut key: Bytes,
+        view: &ReadView,
+        locks: bool,
+        is_in_table: &(dyn Fn(&[u8]) -> bool + Sync),
+    ) -> Result<Option<Bytes>, TxnError> {
+        // Above READ COMMITTED, a write of a changed row fails.
+        let Some(read_ts) = view.read_ts().filter(|_| self.db.can_follow_rows()) else {
+            return Ok(Some(key));
+        };
+        let mut position = (read_ts, u32::MAX);
+        // Each round consumes one committed entry.
+        while is_in_table(&key) {
+            if locks {
+                self.get_locked(&key, Locking::rechecked(LockStrength::NO_KEY_UPDATE)).await?;
+            }
+            if self.is_observed_at(&key, read_ts) {
+                return Ok(Some(key));
+            }
+            let upto = self.read_ts().await?.max(self.db.now().await?);
+            let entries = self.read_forwardings(&key, read_ts.max(position.0.prev()), upto).await?;
+            match entries.into_iter().filter(|(at, new_key)| *at > position && *new_key != key).min() {
+                Some((_, new_key)) if new_key.is_empty() => break,
+                Some(next) => (position, key) = next,
+                None => return Ok(Some(key)),
+            }
+        }
+        Ok(None)
+    }
+
     /// Returns whether the snapshot's row at `key`, which is locked with `strength`, has since had
     /// a change that conflicts with that lock. Not for SERIALIZABLE.
     ///
@@ -124,10 +173,14 @@ impl Txn {
 
     /// Returns whether `key` is locked, and its newest version is known to be in the snapshot.
     pub(crate) fn is_observed_at_snapshot(&self, key: &[u8]) -> bool {
+        self.is_observed_at(key, self.snapshot.read_ts())
+    }
+
+    fn is_observed_at(&self, key: &[u8], read_ts: Timestamp) -> bool {
         let hash = KeyHash::of(key);
         let seen = self.participants.iter().find_map(|state| state.locks.find(key, hash)?.observed.as_ref());
         // A collected tombstone has no timestamp.
-        seen.is_some_and(|seen| !seen.ts.is_zero() && seen.ts <= self.snapshot.read_ts())
+        seen.is_some_and(|seen| !seen.ts.is_zero() && seen.ts <= read_ts)
     }
 
     /// Returns the entries and the first deletion of `key` in `(after, upto]`, with the new keys.

@@ -20,7 +20,7 @@ use cairn_kv::version::in_span;
 use super::KeyFilter;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::state::buffer::{BufferEntry, BufferedValue, ReadPoints, WriteBuffer};
-use crate::state::forwarding::DeletedKeys;
+use crate::state::forwarding::{DeletedKeys, OwnForwardings};
 use crate::state::key_hash::KeyHash;
 use crate::{LockKind, LockStrength, Savepoint, Txn, TxnError};
 use counters::Increment;
@@ -72,6 +72,8 @@ pub struct Writes {
     /// The number of the next entry of [`Txn::forward_row`].
     forwarded_rows: u32,
     deleted_keys: DeletedKeys,
+    /// Set by [`Writes::remember_key_changes`].
+    own_forwardings: Option<Box<OwnForwardings>>,
     deferred_items: Vec<DeferredItem>,
     increments: Vec<Increment>,
 }

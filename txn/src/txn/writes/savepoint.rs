@@ -156,6 +156,7 @@ impl Txn {
         self.report(|| TxnEvent::Undo(savepoint.0));
         self.writes.buffer.rollback_to(savepoint.0);
         self.writes.log.iter_mut().for_each(|log| log.rollback_to(savepoint.0));
+        self.writes.own_forwardings.iter_mut().for_each(|own| own.rollback_to(savepoint.0));
         self.verified_keys.clear();
         self.writes.has_undone_writes = true;
         if let Some(intents) = &mut self.intents {
