@@ -45,7 +45,7 @@ use crate::operator::distinct::DistinctPlan;
 use crate::operator::filter::{FilterPlan, ProjectPlan};
 use crate::operator::limit::LimitPlan;
 use crate::operator::lock_rows::LockRowsPlan;
-use crate::operator::on_demand::{OnDemandPlan, reads_session};
+use crate::operator::on_demand::{OnDemandPlan, early_conditions, reads_session};
 use crate::operator::recursive::RecursivePlan;
 use crate::operator::row_order::{Effects, RowByRowPlan};
 use crate::operator::set_op::SetOpPlan;
@@ -81,9 +81,11 @@ pub fn compile(root: &Node, rules: &Arc<WriteConstraints>) -> Result<PlanRef> {
 
 /// Compiles the query of a cursor, whose role and settings can change between two rows.
 /// Also returns whether it depends on them, and so must be told the demand.
-pub fn compile_cursor(root: &Node) -> Result<(PlanRef, bool)> {
+pub fn compile_cursor(root: &Node, initial_slots: &[(usize, Scalar)]) -> Result<(PlanRef, bool)> {
     let rules = Arc::default();
-    let mut compiler = Compiler { is_cursor: true, ..Compiler::for_query(&rules) };
+    let session_slots =
+        initial_slots.iter().filter(|(_, value)| reads_session(value, &[])).map(|(slot, _)| *slot).collect();
+    let mut compiler = Compiler { is_cursor: true, session_slots, ..Compiler::for_query(&rules) };
     let plan = compiler.compile_node(&with_length_columns(root))?;
     Ok((plan, compiler.session_readers > 0))
 }
@@ -309,7 +311,11 @@ struct Compiler<'a> {
     /// The numbers of the CTEs that lock rows.
     locking_ctes: Vec<usize>,
     is_cursor: bool,
-    /// The number of operators so far for which [`Compiler::follows_session`] was true.
+    /// The initial slots of a cursor that depend on the role or the settings.
+    session_slots: Vec<usize>,
+    /// Whether an ancestor reads all rows of the current operator within one fetch.
+    is_read_at_once: bool,
+    /// The number of a cursor's operators so far that depend on the role or the settings.
     session_readers: usize,
     /// Set within a fragment, which sends no fragments itself.
     scan_roles: Option<&'a dyn Fn(usize) -> ScanRole>,
@@ -324,6 +330,8 @@ impl Compiler<'_> {
             omitted: OmittedOutputs::default(),
             locking_ctes: Vec::new(),
             is_cursor: false,
+            session_slots: Vec::new(),
+            is_read_at_once: false,
             session_readers: 0,
             is_plain_insert: false,
             modifies_rows: false,
@@ -344,9 +352,10 @@ impl Compiler<'_> {
 
     /// Returns whether expressions must not be evaluated for a row before it is fetched.
     fn follows_session<'s>(&mut self, scalars: impl IntoIterator<Item = &'s Scalar>) -> bool {
-        let follows = self.is_cursor && scalars.into_iter().any(reads_session);
+        let follows =
+            self.is_cursor && scalars.into_iter().any(|scalar| reads_session(scalar, &self.session_slots));
         self.session_readers += usize::from(follows);
-        follows
+        follows && !self.is_read_at_once
     }
 
     /// Compiles the input of an operator that has `effects`.
@@ -422,8 +431,13 @@ impl Compiler<'_> {
             }
         }
         let above = self.ancestor_effects.clone();
+        let (was_read_at_once, readers) = (self.is_read_at_once, self.session_readers);
+        self.is_read_at_once |= matches!(node.op, Op::Sort { .. } | Op::Aggregate { is_sorted: false, .. });
         let mut plan = self.compile_operator(node, &kinds)?;
-        if self.scan_roles.is_none() {
+        // A fragment evaluates its rows in advance.
+        let may_read_ahead = self.is_read_at_once || self.session_readers == readers;
+        self.is_read_at_once = was_read_at_once;
+        if self.scan_roles.is_none() && may_read_ahead {
             plan = with_pushdown(plan, node, number, above.is_unknown);
         }
         self.ancestor_effects = above;
@@ -446,10 +460,14 @@ impl Compiler<'_> {
                     .collect(),
             }),
             Op::TableScan { table, access, columns, filter, limit } if access.nearest_to().is_some() => {
-                let is_pure = Effects::of(filter).is_empty();
+                let follows_session = self.follows_session(filter) && !filter.iter().any(Scalar::is_volatile);
+                let is_pure = Effects::of(filter).is_empty() && !follows_session;
                 let scan =
                     VectorScanPlan::new(table, access, columns, filter.as_ref().filter(|_| is_pure), *limit)?;
                 let scan: Arc<dyn Plan> = Arc::new(Arc::new(scan));
+                if follows_session {
+                    return Ok(Arc::new(OnDemandPlan { input: scan, filter: compile_shared(filter)? }));
+                }
                 if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
             }
             Op::TableScan { table, access, columns, filter, limit } => {
@@ -464,7 +482,11 @@ impl Compiler<'_> {
                     })
                     .transpose()?;
                 let access = AccessPlan::new(access)?;
-                let scan_filter = ScanFilter::new(filter.as_ref().filter(|_| is_pure))?;
+                let early = filter
+                    .as_ref()
+                    .filter(|_| follows_session)
+                    .and_then(|filter| early_conditions(filter, &self.session_slots));
+                let scan_filter = ScanFilter::new(if is_pure { filter.as_ref() } else { early.as_ref() })?;
                 let reads_ahead = limit.is_none() && !self.ancestor_effects.is_unknown;
                 let pushdown = (is_pure && self.scan_roles.is_none()).then(|| {
                     RowPushdownPlan::new(
@@ -498,7 +520,12 @@ impl Compiler<'_> {
                 if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
             }
             Op::SystemScan { view, columns, filter } => {
-                Arc::new(Arc::new(SystemScanPlan::new(view, columns, filter.as_ref())?))
+                let mut scan = SystemScanPlan::new(view, columns, filter.as_ref())?;
+                if self.follows_session(filter) && !filter.iter().any(Scalar::is_volatile) {
+                    let filter = scan.take_filter().map(Arc::new);
+                    return Ok(Arc::new(OnDemandPlan { input: Arc::new(Arc::new(scan)), filter }));
+                }
+                Arc::new(Arc::new(scan))
             }
             Op::FunctionScan { sources, ordinality } => {
                 let sources = sources.iter().map(|source| {

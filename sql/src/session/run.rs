@@ -51,7 +51,7 @@ pub struct FetchOptions<'a> {
     pub describe: bool,
     /// Only open the query and return no rows, for a cursor.
     pub open_only: bool,
-    /// The query belongs to a named portal, and other statements may run before its last row.
+    /// The query belongs to a portal, and other statements may run before its last row.
     pub is_interleaved: bool,
     /// An implicit transaction commits right after the query.
     pub is_last: bool,

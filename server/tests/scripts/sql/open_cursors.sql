@@ -157,3 +157,24 @@ SELECT action, under_cursor(false, action), under_cursor(true, action) FROM unne
     'DROP CONSTRAINT k', 'DROP CONSTRAINT f', 'VALIDATE CONSTRAINT k',
     'VALIDATE CONSTRAINT f', 'ALTER CONSTRAINT f DEFERRABLE', 'ALTER a ADD GENERATED ALWAYS AS IDENTITY',
     'DISABLE TRIGGER ALL']) action;
+-- Stable calls, calls above a sort and filters on catalogs use the role of each FETCH.
+BEGIN;
+CREATE ROLE cursor_ann;
+CREATE ROLE cursor_bob;
+CREATE FUNCTION reader() RETURNS name STABLE LANGUAGE plpgsql AS 'BEGIN RETURN current_user; END';
+CREATE TABLE letter AS SELECT n, ('{cursor_ann,cursor_bob}'::name[])[1 + n % 2] AS recipient FROM generate_series(1, 8) n;
+DECLARE filtered CURSOR FOR SELECT * FROM letter WHERE recipient = reader() AND n < 7;
+DECLARE sorted CURSOR FOR SELECT n, reader() FROM letter ORDER BY n DESC;
+DECLARE sorted_filter CURSOR FOR SELECT * FROM letter WHERE recipient = current_user ORDER BY n DESC;
+DECLARE listed CURSOR FOR SELECT 1 FROM pg_am WHERE amname || current_user LIKE '%ann';
+SET LOCAL ROLE cursor_ann;
+FETCH filtered;
+FETCH sorted;
+FETCH sorted_filter;
+FETCH listed;
+SET LOCAL ROLE cursor_bob;
+FETCH ALL filtered;
+FETCH sorted;
+FETCH sorted_filter;
+FETCH listed;
+ROLLBACK;

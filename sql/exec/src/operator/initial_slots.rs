@@ -1,9 +1,11 @@
-//! Computes values that are constant during a statement, before its plan starts.
+//! Computes values that are constant during a statement, before its plan starts. A cursor computes
+//! them again when its role or settings have changed. As in PostgreSQL, that affects its filters,
+//! but not the bounds of an index scan that has begun.
 
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
-use cairn_sql_expr::{Program, Scalar};
+use cairn_sql_expr::{Program, Scalar, SessionView};
 use cairn_sql_types::Result;
 use cairn_sql_types::batch::Batch;
 
@@ -16,8 +18,9 @@ struct InitialSlotsPlan {
 
 struct InitialSlots {
     input: Box<dyn Operator>,
-    /// `None` once the slots are set.
-    slots: Option<Arc<[(usize, Program)]>>,
+    slots: Arc<[(usize, Program)]>,
+    /// The session for which the slots are set.
+    session: Option<Arc<dyn SessionView>>,
 }
 
 impl PlanRef {
@@ -34,18 +37,23 @@ impl PlanRef {
 
 impl Plan for InitialSlotsPlan {
     fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
-        Box::new(InitialSlots { input: self.input.open(exec_state), slots: Some(self.slots.clone()) })
+        Box::new(InitialSlots {
+            input: self.input.open(exec_state),
+            slots: self.slots.clone(),
+            session: None,
+        })
     }
 }
 
 impl Operator for InitialSlots {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
-            if let Some(slots) = self.slots.take() {
-                for (slot, program) in slots.iter() {
+            if !self.session.as_ref().is_some_and(|session| Arc::ptr_eq(session, &cx.eval.session)) {
+                for (slot, program) in self.slots.iter() {
                     let value = cx.evaluate(program, &[]).await?;
                     cx.eval.outer[*slot] = value;
                 }
+                self.session = Some(cx.eval.session.clone());
             }
             self.input.next(cx).await
         })

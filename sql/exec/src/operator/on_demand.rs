@@ -8,6 +8,7 @@ use std::sync::Arc;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_expr::func::{Volatility, reads_catalog};
 use cairn_sql_expr::{Program, Scalar};
+use cairn_sql_planner::optimize::{is_leakproof, is_safe_to_speculate};
 use cairn_sql_types::Result;
 use cairn_sql_types::batch::Batch;
 
@@ -29,13 +30,24 @@ struct OnDemand {
     demand: usize,
 }
 
-/// Returns whether an expression may read the current role or a setting by name.
-pub(crate) fn reads_session(scalar: &Scalar) -> bool {
+/// Returns whether an expression may read the current role or a setting by name. The values in
+/// `slots` do.
+pub(crate) fn reads_session(scalar: &Scalar, slots: &[usize]) -> bool {
     scalar.any(&mut |part| match part {
         Scalar::Call { function, .. } => function.reads_session || reads_catalog(function.name),
         Scalar::Routine { called, .. } => called.volatility() != Volatility::Immutable,
+        Scalar::Outer { slot, .. } => slots.contains(slot),
         _ => false,
     })
+}
+
+/// Returns the conditions of a filter that a scan can test in advance. They may overtake a policy,
+/// so they must be leakproof.
+pub(crate) fn early_conditions(filter: &Scalar, slots: &[usize]) -> Option<Scalar> {
+    let Scalar::And(items) = filter else { return None };
+    let mut early = items.to_vec();
+    early.retain(|item| !reads_session(item, slots) && is_leakproof(item) && is_safe_to_speculate(item));
+    if early.len() > 1 { Some(Scalar::And(early)) } else { early.pop() }
 }
 
 impl Plan for OnDemandPlan {

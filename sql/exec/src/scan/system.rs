@@ -59,6 +59,11 @@ impl SystemScanPlan {
             equality_hints: hints.collect::<Result<_>>()?,
         })
     }
+
+    /// Leaves the filter to the caller. Its equality conditions still narrow the scan.
+    pub(crate) fn take_filter(&mut self) -> Option<Program> {
+        self.filter.take()
+    }
 }
 
 struct SystemScan {

@@ -35,7 +35,7 @@ pub use cost::{has_outgrown, refresh_table_estimate, table_rows};
 pub use explain::document::{DocumentValue, Fields, Measurements, explain_document};
 pub use explain::explain;
 pub use join::hash::filters_build_side;
-pub use leakproof::is_safe_to_speculate;
+pub use leakproof::{is_leakproof, is_safe_to_speculate};
 pub use point::classify_point_plan;
 pub use walk::height;
 

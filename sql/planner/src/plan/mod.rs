@@ -111,6 +111,8 @@ pub struct PlanSettings {
     pub detached: Vec<Oid>,
     /// True while the body of a function is bound only to examine it ([`stored_call`]).
     pub is_examining_body: bool,
+    /// True while the query of a cursor is optimized.
+    pub is_cursor: bool,
 }
 
 /// How row-level security policies affect a statement.
@@ -160,6 +162,7 @@ impl Default for PlanSettings {
             is_refreshing: false,
             detached: Vec::new(),
             is_examining_body: false,
+            is_cursor: false,
         }
     }
 }
@@ -474,7 +477,11 @@ fn finish_plan(
     let initial_slots = stable_calls::hoist_stable_calls(&mut plan, slots);
     let slots = slots + initial_slots.len();
     parameter_folding::fold_parameters(&mut plan, settings);
-    let root = optimize(plan, &stable_calls::with_slot_values(settings, &initial_slots), slots);
+    let mut root_settings = stable_calls::with_slot_values(settings, &initial_slots);
+    if is_cursor {
+        root_settings.to_mut().is_cursor = true;
+    }
+    let root = optimize(plan, &root_settings, slots);
     let mut slots = slots.max(crate::optimize::slot_count(&root));
     constraints.policies = Vec::with_capacity(policies.len());
     for check in policies {

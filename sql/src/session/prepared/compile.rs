@@ -176,6 +176,7 @@ impl Session {
             is_refreshing: false,
             detached: self.derived().detached.clone(),
             is_examining_body: false,
+            is_cursor: false,
         }
     }
 

@@ -126,7 +126,7 @@ impl Executable {
             || calls_routines(&plan.root)
             || policy_subqueries().any(|subquery| calls_routines(&subquery.subplan));
         let (root, reads_session) = match plan.is_cursor && !plan.changes_rows {
-            true => cairn_sql_exec::compile_cursor(&plan.root)?,
+            true => cairn_sql_exec::compile_cursor(&plan.root, &plan.initial_slots)?,
             false => (compile(&plan.root, &plan.constraints)?, false),
         };
         Ok(Executable {
@@ -159,7 +159,8 @@ impl Executable {
         if let Some(root) = self.portal_root.get() {
             return Ok(root.as_ref());
         }
-        let (root, reads_session) = cairn_sql_exec::compile_cursor(&self.plan.root)?;
+        let (root, reads_session) =
+            cairn_sql_exec::compile_cursor(&self.plan.root, &self.plan.initial_slots)?;
         let root = root.with_initial_slots(&self.plan.initial_slots)?;
         Ok(self.portal_root.get_or_init(|| reads_session.then_some(root)).as_ref())
     }

@@ -60,7 +60,6 @@ pub struct Portal {
     pub params: Arc<[Datum]>,
     /// The parameters as received, kept if they may have to be parsed again as other types.
     pub raw_params: Option<Box<[Option<Bytes>]>>,
-    pub is_named: bool,
     /// Result formats.
     pub formats: Arc<[Format]>,
     /// Sequence number, never reused within the session.
@@ -386,7 +385,6 @@ impl Session {
             compiled,
             params: params.into(),
             raw_params,
-            is_named: !name.is_empty(),
             formats: result_formats.into(),
             number: self.last_portal,
             size_bytes,
@@ -514,8 +512,8 @@ impl Session {
                 max_rows,
                 read_point,
                 is_last,
-                // Drivers limit the unnamed portal to get one row, which must keep its pushed filters.
-                is_interleaved: portal.is_named && max_rows > 0,
+                is_interleaved: max_rows > 0
+                    && (!is_last || self.txn.as_ref().is_some_and(|txn| txn.explicit)),
                 ..FetchOptions::PLAIN
             };
             let (tag, state) = self.run_query(&compiled, &prepared, params, fetch, sink).await?;

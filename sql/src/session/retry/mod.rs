@@ -181,7 +181,6 @@ impl RecordedExecute {
             compiled: self.compiled.clone(),
             params: self.params.clone(),
             raw_params: None,
-            is_named: !self.name.is_empty(),
             formats: self.formats.clone(),
             number: self.number,
             size_bytes: self.size_bytes,

@@ -2,6 +2,7 @@
 //! run only for the rows that are returned. Whatever the sort keys depend on stays below the sort.
 //!
 //! Side effects follow the sort also without a LIMIT, because a cursor may fetch only some rows.
+//! As in PostgreSQL, a cursor postpones all calls of user-defined functions in this way.
 
 use cairn_sql_catalog::settings::OptimizerRule;
 
@@ -16,7 +17,7 @@ pub fn apply(cx: &Context<'_>, plan: IdPlan) -> IdPlan {
         return plan;
     }
     if let Op::Project { input, .. } | Op::LockRows { input, .. } = &plan.op
-        && matches!(&input.op, Op::Sort { input, .. } if has_columns_with_effects(input))
+        && matches!(&input.op, Op::Sort { input, .. } if has_late_columns(cx, input))
     {
         return plan.map_inputs(cx, |_, sort| {
             let mut lifter = Lifter::default();
@@ -108,9 +109,14 @@ fn has_expensive_columns(plan: &IdPlan) -> bool {
     }
 }
 
-fn has_columns_with_effects(plan: &IdPlan) -> bool {
-    matches!(&plan.op, Op::Apply { input, .. } | Op::Conditional { input, .. }
-        if has_own_effects(plan) || has_columns_with_effects(input))
+fn has_late_columns(cx: &Context<'_>, plan: &IdPlan) -> bool {
+    match &plan.op {
+        Op::Conditional { value, .. } if cx.settings.is_cursor && value.calls_routines() => true,
+        Op::Apply { input, .. } | Op::Conditional { input, .. } => {
+            has_own_effects(plan) || has_late_columns(cx, input)
+        }
+        _ => false,
+    }
 }
 
 /// Returns true if the root operator or one of its subqueries has side effects.
