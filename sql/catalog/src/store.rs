@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_kv::encoding::{self, Direction};
 use cairn_sql_types::{Oid, Result, SqlError};
-use cairn_txn::{Read, Scan, Txn};
+use cairn_txn::{LockStrength, Locking, OnNewer, Read, Scan, Txn};
 
 use crate::descriptor::namespace;
 use crate::role::{Role, Roles};
@@ -108,7 +108,7 @@ pub async fn read(txn: &mut Txn, id: Oid) -> Result<Option<Descriptor>> {
 #[boxed]
 pub async fn write(txn: &mut Txn, object: &Descriptor) -> Result<()> {
     let key = system_key(ids::DESCRIPTORS, object.id as u64);
-    txn.get_for_update(&key).await?;
+    lock_descriptor(txn, &key, object.version.saturating_sub(1)).await?;
     txn.put(key, codec::encode(object)?.into()).await?;
     Ok(())
 }
@@ -129,12 +129,26 @@ pub async fn touch(txn: &mut Txn, id: Oid) -> Result<Option<Descriptor>> {
 #[boxed]
 pub async fn remove(txn: &mut Txn, object: &ObjectHeader) -> Result<()> {
     let key = system_key(ids::DESCRIPTORS, object.id as u64);
-    txn.get_for_update(&key).await?;
+    lock_descriptor(txn, &key, object.version).await?;
     if object.id < FIRST_USER_OID {
         txn.put(key, codec::encode_tombstone(object).into()).await?;
     } else {
         txn.delete(key).await?;
     }
+    Ok(())
+}
+
+/// Locks a descriptor in order to replace its `version`, which may follow an imported snapshot.
+async fn lock_descriptor(txn: &mut Txn, key: &[u8], version: u64) -> Result<()> {
+    if txn.snapshot.is_imported() {
+        let lock =
+            Locking { on_newer: OnNewer::Return, strength: LockStrength::Exclusive, ..Locking::UPSERT };
+        let stored = txn.get_locked(key, lock).await?.value;
+        if stored.is_some_and(|value| codec::decode(&value).is_ok_and(|object| object.version == version)) {
+            return Ok(());
+        }
+    }
+    txn.get_for_update(key).await?;
     Ok(())
 }
 

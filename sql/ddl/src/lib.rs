@@ -478,12 +478,19 @@ impl Ddl<'_> {
         let catalog = self.catalog();
         let Some(object) = catalog.get(id).cloned() else { return Ok(None) };
         let changed_at = locked.iter().filter_map(|id| catalog.get(*id)).map(|found| found.changed_at).max();
-        if let Some(changed_at) = changed_at
-            && changed_at > self.txn.read_ts().await?
-        {
-            self.txn.refresh_to(changed_at).await?;
+        if let Some(changed_at) = changed_at {
+            self.advance_past(changed_at).await?;
         }
         Ok(Some(object))
+    }
+
+    /// Moves the snapshot past a change of a locked object. An imported snapshot can neither move
+    /// nor be replaced by a retry. The statement still uses the latest descriptors and rows.
+    async fn advance_past(&mut self, changed_at: Timestamp) -> Result<()> {
+        if !self.txn.snapshot.is_imported() && changed_at > self.txn.read_ts().await? {
+            self.txn.refresh_to(changed_at).await?;
+        }
+        Ok(())
     }
 
     /// Like [`Ddl::lock_object`], for a relation.

@@ -48,7 +48,12 @@ impl Transaction {
             Some(added) => Some(added.clone()),
             None => {
                 let past = node.catalog_at(snapshot).await.ok();
-                past.and_then(|past| added_indexes(table.id, &past, &self.changes.apply(&node.catalog())))
+                // Only with an imported snapshot can the transaction have altered the table itself.
+                let present = match self.txn.snapshot.is_imported() {
+                    true => node.catalog(),
+                    false => self.changes.apply(&node.catalog()),
+                };
+                past.and_then(|past| added_indexes(table.id, &past, &present))
             }
         };
         // At the other levels, a writer is retried with a new snapshot.

@@ -601,6 +601,38 @@ fn transaction_with_an_imported_snapshot_can_write() {
     });
 }
 
+#[test]
+fn schema_changes_keep_an_imported_snapshot() {
+    let cluster = Cluster::new(8, config());
+    cluster.run(async {
+        let [catalog_node, _, third_node] = start_with_table_shard(&cluster).await;
+        let mut exporter = connect(&cluster, catalog_node).await;
+        let mut importer = connect(&cluster, third_node).await;
+        for level in ["REPEATABLE READ", "SERIALIZABLE"] {
+            let begin = format!("BEGIN ISOLATION LEVEL {level}");
+            // The importer's node learns of these tables only after the export.
+            exporter.sql("CREATE TABLE u (v int); CREATE TABLE w (v int); INSERT INTO u VALUES (1)").await;
+            let name = exporter.sql(&format!("{begin}; SELECT pg_export_snapshot()")).await.remove(0);
+            let import = format!("{begin}; SET TRANSACTION SNAPSHOT '{name}'");
+            importer
+                .script(&format!(
+                    "INSERT INTO u VALUES (2); COMMENT ON TABLE w IS 'later'
+                     {import}; CREATE INDEX ON u (v); ALTER TABLE u ADD x int DEFAULT 7
+                     SELECT v, x FROM u WHERE v > 0 => 1|7
+                     ROLLBACK
+                     {import}; CREATE UNIQUE INDEX ON u (v); COMMIT
+                     INSERT INTO u VALUES (2) => 23505
+                     {import}; ALTER TABLE w ADD x int; CREATE INDEX ON w (x); INSERT INTO w VALUES (1, 2); COMMIT
+                     SELECT x, obj_description('w'::regclass) FROM w => 2|later
+                     {import}; CREATE INDEX ON w (v); COMMIT
+                     {import}; DROP TABLE u, w; COMMIT"
+                ))
+                .await;
+            exporter.sql("COMMIT").await;
+        }
+    });
+}
+
 /// `pg_dump --serializable-deferrable` uses this mode.
 #[test]
 fn deferrable_transaction_does_not_fail_at_second_shard() {

@@ -115,13 +115,15 @@ impl Ddl<'_> {
         // New entries contain the primary key, as this binary encodes it.
         new.indexes[0].check_collation_version(new)?;
         let ids: Vec<Oid> = positions.iter().map(|position| new.indexes[*position].id).collect();
-        let has_fixed_snapshot = self.isolation == Isolation::RepeatableRead;
+        let has_fixed_snapshot = self.txn.keeps_snapshot();
+        // Under SERIALIZABLE, reading a changed table at the snapshot would make the commit fail.
+        let assumes_changes = self.isolation == Isolation::Serializable && !positions.contains(&0);
         // A rewrite with new values makes the latest rows visible, as it does in PostgreSQL. Any
         // other build must not change the rows that the transaction sees.
         if has_fixed_snapshot
             && !ids.is_empty()
             && values.is_empty()
-            && LatestRowScan::changed_since_snapshot(old, self.txn).await?
+            && (assumes_changes || LatestRowScan::changed_since_snapshot(old, self.txn).await?)
         {
             if positions.contains(&0) {
                 let reason = RetryReason::ConcurrentUpdate;
@@ -212,7 +214,7 @@ impl Ddl<'_> {
             self.check_overlaps(new, position).await?;
         }
         // Under READ COMMITTED, the next statement's snapshot is later than the load.
-        if self.isolation == Isolation::Serializable {
+        if self.isolation == Isolation::Serializable && !has_fixed_snapshot {
             let now = self.node.db().now().await?;
             self.txn.refresh_to(now).await?;
         }

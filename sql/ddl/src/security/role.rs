@@ -86,9 +86,7 @@ impl Ddl<'_> {
         self.txn.lock(&object_lock(id), strength).await?;
         self.node.refresh_catalog_for(self.txn).await?;
         let changed_at = self.catalog().roles.changed_at;
-        if changed_at > self.txn.read_ts().await? {
-            self.txn.refresh_to(changed_at).await?;
-        }
+        self.advance_past(changed_at).await?;
         // The role may have lost privileges since the statement was planned.
         self.acting = self.acting.as_of(&self.catalog().roles);
         Ok(())

@@ -11,7 +11,6 @@ use cairn_sql_exec::dml::bulk::InsertBuffer;
 use cairn_sql_exec::dml::writer::{TableWriter, WriteState};
 use cairn_sql_planner::plan::{QueryPlan, WriteConstraints, plan_view};
 use cairn_sql_types::Datum;
-use cairn_txn::Isolation;
 
 use super::concurrent_refresh::refresh_concurrently;
 use super::ranges::can_bulk_load;
@@ -74,7 +73,7 @@ pub(crate) async fn fill_table(
     let txn = session.txn.as_deref_mut().expect("the caller opened one");
     txn.txn.begin_substatement();
     if no_open_portals
-        && txn.options.isolation != Isolation::RepeatableRead
+        && !txn.txn.keeps_snapshot()
         && can_bulk_load(session.node.db(), table, writer.has_unique_keys())
         && txn.has_created_storage(table, &session.node.catalog())
     {

@@ -418,6 +418,8 @@ impl Txn {
             return;
         }
         let (at, seq) = (self.snapshot.read_ts(), self.writes.seq());
+        // A scan above an imported snapshot depends only on the changes after its own timestamp.
+        let is_later = self.snapshot.is_imported() && at > self.snapshot.start_ts();
         let reads = match source {
             Source::Shard(handle) => &mut self.participants[*handle].reads,
             Source::Copy(lease) => self.leased_reads(lease),
@@ -426,7 +428,7 @@ impl Txn {
             ReadItem::Key(key, hash, slot) if is_reference => reads.add_referenced(key, hash, slot),
             ReadItem::Key(key, hash, slot) if is_tracked => reads.add_point(key, hash, slot),
             ReadItem::Key(..) => {}
-            ReadItem::Span((start, end)) if is_tracked => reads.add_span(start, end),
+            ReadItem::Span((start, end)) if is_tracked && !is_later => reads.add_span(start, end),
             ReadItem::Span((start, end)) => {
                 reads.add_checked_span(CheckedSpan { start: start.clone(), end: end.clone(), at, seq })
             }
