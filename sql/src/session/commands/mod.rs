@@ -63,6 +63,17 @@ pub(super) async fn run_utility(
         Some(compiled) => compiled.clone(),
         None => session.compile_statement(&work.statement, &[], None).await?,
     };
+    if matches!(
+        utility_of(&compiled),
+        Some(Utility::Copy(_) | Utility::Do(_) | Utility::Call { .. } | Utility::Explain { .. })
+    ) && session.settings.flag("cairn.follower_reads")
+    {
+        session.ensure_transaction();
+        if let Some(ts) = session.follower_read_time(&compiled) {
+            session.begin_historical_read(ts).await?;
+            compiled = session.compile_with_types(&work.statement, compiled.parameter_types()).await?;
+        }
+    }
     let started = session.monotonic_nanos();
     if let Some(tag) = session.ship_utility(&mut compiled, &work, last, sink).await.transpose()? {
         if last && session.txn.as_ref().is_some_and(|t| !t.explicit) {

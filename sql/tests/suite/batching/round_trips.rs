@@ -120,12 +120,16 @@ fn a_loop_doubles_its_sequence_reservations() {
 fn a_setting_makes_read_only_transactions_follower_reads() {
     with_clients(&[], async |cluster, mut client, _| {
         let query = "SELECT v FROM a WHERE id = 1";
+        client.sql(&format!("CREATE PROCEDURE peek(OUT seen int) LANGUAGE sql AS '{query}'")).await;
         cluster.sleep_ms(6_000).await;
         client.sql("SET cairn.follower_reads = on; UPDATE a SET v = 1").await;
         assert_eq!(client.sql(query).await, ["1"]);
         assert_eq!(trips(cluster, &mut client, &["BEGIN READ ONLY", query, "COMMIT"]).await, [0, 0, 0]);
         client.sql("SET default_transaction_read_only = on").await;
         assert_eq!(client.sql(query).await, ["0"]);
+        assert_eq!(client.sql("CALL peek(NULL)").await, ["0"]);
+        client.sql(&format!("DO 'BEGIN ASSERT ({query}) = 0; END'")).await;
+        client.sql("BEGIN; COPY (SELECT 1 / (v - 1) FROM a WHERE id = 1) TO STDOUT; COMMIT").await;
         cluster.sleep_ms(5_100).await;
         assert_eq!(client.sql(query).await, ["1"]);
     });
