@@ -75,3 +75,13 @@ INSERT INTO calls VALUES ('[1,1]', '{[2,4),[9,10)}');
 INSERT INTO calls VALUES ('[2,2]', '{[2,4)}');
 DELETE FROM shifts WHERE hours @> 3;
 DO $$ BEGIN ALTER TABLE shifts DETACH PARTITION front; EXCEPTION WHEN foreign_key_violation THEN RAISE 'referenced'; END $$;
+-- CLUSTER accepts a temporal key, and a foreign key lists its operators.
+CREATE TABLE tariff (zone int4range, valid daterange, code bigint, label varchar, price numeric,
+    PRIMARY KEY (zone, valid WITHOUT OVERLAPS), UNIQUE (code, label, price));
+INSERT INTO tariff VALUES ('[2,3)', '[2020-01-01,)'), ('[1,2)', '[2021-01-01,)'), ('[1,2)', '(,2021-01-01)');
+CLUSTER tariff USING tariff_pkey;
+SELECT zone, valid FROM tariff ORDER BY 1, 2;
+SELECT indexrelid::regclass FROM pg_index WHERE indrelid = 'tariff'::regclass AND indisclustered;
+CREATE TABLE fare (zone int4range, valid daterange, code smallint, label text, price int,
+    FOREIGN KEY (zone, PERIOD valid) REFERENCES tariff, FOREIGN KEY (code, label, price) REFERENCES tariff (code, label, price));
+SELECT conpfeqop, conppeqop, conffeqop FROM pg_constraint WHERE conrelid = 'fare'::regclass ORDER BY conname;

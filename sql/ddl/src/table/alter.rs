@@ -697,8 +697,11 @@ impl Ddl<'_> {
         let chosen = name.map(|name| index_position(table, name)).transpose()?;
         if let Some(index) = chosen.map(|position| &table.indexes[position]) {
             let rejection = match index {
-                IndexDesc { method: IndexMethod::BTree, predicate: None, .. } => None,
-                IndexDesc { method: IndexMethod::BTree, name, .. } => {
+                IndexDesc { method: IndexMethod::Gist, name, .. } if index.is_inverted() => {
+                    Some(format!("clustering on inverted index \"{name}\" is not supported"))
+                }
+                IndexDesc { method: IndexMethod::BTree | IndexMethod::Gist, predicate: None, .. } => None,
+                IndexDesc { method: IndexMethod::BTree | IndexMethod::Gist, name, .. } => {
                     Some(format!("cannot cluster on partial index \"{name}\""))
                 }
                 IndexDesc { name, .. } => Some(format!(

@@ -1,6 +1,6 @@
 //! `pg_constraint`: keys, NOT NULL and CHECK constraints, and foreign keys.
 
-use cairn_sql_catalog::{ObjectHeader, ReferentialAction};
+use cairn_sql_catalog::{ForeignKeyDesc, ObjectHeader, ReferentialAction};
 use cairn_sql_expr::func::operator_oid;
 use cairn_sql_types::Category;
 
@@ -19,20 +19,43 @@ fn exclusion_operators(table: &TableDesc, index: &IndexDesc) -> Datum {
     }
     let operator = |part: &IndexColumn| {
         let kind = part.ty(table).kind;
-        // The type whose operators this one uses if it has none of its own.
-        let shared = match kind.category() {
-            Category::Range if kind.repr() == Repr::Multirange => AnyMultirange,
-            Category::Range => AnyRange,
-            Category::Array => AnyArray,
-            Category::Enum => AnyEnum,
-            Category::Network => Inet,
-            Category::Composite => Record,
-            _ => Text,
-        };
-        let find = |kind: TypeKind| operator_oid(part.exclusion_op.symbol(), &[kind, kind]);
-        oid(find(kind).or_else(|| find(shared)).unwrap_or(0))
+        oid(operator_for(part.exclusion_op.symbol(), kind, kind).unwrap_or(0))
     };
     Datum::array(Oid, index.columns.iter().map(operator).collect())
+}
+
+/// Returns the operators that compare the referenced and the referencing columns of a foreign key.
+fn key_operators(table: &TableDesc, key: &ForeignKeyDesc, parent: &TableDesc) -> [(&'static str, Datum); 3] {
+    let kind = |table: &TableDesc, attnum: i16| {
+        table.position_of(attnum).map_or(Unknown, |position| table.columns[position].ty.kind)
+    };
+    let mut operators = Vec::new();
+    for (n, (own, referenced)) in key.columns.iter().zip(&key.referenced).enumerate() {
+        let symbol = if key.is_temporal && n + 1 == key.columns.len() { "&&" } else { "=" };
+        let (primary, own) = (kind(parent, *referenced), kind(table, *own));
+        // Without an operator for both types, the referencing value is cast.
+        let foreign = if operator_for(symbol, primary, own).is_some() { own } else { primary };
+        let pairs = [(primary, foreign), (primary, primary), (foreign, foreign)];
+        operators.push(pairs.map(|(left, right)| operator_for(symbol, left, right).unwrap_or(0)));
+    }
+    let array = |at: usize| Datum::array(Oid, operators.iter().map(|found| oid(found[at])).collect());
+    [("conpfeqop", array(0)), ("conppeqop", array(1)), ("conffeqop", array(2))]
+}
+
+/// Looks up an operator. A type that has none of its own uses those of a more general type.
+fn operator_for(symbol: &str, left: TypeKind, right: TypeKind) -> Option<u32> {
+    let operand = |kind: TypeKind| match kind.category() {
+        _ if operator_oid(symbol, &[kind, kind]).is_some() => kind,
+        _ if kind.is_oid_alias() => Oid,
+        Category::Range if kind.repr() == Repr::Multirange => AnyMultirange,
+        Category::Range => AnyRange,
+        Category::Array => AnyArray,
+        Category::Enum => AnyEnum,
+        Category::Network => Inet,
+        Category::Composite => Record,
+        _ => Text,
+    };
+    operator_oid(symbol, &[operand(left), operand(right)])
 }
 
 /// Builds a row with the columns common to all constraint types. `more` adds or overrides columns.
@@ -171,6 +194,9 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                         .map_or(Datum::Null, |parent| attnum_array(&parent, &key.referenced)),
                 ),
             ];
+            if let Some(parent) = source.relation(key.table) {
+                more.extend(key_operators(&table, key, &parent));
+            }
             if !key.set_columns.is_empty() {
                 more.push(("confdelsetcols", attnum_array(&table, &key.set_columns)));
             }
