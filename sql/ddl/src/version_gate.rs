@@ -42,7 +42,7 @@ pub(crate) fn check_object(node: &ExecEnv, object: &Descriptor) -> Result<()> {
 fn first_version(expr: &Expr) -> ClusterVersion {
     match expr.form.call().map(|call| call.function) {
         Some(Function::BuiltIn(oid)) => first_cluster_version(oid),
-        _ if expr.ty.kind == TypeKind::Cstring => CSTRING_CASTS,
+        _ if matches!(expr.ty.kind, TypeKind::Cstring | TypeKind::CstringArray) => CSTRING_CASTS,
         _ => 0,
     }
 }

@@ -41,15 +41,11 @@ const UNLISTED: [&str; 18] = [
 ];
 
 /// Types that have no values in Cairn, but that the signatures of listed functions name:
-/// `pg_ddl_command`, `table_am_handler`, `index_am_handler`, `cstring[]`, `language_handler` and
-/// `internal`.
-pub const SIGNATURE_TYPES: [Oid; 6] = [32, 269, 325, CSTRING_ARRAY, LANGUAGE_HANDLER, 2281];
+/// `pg_ddl_command`, `table_am_handler`, `index_am_handler`, `language_handler` and `internal`.
+pub const SIGNATURE_TYPES: [Oid; 5] = [32, 269, 325, LANGUAGE_HANDLER, 2281];
 
 /// OID of the type `language_handler`.
 pub const LANGUAGE_HANDLER: Oid = 2280;
-
-/// OID of the type `cstring[]`.
-pub const CSTRING_ARRAY: Oid = 1263;
 
 /// Returns whether a Cairn built-in needs a `pg_proc` row of its own. If PostgreSQL has a function
 /// with the same name, its rows are used instead, since they may accept the arguments through
@@ -95,7 +91,9 @@ pub fn functions() -> impl Iterator<Item = &'static BootstrapEntry> {
         all_casts().filter(|row| !has_cast(*row)).map(|row| row.oid("castfunc")).collect();
     let is_callable = |function: &&BootstrapEntry| {
         let is_possible = |args: Vec<TypeKind>| {
-            !args.contains(&TypeKind::Cstring) && !unsupported::is_function(function.name, &args)
+            !args.contains(&TypeKind::Cstring)
+                && !args.contains(&TypeKind::CstringArray)
+                && !unsupported::is_function(function.name, &args)
         };
         !listed.contains(&function.oid)
             && !unsupported_cast_funcs.contains(&function.oid)

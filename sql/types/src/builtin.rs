@@ -182,7 +182,7 @@ types! {
     Trigger 2279 "trigger" "trigger" 4 Pseudo false Pseudo;
     EventTrigger 3838 "event_trigger" "event_trigger" 4 Pseudo false Pseudo;
     Record 2249 "record" "record" -1 Pseudo false Record, RecordArray 2287;
-    Cstring 2275 "cstring" "cstring" -2 Pseudo false Text;
+    Cstring 2275 "cstring" "cstring" -2 Pseudo false Text, CstringArray 1263;
     Any 2276 "any" "\"any\"" 4 Pseudo false Pseudo;
     AnyArray 2277 "anyarray" "anyarray" -1 Pseudo false Pseudo;
     AnyEnum 3500 "anyenum" "anyenum" 4 Pseudo false Pseudo;
@@ -275,6 +275,11 @@ impl TypeKind {
     /// Whether the type is preferred in its category.
     pub fn is_preferred(self) -> bool {
         self.info().preferred
+    }
+
+    /// Returns true for pseudo-types, including `unknown` and `record[]`.
+    pub fn is_pseudo(self) -> bool {
+        matches!(self.category(), Category::Pseudo | Category::Unknown) || self == TypeKind::RecordArray
     }
 
     /// Returns true for pseudo-types that match other types in function signatures.

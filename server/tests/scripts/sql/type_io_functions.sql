@@ -22,3 +22,17 @@ SELECT name, hash, uuid_out(hash), id IS NULL FROM t WHERE uuid_in(md5(name)::cs
 SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = 't'::regclass ORDER BY adnum;
 CREATE TABLE u AS SELECT int4out(1);
 CREATE VIEW v AS SELECT int4out(1);
+-- Input functions that take the OID of a type.
+CREATE TYPE io_size AS ENUM ('small');
+CREATE TYPE io_box AS (size io_size, n int);
+SELECT array_in('{1, 2}', 23, -1)::text, array_length(array_in('{small}', 'io_size'::regtype, -1), 1);
+SELECT record_in('(small,3)', 'io_box'::regtype, -1)::text, enum_in('small', 'io_size'::regtype)::text;
+SELECT range_in('[1,2]', 'int4range'::regtype::oid, -1)::text;
+SELECT array_in('{abc}', 1043, 6)::text;
+SELECT '{a,"b c"}'::cstring[], ARRAY[int4out(1)], int4in(('{4,5}'::cstring[])[2]);
+-- Nothing can store a pseudo-type.
+CREATE DOMAIN io_pseudo AS cstring;
+CREATE DOMAIN io_pseudo AS record[];
+CREATE TYPE io_pseudo AS (a cstring[]);
+CREATE TABLE io_pseudo AS SELECT ROW(1, 2) AS a;
+CREATE VIEW io_pseudo AS SELECT ARRAY[ROW(1, 2)] AS a;

@@ -2,7 +2,7 @@
 //!
 //! They are generated from the names in `pg_type`, and share three implementations. Receive
 //! functions take an argument of type `internal`, so SQL cannot call them. Input functions with a
-//! polymorphic result, such as `array_in`, are not supported.
+//! polymorphic result, such as `array_in`, become casts in the binder.
 
 use std::collections::BTreeSet;
 

@@ -17,6 +17,10 @@ impl Binder<'_> {
     /// Binds CREATE DOMAIN.
     pub(crate) fn bind_create_domain(&mut self, new: &ast::CreateDomain) -> Result<Domain> {
         let base = self.resolve_type(&new.base)?;
+        if base.kind.is_pseudo() {
+            let message = format!("\"{}\" is not a valid base type for a domain", self.format_type(base));
+            return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).at(new.base.position));
+        }
         if base.domain().is_some() && new.base.array {
             return Err(SqlError::unsupported("a domain over an array of a domain"));
         }

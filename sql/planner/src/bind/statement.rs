@@ -297,13 +297,8 @@ impl Binder<'_> {
             }
             for (n, column) in plan.columns.iter().enumerate() {
                 let name = table.names.get(n).map_or(&column.name, |name| &name.name);
-                // A record's type modifier is meaningful only in this process, so it must not be
-                // stored.
-                let is_row = matches!(column.ty.kind, TypeKind::Record | TypeKind::RecordArray);
-                if column.ty.kind == TypeKind::Cstring {
-                    self.check_column_type(name, column.ty)?;
-                }
-                let ty = if is_row { Type::new(column.ty.kind) } else { column.ty };
+                let ty = column.ty;
+                self.check_column_type(name, ty)?;
                 // A function's result lacks the length or precision that its domain enforces.
                 let ty = ty.domain().and_then(|oid| self.settings.text.type_of(oid)).unwrap_or(ty);
                 let ty = self.derived_column_type(name, ty.with_collation(column.ty.collation), false)?;
@@ -498,7 +493,8 @@ impl Binder<'_> {
 
     /// Rejects pseudo-types as column types.
     pub(super) fn check_column_type(&self, column: &str, ty: Type) -> Result<()> {
-        if matches!(ty.kind.category(), Category::Pseudo | Category::Unknown) {
+        let ty = if ty.kind == TypeKind::CstringArray { TypeKind::Cstring.into() } else { ty };
+        if ty.kind.is_pseudo() {
             let message = format!("column \"{column}\" has pseudo-type {}", self.format_type(ty));
             return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
         }

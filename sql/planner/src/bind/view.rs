@@ -7,7 +7,7 @@ use cairn_sql_catalog::tree::{Column, Definition, Node, Query, ROW, Statement};
 use cairn_sql_catalog::{ColumnDesc, TableDesc, ViewDesc};
 use cairn_sql_parser::ast::{self, Ident, StorageOptions};
 use cairn_sql_types::error::{SqlError, SqlState};
-use cairn_sql_types::{Category, Oid, Result, StoredDefinition, TypeKind};
+use cairn_sql_types::{Oid, Result, StoredDefinition};
 
 use super::expr::reject_parameters;
 use super::scope::{Clause, QueryLevel, Scope};
@@ -78,10 +78,7 @@ impl Binder<'_> {
                 let message = format!("column \"{name}\" specified more than once");
                 return Err(SqlError::new(SqlState::DUPLICATE_COLUMN, message));
             }
-            if column.ty.kind.category() == Category::Pseudo || column.ty.kind == TypeKind::Record {
-                let message = format!("column \"{name}\" has pseudo-type {}", self.format_type(column.ty));
-                return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
-            }
+            self.check_column_type(name, column.ty)?;
             let attnum = n as i16 + 1;
             let ty = self.derived_column_type(name, column.ty, true)?;
             columns.push(ColumnDesc { name: name.clone(), ty, attnum, ..ColumnDesc::default() });

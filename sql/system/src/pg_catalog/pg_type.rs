@@ -12,7 +12,7 @@ use cairn_sql_types::builtin::TYPES;
 use cairn_sql_types::domain::array_oid;
 use cairn_sql_types::{Category, Repr, bootstrap};
 
-use crate::bootstrap_filter::{CSTRING_ARRAY, SIGNATURE_TYPES};
+use crate::bootstrap_filter::SIGNATURE_TYPES;
 use crate::cell::*;
 use crate::deparse::expression;
 use crate::key_filter::KeyFilter;
@@ -164,18 +164,10 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
 fn signature_type_row(id: u32) -> Row {
     let bootstrap_row = bootstrap::TYPES[&id];
     let name = bootstrap_row.text("typname");
-    let (kind, class, category, element) = match name {
-        "_cstring" => (TypeKind::TextArray, b'b', b'A', TypeKind::Cstring.oid()),
-        "internal" | "pg_ddl_command" => (TypeKind::Int8, b'p', b'P', 0),
-        _ => (TypeKind::Int4, b'p', b'P', 0),
-    };
-    let mut row = row(&TypeRow { kind, name, schema: PG_CATALOG_OID, owner: OWNER, class, relation: 0 });
-    let cells = [
-        ("typcategory", letter(category)),
-        ("typelem", oid(element)),
-        ("typarray", oid(0)),
-        ("typcollation", oid(0)),
-    ];
+    let kind = if matches!(name, "internal" | "pg_ddl_command") { TypeKind::Int8 } else { TypeKind::Int4 };
+    let mut row =
+        row(&TypeRow { kind, name, schema: PG_CATALOG_OID, owner: OWNER, class: b'p', relation: 0 });
+    let cells = [("typcategory", letter(b'P')), ("typarray", oid(0)), ("typcollation", oid(0))];
     VIEW.set(&mut row, &cells);
     with_bootstrap_row(&VIEW, row, bootstrap_row)
 }
@@ -252,7 +244,7 @@ fn function(name: &str) -> Datum {
 
 /// Returns `typarray`.
 fn array_type(kind: TypeKind) -> u32 {
-    if kind == TypeKind::Cstring { CSTRING_ARRAY } else { kind.array().map_or(0, TypeKind::oid) }
+    kind.array().map_or(0, TypeKind::oid)
 }
 
 /// Returns `typelem`. As in PostgreSQL, some types of fixed length have one without being arrays.

@@ -8,7 +8,7 @@ use cairn_sql_catalog::tree::{Expr, Form};
 use cairn_sql_parser::ast::{self, CastContext, ExprKind, Ident, TypeDefinition, TypeName};
 use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::record::{different_field_counts, dissimilar_fields};
-use cairn_sql_types::{Category, Field, Repr, Result, TextContext, Type, TypeKind, range};
+use cairn_sql_types::{Field, Repr, Result, TextContext, Type, TypeKind, range};
 
 use crate::bind::statement::check_key_type;
 use crate::bind::{AtPosition, Binder, without_position};
@@ -48,6 +48,10 @@ impl Binder<'_> {
             TypeDefinition::Composite(written) => written,
             TypeDefinition::Range { subtype, .. } => {
                 let ty = self.resolve_type(subtype)?;
+                if ty.kind.element().unwrap_or(ty.kind).is_pseudo() {
+                    let message = format!("range subtype cannot be {}", self.format_type(ty));
+                    return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message));
+                }
                 if ty.domain().is_some() {
                     return Err(SqlError::unsupported("a range over a domain").at(subtype.position));
                 }
@@ -70,10 +74,7 @@ impl Binder<'_> {
     /// Binds one field of a composite type.
     pub fn bind_type_field(&self, name: &Ident, ty: &TypeName) -> Result<Field> {
         let ty = self.resolve_type(ty)?;
-        if matches!(ty.kind.category(), Category::Pseudo | Category::Unknown) {
-            let message = format!("column \"{}\" has pseudo-type {}", name.name, self.format_type(ty));
-            return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
-        }
+        self.check_column_type(&name.name, ty)?;
         Ok(Field { name: name.name.clone(), ty })
     }
 

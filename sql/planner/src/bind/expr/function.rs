@@ -109,6 +109,9 @@ impl Binder<'_> {
         }
         let (args, labels): (Vec<_>, _) = self.to_positional_args(call, args)?.into_iter().unzip();
         let schema = call.name.schema.as_deref().filter(|_| !builtin_schema);
+        if let Some(value) = self.bind_polymorphic_input(name, &args)? {
+            return Ok(value);
+        }
         let as_field = self.as_field_selection(call, &args);
         let mut value = match (self.call_in_schema(schema, name, args, position), as_field) {
             (Err(error), Some(field)) if error.state() == SqlState::UNDEFINED_FUNCTION => {

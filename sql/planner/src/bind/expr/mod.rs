@@ -8,6 +8,7 @@ pub(crate) mod coerce;
 pub(crate) mod composite;
 pub(crate) mod extension_overload;
 pub(crate) mod function;
+mod input_function;
 pub(crate) mod polymorphic;
 pub(crate) mod routine;
 pub(crate) mod subquery;
