@@ -43,8 +43,8 @@ pub trait Runtime: Send + Sync {
         self.spawn(name, task);
     }
     /// Like [`Runtime::spawn`], for a task that runs clients' statements and so needs what a
-    /// connection has: a thread of its own, admission control and interrupts. Long computations stop
-    /// while `is_canceled` returns true. The task is dropped if no thread can be started.
+    /// connection has: a thread of its own, admission control and interrupts. Long computations
+    /// stop while `is_canceled` returns true. The task is dropped if no thread can be started.
     fn spawn_session(&self, task: BoxFuture<'static, ()>, _is_canceled: Box<dyn Fn() -> bool + Send>) {
         self.spawn("session", task);
     }

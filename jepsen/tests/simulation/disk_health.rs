@@ -1,4 +1,5 @@
-//! A node with a full or slow disk loses its leases and then its replicas, and serves SQL meanwhile.
+//! A node with a full or slow disk loses its leases and then its replicas, and serves SQL
+//! meanwhile.
 
 use cairn_jepsen::sim::scale::cluster::{ScaleCluster, Topology};
 use tokio::sync::oneshot;

@@ -7,9 +7,9 @@
 //! The first scan of a span only records its row groups, and a later scan fills in their keys and
 //! columns. These are the group's *base*. A write leaves the base alone and adds its key to the
 //! group's *changed keys*. A scan reads those from the engine at its own snapshot, and merges them
-//! into the base, like the delta layer of TiFlash (Huang et al., "TiDB: A Raft-based HTAP Database",
-//! VLDB 2020). A group with too many changes is removed, and one whose merges have cost more than a
-//! fill is filled again.
+//! into the base, like the delta layer of TiFlash (Huang et al., "TiDB: A Raft-based HTAP
+//! Database", VLDB 2020). A group with too many changes is removed, and one whose merges have cost
+//! more than a fill is filled again.
 //!
 //! # Consistency
 //!

@@ -79,8 +79,8 @@ macro_rules! safeguard {
     };
 }
 
-/// Like `assert!`, but evaluated only in a simulation, which reports the violation when it ends. Use
-/// it if the condition is too expensive for production, or if other threads could change it.
+/// Like `assert!`, but evaluated only in a simulation, which reports the violation when it ends.
+/// Use it if the condition is too expensive for production, or if other threads could change it.
 #[macro_export]
 macro_rules! sim_assert {
     ($condition:expr, $rule:literal) => {
@@ -107,8 +107,8 @@ pub fn observe<'a>(event: impl FnOnce() -> Event<'a>) {
     with_probe(|probe| probe.observe(event()));
 }
 
-/// Returns true if the simulation wants `operation` to fail. The failure must be one that the caller
-/// has to handle anyway (`BUGGIFY` in Zhou et al., "FoundationDB", SIGMOD 2021).
+/// Returns true if the simulation wants `operation` to fail. The failure must be one that the
+/// caller has to handle anyway (`BUGGIFY` in Zhou et al., "FoundationDB", SIGMOD 2021).
 #[inline]
 pub fn should_fail(operation: &'static str) -> bool {
     with_probe(|probe| probe.should_fail(operation)) == Some(true)

@@ -434,9 +434,9 @@ impl Replica {
         Ok(false)
     }
 
-    /// Ends the promises to a former leader that was demoted to a learner during its term. It cannot
-    /// campaign, so the voters would stay bound for as long as its store is up. A pre-vote request
-    /// with an empty log releases them ([`Replica::may_vote_for`]) and wins no vote.
+    /// Ends the promises to a former leader that was demoted to a learner during its term. It
+    /// cannot campaign, so the voters would stay bound for as long as its store is up. A pre-vote
+    /// request with an empty log releases them ([`Replica::may_vote_for`]) and wins no vote.
     fn release_followers(&mut self) {
         let (msg_type, from, term) = (MessageType::MsgRequestPreVote as i32, self.id, self.raw.raft.term + 1);
         for &to in self.peers.keys() {

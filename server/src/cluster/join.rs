@@ -85,8 +85,9 @@ pub async fn join(
 
 /// Fails if a running cluster has a member at the address of this node, which has no identity.
 ///
-/// An empty directory does not show whether the node is new or has lost its store, but in the second
-/// case its former peers keep dialing it. The check cannot see peers that are down or cut off.
+/// An empty directory does not show whether the node is new or has lost its store, but in the
+/// second case its former peers keep dialing it. The check cannot see peers that are down or cut
+/// off.
 pub async fn check_address_is_unclaimed(transport: &dyn PeerTransport) -> Result<(), String> {
     let Some(peer) = transport.wait_for_former_peer().await else { return Ok(()) };
     Err(format!(

@@ -36,7 +36,8 @@ impl ThreadMemory {
     /// Counts a new thread until the result is dropped.
     pub fn register() -> ThreadMemory {
         if THREADS.fetch_add(1, Ordering::Relaxed) == MAX_THREADS_WITH_HUGE_PAGES {
-            // This is permanent, or the kernel would later fill the gaps that the threads have left.
+            // This is permanent, or the kernel would later fill the gaps that the threads have
+            // left.
             // SAFETY: sets a flag of the process and accesses no memory.
             #[cfg(target_os = "linux")]
             unsafe {
@@ -95,7 +96,8 @@ fn release_unused_stack() {
     const STACK_MARGIN_BYTES: usize = 4 << 10;
     let (mut attributes, mut bottom, mut size) = (std::mem::MaybeUninit::uninit(), std::ptr::null_mut(), 0);
     // SAFETY: the attributes are used only after they have been initialized. The stack grows down,
-    // so no live frame is in the discarded range, which is checked to be within this thread's stack.
+    // so no live frame is in the discarded range, which is checked to be within this thread's
+    // stack.
     unsafe {
         if libc::pthread_getattr_np(libc::pthread_self(), attributes.as_mut_ptr()) != 0 {
             return;

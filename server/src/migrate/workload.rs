@@ -53,7 +53,8 @@ pub(super) fn is_label(label: &str) -> bool {
 }
 
 impl Migration<'_> {
-    /// Prints what cannot be checked, and returns the problems. The target must be in a transaction.
+    /// Prints what cannot be checked, and returns the problems. The target must be in a
+    /// transaction.
     #[boxed]
     pub(super) async fn check_workload(&self) -> Result<Findings> {
         let (mut findings, paths) = (Findings::default(), SearchPaths(self.source.rows(SEARCH_PATHS).await?));

@@ -49,7 +49,8 @@ fn pinned_definitions_are_read_and_written_unchanged() {
     }
 }
 
-/// A new variant fails this test. It needs a line in the fixture, and a gate on the cluster version.
+/// A new variant fails this test. It needs a line in the fixture, and a gate on the cluster
+/// version.
 #[test]
 fn every_variant_of_a_definition_is_pinned() {
     // The error for a misspelled variant lists all variants of its enum.

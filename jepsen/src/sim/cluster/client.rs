@@ -55,7 +55,8 @@ impl SimConnection {
         SimConnection::open_database(world, node, "postgres")
     }
 
-    /// Like [`SimConnection::open`]. Also returns `None` if the node does not know the database yet.
+    /// Like [`SimConnection::open`]. Also returns `None` if the node does not know the database
+    /// yet.
     pub fn open_database(world: &SimCluster, node: usize, database: &str) -> Option<SimConnection> {
         let layers = world.layers(node)?;
         let registration = world.state(node)?.sessions.register(true).ok()?;

@@ -30,7 +30,8 @@ pub enum PointFault {
     /// The shard's lease is transferred to the node of the event, or to the next if that is the
     /// paused one.
     MoveLease,
-    /// Like `MoveLease`, but without waiting for the commits in progress. Only swarm runs have this.
+    /// Like `MoveLease`, but without waiting for the commits in progress. Only swarm runs have
+    /// this.
     LoseLease,
     /// The statements of all nodes are canceled. Only swarm runs have this.
     Cancel,

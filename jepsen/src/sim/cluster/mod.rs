@@ -290,8 +290,8 @@ impl ClusterConfig {
         }
     }
 
-    /// Adds a continuous backup, a slot and a subscription if the run has random SQL. Their rows are
-    /// compared with the serial replay, so all sessions become SERIALIZABLE and write receipts.
+    /// Adds a continuous backup, a slot and a subscription if the run has random SQL. Their rows
+    /// are compared with the serial replay, so all sessions become SERIALIZABLE and write receipts.
     pub fn with_consumers(mut self) -> ClusterConfig {
         if let Some(scenario) = &mut self.random_sql {
             scenario.concurrency = Concurrency::Serializable(scenario.sessions());

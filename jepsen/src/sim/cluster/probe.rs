@@ -34,8 +34,8 @@ pub(super) struct ClusterProbe {
     rng: SimRng,
 }
 
-/// The probe of a serial replay. It turns off the caches and fast paths, so that the replay does not
-/// repeat their mistakes.
+/// The probe of a serial replay. It turns off the caches and fast paths, so that the replay does
+/// not repeat their mistakes.
 pub(super) struct ReplayProbe;
 
 impl ClusterProbe {

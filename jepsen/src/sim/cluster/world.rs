@@ -34,7 +34,8 @@ use super::targeted::CommitInterceptor;
 /// Virtual milliseconds within which each step of a start must end if there are no faults.
 const START_TIMEOUT_MS: u64 = 30_000;
 
-/// The machines are addressed by index. A node's id is its index plus 1 until it replaces its store.
+/// The machines are addressed by index. A node's id is its index plus 1 until it replaces its
+/// store.
 pub struct SimCluster {
     /// The environment of the clients and the nemesis. It never crashes.
     pub harness: Env,

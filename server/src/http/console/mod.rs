@@ -48,7 +48,8 @@ pub struct Console {
     sql: Readiness,
     security: Handshake,
     connector: InProcessConnector,
-    /// Signed-in sessions by the SHA-256 hash of their token. `max_connections` bounds their number.
+    /// Signed-in sessions by the SHA-256 hash of their token. `max_connections` bounds their
+    /// number.
     sessions: Mutex<HashMap<Vec<u8>, Arc<ConsoleSession>>>,
     /// Allows one password check at a time, so that guessing occupies at most one core.
     password_checks: Arc<Semaphore>,

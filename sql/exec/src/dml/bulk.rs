@@ -722,8 +722,8 @@ fn sorted(mut writes: Vec<Row>) -> Vec<Row> {
     writes
 }
 
-/// Returns the number of rows from which a statement writes in bulk. A shipped statement never does,
-/// because it cannot write intents.
+/// Returns the number of rows from which a statement writes in bulk. A shipped statement never
+/// does, because it cannot write intents.
 pub(super) fn threshold_rows(txn: &Txn) -> u64 {
     if txn.options.attempt.is_some() { u64::MAX } else { txn.db.bulk_threshold_rows() }
 }

@@ -415,8 +415,8 @@ pub(super) fn assign(
     columns.zip(values).map(|(column, value)| physical::Assignment { column, value }).collect()
 }
 
-/// Fails if an arbiter is a deferrable constraint, or an exclusion constraint for DO UPDATE. Without
-/// `arbiters`, all indexes are.
+/// Fails if an arbiter is a deferrable constraint, or an exclusion constraint for DO UPDATE.
+/// Without `arbiters`, all indexes are.
 fn check_arbiters(table: &TableDesc, arbiters: Option<&[usize]>, updates: bool) -> Result<()> {
     let Some((position, late)) = table
         .deferred_keys()

@@ -1,4 +1,5 @@
-//! `pg_dist_partition`, `citus_shards` and related views: declared placement, in the format of Citus.
+//! `pg_dist_partition`, `citus_shards` and related views: declared placement, in the format of
+//! Citus.
 //!
 //! What Citus calls a shard, the part of a table for an interval of hash values, is a bucket in
 //! Cairn. `shardid` is the number of the bucket.
@@ -29,8 +30,8 @@ pub(crate) const REFERENCE_SHARD: i64 = BUCKETS as i64;
 const DISTRIBUTED_GROUP: i32 = 1;
 const REFERENCE_GROUP: i32 = 2;
 
-/// Returns the `citus_table_type` of a declared table, its colocation group and its first `shardid`.
-/// The group of a distributed schema is its OID.
+/// Returns the `citus_table_type` of a declared table, its colocation group and its first
+/// `shardid`. The group of a distributed schema is its OID.
 fn placement(table: &TableDesc) -> (&'static str, i32, i64) {
     match table.schema_bucket() {
         Some(bucket) => ("schema", table.schema as i32, bucket.into()),

@@ -96,8 +96,8 @@ impl Reservation {
         Reservation { requester, entries, locks, holder: None, is_attached: false, has_local: false }
     }
 
-    /// Returns false if a lock of the first claim to an entry is neither reserved nor `held`, although
-    /// no request without a response can have released it.
+    /// Returns false if a lock of the first claim to an entry is neither reserved nor `held`,
+    /// although no request without a response can have released it.
     fn has_locks_for(&self, claim: &ClaimRequest, held: &HeldLocks, config: &DbConfig) -> bool {
         let is_kept =
             |key: &Bytes| [&self.locks, held].iter().any(|set| set.find(key, KeyHash::of(key)).is_some());

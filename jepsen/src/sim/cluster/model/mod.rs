@@ -30,8 +30,8 @@ pub struct Model {
     versions: Versions,
     transactions: Transactions,
     ended_remote_txns: BTreeSet<[u64; 4]>,
-    /// Those that have begun again, and that no request has ended since. A shipped transaction whose
-    /// response was lost is resent under the next lease, which declines and ends it.
+    /// Those that have begun again, and that no request has ended since. A shipped transaction
+    /// whose response was lost is resent under the next lease, which declines and ends it.
     revived_remote_txns: BTreeSet<[u64; 4]>,
     violations: Violations,
 }

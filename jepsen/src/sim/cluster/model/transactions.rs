@@ -281,7 +281,8 @@ impl Transaction {
         self.reads.push(read);
     }
 
-    /// Returns whether a read at `seq` sees a write of this transaction, and checks its value if so.
+    /// Returns whether a read at `seq` sees a write of this transaction, and checks its value if
+    /// so.
     fn check_own_write(
         &self,
         key: &[u8],

@@ -114,8 +114,8 @@ impl Versions {
         self.keys.get(key).map_or(&[][..], |versions| &versions[..])
     }
 
-    /// Returns whether the versions do not determine what a read of `key` at `step` returns: the key
-    /// still has an intent, was loaded later, or had been cleared.
+    /// Returns whether the versions do not determine what a read of `key` at `step` returns: the
+    /// key still has an intent, was loaded later, or had been cleared.
     pub(super) fn is_undefined(&self, key: &[u8], step: Step) -> bool {
         self.intents.contains_key(key)
             || self.of(key).iter().any(|version| version.is_loaded && version.step > step)
