@@ -59,6 +59,8 @@ struct Node {
     operations_left: AtomicI64,
     power_cut: AtomicBool,
     crash_at_poll: AtomicU64,
+    /// See [`SimExecutor::pause_until`].
+    paused_until_nanos: AtomicU64,
 }
 
 impl Node {
@@ -69,6 +71,7 @@ impl Node {
             operations_left: AtomicI64::new(-1),
             power_cut: AtomicBool::new(false),
             crash_at_poll: AtomicU64::new(NEVER),
+            paused_until_nanos: AtomicU64::new(0),
         })
     }
 
@@ -177,6 +180,12 @@ impl SimExecutor {
         self.node.operations_left.store(i64::from(operations), Ordering::SeqCst);
     }
 
+    /// Runs no task of this node before the given virtual time, like SIGSTOP. Its clocks continue
+    /// and its frames queue up. A crash ends the pause.
+    pub fn pause_until(&self, nanos: u64) {
+        self.node.paused_until_nanos.fetch_max(nanos, Ordering::SeqCst);
+    }
+
     /// Returns false if the power was cut during the current poll. Responses produced in the rest
     /// of that poll must not count as delivered.
     pub fn is_powered(&self) -> bool {
@@ -244,6 +253,7 @@ impl SimExecutor {
             self.node.crash_at_poll.store(NEVER, Ordering::SeqCst);
             self.node.operations_left.store(-1, Ordering::SeqCst);
             self.node.power_cut.store(false, Ordering::SeqCst);
+            self.node.paused_until_nanos.store(0, Ordering::SeqCst);
             let tasks: Vec<Task> =
                 state.tasks.extract_if(.., |_, t| t.node == number).map(|(_, t)| t).collect();
             let timers: Vec<Waker> =
@@ -314,8 +324,15 @@ impl SimExecutor {
     fn poll_task(&self, id: TaskId) {
         let taken = {
             let mut state = self.shared.state.lock();
-            let Some(task) = state.tasks.get_mut(&id) else { return };
+            let State { tasks, nodes, timers, next_timer, .. } = &mut *state;
+            let Some(task) = tasks.get_mut(&id) else { return };
             task.wake.queued.store(false, Ordering::SeqCst);
+            let paused_until = nodes[task.node as usize].paused_until_nanos.load(Ordering::SeqCst);
+            if self.shared.clock.now_nanos() < paused_until {
+                *next_timer += 1;
+                timers.insert((paused_until, *next_timer), (task.node, Waker::from(Arc::clone(&task.wake))));
+                return;
+            }
             task.future.take().map(|future| (future, Arc::clone(&task.wake)))
         };
         let Some((mut future, wake)) = taken else { return };

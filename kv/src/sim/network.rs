@@ -62,6 +62,8 @@ struct Shared {
 struct State {
     /// See [`SimNetwork::without_tasks`].
     delivers_directly: bool,
+    /// The arguments of [`SimNetwork::set_late_copies`].
+    late_copies: (u64, u64),
     links: BTreeMap<(NodeId, NodeId), Link>,
     frames_sent: BTreeMap<Channel, u64>,
     inboxes: BTreeMap<(NodeId, Channel), Inbox>,
@@ -75,6 +77,8 @@ struct Inbox {
     runtime: SimRuntime,
     frames: VecDeque<(NodeId, Bytes)>,
     waker: Option<Waker>,
+    /// See [`SimNetwork::stall_until`].
+    stalled_until_nanos: u64,
 }
 
 impl SimNetwork {
@@ -107,6 +111,20 @@ impl SimNetwork {
         self.shared.state.lock().links.get(&(from, to)).copied().unwrap_or_default()
     }
 
+    /// Queues the frames that `node` receives on `channel` until the given virtual time, as if the
+    /// thread of that channel did not run. A restart of the node ends the stall.
+    pub fn stall_until(&self, node: NodeId, channel: Channel, nanos: u64) {
+        if let Some(inbox) = self.shared.state.lock().inboxes.get_mut(&(node, channel)) {
+            inbox.stalled_until_nanos = inbox.stalled_until_nanos.max(nanos);
+        }
+    }
+
+    /// Delivers `per_mille` of all frames once more, up to `max_delay_nanos` later. Unlike a slow
+    /// [`Link`], this does not hold up their senders.
+    pub fn set_late_copies(&self, per_mille: u64, max_delay_nanos: u64) {
+        self.shared.state.lock().late_copies = (per_mille, max_delay_nanos);
+    }
+
     /// Returns the number of frames that all nodes have sent on `channel`, including lost ones.
     pub fn frames_sent(&self, channel: Channel) -> u64 {
         self.shared.state.lock().frames_sent.get(&channel).copied().unwrap_or(0)
@@ -124,7 +142,12 @@ impl SimNetwork {
         let runtime = env.executor.runtime();
         let mut state = self.shared.state.lock();
         for channel in Channel::ALL {
-            let inbox = Inbox { runtime: runtime.clone(), frames: VecDeque::new(), waker: None };
+            let inbox = Inbox {
+                runtime: runtime.clone(),
+                frames: VecDeque::new(),
+                waker: None,
+                stalled_until_nanos: 0,
+            };
             state.inboxes.insert((node, channel), inbox);
         }
         Arc::new(Endpoint { network: self.clone(), node, runtime })
@@ -186,10 +209,10 @@ impl Transport for Endpoint {
             return;
         }
         let shared = &self.network.shared;
-        let delivers_directly = {
+        let (delivers_directly, (late_per_mille, max_late_nanos)) = {
             let mut state = shared.state.lock();
             *state.frames_sent.entry(channel).or_default() += 1;
-            state.delivers_directly
+            (state.delivers_directly, state.late_copies)
         };
         let from = self.node;
         let link = self.network.link(from, to);
@@ -199,8 +222,10 @@ impl Transport for Endpoint {
             format!("{from} → {to} {channel:?}, {} bytes, {copies} copies", frame.len())
         });
         let queued = shared.queue((from, to, channel), frame.len() as u64 * link.nanos_per_byte);
-        for _ in 0..copies {
-            let nanos = queued + shared.rng.between(link.delay_nanos.0, link.delay_nanos.1);
+        let has_late_copy = !lost && late_per_mille > 0 && shared.rng.below(1000) < late_per_mille;
+        for copy in 0..copies + u64::from(has_late_copy) {
+            let late = if copy == copies { shared.rng.below(max_late_nanos) } else { 0 };
+            let nanos = queued + late + shared.rng.between(link.delay_nanos.0, link.delay_nanos.1);
             let delivery =
                 Delivery { shared: Arc::clone(shared), route: (from, to, channel), frame: frame.clone() };
             let delivery = Waker::from(Arc::new(delivery));
@@ -222,6 +247,11 @@ impl Transport for Endpoint {
             let mut state = self.network.shared.state.lock();
             let inbox = state.inboxes.get_mut(&(self.node, channel)).expect("made with the endpoint");
             if !self.runtime.is_alive() {
+                return Poll::Pending;
+            }
+            let stall_nanos = inbox.stalled_until_nanos.saturating_sub(self.runtime.now_nanos());
+            if stall_nanos > 0 {
+                self.runtime.wake_after(stall_nanos, context.waker().clone());
                 return Poll::Pending;
             }
             if let Some(frame) = inbox.frames.pop_front() {
