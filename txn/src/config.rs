@@ -283,47 +283,16 @@ pub struct TestingKnobs {
     pub late_votes: bool,
     /// Removes a prepare record before the anchor has stored the outcome.
     pub forget_vote: bool,
-    /// Commits below a referenced key in a shard that the transaction does not write.
-    pub commit_below_reference: bool,
-    /// Lets a lock request that was sent before the lease began create a remote transaction.
-    pub late_first_request: bool,
-    /// Lets a participant vote although the anchor key has moved to its shard.
-    pub vote_beside_anchor: bool,
-    /// Accepts intents of a transaction whose recovered intents are still to be aborted.
-    pub rewrite_recovered_intents: bool,
-    /// Lets recovery resolve intent blocks before the in-doubt intents below them.
-    pub blocks_before_in_doubt: bool,
-    /// Never resolves the last intent that a resumed transaction wrote under an earlier lease.
-    pub skip_last_resumed_intent: bool,
-    /// Lets scans use the tombstone span cache while intents become versions.
-    pub tombstone_cache_while_resolving: bool,
     /// Writes intent blocks without looking for earlier intents on their keys.
     pub blocks_ignore_intents: bool,
     /// Reads row groups from the column cache without merging their changed rows.
     pub unmerged_row_groups: bool,
-    /// Serves the keys of other shards to the leaseholder's own gateway.
-    pub local_unowned_keys: bool,
-    /// Does not validate that the duplicate key reported by a bulk insert still exists.
-    pub forget_bulk_duplicate: bool,
     /// Loses every handover, as the failure of a leaseholder does. This is no bug.
     pub lose_handovers: bool,
     /// Hands transactions over without reserving their locks.
     pub handover_without_locks: bool,
     /// Writes a span without recalling its read leases.
     pub no_read_lease_recall: bool,
-    /// Does not validate the keys that must exist if the transaction has no writes.
-    pub unchecked_read_only_references: bool,
-    /// Ends a reader without confirming its table locks at a remote leaseholder.
-    pub unconfirmed_table_locks: bool,
-    /// Relies on a lock while committed intents lie below the transaction's own intent block.
-    pub ignore_intents_below_block: bool,
-    /// Uses a snapshot that may miss the commits of a shard that the gateway does not know.
-    pub snapshot_misses_shard: bool,
-    /// Keeps the catalog version when a schema change with an unknown outcome releases its
-    /// locks.
-    pub unannounced_abandoned_ddl: bool,
-    /// Gives up the cleanup after a transaction if Raft rejects it while the lease continues.
-    pub abandon_rejected_cleanup: bool,
 }
 
 /// Returns whether the keys from `first` to `last` overlap `span`, if there is one. An empty end

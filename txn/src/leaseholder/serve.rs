@@ -15,8 +15,8 @@ use cairn_kv::engine::Cf;
 use cairn_kv::mvcc::ScanMode;
 use cairn_kv::probe::{self, Event};
 use cairn_kv::tunable;
-use cairn_kv::{Timestamp, local_keys};
-use cairn_raft::{FaultPoint, injected, unless_injected};
+use cairn_kv::{Timestamp, local_keys, safeguard};
+use cairn_raft::{FaultPoint, injected};
 use prost::Message;
 
 use super::catalog_version::CatalogVersion;
@@ -196,7 +196,7 @@ impl Leaseholder {
             _ => {
                 self.lease.sequence > 1
                     && !self.store.is_alone()
-                    && !injected!(self.faults, late_first_request, is_early_first_request)
+                    && safeguard!(late_first_request, is_early_first_request)
             }
         };
         if creates_state && is_early_first_request {
@@ -400,7 +400,7 @@ impl Leaseholder {
     pub async fn stable_catalog_version(&self, node: NodeId) -> Result<CatalogVersion, TxnError> {
         let no_cancel = CancelToken::default();
         let version = self.while_leased(&no_cancel, self.catalog_commits.stable(node)).await?;
-        cairn_kv::safeguard!(s31_stable_catalog_version, self.confirm_lease(&no_cancel).await)?;
+        safeguard!(s31_stable_catalog_version, self.confirm_lease(&no_cancel).await)?;
         self.catalog_commits.start_log();
         Ok(version)
     }
@@ -542,7 +542,7 @@ impl Leaseholder {
         let read = self.scan_chunk((&span.start, &span.end), mode, read_ts, intents, nothing, &mut row)?;
         let has_more = may_scan_locally && read.resume.is_some();
         let applied = if has_more { self.required_indexes(&span, read_ts)? } else { Vec::new() };
-        cairn_kv::safeguard!(s32_handle_scan, self.confirm_read(read_ts, cancel).await)?;
+        safeguard!(s32_handle_scan, self.confirm_read(read_ts, cancel).await)?;
         Ok(ResponseBody::Scan(ScanResponse {
             rows: collector.rows,
             resume: read.resume,
@@ -873,10 +873,7 @@ impl Leaseholder {
             let own = IntentView { holder, ignored: &view.ignored(), seq: view.seq };
             if let Some(written) = self.visible_intent(own, &key)? {
                 let value = written.value().cloned();
-                cairn_kv::safeguard!(
-                    s33_handle_lock,
-                    self.confirm_read(read_ts, ctx.wait_policy.cancel).await
-                )?;
+                safeguard!(s33_handle_lock, self.confirm_read(read_ts, ctx.wait_policy.cancel).await)?;
                 self.check_catalog_version(ctx.node, ctx.expected_catalog.filter(|_| acquires_snapshot))?;
                 let own = LockResponse { value, is_own: true, read_ts: read_ts.0, ..LockResponse::default() };
                 return Ok(ResponseBody::Locked(own));
@@ -890,7 +887,7 @@ impl Leaseholder {
         if found.newer && read.may_move {
             (read_ts, found.newer) = (self.get_timestamp().await?, false);
         }
-        cairn_kv::safeguard!(s34_handle_lock, self.confirm_lease(ctx.wait_policy.cancel).await)?;
+        safeguard!(s34_handle_lock, self.confirm_lease(ctx.wait_policy.cancel).await)?;
         self.check_catalog_version(ctx.node, ctx.expected_catalog.filter(|_| acquires_snapshot))?;
         let value = found.exists.then(|| Bytes::from(value));
         // Same rule as at the gateway ([`crate::Txn::get_locked`]).
@@ -1011,11 +1008,7 @@ impl Leaseholder {
     /// Returns whether a large transaction has intents or a record in this shard.
     pub(crate) fn has_intents_or_record(&self, identity: &TxnIdentity) -> Result<bool, TxnError> {
         Ok(self.intent_holders.find(&identity.txn_id).is_some()
-            || unless_injected!(
-                self.faults,
-                rewrite_recovered_intents,
-                self.prepared.find(&identity.txn_id).is_some()
-            )
+            || safeguard!(rewrite_recovered_intents, self.prepared.find(&identity.txn_id).is_some())
             || self.owns_key(&identity.anchor) && self.read_record(identity)?.is_some())
     }
 
@@ -1035,7 +1028,7 @@ impl Leaseholder {
             }
         }
         let written = commit.writes.first().zip(commit.writes.last());
-        cairn_kv::safeguard!(
+        safeguard!(
             s35_handle_commit,
             self.check_no_notification_needed(written.map(|(first, last)| (&first.key, &last.key)))
         )?;
@@ -1072,7 +1065,7 @@ impl Leaseholder {
         // All its intents may have been rejected.
         let holder = ctx.txn.holder().ok_or_else(leaseholder_changed)?;
         let RemoteTxnState { locks, reads, .. } = ctx.state;
-        cairn_kv::safeguard!(
+        safeguard!(
             s36_handle_commit_intents,
             self.check_no_notification_needed(
                 holder.written_bounds().as_ref().map(|(first, last)| (first, last)),
@@ -1156,10 +1149,7 @@ impl Leaseholder {
         }
         if end.confirm_at != 0 {
             let (locks, cancel) = (ctx.state.locks.iter(), ctx.wait_policy.cancel);
-            cairn_kv::safeguard!(
-                s37_handle_end,
-                self.validate_locks(locks, Timestamp(end.confirm_at), cancel).await
-            )?;
+            safeguard!(s37_handle_end, self.validate_locks(locks, Timestamp(end.confirm_at), cancel).await)?;
         }
         Ok(DONE)
     }

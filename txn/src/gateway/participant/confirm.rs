@@ -4,7 +4,6 @@
 use std::sync::atomic::Ordering;
 
 use cairn_kv::{Timestamp, safeguard};
-use cairn_raft::unless_injected;
 
 use super::Participant;
 use super::local::LocalParticipant;
@@ -71,12 +70,12 @@ impl<T> Unconfirmed<T> {
             }
             Condition::SameKeys { at, keys_gained_at } => {
                 let may_miss = !is_global && at <= keys_gained_at && options.as_of.is_none();
-                if unless_injected!(db.faults(), snapshot_misses_shard, may_miss) {
+                if safeguard!(snapshot_misses_shard, may_miss) {
                     return Err(leaseholder_changed());
                 }
             }
             Condition::NewSnapshot { ts, is_multi_shard } => {
-                if unless_injected!(db.faults(), snapshot_misses_shard, is_global && is_multi_shard) {
+                if safeguard!(snapshot_misses_shard, is_global && is_multi_shard) {
                     // The next attempt asks all shards.
                     db.is_multi_shard.store(true, Ordering::SeqCst);
                     return Err(leaseholder_changed());

@@ -15,7 +15,8 @@ use std::sync::atomic::Ordering;
 
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
-use cairn_raft::{ShardId, unless_injected};
+use cairn_kv::safeguard;
+use cairn_raft::ShardId;
 use smallvec::SmallVec;
 
 use super::Participant;
@@ -393,8 +394,7 @@ impl ParticipantState {
     pub(crate) fn must_confirm_locks(&self, db: &Db, has_others: bool) -> bool {
         self.has_locked_reads()
             || self.locks.iter().any(|lock| db.config.is_catalog_lock(&lock.key))
-                && (has_others
-                    || unless_injected!(db.faults(), unconfirmed_table_locks, self.participant.is_remote()))
+                && (has_others || safeguard!(unconfirmed_table_locks, self.participant.is_remote()))
     }
 
     /// Replaces the participant after a move by one that uses RPCs, and returns the former. That is

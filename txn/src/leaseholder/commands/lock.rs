@@ -27,8 +27,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::sim_assert;
-use cairn_kv::{Timestamp, boxed};
-use cairn_raft::{FaultPoint, injected};
+use cairn_kv::{Timestamp, boxed, safeguard};
+use cairn_raft::FaultPoint;
 
 use super::read::{BlockReader, IntentView};
 use crate::leaseholder::Leaseholder;
@@ -181,7 +181,7 @@ impl Leaseholder {
         // A writer without a lock checks the lock table after latching, and large transactions
         // write their intents under those latches. So check latches first, then intents.
         self.wait_for_writes_and_intents(requester, own, &guard, strength, wait_policy).await?;
-        cairn_kv::safeguard!(s14_lock_in_table, self.check_lease())?;
+        safeguard!(s14_lock_in_table, self.check_lease())?;
         sim_assert!(
             !self.node.config.is_catalog_lock(key)
                 || !self.prepared.has_abandoned_catalog_commit()
@@ -257,11 +257,7 @@ impl Leaseholder {
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
         if BlockReader::new(own).find(self.engine(), key)?.is_none()
-            || injected!(
-                self.faults,
-                ignore_intents_below_block,
-                self.intent_of_other(key, Some(own))?.is_some()
-            )
+            || !safeguard!(ignore_intents_below_block, self.intent_of_other(key, Some(own))?.is_some())
         {
             return Ok(());
         }
@@ -381,7 +377,7 @@ impl Leaseholder {
             found.push((position, seen.map(|newest| newest.ts)));
         }
         self.check_lease()?;
-        cairn_kv::safeguard!(s15_lock_skip_locked, self.confirm_lease(cancel).await)?;
+        safeguard!(s15_lock_skip_locked, self.confirm_lease(cancel).await)?;
         Ok(found)
     }
 

@@ -15,10 +15,11 @@ use cairn_kv::mvcc::block::{self, Block, Rows};
 use cairn_kv::mvcc::{
     self, LockValue, RowVisitor, ScanMode, Scanner, SeqNum, Strength, TombstoneCache, TxnId,
 };
+use cairn_kv::safeguard;
 use cairn_kv::sim_assert;
 use cairn_kv::tunable;
 use cairn_kv::version::{in_span, physical_end};
-use cairn_raft::{injected, unless_injected};
+use cairn_raft::injected;
 
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::intents::holder::IntentHolder;
@@ -352,8 +353,7 @@ impl Leaseholder {
         }
         // Resolution invalidates the tombstone span cache only after writing, so bypass the cache
         // while intents are unresolved.
-        let bypasses_cache =
-            unless_injected!(self.faults, tombstone_cache_while_resolving, !unresolved.is_empty());
+        let bypasses_cache = safeguard!(tombstone_cache_while_resolving, !unresolved.is_empty());
         let tombstone_spans = (!bypasses_cache).then_some(&*self.tombstone_spans);
         let mut views: Vec<IntentView<'_>> = unresolved.iter().map(|holder| holder.as_versions()).collect();
         views.extend(own.filter(|own| own.holder.may_overlap(start, end)));
@@ -405,7 +405,7 @@ impl Leaseholder {
             .and_then(|tombstone_spans| tombstone_spans.skip_ahead(start, read_ts));
         let first = behind.as_deref().filter(|first| in_span(first, start, end)).unwrap_or(start);
         let mut scanner = Scanner::with_mode(self.engine(), first, end, read_ts, mode)?;
-        cairn_kv::safeguard!(s16_merge_chunk, self.check_not_collected(read_ts))?;
+        safeguard!(s16_merge_chunk, self.check_not_collected(read_ts))?;
         if let Some(tombstone_spans) = tombstone_spans {
             scanner.use_tombstone_cache(tombstone_spans);
         }

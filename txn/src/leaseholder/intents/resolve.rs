@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan};
 use cairn_kv::mvcc::TxnId;
-use cairn_kv::{Timestamp, boxed};
+use cairn_kv::{Timestamp, boxed, safeguard};
 use cairn_raft::{FaultPoint, injected};
 use parking_lot::Mutex;
 
@@ -188,15 +188,12 @@ impl Leaseholder {
         loop {
             let lease = self.lease()?;
             match self.propose(lease, effects.clone(), None, &CancelToken::default()).await {
-                Err(error @ TxnError::Retry { .. })
-                    if injected!(self.faults, abandon_rejected_cleanup, !self.has_lost_lease()) =>
-                {
-                    return Err(error);
-                }
                 // A rejection for lack of liveness support is a `Retry`, even though the lease may
                 // continue.
                 Err(error @ (TxnError::Retry { .. } | TxnError::Unavailable(_) | TxnError::Ambiguous(_)))
-                    if !self.has_lost_lease() =>
+                    if !self.has_lost_lease()
+                        && (!matches!(error, TxnError::Retry { .. })
+                            || safeguard!(abandon_rejected_cleanup, true)) =>
                 {
                     tracing::debug!(%error, "failed to clean up after a transaction; will retry");
                     self.store.env().runtime.sleep(RETRY_INTERVAL).await;

@@ -10,8 +10,9 @@
 
 use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
+use cairn_kv::safeguard;
 use cairn_kv::version::in_span;
-use cairn_raft::{Ranges, ShardId, unless_injected};
+use cairn_raft::{Ranges, ShardId};
 
 use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
@@ -153,13 +154,13 @@ impl Leaseholder {
     /// Fails with a retryable error unless the shard owns `key`.
     #[inline]
     pub fn check_key(&self, key: &[u8]) -> Result<(), TxnError> {
-        let is_unowned = unless_injected!(self.faults, local_unowned_keys, !self.owns_key(key));
+        let is_unowned = safeguard!(local_unowned_keys, !self.owns_key(key));
         if is_unowned { Err(leaseholder_changed()) } else { Ok(()) }
     }
 
     /// Like [`Leaseholder::check_key`], for `[start, end)`.
     pub fn check_span(&self, start: &[u8], end: &[u8]) -> Result<(), TxnError> {
-        let is_unowned = unless_injected!(self.faults, local_unowned_keys, !self.owns_span(start, end));
+        let is_unowned = safeguard!(local_unowned_keys, !self.owns_span(start, end));
         if is_unowned { Err(leaseholder_changed()) } else { Ok(()) }
     }
 

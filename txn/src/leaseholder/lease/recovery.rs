@@ -32,8 +32,7 @@ use cairn_kv::engine::{Cf, EngineIter};
 use cairn_kv::mvcc::{self, Strength, TxnId, block};
 use cairn_kv::tunable;
 use cairn_kv::version::{in_span, physical_end};
-use cairn_kv::{Timestamp, local_keys};
-use cairn_raft::{injected, unless_injected};
+use cairn_kv::{Timestamp, local_keys, safeguard};
 
 use crate::TxnError;
 use crate::leaseholder::Leaseholder;
@@ -152,8 +151,8 @@ pub async fn recover(
         (found.values().any(|unfinished| !unfinished.blocks.is_empty()), Vec::new());
     for (txn_id, mut unfinished) in found {
         if to_resume.contains(&txn_id) && committed(&unfinished).is_none() {
-            if injected!(leaseholder.faults, skip_last_resumed_intent, !unfinished.spans.is_empty())
-                && let Some((_, end)) = unfinished.spans.last_mut()
+            if let Some((_, end)) = unfinished.spans.last_mut()
+                && !safeguard!(skip_last_resumed_intent, true)
             {
                 *end = next_key(end).into();
             }
@@ -161,9 +160,7 @@ pub async fn recover(
         } else if let Some((keys, write_ts)) = unfinished.in_doubt.take() {
             in_background.insert(txn_id);
             let identity = unfinished.identity.clone();
-            let intents = if unfinished.is_large()
-                || unless_injected!(leaseholder.faults, blocks_before_in_doubt, has_blocks)
-            {
+            let intents = if unfinished.is_large() || safeguard!(blocks_before_in_doubt, has_blocks) {
                 let UnfinishedTxn { identity, spans, samples, blocks, .. } = unfinished;
                 let (requester, spans) = (anonymous_requester(leaseholder), (&spans[..], samples));
                 InDoubtIntents::Holder(

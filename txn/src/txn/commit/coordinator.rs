@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use cairn_kv::{Timestamp, boxed};
+use cairn_kv::{Timestamp, boxed, safeguard};
 use cairn_raft::store::FIRST_SHARD;
-use cairn_raft::{FaultPoint, ShardId, unless_injected};
+use cairn_raft::{FaultPoint, ShardId};
 use futures_util::future::join_all;
 
 use super::new_txn_id;
@@ -338,7 +338,7 @@ impl CommitCoordinator<'_> {
             vote => matches!(vote, Ok(false)),
         });
         let error = votes.into_iter().find_map(Result::err);
-        if cairn_kv::safeguard!(s44_commit_at, is_refused) {
+        if safeguard!(s44_commit_at, is_refused) {
             self.end_prepared(parts, Outcome::Aborted).await;
             return Err(error.unwrap_or_else(leaseholder_changed));
         }
@@ -456,6 +456,6 @@ impl CommitCoordinator<'_> {
     fn has_references(&self, parts: &[CommitPart<'_>]) -> bool {
         let mut referenced = parts.iter().filter(|part| !part.state.earlier_reads.has_no_references());
         referenced.clone().any(|part| !part.writes.is_empty())
-            || unless_injected!(self.ctx.db.faults(), commit_below_reference, referenced.next().is_some())
+            || safeguard!(commit_below_reference, referenced.next().is_some())
     }
 }

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::tunable;
-use cairn_kv::{Timestamp, boxed};
+use cairn_kv::{Timestamp, boxed, safeguard};
 use cairn_raft::injected;
 use hashbrown::HashTable;
 
@@ -228,16 +228,16 @@ impl Txn {
                 keys.push(Bytes::copy_from_slice(read.key));
             }
         }
-        if injected!(self.db.faults(), unchecked_read_only_references, !keys.is_empty()) {
-            return Ok(());
-        }
         let mut gone = None;
         let mut visit = |position: usize, value: Option<&[u8]>| {
             gone = value.is_none().then_some(position);
             gone.is_none()
         };
         self.get_many(&keys, Read::PLAIN, &mut visit).await?;
-        gone.map_or(Ok(()), |position| Err(read_write_conflict(&keys[position])))
+        safeguard!(
+            unchecked_read_only_references,
+            gone.map_or(Ok(()), |position| Err(read_write_conflict(&keys[position])))
+        )
     }
 
     /// Locks objects at the shards that own them, and returns a timestamp for reading `keys`. It is

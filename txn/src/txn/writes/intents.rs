@@ -24,9 +24,9 @@ use cairn_kv::mvcc::block;
 use cairn_kv::mvcc::block::Row;
 use cairn_kv::probe::TxnEvent;
 use cairn_kv::tunable;
-use cairn_kv::{Timestamp, boxed};
+use cairn_kv::{Timestamp, boxed, safeguard};
+use cairn_raft::ShardId;
 use cairn_raft::store::MAX_COMMAND_BYTES;
-use cairn_raft::{ShardId, unless_injected};
 use smallvec::smallvec;
 
 use super::check_size;
@@ -211,7 +211,7 @@ impl Txn {
             // The caller may catch the error and act on it, so the key must still exist at commit.
             // This statement may have written it itself.
             Err(TxnError::Exists { key })
-                if unless_injected!(self.db.faults(), forget_bulk_duplicate, self.options.tracks_reads()) =>
+                if safeguard!(forget_bulk_duplicate, self.options.tracks_reads()) =>
             {
                 let exists = self.exists_now(&key, Read { sees_all_writes: true, ..Read::PLAIN }).await;
                 Err(if exists? { TxnError::Exists { key } } else { read_write_conflict(&key) })

@@ -18,9 +18,10 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::effects::{Effects, RawWrite};
 use cairn_kv::mvcc::TxnId;
+use cairn_kv::safeguard;
 use cairn_kv::sim_assert;
 use cairn_kv::tunable;
-use cairn_raft::{FaultPoint, injected, unless_injected};
+use cairn_raft::{FaultPoint, injected};
 
 use super::{Outcome, PreparedGuards, PreparedTxn, PreparedWrites, Stage};
 use crate::leaseholder::Leaseholder;
@@ -71,9 +72,7 @@ impl Leaseholder {
             // Nothing is logged, so the gateway may repeat the commit after a move, or roll back.
             return holder.iter().for_each(|holder| holder.reopen());
         }
-        if prepared.writes_catalog
-            && unless_injected!(self.faults, unannounced_abandoned_ddl, outcome == Outcome::Unknown)
-        {
+        if prepared.writes_catalog && safeguard!(unannounced_abandoned_ddl, outcome == Outcome::Unknown) {
             // Its locks may be released before the outcome is known.
             self.catalog_commits.invalidate();
         }
@@ -262,7 +261,7 @@ impl Leaseholder {
             prepared.update(|state| state.stage = Stage::Decided);
             self.delay_resolution().await;
             resolve_and_finish(self, holder, &holder.spans(), (commit_ts, ignored), has_committed).await;
-            if cairn_kv::safeguard!(s25_resolve_prepared, holder.is_outcome_unknown()) {
+            if safeguard!(s25_resolve_prepared, holder.is_outcome_unknown()) {
                 return Err(self.outcome_unknown());
             }
         }

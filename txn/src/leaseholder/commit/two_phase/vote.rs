@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::sim_assert;
-use cairn_kv::{Timestamp, boxed};
-use cairn_raft::{FaultPoint, ProposeError, injected, unless_injected};
+use cairn_kv::{Timestamp, boxed, safeguard};
+use cairn_raft::{FaultPoint, ProposeError, injected};
 
 use super::{Outcome, PreparedGuards, PreparedTxn, PreparedWrites, Stage};
 use crate::error::{leaseholder_changed, store_unavailable};
@@ -87,7 +87,7 @@ impl Leaseholder {
         self.lease()?;
         if is_anchor {
             self.check_key(&identity.anchor)?;
-        } else if unless_injected!(self.faults, vote_beside_anchor, self.owns_key(&identity.anchor)) {
+        } else if safeguard!(vote_beside_anchor, self.owns_key(&identity.anchor)) {
             // The anchor has moved here. This shard would ask itself for the outcome and wait
             // forever.
             return Err(leaseholder_changed());
