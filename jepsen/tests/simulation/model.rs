@@ -64,13 +64,10 @@ fn model_rejects_each_anomaly() {
 }
 
 #[test]
-fn remote_transaction_that_begins_again_must_end_again() {
-    for (events, is_valid) in [(2, true), (3, false), (4, true)] {
-        let mut model = Model::default();
-        for has_ended in [false, true, false, true].into_iter().take(events) {
-            model.observe(Event::RemoteTxn { name: [1; 4], has_ended });
-        }
-        model.check_transactions(true);
-        assert_eq!(model.verdict().is_ok(), is_valid, "{events} events");
+fn remote_transaction_must_not_begin_again() {
+    let mut model = Model::default();
+    for (has_ended, is_valid) in [(false, true), (true, true), (false, false), (true, false)] {
+        model.observe(Event::RemoteTxn { name: [1; 4], has_ended });
+        assert_eq!(model.verdict().is_ok(), is_valid);
     }
 }

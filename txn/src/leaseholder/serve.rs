@@ -603,8 +603,11 @@ impl Leaseholder {
         };
         let (is_last, name) =
             (body.is_final(), [self.shard_id, gateway.node, gateway.incarnation, txn.number]);
+        // If the response to a whole transaction is lost, the gateway resends it under the next
+        // lease, which declines it and so ends it again.
+        let is_whole_txn = matches!(&body, RequestBody::Execute(execute) if execute.is_whole_txn);
         let begin = || {
-            if !is_last {
+            if !is_last && !is_whole_txn {
                 self.report_remote_txn(name, false);
             }
             self.attach(txn.key(gateway.node), txn.session, txn.number)

@@ -30,9 +30,6 @@ pub struct Model {
     versions: Versions,
     transactions: Transactions,
     ended_remote_txns: BTreeSet<[u64; 4]>,
-    /// Those that have begun again, and that no request has ended since. A shipped transaction
-    /// whose response was lost is resent under the next lease, which declines and ends it.
-    revived_remote_txns: BTreeSet<[u64; 4]>,
     violations: Violations,
 }
 
@@ -60,11 +57,12 @@ impl Model {
             Event::Read(read) => self.transactions.observe_read(read, step),
             Event::RemoteTxn { name, has_ended: true } => {
                 self.ended_remote_txns.insert(name);
-                self.revived_remote_txns.remove(&name);
             }
-            Event::RemoteTxn { name, has_ended: false } => {
-                self.revived_remote_txns.extend(self.ended_remote_txns.get(&name).copied());
-            }
+            Event::RemoteTxn { name, has_ended: false } => violations.require(
+                !self.ended_remote_txns.contains(&name),
+                "a transaction that has ended takes no locks",
+                || format!("shard, gateway, incarnation and number {name:?}"),
+            ),
             Event::Violation { rule, location } => violations.require(false, rule, || location.to_string()),
         }
     }
@@ -89,10 +87,6 @@ impl Model {
     /// Checks all transactions against the versions, and returns the number of reads. Snapshots
     /// promise freshness only if the clocks have stayed within the maximum offset.
     pub fn check_transactions(&mut self, are_clocks_bounded: bool) -> u64 {
-        let revived = &self.revived_remote_txns;
-        self.violations.require(revived.is_empty(), "a transaction that has ended takes no locks", || {
-            format!("shard, gateway, incarnation and number {revived:?}")
-        });
         self.transactions.check(&self.versions, are_clocks_bounded, &mut self.violations)
     }
 
