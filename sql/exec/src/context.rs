@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
+use cairn_kv::tunable;
 use cairn_sql_expr::memo::{EvalMemo, EvalRequest};
 use cairn_sql_expr::{EvalContext, Program, ResolvedRoutine, SessionView};
 use cairn_sql_types::batch::{Batch, Column};
@@ -277,6 +278,13 @@ impl MemoryAccount {
     /// Returns the number of bytes that an operator may use before it spills.
     pub fn limit(&self) -> usize {
         self.limit
+    }
+
+    /// Returns whether an operator that holds `bytes` must spill.
+    pub fn should_spill(&self, bytes: usize) -> bool {
+        /// Simulations lower this, because their tables fit into the smallest `work_mem`.
+        const MAX_UNSPILLED_BYTES: usize = usize::MAX;
+        bytes > self.limit || self.temp_file_limit > 0 && bytes > tunable!(MAX_UNSPILLED_BYTES)
     }
 
     /// Returns the number of bytes for a sort that only saves time. It is lower than

@@ -243,7 +243,7 @@ pub fn materialize<'a>(
         while let Some(batch) = input.next(cx).await? {
             cx.check_cancel()?;
             rows.push(&batch.compact());
-            if rows.bytes + rows.rows * ROW_OVERHEAD_BYTES > cx.memory.limit() {
+            if cx.memory.should_spill(rows.bytes + rows.rows * ROW_OVERHEAD_BYTES) {
                 return Ok((rows, false));
             }
         }

@@ -31,7 +31,24 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
         ("MAX_GROUP_ROWS", &[2, 8, 64]),
     ],
     // Other parallel work.
-    &[("TASK_ROWS", &[2, 4]), ("MIN_PARALLEL_ROWS", &[2]), ("PART_ROWS", &[2, 8])],
+    &[
+        ("TASK_ROWS", &[2, 4]),
+        ("MIN_PARALLEL_ROWS", &[2]),
+        ("PART_ROWS", &[2, 8]),
+        ("OVERSAMPLING", &[2]),
+        ("MIN_ROWS_TO_MERGE", &[1, 64]),
+        ("MIN_WARMED_KEYS", &[8]),
+    ],
+    // Temporary files.
+    &[("MAX_UNSPILLED_BYTES", &[100, 1_000])],
+    // Pushdown.
+    &[("MIN_ENTRIES_IN_BUCKETS", &[0]), ("MIN_UNRECORDED_LOOKUPS", &[0]), ("PASS_ROWS", &[500])],
+    &[("TARGET_BYTES", &[100]), ("MAX_GROUPS", &[2]), ("MAX_IN_FLIGHT", &[2])],
+    // Lookups and read sets in several batches.
+    &[("READ_AHEAD_SPANS", &[2]), ("MAX_PENDING_MATCHES", &[3]), ("MAX_CACHE_BYTES", &[100])],
+    &[("MAX_BATCH_BYTES", &[100])],
+    // A timestamp cache that is full.
+    &[("SLOT_BITS", &[4, 8]), ("MAX_STEPS", &[16, 64])],
     // Reads in several parts.
     &[("CHUNK_ROWS", &[3, 16]), ("CHUNK_INTENTS", &[1, 4]), ("MAX_SPAN_KEYS", &[1, 3])],
     &[("MAX_RESPONSE_BYTES", &[200, 2_000])],
@@ -42,7 +59,7 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
         ("RECALL_COOLDOWN_NANOS", &[0, 50_000_000]),
     ],
     // Intents in several blocks and spans.
-    &[("MAX_KEYS", &[2, 4]), ("MAX_FINGERPRINTED_BLOCKS", &[0, 1])],
+    &[("MAX_KEYS", &[2, 4]), ("MAX_FINGERPRINTED_BLOCKS", &[0, 1]), ("MIN_BUCKET_BLOCK_ROWS", &[1])],
     &[("SAMPLE_KEYS", &[2, 4]), ("RESOLVE_KEYS", &[2, 8]), ("MAX_RECORD_SPANS", &[1, 2])],
     &[("MIN_LOCKS_FOR_DELETE_RANGE", &[2])],
     &[("MAX_ENTRIES", &[4, 16]), ("MAX_UNRESOLVED_COMMITS", &[0, 2])],

@@ -293,7 +293,7 @@ impl DistinctArgs {
                 Vec::new()
             }
         };
-        if self.spill.is_none() && self.rows.memory() > cx.memory.limit() {
+        if self.spill.is_none() && cx.memory.should_spill(self.rows.memory()) {
             self.spill = Some(SpillPartitions::new(&self.kinds, 0, cx)?);
         }
         let args = args.iter().map(|c| Arc::new(c.gather(&new))).collect();
@@ -392,7 +392,7 @@ impl Aggregation {
         let states = self.states.iter().map(|s| s.groups.memory()).sum::<usize>();
         let (bytes, limit) = (self.groups.memory() + states, cx.memory.limit());
         let can_spill = !self.plan.keys.is_empty() && !self.plan.is_sorted && self.level < MAX_SPILL_DEPTH;
-        if bytes > limit && can_spill && self.spill.is_none() {
+        if cx.memory.should_spill(bytes) && can_spill && self.spill.is_none() {
             self.spill = Some(SpillPartitions::new(self.plan.input.kinds(), self.level, cx)?);
             self.bytes_at_spill = bytes;
         }

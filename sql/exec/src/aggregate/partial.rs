@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use cairn_kv::boxed;
+use cairn_kv::tunable;
 use cairn_sql_expr::func::aggregate::{Accumulator, AggregateKind};
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_types::batch::{Batch, Column};
@@ -133,13 +134,14 @@ fn aggregate_morsel(
     let (rows, groups) = (batches.iter().map(Batch::len).sum::<usize>(), keys.len().max(1));
     let (mut calls, mut bytes) = (Vec::with_capacity(plan.calls.len()), 0);
     for call in &plan.calls {
-        let mut partial = match mergeable_states(call).filter(|_| groups * MIN_ROWS_TO_MERGE <= rows) {
-            Some(mut states) => {
-                states.resize(groups);
-                PartialCall::States(states)
-            }
-            None => PartialCall::Arguments(Vec::new()),
-        };
+        let mut partial =
+            match mergeable_states(call).filter(|_| groups * tunable!(MIN_ROWS_TO_MERGE) <= rows) {
+                Some(mut states) => {
+                    states.resize(groups);
+                    PartialCall::States(states)
+                }
+                None => PartialCall::Arguments(Vec::new()),
+            };
         for (batch, group_of) in batches.iter().zip(&groups_of) {
             let (group_of, args, rows) = call.evaluate_input(batch, group_of, eval)?;
             let columns: Vec<&Column> = args.iter().map(Arc::as_ref).collect();

@@ -216,7 +216,7 @@ impl HashJoin {
     async fn filter_build_side(&mut self, cx: &mut Context<'_>) -> Result<()> {
         let mut hashes = Vec::new();
         let mut bytes = 0;
-        while bytes <= cx.memory.limit() {
+        while !cx.memory.should_spill(bytes) {
             cx.check_cancel()?;
             let Some(batch) = self.left.next(cx).await? else {
                 self.left_done = true;

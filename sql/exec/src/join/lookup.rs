@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
+use cairn_kv::tunable;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
@@ -152,7 +153,7 @@ impl LookupBatch {
             return Ok(first);
         }
         let (mut spans, mut cursors) = (first.span_count(), vec![first]);
-        while spans < READ_AHEAD_SPANS && self.next_row + cursors.len() < self.batch.rows {
+        while spans < tunable!(READ_AHEAD_SPANS) && self.next_row + cursors.len() < self.batch.rows {
             read_row(&self.batch, self.next_row + cursors.len(), row);
             // The row reports an error when its turn comes.
             let Ok(cursor) = IndexCursor::open(&plan.access, &plan.layout, cx.eval, row) else { break };
@@ -198,9 +199,13 @@ impl LookupBatch {
         cx: &mut Context<'_>,
     ) -> Result<(Vec<u32>, Vec<Column>)> {
         let (mut left, mut row) = (Vec::new(), Vec::new());
-        let mut rows = plan.decoder.start((self.batch.rows - self.next_row).min(MAX_PENDING_MATCHES));
+        let mut rows =
+            plan.decoder.start((self.batch.rows - self.next_row).min(tunable!(MAX_PENDING_MATCHES)));
         let mut bytes = 0;
-        while self.next_row < self.batch.rows && rows.rows() < MAX_PENDING_MATCHES && bytes < BATCH_BYTES {
+        while self.next_row < self.batch.rows
+            && rows.rows() < tunable!(MAX_PENDING_MATCHES)
+            && bytes < BATCH_BYTES
+        {
             cx.check_cancel()?;
             let left_row = self.next_row as u32;
             let mut cursor = self.cursor(plan, cx, &mut row).await?;
@@ -210,7 +215,7 @@ impl LookupBatch {
                 error_slot = rows.add(key, value).map(|added| bytes += added + left_bytes).err();
                 error_slot.is_none()
                     && !plan.stops_at_first()
-                    && rows.rows() < MAX_PENDING_MATCHES
+                    && rows.rows() < tunable!(MAX_PENDING_MATCHES)
                     && bytes < BATCH_BYTES
             };
             cursor.visit(cx, &mut take).await?;
@@ -238,7 +243,7 @@ impl LookupBatch {
         let mut row = Vec::new();
         // Keys in a unique secondary index. They are read in one batch after the loop.
         let mut points: Vec<(u32, Bytes)> = Vec::new();
-        while self.next_row < self.batch.rows && keys.len() + points.len() < MAX_PENDING_MATCHES {
+        while self.next_row < self.batch.rows && keys.len() + points.len() < tunable!(MAX_PENDING_MATCHES) {
             cx.check_cancel()?;
             let left_row = self.next_row as u32;
             if plan.access.unique {
@@ -263,7 +268,7 @@ impl LookupBatch {
                     Ok(primary_key) => keys.push(plan.layout.key_of_row(primary_key)),
                     Err(error) => error_slot = Some(error),
                 }
-                error_slot.is_none() && !plan.stops_at_first() && keys.len() < MAX_PENDING_MATCHES
+                error_slot.is_none() && !plan.stops_at_first() && keys.len() < tunable!(MAX_PENDING_MATCHES)
             };
             cursor.visit(cx, &mut find).await?;
             error_slot.map_or(Ok(()), Err)?;

@@ -62,7 +62,7 @@ impl Distinct {
         let hashes = hash_rows(&columns, batch.rows)?;
         let Some(split) = &mut self.spill else {
             let new = self.seen.add_rows(&columns, &hashes)?;
-            if self.seen.memory() > cx.memory.limit() && self.level < MAX_SPILL_DEPTH {
+            if cx.memory.should_spill(self.seen.memory()) && self.level < MAX_SPILL_DEPTH {
                 self.spill = Some(SpillPartitions::new(&self.kinds, self.level, cx)?);
             }
             return Ok(new);

@@ -9,6 +9,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use cairn_kv::boxed;
+use cairn_kv::tunable;
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Result, interrupt};
 
@@ -24,7 +25,7 @@ pub async fn sorted_order(keys: &Arc<[SortColumn]>, rows: &Batch, cx: &Context<'
     let rows = &interrupt::catch(|| Ok(with_sort_keys(keys, rows)))?;
     let all = 0..rows.rows as u32;
     let is_sorted = || Ok(all.clone().is_sorted_by(|a, b| compare(keys, rows, *a, *b).is_le()));
-    if rows.rows < 2 * TASK_ROWS || max_workers(cx.eval) == 0 || interrupt::catch(is_sorted)? {
+    if rows.rows < 2 * tunable!(TASK_ROWS) || max_workers(cx.eval) == 0 || interrupt::catch(is_sorted)? {
         return sort(keys, rows, all.collect());
     }
     sample_sort(keys, rows, cx).await
@@ -46,10 +47,14 @@ fn with_sort_keys(keys: &[SortColumn], rows: &Batch) -> Batch {
 async fn sample_sort(keys: &Arc<[SortColumn]>, rows: &Batch, cx: &Context<'_>) -> Result<Vec<u32>> {
     let count = rows.rows as u32;
     // An odd step is less likely to coincide with a period of the data.
-    let sample = sort(keys, rows, (0..count).step_by(TASK_ROWS / OVERSAMPLING - 3).collect())?;
-    let splitters: Arc<[u32]> = sample.into_iter().step_by(OVERSAMPLING).skip(1).collect();
+    let sample = sort(
+        keys,
+        rows,
+        (0..count).step_by((tunable!(TASK_ROWS) / tunable!(OVERSAMPLING)).max(4) - 3).collect(),
+    )?;
+    let splitters: Arc<[u32]> = sample.into_iter().step_by(tunable!(OVERSAMPLING)).skip(1).collect();
     let mut queue = TaskQueue::<Vec<u32>>::new(cx.eval);
-    for start in (0..count).step_by(TASK_ROWS) {
+    for start in (0..count).step_by(tunable!(TASK_ROWS)) {
         let (keys, rows, splitters) = (keys.clone(), rows.clone(), splitters.clone());
         queue.submit(cx.node, move |_| {
             let bucket_of = |row: u32| {
@@ -57,7 +62,7 @@ async fn sample_sort(keys: &Arc<[SortColumn]>, rows: &Batch, cx: &Context<'_>) -
                     .partition_point(|other| compare(&keys, &rows, *other, row).then(other.cmp(&row)).is_le())
                     as u32
             };
-            Ok((start..count).take(TASK_ROWS).map(bucket_of).collect())
+            Ok((start..count).take(tunable!(TASK_ROWS)).map(bucket_of).collect())
         });
     }
     let (mut buckets, mut row_numbers) = (vec![Vec::new(); splitters.len() + 1], 0..count);

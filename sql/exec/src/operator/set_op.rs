@@ -102,7 +102,7 @@ impl SetOp {
             self.returned.resize(self.rows.len(), false);
             numbers.into_iter().for_each(|row| self.counts[row as usize] += 1);
             let counted = self.counts.len() * size_of::<(u64, bool)>();
-            if self.rows.memory() + counted > cx.memory.limit() && self.level < MAX_SPILL_DEPTH {
+            if cx.memory.should_spill(self.rows.memory() + counted) && self.level < MAX_SPILL_DEPTH {
                 let partitions = right.insert(SpillPartitions::new(&self.kinds, self.level, cx)?);
                 self.spill_table(partitions)?;
             }

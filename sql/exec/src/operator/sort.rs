@@ -130,7 +130,7 @@ impl Sort {
                 }
                 buffered.push(&batch);
             }
-            let full = buffered.bytes + buffered.rows * size_of::<u32>() > cx.memory.limit();
+            let full = cx.memory.should_spill(buffered.bytes + buffered.rows * size_of::<u32>());
             let should_trim =
                 limit.is_some_and(|limit| buffered.rows >= (limit * TOP_N_BUFFER_FACTOR).max(4 * BATCH_ROWS));
             if !done && !full && !should_trim {

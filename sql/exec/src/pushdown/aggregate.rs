@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
+use cairn_kv::tunable;
 use cairn_sql_expr::func::aggregate::{Accumulator, AggregateKind};
 use cairn_sql_expr::func::{Aggregate, CastMethod, cast, lookup_aggregate, operator_between};
 use cairn_sql_expr::{EvalContext, Program, Scalar};
@@ -230,8 +231,10 @@ impl Operator for PartialAggregation {
             let key_kinds: Vec<TypeKind> = self.keys.iter().map(|key| key.ty().kind).collect();
             let (mut groups, mut count) = (RowHashTable::new(&key_kinds), 0);
             let mut states: Vec<_> = self.calls.iter().map(CompiledPartial::accumulator).collect();
-            while let Some(input) =
-                self.input.as_mut().filter(|_| count < MAX_GROUPS && groups.memory() < MAX_KEY_BYTES)
+            while let Some(input) = self
+                .input
+                .as_mut()
+                .filter(|_| count < tunable!(MAX_GROUPS) && groups.memory() < MAX_KEY_BYTES)
             {
                 let Some(rows) = input.next(cx).await?.map(Batch::compact) else {
                     self.input = None;

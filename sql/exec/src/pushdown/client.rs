@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use cairn_kv::tunable;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::access::Span;
 use cairn_sql_types::batch::Batch;
@@ -149,7 +150,7 @@ impl FragmentClient {
     /// Sends the requests that are due.
     async fn send(&mut self, cx: &mut Context<'_>) -> Result<()> {
         let Some(encoded) = &self.encoded else { return Ok(()) };
-        let window = if self.mode.reads_ahead { MAX_IN_FLIGHT } else { 1 };
+        let window = if self.mode.reads_ahead { tunable!(MAX_IN_FLIGHT) } else { 1 };
         for task in self.tasks.iter_mut().take(window).filter(|task| matches!(task.state, TaskState::Unsent))
         {
             let call = cx.txn.send_fragment(&task.spans, encoded, self.mode.is_shared).await?;

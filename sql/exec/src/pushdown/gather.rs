@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
+use cairn_kv::tunable;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::bucket::BUCKETS;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
@@ -34,14 +35,14 @@ use crate::{Context, ExecState, Operator, Plan, PlanRef};
 const MAX_TOP_ROWS: u64 = 1_024;
 
 /// A pass of a hash join covers buckets with about this many rows of all its tables.
-const PASS_ROWS: f64 = 65_536.0;
+const PASS_ROWS: u32 = 65_536;
 
 /// A fragment may look up rows of other buckets in a table with at most this many.
 const MAX_LOOKUP_TABLE_ROWS: i64 = 20_000;
 
 /// The lookups of a fragment count as a read of their whole index. Under SERIALIZABLE, that is
 /// acceptable only if there are at least this many.
-const MIN_UNRECORDED_LOOKUPS: f64 = 4_096.0;
+const MIN_UNRECORDED_LOOKUPS: u32 = 4_096;
 
 struct GatherPlan {
     ordinary: Arc<dyn Plan>,
@@ -269,7 +270,8 @@ impl GatherPlan {
             _ => 0.0,
         };
         let rows: f64 = nodes(&self.fragment.root).into_iter().map(rows).sum();
-        ((PASS_ROWS * f64::from(BUCKETS) / rows.max(1.0)) as usize).clamp(1, BUCKETS.into())
+        ((f64::from(tunable!(PASS_ROWS)) * f64::from(BUCKETS) / rows.max(1.0)) as usize)
+            .clamp(1, BUCKETS.into())
     }
 
     /// Returns what the fragment may read besides the entries of the driving scan. Returns `None`
@@ -309,7 +311,10 @@ impl GatherPlan {
                     }
                 }
             }
-            if !looked_up.is_empty() && cx.txn.options.tracks_reads() && lookups < MIN_UNRECORDED_LOOKUPS {
+            if !looked_up.is_empty()
+                && cx.txn.options.tracks_reads()
+                && lookups < f64::from(tunable!(MIN_UNRECORDED_LOOKUPS))
+            {
                 return None;
             }
             spans.extend(looked_up.into_iter().map(|(start, end)| Span { start, end }));

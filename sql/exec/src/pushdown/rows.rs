@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::tunable;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_expr::{EvalContext, Scalar};
 use cairn_sql_planner::plan::physical::{AccessPath, Op};
@@ -125,7 +126,7 @@ impl RowPushdown {
     ) -> Result<Option<Batch>> {
         if matches!(self, RowPushdown::Unstarted)
             && cx.may_send_fragments()
-            && cursor.entries_in_buckets().is_none_or(|entries| entries >= MIN_ENTRIES_IN_BUCKETS)
+            && cursor.entries_in_buckets().is_none_or(|entries| entries >= tunable!(MIN_ENTRIES_IN_BUCKETS))
         {
             *self = Box::pin(plan.start(cx, cursor)).await?;
         }

@@ -6,6 +6,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
+use cairn_kv::tunable;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::access::Span;
 use cairn_sql_planner::plan::physical::Op;
@@ -96,11 +97,12 @@ async fn run(node: &Arc<ExecEnv>, work: FragmentWork) -> Option<FragmentResponse
         node_rows = compiled.state.node_stats().iter().map(|stats| stats.rows).collect();
         spans.splice(..count, std::mem::take(&mut *compiled.slice.unread.lock()));
         let is_late = !std::mem::take(&mut is_probe) && clock.monotonic_nanos() >= deadline;
-        if spans.is_empty() || bytes >= TARGET_BYTES || is_late {
+        if spans.is_empty() || bytes >= tunable!(TARGET_BYTES) || is_late {
             break;
         }
-        buckets =
-            (buckets * TARGET_BYTES / (bytes - bytes_before).max(1)).max(1).min(fragment.buckets_per_pass);
+        buckets = (buckets * tunable!(TARGET_BYTES) / (bytes - bytes_before).max(1))
+            .max(1)
+            .min(fragment.buckets_per_pass);
     }
     response.results.extend(fragment.is_instrumented.then(|| encode_node_rows(node_rows)));
     response.resume = spans.first().map(|span| span.start.clone());
@@ -127,7 +129,7 @@ async fn run_pass(
         if *bytes > MAX_RESULT_BYTES {
             return Err(SqlError::new(SqlState::PROGRAM_LIMIT, "the results of a fragment are too large"));
         }
-        if *bytes >= TARGET_BYTES {
+        if *bytes >= tunable!(TARGET_BYTES) {
             compiled.slice.stop();
         }
         results.push(result);

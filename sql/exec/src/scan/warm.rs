@@ -6,11 +6,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::tunable;
 
 use crate::Context;
 
 /// With fewer keys, the fetch would be over before a worker has started.
-const MIN_KEYS: usize = 128;
+const MIN_WARMED_KEYS: usize = 128;
 
 /// Limits the wasted work if the fetch stops early.
 const MAX_KEYS: usize = 1024;
@@ -25,7 +26,7 @@ const GROUP_KEYS: usize = 32;
 /// rows are cached or absent.
 pub(crate) fn warm_row_cache(cx: &Context<'_>, keys: &[Bytes]) {
     // A remote leaseholder reads its own engine.
-    if keys.len() < MIN_KEYS || cx.txn.should_prefetch() {
+    if keys.len() < tunable!(MIN_WARMED_KEYS) || cx.txn.should_prefetch() {
         return;
     }
     let engine = Arc::clone(cx.node.db().store().engine());

@@ -54,7 +54,7 @@ impl RowBuffer {
     pub fn push(&mut self, batch: Batch, cx: &Context<'_>) -> Result<()> {
         self.bytes += batch.memory();
         // `bytes` never decreases, so all batches after a spilled one spill too.
-        if self.bytes <= cx.memory.limit() {
+        if !cx.memory.should_spill(self.bytes) {
             self.ends.push(self.rows() + batch.rows as u64);
             self.batches.push(batch);
             return Ok(());

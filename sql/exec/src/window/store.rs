@@ -63,7 +63,7 @@ impl WindowBuffer {
     /// Appends the rows of a dense batch.
     pub fn push(&mut self, batch: Batch, cx: &Context<'_>) -> Result<()> {
         let memory = batch.memory();
-        if self.bytes + memory <= cx.memory.limit() {
+        if !cx.memory.should_spill(self.bytes + memory) {
             self.bytes += memory;
             let flags = boundary_flags(&batch).to_vec();
             self.add(&flags, BlockLocation::Memory(batch, memory));

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::tunable;
 use hashbrown::HashMap;
 
 use super::{Participant, RequestContext};
@@ -80,7 +81,7 @@ impl ReadCache {
     }
 
     pub(crate) fn add_points(&mut self, visibility: Visibility, keys: Vec<Bytes>, points: Vec<GetResult>) {
-        self.points.take_if(|points| points.bytes > MAX_CACHE_BYTES);
+        self.points.take_if(|points| points.bytes > tunable!(MAX_CACHE_BYTES));
         for (key, point) in keys.into_iter().zip(points) {
             let bytes = key.len() + point.value.as_ref().map_or(0, Bytes::len);
             insert(&mut self.points, visibility, (key, point), bytes);
@@ -89,7 +90,7 @@ impl ReadCache {
 
     /// Must precede each batch of [`ReadCache::add_span`].
     pub(crate) fn make_room_for_spans(&mut self) {
-        self.spans.take_if(|spans| spans.bytes > MAX_CACHE_BYTES);
+        self.spans.take_if(|spans| spans.bytes > tunable!(MAX_CACHE_BYTES));
     }
 
     pub(crate) fn add_span(&mut self, visibility: Visibility, scan: Scan, rows: SpanPrefix) {

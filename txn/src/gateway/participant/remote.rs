@@ -754,7 +754,7 @@ impl RemoteParticipant {
             let own = parts.into_iter().filter(|part| part.0 == shard_id);
             own.map(|(_, start, end)| Span { start, end }).collect()
         };
-        encode_reads(reads, own_parts, self.read_set_lease(), MAX_BATCH_BYTES)
+        encode_reads(reads, own_parts, self.read_set_lease(), tunable!(MAX_BATCH_BYTES))
     }
 
     /// Sends the part of the read set that does not fit in the commit request, and returns the part

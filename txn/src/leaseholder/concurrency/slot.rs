@@ -9,7 +9,7 @@
 
 use std::sync::atomic::Ordering;
 
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, probe, tunable};
 
 use super::sync::{AtomicU32, AtomicU64};
 use crate::state::key_hash::{KeyHash, SlotVersion};
@@ -45,7 +45,7 @@ pub struct Slots {
 impl Default for Slots {
     fn default() -> Slots {
         Slots {
-            slots: (0..1 << SLOT_BITS).map(|_| Slot::default()).collect(),
+            slots: (0..1_usize << tunable!(SLOT_BITS)).map(|_| Slot::default()).collect(),
             span_writes: AtomicU32::new(0),
         }
     }
@@ -56,7 +56,7 @@ impl Slots {
     /// read was recorded.
     #[inline]
     pub fn read(&self, hash: KeyHash, ts: Timestamp) -> bool {
-        let slot = &self.slots[hash.slot()];
+        let slot = self.get(hash);
         if slot.read_ts.load(Ordering::SeqCst) < ts.0 {
             slot.read_ts.fetch_max(ts.0, Ordering::SeqCst);
         }
@@ -66,32 +66,32 @@ impl Slots {
     /// Returns whether a writer of the slot is in flight.
     #[inline]
     pub fn has_writer(&self, hash: KeyHash) -> bool {
-        self.slots[hash.slot()].writers.load(Ordering::SeqCst) != 0
+        self.get(hash).writers.load(Ordering::SeqCst) != 0
     }
 
     /// Returns the highest recorded read timestamp.
     #[inline]
     pub fn read_ts(&self, hash: KeyHash) -> Timestamp {
-        Timestamp(self.slots[hash.slot()].read_ts.load(Ordering::SeqCst))
+        Timestamp(self.get(hash).read_ts.load(Ordering::SeqCst))
     }
 
     /// Returns the slot version. Take it before reading the engine.
     #[inline]
     pub fn version(&self, hash: KeyHash) -> SlotVersion {
         // Both counters only increase, so an equal sum means that both are unchanged.
-        let writes = self.slots[hash.slot()].writes.load(Ordering::SeqCst);
+        let writes = self.get(hash).writes.load(Ordering::SeqCst);
         SlotVersion(writes.wrapping_add(self.span_writes.load(Ordering::SeqCst)))
     }
 
     /// Records that a writer has latched the key.
     pub fn add_writer(&self, hash: KeyHash) {
-        self.slots[hash.slot()].writers.fetch_add(1, Ordering::SeqCst);
+        self.get(hash).writers.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Records that a writer has released the key. `wrote` indicates that its write may have taken
     /// effect.
     pub fn remove_writer(&self, hash: KeyHash, wrote: bool) {
-        let slot = &self.slots[hash.slot()];
+        let slot = self.get(hash);
         if wrote {
             slot.writes.fetch_add(1, Ordering::SeqCst);
         }
@@ -102,6 +102,13 @@ impl Slots {
     /// Changes every slot version, after a write whose keys are not known individually.
     pub fn record_span_write(&self) {
         self.span_writes.fetch_add(1, Ordering::SeqCst);
+    }
+
+    #[inline]
+    fn get(&self, hash: KeyHash) -> &Slot {
+        // A simulation may have fewer slots.
+        let mask = if probe::IS_ENABLED { self.slots.len() - 1 } else { usize::MAX };
+        &self.slots[hash.slot() & mask]
     }
 }
 

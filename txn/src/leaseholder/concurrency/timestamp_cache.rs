@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
+use cairn_kv::tunable;
 
 use super::slot::Slots;
 use super::sync::{AtomicU64, RwLock};
@@ -42,7 +43,7 @@ impl TimestampCache {
             slots,
             floor: AtomicU64::new(floor.0),
             newest_span: AtomicU64::new(0),
-            spans: RwLock::new(SpanReads { steps: BTreeMap::new(), max_steps: MAX_STEPS }),
+            spans: RwLock::new(SpanReads { steps: BTreeMap::new(), max_steps: tunable!(MAX_STEPS) }),
         }
     }
 

@@ -313,7 +313,7 @@ impl Txn {
     /// the buckets would thus need a command for every few.
     fn next_bulk_run(&self, rows: &[Row]) -> (usize, bool) {
         let is_sparse = |run: &&[Row]| {
-            run.len() < MIN_BUCKET_BLOCK_ROWS.min(rows.len())
+            run.len() < tunable!(MIN_BUCKET_BLOCK_ROWS).min(rows.len())
                 && run[0].0.first().is_some_and(|first| self.db.config.buckets.contains(first))
         };
         let len = block::COMMON_PREFIX_LEN;
