@@ -196,6 +196,7 @@ impl ClusterArgs {
                 resizes: self.resize,
                 stragglers: self.stragglers,
                 swarm: self.swarm || base.swarm,
+                paces_clients: !self.swarm,
                 ..base
             }
         };
@@ -286,7 +287,7 @@ fn run_seed(args: &ClusterArgs, seed: u64, totals: &ClusterTotals) {
     if let Some(failure) = &report.failure {
         text += &format!("seed {seed} FAILED: {failure}\n");
         if let Some(scenario) = &plan.random_sql {
-            text += &format!("{scenario:?}\n");
+            text += &format!("faults: {:?}; {scenario:?}\n", plan.focus);
         }
         if args.injected_bug.is_none() && !args.trace && args.shrink > 0 {
             let events = cluster::shrink(&plan, &report.events, args.shrink);

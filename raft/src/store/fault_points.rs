@@ -57,6 +57,10 @@ fault_points! {
     CommitValidated,
     /// A batch of intents is validated and not proposed yet.
     IntentsValidated,
+    /// A batch of intents has been replicated or has failed, and the gateway does not know yet.
+    IntentsWritten,
+    /// The outcome of a large commit is stored, and its lock waiters have not been told yet.
+    LargeCommitDecided,
     /// A large transaction has committed or aborted, and its intents are not resolved yet.
     ResolutionDue,
     /// A span of intents is resolved, and the in-memory state does not reflect it yet.
@@ -77,6 +81,8 @@ fault_points! {
     VotesQueried,
     /// The anchor has read its record for a participant, and has not confirmed its lease yet.
     OutcomeQueried,
+    /// A gateway has divided a commit among its shards, and has sent nothing yet.
+    CommitRouted,
     /// A gateway has chosen the timestamp of a multi-shard commit. The writes are latched at all
     /// shards, unless it proposes the timestamp.
     TimestampChosen,

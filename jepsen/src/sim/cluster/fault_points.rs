@@ -17,8 +17,8 @@ use super::schedule::{ClusterFault, FaultEvent};
 use super::targeted::COMMIT_STEPS;
 use super::world::SimCluster;
 
-/// In some swarm runs, any step is sometimes delayed by this long.
-const SLOW_STEP: Duration = Duration::from_millis(8);
+/// Long enough for the nemesis to inject a requested fault.
+const NEMESIS_DELAY: Duration = Duration::from_micros(50);
 
 /// What happens while a task is paused at a fault point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +37,14 @@ pub enum PointFault {
     Cancel,
     /// The shard is merged with the one before it. Only swarm runs have this.
     MergeShard,
+    /// [`ClusterFault::SplitAtWrite`]. Only swarm runs have this and the following.
+    SplitShard,
+    /// [`ClusterFault::Suspend`]. With this and the next two, the task does not pause by itself.
+    Suspend,
+    /// [`ClusterFault::Deafen`].
+    Deafen,
+    /// [`ClusterFault::Mute`].
+    Mute,
 }
 
 /// For each point that was reached, the number of faults injected there.
@@ -75,6 +83,10 @@ impl fmt::Display for FaultPointStats {
 #[derive(Default)]
 pub struct FaultPoints {
     armed: Mutex<BTreeMap<FaultPoint, (PointFault, FaultEvent)>>,
+    /// For each slow point, 1 in how many tasks it delays, and by at most how many milliseconds.
+    slow: Mutex<BTreeMap<FaultPoint, (u64, u64)>>,
+    /// Faults that an armed point has asked the nemesis to inject.
+    pub(super) requested: Mutex<Vec<FaultEvent>>,
     stats: Mutex<FaultPointStats>,
 }
 
@@ -84,7 +96,13 @@ impl FaultPoints {
         self.armed.lock().insert(point, (fault, event));
     }
 
+    /// Delays 1 in `ratio` tasks that reach `point` by up to `max_ms`.
+    pub fn slow_down(&self, point: FaultPoint, ratio: u64, max_ms: u64) {
+        self.slow.lock().insert(point, (ratio, max_ms));
+    }
+
     pub fn disarm(&self) {
+        self.slow.lock().clear();
         self.armed.lock().clear();
     }
 
@@ -101,25 +119,37 @@ impl FaultPoints {
 pub(super) fn attach(world: &Arc<SimCluster>, node: usize, store: &Store) {
     let world = Arc::downgrade(world);
     store.set_fault_hook(Box::new(move |point, shard_ids| {
-        let (world, shard_id) = (world.upgrade()?, shard_ids[0]);
-        if COMMIT_STEPS.contains(&point) {
-            let pause = world.interceptor.intercept(node, point, shard_ids);
-            world.fault_points.count(point, pause.is_some());
-            return pause;
+        let world = world.upgrade()?;
+        if COMMIT_STEPS.contains(&point)
+            && let Some(pause) = world.interceptor.intercept(node, point, shard_ids)
+        {
+            world.fault_points.count(point, true);
+            return Some(pause);
         }
         let armed = world.fault_points.armed.lock().remove(&point);
         world.fault_points.count(point, armed.is_some());
         let Some((fault, event)) = armed else {
-            let delay = || world.machines[node].env.executor.runtime().sleep(SLOW_STEP);
-            return cairn_kv::probe::should_fail("timely step").then(delay);
+            let (ratio, max_ms) = *world.fault_points.slow.lock().get(&point)?;
+            let delay = Duration::from_micros(world.rng.below(max_ms * 1_000));
+            return world.rng.one_in(ratio).then(|| world.machines[node].env.executor.runtime().sleep(delay));
         };
         world
             .harness
             .trace
-            .note("nemesis", || format!("{fault:?} at {point:?}: node {}, shard {shard_id}", node + 1));
+            .note("nemesis", || format!("{fault:?} at {point:?}: node {}, shards {shard_ids:?}", node + 1));
         let env = &world.machines[node].env;
+        let shard_id = *world.rng.choose(shard_ids);
+        let request = |fault| {
+            world.fault_points.requested.lock().push(FaultEvent { node, fault, ..event });
+            world.wake_nemesis.notify_one();
+        };
+        world.disturb();
         match fault {
             PointFault::Pause => {}
+            PointFault::SplitShard => request(ClusterFault::SplitAtWrite),
+            PointFault::Suspend => request(ClusterFault::Suspend),
+            PointFault::Deafen => request(ClusterFault::Deafen),
+            PointFault::Mute => request(ClusterFault::Mute),
             PointFault::Crash => env.crash_after_polls(1),
             PointFault::MoveLease => {
                 let to = (event.node + usize::from(event.node == node)) % world.machines.len();
@@ -148,7 +178,11 @@ pub(super) fn attach(world: &Arc<SimCluster>, node: usize, store: &Store) {
                 env.executor.runtime().spawn("merge", Box::pin(merge));
             }
         }
-        Some(env.executor.runtime().sleep(Duration::from_millis(event.duration_ms)))
+        let pause = match fault {
+            PointFault::Suspend | PointFault::Deafen | PointFault::Mute => NEMESIS_DELAY,
+            _ => Duration::from_millis(event.duration_ms),
+        };
+        Some(env.executor.runtime().sleep(pause))
     }));
 }
 

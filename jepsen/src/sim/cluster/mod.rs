@@ -18,6 +18,7 @@
 
 mod client;
 pub mod fault_points;
+pub mod focus;
 mod log;
 pub mod model;
 mod operator;
@@ -51,6 +52,7 @@ use futures_util::future::OptionFuture;
 
 use self::client::SimConnection;
 use self::fault_points::FaultPointStats;
+use self::focus::FaultFocus;
 pub use self::probe::TriggerCounts;
 use self::probe::{ClusterProbe, ReplayProbe};
 use self::process::volume::RESERVE_BYTES;
@@ -168,6 +170,8 @@ pub struct ClusterConfig {
     pub consumers: bool,
     /// Draw the rate of each kind of fault and the limits of transactions from the seed.
     pub swarm: bool,
+    /// The subsystem that gets most faults. Requires `swarm`.
+    pub focus: Option<FaultFocus>,
     /// Let gateways propose the timestamps of multi-shard commits, where possible.
     pub propose_commit_ts: bool,
     /// Duration of fault injection in virtual milliseconds.
@@ -176,6 +180,8 @@ pub struct ClusterConfig {
     pub events: Option<Vec<FaultEvent>>,
     /// One client is started for each entry.
     pub clients: Vec<Workload>,
+    /// Whether these clients slow down between faults.
+    pub paces_clients: bool,
     /// Also run the sessions of the [`random_sql`] workload. Requires `swarm`.
     pub random_sql: Option<Scenario>,
     pub injected_bug: Option<ClusterInjectedBug>,
@@ -210,10 +216,12 @@ impl ClusterConfig {
             operations: false,
             consumers: false,
             swarm: false,
+            focus: None,
             propose_commit_ts: true,
             fault_ms: 8_000,
             events: None,
             clients,
+            paces_clients: false,
             random_sql: None,
             injected_bug: None,
             disabled_safeguards: Vec::new(),
@@ -267,7 +275,7 @@ impl ClusterConfig {
     /// only the last faults of a run can leave some for the final checks.
     pub fn mixed(seed: u64) -> ClusterConfig {
         let rng = SimRng::stream(seed, "general search");
-        let base = if rng.one_in(6) {
+        let base = if rng.one_in(8) {
             let all = <Workload as clap::ValueEnum>::value_variants();
             let clients = [*rng.choose(all), *rng.choose(all)].repeat(3);
             ClusterConfig { swarm: true, fault_ms: 2_000, clients, ..ClusterConfig::multi_shard(seed, 3) }
@@ -276,16 +284,22 @@ impl ClusterConfig {
         } else {
             ClusterConfig::random_sql(seed, 3)
         };
-        let multi_shard = !rng.one_in(6)
+        let focus = FaultFocus::draw(seed);
+        // Few transactions run during an outage, so these seeds can afford more time.
+        let has_outages = matches!(focus, Some(FaultFocus::Outages | FaultFocus::Replicas));
+        let multi_shard = !rng.one_in(5)
+            || focus == Some(FaultFocus::Shards)
             || base.random_sql.as_ref().is_some_and(|scenario| scenario.has(Feature::Distribution));
         ClusterConfig {
             multi_shard,
             // Random SQL draws its own distributed tables, which its replay needs too.
             distributed: multi_shard && base.random_sql.is_none() && rng.one_in(4),
-            spares: if rng.one_in(6) { 2 } else { 0 },
-            resizes: rng.one_in(6),
+            focus,
+            fault_ms: base.fault_ms + if has_outages { 1_500 } else { 0 },
+            spares: if rng.one_in(12) || focus == Some(FaultFocus::Replicas) { 2 } else { 0 },
+            resizes: rng.one_in(8),
             stragglers: rng.one_in(2),
-            operations: SimRng::stream(seed, "operations").one_in(6),
+            operations: SimRng::stream(seed, "operations").one_in(if focus.is_some() { 12 } else { 2 }),
             ..base
         }
     }
@@ -335,9 +349,13 @@ impl ClusterConfig {
         let mut events;
         if self.swarm {
             let slowdown = self.random_sql.as_ref().map_or(1, Scenario::slowdown);
-            events = swarm::draw_schedule(seed, self.fault_ms, slowdown, |ms| {
+            events = swarm::draw_schedule(seed, self.fault_ms, slowdown, self.focus.is_some(), |ms| {
                 [self.generate_events(ms, 0), schedule::generate_swarm_events(seed, nodes, ms)].concat()
             });
+            events.extend(focus::generate_delays(seed, self.fault_ms));
+            events.extend(
+                self.focus.iter().flat_map(|focus| focus.generate(seed, nodes, self.fault_ms, slowdown)),
+            );
             if self.multi_shard {
                 // The initial shards are created whatever the rate of splits is.
                 events.extend(schedule::generate_shard_events(seed, nodes, 0, shards));
@@ -357,6 +375,7 @@ impl ClusterConfig {
         }
         // Without receipts, a crash during a commit ends the replay, so most such seeds have none.
         if self.random_sql.as_ref().is_some_and(|scenario| !scenario.has(Feature::Receipts))
+            && self.focus != Some(FaultFocus::Outages)
             && !SimRng::stream(seed, "crashes").one_in(3)
         {
             events.retain(|event| !event.fault.is_crash());
@@ -481,8 +500,6 @@ fn run_on_this_thread(config: &ClusterConfig, probe: &Arc<ClusterProbe>) -> Clus
     db.propose_commit_ts = config.propose_commit_ts;
     if config.swarm {
         swarm::draw_limits(config.seed, &mut store, &mut db);
-        // The set-up and the final checks must survive splits, so they keep their handovers.
-        probe.loses_handovers.store(std::mem::take(&mut db.faults.lose_handovers), Ordering::SeqCst);
         if config.random_sql.as_ref().is_some_and(|scenario| scenario.focus == Some(Feature::BulkWrites)) {
             swarm::favor_bulk_writes(&mut db);
         }
@@ -652,6 +669,9 @@ const SLOWEST_SYNC_FACTOR: u64 = 20;
 /// How long the final coordinator crash waits for a multi-shard commit to target.
 const FINAL_CRASH_WAIT_MS: u64 = 300;
 
+/// Paced clients wake this long before a fault, so that it meets their transactions.
+const CLIENT_LEAD_MS: u64 = 2;
+
 struct ClusterRun<'a> {
     plan: &'a ClusterConfig,
     probe: &'a ClusterProbe,
@@ -741,6 +761,14 @@ impl ClusterRun<'_> {
     /// Gives the links the round-trip time of the scenario, and starts its sessions.
     fn start_sessions(&self, random_sql: &Arc<RandomSql>) {
         self.links().for_each(|(from, to)| self.restore_link(from, to));
+        let (readers, stop, clients) =
+            (Arc::clone(random_sql), Arc::clone(&self.stop), Arc::clone(&self.clients));
+        clients.fetch_add(1, Ordering::SeqCst);
+        let task = async move {
+            readers.run_readers(&stop).await;
+            clients.fetch_sub(1, Ordering::SeqCst);
+        };
+        self.world.harness.executor.runtime().spawn("readers", Box::pin(task));
         for session in 1..=random_sql.scenario.sessions() {
             let random_sql = Arc::clone(random_sql);
             let (stop, clients) = (Arc::clone(&self.stop), Arc::clone(&self.clients));
@@ -764,6 +792,7 @@ impl ClusterRun<'_> {
             by_index: self.plan.by_index,
         };
         let (clients, nodes) = (Arc::clone(&self.clients), self.nodes().len());
+        let is_paced = self.plan.paces_clients;
         let task = async move {
             let mut connection: Option<TracedClient<SimConnection>> = None;
             while !context.is_stopped() {
@@ -784,6 +813,9 @@ impl ClusterRun<'_> {
                     break;
                 }
                 context.pause(Duration::from_millis(20)).await;
+                if is_paced {
+                    world.pause_while_calm(&rng).await;
+                }
             }
             drop(connection);
             clients.fetch_sub(1, Ordering::SeqCst);
@@ -838,6 +870,7 @@ impl ClusterRun<'_> {
                 }
                 if sequence > *lease {
                     *lease = sequence;
+                    world.disturb();
                     self.leases.fetch_add(1, Ordering::SeqCst);
                 }
             }
@@ -869,12 +902,21 @@ impl ClusterRun<'_> {
         while world.now_ms() < end {
             let due = active.iter().map(|(until, _)| *until).chain(starts_at.values().copied());
             let due = due.chain(next.map(|event| start_ms + event.at_ms)).fold(end, u64::min);
+            let mut wait_ms = due.saturating_sub(world.now_ms()).max(1);
+            if self.plan.paces_clients && wait_ms > CLIENT_LEAD_MS {
+                wait_ms -= CLIENT_LEAD_MS;
+            }
             tokio::select! {
                 biased;
-                () = world.exited.notified() => {}
-                () = world.sleep(due.saturating_sub(world.now_ms()).max(1)) => {}
+                () = world.wake_nemesis.notified() => {}
+                () = world.sleep(wait_ms) => world.disturb(),
             }
             let now = world.now_ms();
+            let requested = std::mem::take(&mut *world.fault_points.requested.lock());
+            for event in requested {
+                self.inject(&FaultEvent { at_ms: now - start_ms, ..event });
+                active.push((now + event.duration_ms, event));
+            }
             while let Some(event) = next.filter(|event| start_ms + event.at_ms <= now) {
                 world.harness.trace.note("nemesis", || event.to_string());
                 self.inject(event);
@@ -904,6 +946,9 @@ impl ClusterRun<'_> {
         let machine = &world.machines[node];
         let runtime = machine.env.executor.runtime();
         let others = self.nodes().filter(|other| *other != node);
+        // For the faults that cannot be reverted early.
+        let duration_ms = event.duration_ms.min(self.plan.fault_ms.saturating_sub(event.at_ms));
+        let until_nanos = (world.now_ms() + duration_ms) * 1_000_000;
         match event.fault {
             ClusterFault::Crash if world.is_started(node) => world.crash(node),
             ClusterFault::CrashSoon { after, at_operation: false } => machine.env.crash_after_polls(after),
@@ -915,6 +960,13 @@ impl ClusterRun<'_> {
                     self.cut(node, other);
                     self.cut(other, node);
                 }
+            }
+            ClusterFault::Deafen => others.for_each(|other| self.cut(other, node)),
+            ClusterFault::Mute => others.for_each(|other| self.cut(node, other)),
+            ClusterFault::Suspend => machine.env.executor.pause_until(until_nanos),
+            ClusterFault::Stall(channel) => world.network.stall_until(world.id(node), channel, until_nanos),
+            ClusterFault::LateCopies { per_mille, delay_ms } => {
+                world.network.set_late_copies(per_mille, delay_ms * 1_000_000)
             }
             ClusterFault::Blackout => self.links().for_each(|(from, to)| self.cut(from, to)),
             ClusterFault::Lag(delay_ms) => {
@@ -979,22 +1031,11 @@ impl ClusterRun<'_> {
                 }
             }
             ClusterFault::SplitShard(key) => {
-                if let Some(layers) = world
-                    .layers(node)
-                    .filter(|item| item.store.cached_ranges().shard_ids().len() < MAX_SHARDS)
-                    && let Some(at) = nth_key(&layers.store, key)
-                {
-                    world
-                        .harness
-                        .trace
-                        .note("nemesis", || format!("split with new shard at {}", at.escape_ascii()));
-                    // May fail inside the catalog's span, or during a lease transfer.
-                    runtime.spawn(
-                        "split",
-                        Box::pin(async move { drop(layers.db.split_with_new_shard(&at).await) }),
-                    );
+                if let Some(at) = world.store(node).and_then(|store| nth_key(&store, key)) {
+                    self.split_shard(node, at);
                 }
             }
+            ClusterFault::SplitAtWrite => self.split_shard(node, self.probe.last_written.lock().clone()),
             ClusterFault::Merge(range) => {
                 if let Some(layers) = world.layers(node) {
                     let ranges = layers.store.ranges();
@@ -1022,15 +1063,14 @@ impl ClusterRun<'_> {
                 }
             }
             ClusterFault::SplitAt { point, new_shard } => {
-                let new_shard = new_shard && world.shard_ids().len() < MAX_SHARDS;
+                let new_shard = new_shard && self.plan.multi_shard && world.shard_ids().len() < MAX_SHARDS;
                 self.spawn_statement(node, self.split_point(point).to_split_sql(new_shard));
             }
             ClusterFault::MergeAt(point) => {
                 self.spawn_statement(node, self.split_point(point).to_merge_sql())
             }
             ClusterFault::RelocateLease(shard) => {
-                let shard_ids: Vec<ShardId> = world.shard_ids().into_iter().collect();
-                if let Some(&shard_id) = shard_ids.get(shard as usize % shard_ids.len().max(1))
+                if let Some(shard_id) = self.nth_shard(shard)
                     && let Some(layers) = world.layers(node)
                 {
                     let to = world.id(node);
@@ -1042,10 +1082,15 @@ impl ClusterRun<'_> {
                 }
             }
             ClusterFault::TakeLease(shard) => {
-                let shard_ids: Vec<ShardId> = world.shard_ids().into_iter().collect();
-                if let Some(shard_id) = shard_ids.get(shard as usize % shard_ids.len().max(1)) {
-                    world.transfer_lease(*shard_id, node);
+                if let Some(shard_id) = self.nth_shard(shard) {
+                    world.transfer_lease(shard_id, node);
                 }
+            }
+            ClusterFault::SwapVoter(shard) => {
+                self.nth_shard(shard).into_iter().for_each(|shard_id| world.swap_voter(shard_id))
+            }
+            ClusterFault::SlowPoint(point, ratio) => {
+                world.fault_points.slow_down(point, ratio, event.duration_ms)
             }
             ClusterFault::Targeted(blow, step) => world.interceptor.arm(Some((blow, step))),
             ClusterFault::AtPoint(point, fault) => world.fault_points.arm(point, fault, *event),
@@ -1080,10 +1125,7 @@ impl ClusterRun<'_> {
             ClusterFault::FullDisk(percent) => {
                 world.set_free_space(node, Some(RESERVE_BYTES / 100 * percent))
             }
-            ClusterFault::StalledDisk => {
-                let duration_ms = event.duration_ms.min(self.plan.fault_ms.saturating_sub(event.at_ms));
-                machine.env.disk.stall_until((world.now_ms() + duration_ms) * 1_000_000);
-            }
+            ClusterFault::StalledDisk => machine.env.disk.stall_until(until_nanos),
             ClusterFault::CorruptDisk { blocks, is_log_hit } if world.can_repair() => {
                 world.corrupt(node, blocks, is_log_hit)
             }
@@ -1093,6 +1135,25 @@ impl ClusterRun<'_> {
             | ClusterFault::Outage
             | ClusterFault::Die
             | ClusterFault::CorruptDisk { .. } => {}
+        }
+    }
+
+    /// Returns the shard with this index, wrapping around at the end.
+    fn nth_shard(&self, index: u64) -> Option<ShardId> {
+        self.world.shard_ids().iter().copied().cycle().nth(index as usize)
+    }
+
+    /// Starts a new shard at a key, if the run may have one more.
+    fn split_shard(&self, node: usize, at: Bytes) {
+        let Some(layers) = self.world.layers(node).filter(|_| self.plan.multi_shard) else { return };
+        if layers.store.cached_ranges().shard_ids().len() < MAX_SHARDS {
+            self.world
+                .harness
+                .trace
+                .note("nemesis", || format!("split with new shard at {}", at.escape_ascii()));
+            // May fail inside the catalog's span, or during a lease transfer.
+            let split = async move { drop(layers.db.split_with_new_shard(&at).await) };
+            self.world.machines[node].env.executor.runtime().spawn("split", Box::pin(split));
         }
     }
 
@@ -1141,7 +1202,8 @@ impl ClusterRun<'_> {
     fn revert(&self, event: &FaultEvent) {
         let node = event.node;
         match event.fault {
-            ClusterFault::Isolate | ClusterFault::Lag(_) => {
+            ClusterFault::LateCopies { .. } => self.world.network.set_late_copies(0, 0),
+            ClusterFault::Isolate | ClusterFault::Deafen | ClusterFault::Mute | ClusterFault::Lag(_) => {
                 for other in self.nodes().filter(|other| *other != node) {
                     self.restore_link(node, other);
                     self.restore_link(other, node);
@@ -1236,7 +1298,6 @@ impl ClusterRun<'_> {
         world.harness.trace.note("nemesis", || format!("node {} stays dead", victim + 1));
         world.crash_until(victim, died + CLEANUP_TIMEOUT_MS + CONVERGENCE_TIMEOUT_MS);
         self.stop.store(true, Ordering::SeqCst);
-        self.probe.stop_delays();
         loop {
             self.step_and_restart().await;
             let (clients, elapsed_ms) = (self.clients.load(Ordering::SeqCst), world.now_ms() - died);
@@ -1268,7 +1329,6 @@ impl ClusterRun<'_> {
     async fn converge_and_check(&self, consumers: Option<&Consumers<'_>>) -> Result<(), String> {
         let world = &self.world;
         self.stop.store(true, Ordering::SeqCst);
-        self.probe.stop_delays();
         let start_ms = world.now_ms();
         let mut indexes = BTreeMap::new();
         let find_unfinished = || world.find_unfinished_txn().map_err(|error| error.to_string());

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cairn_kv::probe::{Event, Probe};
+use bytes::Bytes;
+use cairn_kv::probe::{Event, Probe, TxnEvent};
 use cairn_kv::sim::{SimRng, Trace};
 use parking_lot::Mutex;
 
@@ -21,6 +22,8 @@ pub type TriggerCounts = BTreeMap<&'static str, u64>;
 pub(super) struct ClusterProbe {
     pub(super) model: Mutex<Model>,
     pub(super) triggers: Mutex<TriggerCounts>,
+    /// The key of the last write of any transaction.
+    pub(super) last_written: Mutex<Bytes>,
     /// Shows when a rule was violated.
     pub(super) trace: OnceLock<Trace>,
     limits: BTreeMap<&'static str, u64>,
@@ -28,9 +31,8 @@ pub(super) struct ClusterProbe {
     /// While faults are injected, 1 in this many operations that may fail does.
     failure_ratio: Option<u64>,
     /// While faults are injected, every handover is lost.
-    pub(super) loses_handovers: AtomicBool,
+    loses_handovers: bool,
     has_faults: AtomicBool,
-    skips_delays: AtomicBool,
     rng: SimRng,
 }
 
@@ -41,16 +43,26 @@ pub(super) struct ReplayProbe;
 impl ClusterProbe {
     pub(super) fn new(config: &ClusterConfig) -> ClusterProbe {
         let rng = SimRng::stream(config.seed, "failures");
+        // Each lease would otherwise begin by clearing 1 MiB.
+        let mut limits = BTreeMap::from([("SLOT_BITS", 12)]);
+        let loses_handovers = config.swarm && rng.one_in(3);
+        if config.swarm {
+            limits.extend(swarm::draw_tunables(config.seed));
+        }
+        if loses_handovers && rng.one_in(2) {
+            // Gateways would restore most of the locks.
+            limits.insert("MAX_LOCK_BYTES", 0);
+        }
         ClusterProbe {
             model: Mutex::default(),
             triggers: Mutex::default(),
+            last_written: Mutex::default(),
             trace: OnceLock::new(),
-            limits: if config.swarm { swarm::draw_tunables(config.seed) } else { BTreeMap::new() },
+            limits,
             disabled: config.disabled_safeguards.clone(),
             failure_ratio: rng.choose(&[None, None, Some(20), Some(100)]).filter(|_| config.swarm),
-            loses_handovers: AtomicBool::new(false),
+            loses_handovers,
             has_faults: AtomicBool::new(false),
-            skips_delays: AtomicBool::new(false),
             rng,
         }
     }
@@ -63,16 +75,13 @@ impl ClusterProbe {
         self.has_faults.store(false, Ordering::SeqCst);
         self.model.lock().stop_faults();
     }
-
-    /// Lets the nodes resolve intents at once. The final checks need a moment without any intent,
-    /// and jobs may commit more often than once per delay.
-    pub(super) fn stop_delays(&self) {
-        self.skips_delays.store(true, Ordering::SeqCst);
-    }
 }
 
 impl Probe for ClusterProbe {
     fn observe(&self, event: Event<'_>) {
+        if let Event::Txn(_, _, TxnEvent::Write { key, .. }) = &event {
+            *self.last_written.lock() = Bytes::clone(key);
+        }
         let mut model = self.model.lock();
         let known = model.violation_count();
         model.observe(event);
@@ -97,9 +106,8 @@ impl Probe for ClusterProbe {
 
     fn should_fail(&self, operation: &'static str) -> bool {
         let fails = match operation {
-            "resolution delay" => return self.skips_delays.load(Ordering::SeqCst),
             _ if !self.has_faults.load(Ordering::SeqCst) => false,
-            "handover" => self.loses_handovers.load(Ordering::SeqCst),
+            "handover" => self.loses_handovers,
             _ => self.failure_ratio.is_some_and(|n| self.rng.one_in(n)),
         };
         if let Some(trace) = self.trace.get().filter(|_| fails) {

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use cairn_kv::env::Channel;
 use cairn_kv::sim::SimRng;
 use cairn_raft::FaultPoint;
 use cairn_server::cluster::allocator::placement::REPLICATION_FACTOR;
@@ -32,6 +33,20 @@ pub enum ClusterFault {
     },
     /// Cuts all links to and from the node.
     Isolate,
+    /// Cuts all links to the node.
+    Deafen,
+    /// Cuts all links from the node.
+    Mute,
+    /// Suspends the node's process.
+    Suspend,
+    /// Holds back the frames that the node receives on one channel.
+    Stall(Channel),
+    /// Delivers some frames of all nodes again.
+    LateCopies {
+        per_mille: u64,
+        /// Maximum delay of a copy.
+        delay_ms: u64,
+    },
     /// Cuts all links. Liveness support may expire, but no other node can take over.
     Blackout,
     /// Delays all frames to the node by this many milliseconds, so that it learns late of the other
@@ -70,6 +85,10 @@ pub enum ClusterFault {
     Split(u64),
     /// Like `Split`, but the right side becomes a new shard.
     SplitShard(u64),
+    /// Like `SplitShard`, at a key that some transaction has just written.
+    SplitAtWrite,
+    /// Makes a learner of the shard with this index a voter, in place of another.
+    SwapVoter(u64),
     /// Merges one of the node's ranges into its left neighbor.
     Merge(u64),
     /// Merges a shard with the one before it.
@@ -91,6 +110,8 @@ pub enum ClusterFault {
     Targeted(TargetedFault, FaultPoint),
     /// Arms a fault for the next task, on any node, that reaches this fault point.
     AtPoint(FaultPoint, PointFault),
+    /// From now on, delays 1 in this many tasks at a fault point by up to the event's duration.
+    SlowPoint(FaultPoint, u64),
     /// Flushes the engine.
     Flush,
     /// Runs a full garbage collection.

@@ -80,20 +80,22 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
 ];
 
 /// Returns a schedule for `ms` milliseconds. `generate` returns the events of a given duration at
-/// their usual rates, and `slowdown` divides all rates.
+/// their usual rates, and `slowdown` divides all rates. They are also lower if the run
+/// `has_focus` ([`super::focus`]).
 pub(super) fn draw_schedule(
     seed: u64,
     ms: u64,
     slowdown: u64,
+    has_focus: bool,
     generate: impl FnOnce(u64) -> Vec<FaultEvent>,
 ) -> Vec<FaultEvent> {
     let (rng, mut rates) = (SimRng::stream(seed, "enabled faults"), Vec::new());
     let mut events = generate(ms * MAX_RATE / slowdown);
     // In a calm run, more transactions complete, and so more of them overlap.
-    let divisor = *rng.choose(&[1, 1, 4]);
+    let divisor = if has_focus { 8 } else { *rng.choose(&[1, 1, 4]) };
     let mut at_points = vec![PointFault::Pause];
     at_points.extend(
-        [PointFault::MergeShard, PointFault::LoseLease, PointFault::Cancel]
+        [PointFault::MergeShard, PointFault::SplitShard, PointFault::LoseLease, PointFault::Cancel]
             .into_iter()
             .filter(|_| rng.one_in(2)),
     );
@@ -129,7 +131,6 @@ pub(super) fn draw_limits(seed: u64, store: &mut StoreConfig, db: &mut DbConfig)
     if seed.is_multiple_of(2) {
         db.locks_per_intent = usual.locks_per_intent;
     }
-    db.resolve_lag_micros = *rng.choose(&[0, 0, 5_000, 20_000, 50_000, 300_000]);
     db.remote_scan_rows = *rng.choose(&[1, 2, usual.remote_scan_rows]);
     db.closed_lag_micros = *rng.choose(&[10_000, 100_000, usual.closed_lag_micros]);
     db.contention_wait_micros = *rng.choose(&[0, 5_000, 500_000]);
@@ -142,7 +143,6 @@ pub(super) fn draw_limits(seed: u64, store: &mut StoreConfig, db: &mut DbConfig)
             (16 << 10, 32 << 10, 4 << 10);
         store.flush_keys = 50;
     }
-    db.faults.lose_handovers = rng.one_in(5);
     db.requests_before_local_reads = *rng.choose(&[0, 1, usual.requests_before_local_reads]);
     if db.shipping == ShippingMode::Auto {
         use ShippingMode::{Auto, Force, Off, Random};
@@ -153,7 +153,9 @@ pub(super) fn draw_limits(seed: u64, store: &mut StoreConfig, db: &mut DbConfig)
 /// Adjusts the drawn limits for a workload of bulk writes. Independent draws would rarely enable
 /// all of their code at once.
 pub(super) fn favor_bulk_writes(db: &mut DbConfig) {
-    (db.bulk_threshold_rows, db.resolve_lag_micros) = (2, db.resolve_lag_micros.max(5_000));
+    db.bulk_threshold_rows = 2;
+    // A shipped statement does not write in bulk.
+    db.shipping = ShippingMode::Off;
     (db.tombstone_span_min_keys, db.tombstone_span_lag_micros) = (2, 1_000);
 }
 

@@ -34,6 +34,12 @@ use super::targeted::CommitInterceptor;
 /// Virtual milliseconds within which each step of a start must end if there are no faults.
 const START_TIMEOUT_MS: u64 = 30_000;
 
+/// Clients work at their full rate for this long after a disturbance.
+const BUSY_MS: u64 = 20;
+
+/// The longest additional pause of a client at other times.
+const MAX_CALM_PAUSE_MS: u64 = 200;
+
 /// The machines are addressed by index. A node's id is its index plus 1 until it replaces its
 /// store.
 pub struct SimCluster {
@@ -50,13 +56,16 @@ pub struct SimCluster {
     pub configs: Mutex<Vec<NodeConfig>>,
     /// The interval of the nodes' reconcilers, unless it is that of production.
     pub round_interval: Option<Duration>,
-    /// Notified when a process ends.
-    pub(super) exited: Notify,
+    /// Notified when a process ends, or a fault point requests a fault.
+    pub(super) wake_nemesis: Notify,
+    /// When [`SimCluster::disturb`] was last called, and its notification.
+    disturbed_at_ms: AtomicU64,
+    disturbed: Notify,
     pub(super) volumes: Vec<Arc<SimVolume>>,
     /// The object storage, by location and name.
     pub(super) objects: Mutex<BTreeMap<String, BTreeMap<String, Bytes>>>,
     pub(super) goals: Goals,
-    /// For the operator, the object storage and the delays of Admin requests.
+    /// For the operator, the object storage, fault points and the delays of Admin requests.
     pub(super) rng: SimRng,
     pub(super) store: StoreConfig,
     pub(super) db: DbConfig,
@@ -124,7 +133,9 @@ impl SimCluster {
             fault_points: FaultPoints::default(),
             configs: Mutex::new((0..nodes).map(config).collect()),
             round_interval: None,
-            exited: Notify::new(),
+            wake_nemesis: Notify::new(),
+            disturbed_at_ms: AtomicU64::new(0),
+            disturbed: Notify::new(),
             volumes: (0..nodes).map(|_| Arc::default()).collect(),
             objects: Mutex::default(),
             goals: Goals::default(),
@@ -167,6 +178,24 @@ impl SimCluster {
     /// Sleeps in virtual time.
     pub async fn sleep(&self, ms: u64) {
         self.harness.executor.runtime().sleep(Duration::from_millis(ms)).await;
+    }
+
+    /// Wakes the clients, because a fault is about to begin or end, or a lease has changed.
+    pub(super) fn disturb(&self) {
+        self.disturbed_at_ms.store(self.now_ms(), Ordering::SeqCst);
+        self.disturbed.notify_waiters();
+    }
+
+    /// Slows a client down between disturbances. Transactions take most of the CPU time of a run,
+    /// and those in a steady state mostly repeat each other.
+    pub(super) async fn pause_while_calm(&self, rng: &SimRng) {
+        if self.now_ms() > self.disturbed_at_ms.load(Ordering::SeqCst) + BUSY_MS {
+            tokio::select! {
+                biased;
+                () = self.disturbed.notified() => {}
+                () = self.sleep(rng.below(MAX_CALM_PAUSE_MS)) => {}
+            }
+        }
     }
 
     /// Runs the simulation until `future` completes.
@@ -315,7 +344,7 @@ impl SimCluster {
         self.crashes.fetch_add(1, Ordering::SeqCst);
         let slot = std::mem::take(&mut *self.slot(node));
         drop(slot);
-        self.exited.notify_one();
+        self.wake_nemesis.notify_one();
     }
 
     /// Returns true if nodes join, leave and are replaced in this run.
@@ -578,6 +607,24 @@ impl SimCluster {
             }
         };
         runtime.spawn("leadership transfer", Box::pin(transfer));
+    }
+
+    /// Starts to replace a random voter of a shard by one of its learners, if it has any and no
+    /// store is lost.
+    pub(super) fn swap_voter(&self, shard_id: ShardId) {
+        let layers = self.leaseholder(shard_id).and_then(|node| self.layers(node));
+        let (Some(layers), Some(shard)) = (layers, self.descriptor(shard_id)) else { return };
+        let [mut voters, learners] = [ReplicaRole::Voter, ReplicaRole::Learner].map(|role| {
+            let replicas = shard.replicas.iter().filter(|replica| replica.role() == role);
+            replicas.map(|replica| replica.store).collect::<Vec<NodeId>>()
+        });
+        if voters.len() == self.voters() && !learners.is_empty() && self.can_repair() {
+            voters[self.rng.below(self.voters() as u64) as usize] = *self.rng.choose(&learners);
+            let runtime = Arc::clone(&layers.store.env().runtime);
+            // May fail if the learner lags.
+            let change = async move { drop(layers.db.change_voters(shard_id, &voters).await) };
+            runtime.spawn("voter change", Box::pin(change));
+        }
     }
 
     /// Describes leftover transaction state in the memory or the engine of any running node.

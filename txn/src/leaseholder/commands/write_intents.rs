@@ -82,6 +82,7 @@ impl Leaseholder {
         if is_first && !matches!(result, Ok(()) | Err(TxnError::Ambiguous(_))) {
             holder.did_not_write();
         }
+        self.store.fault_point(FaultPoint::IntentsWritten, self.shard_id).await;
         match result {
             // Intents decide nothing. Any that are still in flight are resolved with the others.
             Err(TxnError::Ambiguous(_)) if cancel.is_canceled() => Err(TxnError::Canceled),

@@ -146,7 +146,8 @@ impl Leaseholder {
     /// Delays intent resolution, so that tests can encounter unresolved intents
     /// ([`crate::DbConfig::resolve_lag_micros`]).
     pub(crate) async fn delay_resolution(&self) {
-        if !self.resolve_lag.is_zero() && !cairn_kv::probe::should_fail("resolution delay") {
+        self.store.fault_point(FaultPoint::LargeCommitDecided, self.shard_id).await;
+        if !self.resolve_lag.is_zero() {
             self.store.env().runtime.sleep(self.resolve_lag).await;
         }
     }

@@ -234,6 +234,7 @@ impl Txn {
 
 impl CommitCoordinator<'_> {
     async fn commit(&mut self, parts: &mut [CommitPart<'_>]) -> Result<Timestamp, TxnError> {
+        self.fault_point(parts, FaultPoint::CommitRouted).await;
         if let Some(proposed) = self.propose_timestamp(parts).await? {
             match self.commit_at(parts, proposed, true).await {
                 Err(TxnError::Retry { reason: RetryReason::LeaseholderChanged, .. }) => {}

@@ -138,6 +138,21 @@ const DML: &[&str] = &[
      WHEN MATCHED AND v > w THEN DELETE WHEN MATCHED THEN UPDATE SET v = w",
 ];
 
+const QUERIES: &[&str] = &[
+    "SELECT id, v FROM <t>",
+    "SELECT id, v FROM <t> WHERE id = <k>",
+    "SELECT id, v FROM <t> WHERE <filter>",
+];
+
+// These operators may spill, run in parallel or be pushed down.
+const ANALYTICS: &[&str] = &[
+    "SELECT v % 5, count(*), sum(id) FROM <t> GROUP BY 1",
+    "SELECT id, v FROM <t> ORDER BY v DESC, id OFFSET 3",
+    "SELECT id, sum(v) OVER (ORDER BY v, id DESC) FROM <t>",
+    "SELECT DISTINCT v FROM <t> | SELECT v FROM <t> EXCEPT ALL SELECT id FROM <table>",
+    "SELECT a.v, count(b.v) FROM <t> a LEFT JOIN total b USING (id) GROUP BY 1",
+];
+
 const FOREIGN_KEYS: &[&str] = &[
     "INSERT INTO parent (id, code) VALUES (<k>, <k>)",
     "INSERT INTO parent (id, code) VALUES <pairs> ON CONFLICT DO NOTHING RETURNING id",
@@ -246,10 +261,14 @@ pub struct Script {
 /// Returns the points at which a multi-shard run starts shards, and those at which it splits later.
 pub fn split_points(scenario: &Scenario) -> (Vec<SplitPoint>, Vec<SplitPoint>) {
     let rng = SimRng::stream(scenario.seed, "splits");
+    let generator = Generator::new(scenario, "split tables");
     let draw = |_| {
         let key = if rng.one_in(2) { 0 } else { rng.below(scenario.keys) as i64 };
         if rng.one_in(5) {
             SplitPoint::Index(rng.choose::<&str>(&["parent_code_key", "child_parent_idx"]), key)
+        } else if scenario.has_hot_table && rng.one_in(2) {
+            let table = generator.table();
+            SplitPoint::Rows(if table == "parted" { "high" } else { table }, key)
         } else {
             SplitPoint::Rows(
                 rng.choose::<&str>(&[
@@ -312,10 +331,7 @@ impl<'s> Generator<'s> {
             ];
             return Script { level: "read committed", is_block: true, catches_errors: false, statements };
         }
-        let level = match scenario.concurrency {
-            Concurrency::Serializable(_) => "serializable",
-            _ => *rng.choose(&["read committed", "read committed", "repeatable read", "serializable"]),
-        };
+        let level = self.level();
         let is_block = !rng.one_in(3);
         let count = if is_block { rng.between(1, scenario.max_statements) } else { 1 };
         let catches_errors = is_block && scenario.has(Feature::Savepoints) && !rng.one_in(4);
@@ -327,6 +343,30 @@ impl<'s> Generator<'s> {
             statements.push("FETCH ALL FROM c".into());
         }
         Script { level, is_block, catches_errors, statements }
+    }
+
+    /// Returns a transaction that locks no rows.
+    pub fn read_only_transaction(&self) -> Script {
+        let count = *self.rng.choose(&[1, 1, 2, 3]);
+        let statements = (0..count).map(|_| self.one_of(QUERIES)).collect();
+        Script {
+            level: self.level(),
+            is_block: count > 1 || self.rng.one_in(2),
+            catches_errors: false,
+            statements,
+        }
+    }
+
+    fn level(&self) -> &'static str {
+        match self.scenario.concurrency {
+            Concurrency::Serializable(_) => "serializable",
+            _ => self.rng.choose::<&str>(&[
+                "read committed",
+                "read committed",
+                "repeatable read",
+                "serializable",
+            ]),
+        }
     }
 
     fn statement(&self) -> String {
@@ -347,7 +387,7 @@ impl<'s> Generator<'s> {
                 return self.one_of(templates);
             }
         }
-        match self.scenario.focus.filter(|_| self.rng.one_in(2)) {
+        match self.scenario.focus.filter(|_| !self.rng.one_in(3)) {
             Some(Feature::ForeignKeys) => return self.one_of(FOREIGN_KEYS),
             Some(Feature::BulkWrites) => return self.one_of(BULK_WRITES),
             _ => {}
@@ -362,6 +402,7 @@ impl<'s> Generator<'s> {
             4 => self.one_of(&["INSERT INTO <t> (id, v) VALUES <pairs> ON CONFLICT DO NOTHING"]),
             5 | 6 if has(Feature::BulkWrites) => self.one_of(BULK_WRITES),
             7 if has(Feature::Documents) => self.one_of(DOCUMENTS),
+            8 if self.rng.one_in(2) => self.one_of(ANALYTICS),
             _ => self.one_of(DML),
         }
     }

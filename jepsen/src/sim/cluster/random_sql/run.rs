@@ -1,6 +1,7 @@
 //! Runs the sessions on a cluster and records their history.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,6 +12,8 @@ use cairn_kv::sim::SimRng;
 use cairn_kv::{Timestamp, version};
 use cairn_sql::SqlError;
 use cairn_txn::txn::SerialPosition;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
 use super::generate::{CONTENTS, Generator, INSERT_TICKETS, INVARIANTS, OPTIONAL_SCHEMAS, Script};
@@ -28,6 +31,14 @@ const MAX_IDLE_ATTEMPTS: u32 = 3;
 
 /// Longest pause between two transactions of a session.
 const MAX_THINK_MS: u64 = 20;
+
+/// Longest interval between two readers on a fast network.
+const MAX_READER_INTERVAL_MS: u64 = 40;
+
+const MAX_READERS: usize = 60;
+
+/// The number of the first reader's session.
+const FIRST_READER: u64 = 100;
 
 /// A statement and its response.
 pub type Step = (String, TextResponse);
@@ -115,6 +126,44 @@ impl RandomSql {
             }
             connection.close().await;
         }
+    }
+
+    /// Starts the transactions of [`Feature::Readers`] until `stop` is set, and waits for them.
+    ///
+    /// The other sessions all get stuck at the start of a fault. Only a new one can find that a node
+    /// which has been cut off serves stale data.
+    pub async fn run_readers(&self, stop: &AtomicBool) {
+        let RandomSql { scenario, world, .. } = self;
+        let (generator, rng) =
+            (Generator::new(scenario, "readers"), &SimRng::stream(scenario.seed, "arrivals"));
+        let (mut running, mut session) = (FuturesUnordered::new(), FIRST_READER);
+        while scenario.has(Feature::Readers) && !stop.load(Ordering::SeqCst) {
+            let node = rng.below(world.machines.len() as u64) as usize;
+            if running.len() < MAX_READERS
+                && let Some(mut connection) = SimConnection::open(world, node)
+            {
+                world
+                    .harness
+                    .trace
+                    .note("client", || format!("session {session} connects to node {}", node + 1));
+                let script = generator.read_only_transaction();
+                running.push(async move {
+                    self.run_transaction(&mut connection, session, script, rng).await;
+                    connection.close().await;
+                });
+                session += 1;
+            }
+            let mut interval =
+                pin!(world.sleep(rng.between(1, MAX_READER_INTERVAL_MS * scenario.slowdown())));
+            loop {
+                tokio::select! {
+                    biased;
+                    () = &mut interval => break,
+                    Some(()) = running.next() => {}
+                }
+            }
+        }
+        while running.next().await.is_some() {}
     }
 
     /// Checks the constraints and indexes, and completes the history. The cluster must be healthy,
@@ -317,7 +366,7 @@ impl Transaction<'_> {
         if response.as_ref().is_err_and(|error| is_transient(error) || has_state(error, &["42"])) {
             return Err(Unacknowledged::Aborted);
         }
-        let is_kept = response.is_ok() && !self.rng.one_in(6);
+        let is_kept = response.is_ok() && !self.rng.one_in(self.run.scenario.rollback_ratio);
         self.steps.push((sql, response));
         if !is_kept {
             self.step("ROLLBACK TO s".into()).await?;

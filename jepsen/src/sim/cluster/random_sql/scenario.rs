@@ -27,6 +27,8 @@ pub struct Scenario {
     pub focus: Option<Feature>,
     /// Most statements use one table, so that they conflict.
     pub has_hot_table: bool,
+    /// 1 in this many successful statements is rolled back, if it has a savepoint.
+    pub rollback_ratio: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -64,6 +66,8 @@ pub enum Feature {
     RowTtl,
     /// Some tables are distributed by hash.
     Distribution,
+    /// Read-only transactions arrive at all nodes, however many are still waiting.
+    Readers,
     /// Each transaction that writes also inserts a receipt. Other seeds do without, because that
     /// rules out autocommit and most single-shard commits.
     Receipts,
@@ -76,11 +80,14 @@ impl Scenario {
             SchemaChanges, Sequences, Triggers,
         };
         let rng = SimRng::stream(seed, "scenario");
-        let rtt_micros =
-            *rng.choose(&[200, 200, 200, 200, 200, 200, 200, 1_000, 1_000, 4_000, 10_000, 30_000, 70_000]);
-        let concurrency = match rng.below(8) {
+        let rtt_micros = *rng.choose(if rng.one_in(8) {
+            &[4_000, 10_000, 30_000, 70_000]
+        } else {
+            &[200, 200, 200, 1_000]
+        });
+        let concurrency = match rng.below(12) {
             0 => Concurrency::Single,
-            1 => Concurrency::AnyLevel(rng.between(3, 6)),
+            1..4 => Concurrency::AnyLevel(rng.between(3, 6)),
             _ => Concurrency::Serializable(rng.between(2, 8)),
         };
         let all = [
@@ -93,11 +100,20 @@ impl Scenario {
             Savepoints,
             BulkWrites,
         ];
-        let mut features: Vec<Feature> = all.into_iter().filter(|_| !rng.one_in(3)).collect();
-        if matches!(concurrency, Concurrency::Serializable(_)) && rng.one_in(2) {
+        let focus =
+            *rng.choose(&[None, Some(ForeignKeys), Some(BulkWrites), Some(BulkWrites), Some(SchemaChanges)]);
+        let is_enabled = |feature: &Feature| match focus {
+            Some(focus) if *feature != Savepoints => *feature == focus || rng.one_in(4),
+            _ => !rng.one_in(3),
+        };
+        let mut features: Vec<Feature> = all.into_iter().filter(is_enabled).collect();
+        if concurrency != Concurrency::Single && rng.one_in(2) {
+            features.push(Feature::Readers);
+        }
+        if matches!(concurrency, Concurrency::Serializable(_)) && rng.one_in(3) {
             features.push(Receipts);
         }
-        if SimRng::stream(seed, "documents").one_in(2) {
+        if SimRng::stream(seed, "documents").one_in(3) {
             features.push(Documents);
         }
         let rare = [
@@ -109,13 +125,12 @@ impl Scenario {
             Feature::Distribution,
         ];
         let rare_rng = SimRng::stream(seed, "rare features");
-        features.extend(rare.into_iter().filter(|_| rare_rng.one_in(5)));
-        let focus =
-            rng.choose(&[None, Some(ForeignKeys), Some(BulkWrites)]).filter(|focus| features.contains(focus));
+        features.extend(rare.into_iter().filter(|_| rare_rng.one_in(if focus.is_some() { 10 } else { 3 })));
         Scenario {
             seed,
             focus,
-            has_hot_table: rng.one_in(2),
+            has_hot_table: !rng.one_in(3),
+            rollback_ratio: *rng.choose(&[2, 6]),
             rtt_micros,
             max_pause_micros: *rng.choose(&[3_000, 3_000, 20_000]) + 4 * rtt_micros,
             concurrency,
@@ -124,7 +139,7 @@ impl Scenario {
             features,
             max_statements: *rng.choose(&[2, 4, 4, 8]),
             template_ratio: *rng.choose(&[1, 3, 5]),
-            schema_change_ratio: *rng.choose(&[4, 10, 30]),
+            schema_change_ratio: if focus == Some(SchemaChanges) { 4 } else { *rng.choose(&[10, 30]) },
         }
     }
 

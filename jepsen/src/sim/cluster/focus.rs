@@ -1,0 +1,137 @@
+//! Schedules that concentrate on one subsystem.
+//!
+//! Most protocol bugs need two or three faults within one transaction. If all rates are drawn
+//! independently, few seeds have enough faults of related kinds. Most seeds of
+//! the general search therefore have a focus. Its faults are dense, and the others rare. Their
+//! order, times, nodes and protocol steps are still random.
+
+use cairn_kv::env::Channel;
+use cairn_kv::sim::SimRng;
+use cairn_raft::FaultPoint;
+
+use super::fault_points::PointFault;
+use super::schedule::{ClusterFault, FaultEvent};
+
+/// The steps of a change of a shard's replicas.
+const REPLICA_STEPS: [FaultPoint; 4] = [
+    FaultPoint::SnapshotMarkerLogged,
+    FaultPoint::SnapshotIngested,
+    FaultPoint::RemovalMarkerLogged,
+    FaultPoint::VoterChangeBegun,
+];
+
+/// The steps of intent resolution. They take long in production, where large transactions have
+/// millions of rows.
+const RESOLUTION_STEPS: [FaultPoint; 3] =
+    [FaultPoint::LargeCommitDecided, FaultPoint::ResolutionDue, FaultPoint::SpanResolved];
+
+/// The subsystem that gets most faults of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FaultFocus {
+    /// Shards split, merge and move, and nodes learn of that late.
+    Shards,
+    /// Leases move in the middle of requests.
+    Leases,
+    /// Nodes stop or are cut off for long enough to lose their leases.
+    Outages,
+    /// Voters change and replicas move while nodes fail. Requires spare nodes.
+    Replicas,
+    /// Steps are only delayed, so that caches fill and transactions overlap.
+    Delays,
+}
+
+impl FaultFocus {
+    pub(super) fn draw(seed: u64) -> Option<FaultFocus> {
+        use FaultFocus::{Delays, Leases, Outages, Replicas, Shards};
+        let rng = SimRng::stream(seed, "fault focus");
+        let focus = *rng
+            .choose(&[Shards, Shards, Shards, Leases, Leases, Leases, Outages, Outages, Replicas, Delays]);
+        (!rng.one_in(6)).then_some(focus)
+    }
+
+    /// Generates the faults for `ms` milliseconds. `slowdown` divides their rates.
+    pub(super) fn generate(self, seed: u64, nodes: usize, ms: u64, slowdown: u64) -> Vec<FaultEvent> {
+        use ClusterFault::{AtPoint, MergeShard, SplitAt, SplitAtWrite, Stall, SwapVoter, TakeLease};
+        let rng = SimRng::stream(seed, "schedule of the focus");
+        let points = match self {
+            FaultFocus::Replicas => REPLICA_STEPS.to_vec(),
+            _ => (0..6).map(|_| *rng.choose(FaultPoint::ALL)).collect(),
+        };
+        let mut events = Vec::new();
+        // Adds faults with one of the mean intervals, each with a duration within the bounds.
+        let mut add =
+            |intervals_ms: &[u64], (min_ms, max_ms): (u64, u64), draw: &dyn Fn() -> ClusterFault| {
+                for _ in 0..ms / slowdown / rng.choose(intervals_ms) {
+                    let (at_ms, node) = (rng.below(ms), rng.below(nodes as u64) as usize);
+                    events.push(FaultEvent {
+                        at_ms,
+                        node,
+                        fault: draw(),
+                        duration_ms: rng.between(min_ms, max_ms),
+                    });
+                }
+            };
+        let at_point = |faults: &[PointFault]| AtPoint(*rng.choose(&points), *rng.choose(faults));
+        let split = || *rng.choose(&[SplitAtWrite, SplitAt { point: rng.below(64), new_shard: true }]);
+        let outage_at_point =
+            || at_point(&[PointFault::Crash, PointFault::Suspend, PointFault::Deafen, PointFault::Mute]);
+        let take_lease = || TakeLease(rng.below(64));
+        match self {
+            FaultFocus::Shards => {
+                add(&[50, 150], (0, 0), &split);
+                add(&[50, 150], (0, 0), &|| MergeShard(rng.below(64)));
+                add(&[50, 200], (0, 0), &take_lease);
+                add(&[30, 100], (5, 60), &|| {
+                    at_point(&[PointFault::MergeShard, PointFault::MergeShard, PointFault::SplitShard])
+                });
+                add(&[100, 300, u64::MAX], (20, 200), &|| {
+                    Stall(*rng.choose(&[Channel::Raft, Channel::Raft, Channel::Request]))
+                });
+            }
+            FaultFocus::Leases => {
+                add(&[500, u64::MAX], (0, 0), &split);
+                add(&[50, 200], (0, 0), &take_lease);
+                add(&[15, 50], (2, 40), &|| at_point(&[PointFault::LoseLease]));
+                add(&[100, u64::MAX], (2, 40), &|| at_point(&[PointFault::Cancel]));
+                add(&[200, u64::MAX], (10, 100), &|| Stall(*rng.choose(&Channel::ALL)));
+            }
+            FaultFocus::Outages => {
+                use ClusterFault::{Crash, Deafen, Isolate, Mute, Suspend};
+                add(&[300, 1_000], (0, 0), &split);
+                add(&[150], (0, 0), &take_lease);
+                add(&[500, 1_000], (500, 1_400), &|| {
+                    *rng.choose(&[Crash, Suspend, Isolate, Deafen, Mute, Stall(Channel::Liveness)])
+                });
+                add(&[1_000, u64::MAX], (500, 1_000), &outage_at_point);
+            }
+            FaultFocus::Replicas => {
+                add(&[300], (0, 0), &split);
+                add(&[200], (0, 0), &take_lease);
+                add(&[30], (0, 0), &|| SwapVoter(rng.below(64)));
+                add(&[200], (600, 900), &outage_at_point);
+            }
+            FaultFocus::Delays => add(&[50], (10, 100), &|| at_point(&[PointFault::Pause])),
+        }
+        events
+    }
+}
+
+/// Generates the faults that last for a whole swarm run of `ms` milliseconds: slow protocol steps,
+/// and late copies of frames.
+pub(super) fn generate_delays(seed: u64, ms: u64) -> Vec<FaultEvent> {
+    let (rng, mut events) = (SimRng::stream(seed, "schedule of delays"), Vec::new());
+    let mut add = |fault, duration_ms| events.push(FaultEvent { at_ms: 0, node: 0, fault, duration_ms });
+    for &point in FaultPoint::ALL {
+        if RESOLUTION_STEPS.contains(&point) && rng.one_in(2) {
+            add(ClusterFault::SlowPoint(point, *rng.choose(&[1, 3])), *rng.choose(&[10, 40, 150]));
+        } else if rng.one_in(6) {
+            add(ClusterFault::SlowPoint(point, *rng.choose(&[2, 10])), *rng.choose(&[5, 30]));
+        }
+    }
+    if rng.one_in(3) {
+        let (per_mille, delay_ms) = (*rng.choose(&[50, 300]), *rng.choose(&[20, 100, 500]));
+        // All copies arrive before the end of fault injection.
+        add(ClusterFault::LateCopies { per_mille, delay_ms }, ms.saturating_sub(delay_ms));
+    }
+    events
+}
