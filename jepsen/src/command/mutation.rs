@@ -2,7 +2,8 @@
 //!
 //! Each seed first runs unchanged, which shows the safeguards that it triggers. Disabling any other
 //! would only repeat that run. The seed is then repeated without one triggered safeguard at a time,
-//! starting with those that have had the fewest trials, so a rare trigger is never wasted.
+//! starting with those that have had the fewest trials, so a rare trigger is never wasted. A
+//! safeguard that most seeds trigger is tried only with those that trigger it most often.
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,12 +25,15 @@ pub struct MutationArgs {
     /// Start no further seed after this much CPU time.
     #[arg(long, default_value_t = 30.0)]
     cpu_minutes: f64,
-    /// Try these safeguards instead of all.
+    /// Try these past bugs or drawn safeguards instead.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Maximum number of safeguards to try with one seed.
     #[arg(long, default_value_t = 2)]
     trials: usize,
+    /// Print the focus, the triggers and the trials of each seed.
+    #[arg(long)]
+    verbose: bool,
     /// Number of parallel simulations.
     #[arg(long, default_value_t = 2)]
     jobs: u64,
@@ -42,7 +46,8 @@ struct Mutant {
     name: &'static str,
     origin: &'static str,
     reached: u64,
-    triggered: u64,
+    /// For each seed that has triggered it, how often.
+    triggers: Vec<u64>,
     tried: u64,
     /// The first seed that fails without the safeguard and passes with it.
     detected_by: Option<u64>,
@@ -52,27 +57,39 @@ impl Mutant {
     fn new(group: &'static str, (name, origin): (&'static str, &'static str)) -> Mutant {
         Mutant { group, name, origin, ..Mutant::default() }
     }
+
+    /// Returns whether to try it with a seed that triggers it `count` times. After `n` seeds, that
+    /// must be among the highest `2 √n` counts.
+    fn is_worth_trying(&self, count: u64) -> bool {
+        let higher = self.triggers.iter().filter(|other| **other > count).count();
+        self.detected_by.is_none() && higher * higher < 4 * self.triggers.len()
+    }
 }
 
 pub fn past_bugs(args: &MutationArgs) -> ExitCode {
-    let bugs = PAST_BUGS.map(|bug| Mutant::new("past bugs", bug));
-    run(args, bugs.into_iter().chain(LATER_FIXES.map(|fix| Mutant::new("later fixes", fix))).collect())
+    run(args, &["past bugs", "later fixes"])
 }
 
 pub fn safeguards(args: &MutationArgs) -> ExitCode {
-    let drawn = DRAWN_SAFEGUARDS.lines().filter_map(|line| line.split_once('\t'));
-    run(args, drawn.map(|safeguard| Mutant::new("safeguards", safeguard)).collect())
+    run(args, &["safeguards"])
 }
 
 /// Prints one line per safeguard and the scores. Fails only if a seed fails with all safeguards.
-fn run(args: &MutationArgs, mut mutants: Vec<Mutant>) -> ExitCode {
+fn run(args: &MutationArgs, groups: &[&str]) -> ExitCode {
+    let mut mutants = Vec::from(PAST_BUGS.map(|bug| Mutant::new("past bugs", bug)));
+    mutants.extend(LATER_FIXES.map(|fix| Mutant::new("later fixes", fix)));
+    let drawn = DRAWN_SAFEGUARDS.lines().filter_map(|line| line.split_once('\t'));
+    mutants.extend(drawn.map(|safeguard| Mutant::new("safeguards", safeguard)));
     if let Some(unknown) =
         args.only.iter().find(|name| mutants.iter().all(|mutant| mutant.name != name.as_str()))
     {
         eprintln!("error: there is no safeguard {unknown}");
         return ExitCode::FAILURE;
     }
-    mutants.retain(|mutant| args.only.is_empty() || args.only.iter().any(|name| name == mutant.name));
+    mutants.retain(|mutant| {
+        args.only.is_empty() && groups.contains(&mutant.group)
+            || args.only.iter().any(|name| name == mutant.name)
+    });
     let (mutants, seeds, failed) = (Mutex::new(mutants), AtomicU64::new(0), AtomicU64::new(0));
     let should_stop = || {
         cpu_seconds() >= args.cpu_minutes * 60.0
@@ -80,7 +97,7 @@ fn run(args: &MutationArgs, mut mutants: Vec<Mutant>) -> ExitCode {
     };
     for_each_seed((args.seed, u64::from(u32::MAX)), args.jobs, should_stop, |seed| {
         seeds.fetch_add(1, Ordering::SeqCst);
-        if let Err(failure) = run_seed(seed, args.trials, &mutants) {
+        if let Err(failure) = run_seed(seed, args, &mutants) {
             println!("seed {seed} FAILED with all safeguards: {failure}");
             println!("reproduce: cairn-jepsen cluster --mixed --seed {seed} --trace");
             failed.fetch_add(1, Ordering::SeqCst);
@@ -91,7 +108,8 @@ fn run(args: &MutationArgs, mut mutants: Vec<Mutant>) -> ExitCode {
         "safeguard", "reached", "triggered", "tried", "detected"
     );
     for group in mutants.into_inner().chunk_by(|a, b| a.group == b.group) {
-        for Mutant { name, origin, reached, triggered, tried, detected_by, .. } in group {
+        for Mutant { name, origin, reached, triggers, tried, detected_by, .. } in group {
+            let triggered = triggers.len();
             let detected = detected_by.map_or("no".to_owned(), |seed| format!("by seed {seed}"));
             println!("{name:<36} {reached:>7} {triggered:>9} {tried:>6}  {detected:<14} {origin}");
         }
@@ -103,22 +121,34 @@ fn run(args: &MutationArgs, mut mutants: Vec<Mutant>) -> ExitCode {
     if failed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// Runs a seed and up to `trials` mutations of it. Returns the failure of the unchanged run.
-fn run_seed(seed: u64, trials: usize, mutants: &Mutex<Vec<Mutant>>) -> Result<(), String> {
+/// Runs a seed and some mutations of it. Returns the failure of the unchanged run.
+fn run_seed(seed: u64, args: &MutationArgs, mutants: &Mutex<Vec<Mutant>>) -> Result<(), String> {
     let config = ClusterConfig::mixed(seed);
     let report = cluster::run(&config);
     let mut candidates = Vec::new();
     for (position, mutant) in mutants.lock().iter_mut().enumerate() {
         let Some(&count) = report.triggers.get(mutant.name) else { continue };
         mutant.reached += 1;
-        mutant.triggered += u64::from(count > 0);
-        if count > 0 && mutant.detected_by.is_none() {
+        mutant.triggers.extend((count > 0).then_some(count));
+        if count > 0 && mutant.is_worth_trying(count) {
             candidates.push((mutant.tried, position, mutant.name));
         }
     }
     report.failure.map_or(Ok(()), Err)?;
     candidates.sort_unstable();
-    for (_, position, name) in candidates.into_iter().take(trials) {
+    candidates.truncate(args.trials);
+    if args.verbose {
+        let triggers: Vec<_> = report.triggers.iter().filter(|(_, count)| **count > 0).collect();
+        let names: Vec<&str> = candidates.iter().map(|(.., name)| *name).collect();
+        let focus = (config.focus, config.random_sql.as_ref().and_then(|scenario| scenario.focus));
+        println!(
+            "seed {seed} at {:.1} s: {focus:?}, {} commits, {} leases, triggers {triggers:?}, tries {names:?}",
+            cpu_seconds(),
+            report.commits,
+            report.leases
+        );
+    }
+    for (_, position, name) in candidates {
         mutants.lock()[position].tried += 1;
         let mutated = ClusterConfig { disabled_safeguards: vec![name.to_owned()], ..config.clone() };
         if let Some(failure) = cluster::run(&mutated).failure {
