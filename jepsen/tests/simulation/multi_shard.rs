@@ -107,20 +107,9 @@ fn index_in_its_own_shard_stays_consistent() {
 
 /// Runs seeds until one detects the bug. The failure message must contain one of `words`.
 fn assert_detected(injected_bug: ClusterInjectedBug, config: impl Fn(u64) -> ClusterConfig, words: &[&str]) {
-    let fails = |seed| {
-        Some((
-            seed,
-            run(&ClusterConfig { injected_bug: Some(injected_bug), checks_model: false, ..config(seed) })
-                .failure?,
-        ))
-    };
-    let (seed, failure) =
-        (1..=80).find_map(fails).unwrap_or_else(|| panic!("{injected_bug:?} was not detected"));
-    println!("{injected_bug:?}: seed {seed}: {failure}");
-    assert!(
-        words.iter().any(|word| failure.contains(word)),
-        "{injected_bug:?} was detected by an unexpected check: {failure}"
-    );
+    crate::find_failing_seed(words, |seed| {
+        run(&ClusterConfig { injected_bug: Some(injected_bug), checks_model: false, ..config(seed) }).failure
+    });
 }
 
 /// Messages with which the bank workload reports a partial transfer.
@@ -195,12 +184,9 @@ fn detects_snapshot_moving_across_shards_without_refresh() {
 
 /// Runs seeds until any check detects the bug, then verifies that the same seed passes without it.
 fn assert_bug_causes_failure(injected_bug: ClusterInjectedBug, config: impl Fn(u64) -> ClusterConfig) {
-    let fails = |seed| {
-        Some((seed, run(&ClusterConfig { injected_bug: Some(injected_bug), ..config(seed) }).failure?))
-    };
-    let (seed, failure) =
-        (1..=80).find_map(fails).unwrap_or_else(|| panic!("{injected_bug:?} was not detected"));
-    println!("{injected_bug:?}: seed {seed}: {failure}");
+    let seed = crate::find_failing_seed(&[""], |seed| {
+        run(&ClusterConfig { injected_bug: Some(injected_bug), ..config(seed) }).failure
+    });
     assert_eq!(run(&config(seed)).failure, None, "seed {seed}");
 }
 

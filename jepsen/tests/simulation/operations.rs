@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
+use cairn_jepsen::sim::cluster::random_sql::Feature;
 use cairn_jepsen::sim::cluster::schedule::{ClusterFault, FaultEvent};
 use cairn_jepsen::sim::cluster::{ClusterConfig, run};
 use cairn_jepsen::sim::scale::cluster::{ScaleCluster, Topology};
 use cairn_jepsen::workload::Workload;
+use cairn_kv::env::Channel;
+use cairn_raft::FaultPoint;
 use cairn_server::monitoring::health::unready_reason;
 
 /// A run converges only once the corrupt store is replaced and the upgrade is finalized.
@@ -57,18 +60,35 @@ fn replay_detects_wrong_subscribed_and_restored_rows() {
             (config.multi_shard, config.fault_ms, config.events) = (false, 400, Some(Vec::new()));
             run(&ClusterConfig { disabled_safeguards: vec![safeguard.into()], ..config }).failure
         };
-        let failure = (1..=10).find_map(fails).unwrap_or_else(|| panic!("{safeguard} was not missed"));
-        assert!(failure.contains(&format!("the {rows} rows")), "{failure}");
+        crate::find_failing_seed(&[&format!("the {rows} rows")], fails);
     }
 }
 
-/// The first seed loses handovers, and its set-up splits shards to distribute tables. The second
-/// delays the resolution of intents for longer than its subscription pauses between commits.
+/// The set-up splits shards to distribute tables, which fails if handovers are lost. The final checks
+/// need a moment without intents, and a subscription commits more often than these are resolved.
 #[test]
+#[ignore = "long"]
 fn drawn_faults_spare_the_set_up_and_the_final_checks() {
-    for (seed, fault_ms) in [(7407, 0), (7424, 3_000)] {
-        let report = run(&ClusterConfig { fault_ms, ..ClusterConfig::mixed(seed) });
-        assert_eq!(report.failure, None, "seed {seed}");
+    let mut config = ClusterConfig::random_sql(1, 3).with_consumers();
+    config.random_sql.as_mut().unwrap().features.push(Feature::Distribution);
+    let fault = ClusterFault::SlowPoint(FaultPoint::LargeCommitDecided, 1);
+    let events = Some(vec![FaultEvent { at_ms: 0, node: 0, fault, duration_ms: 1_000 }]);
+    assert_eq!(run(&ClusterConfig { loses_handovers: true, fault_ms: 500, events, ..config }).failure, None);
+}
+
+#[test]
+#[ignore = "long"]
+fn unresponsive_leaseholder_is_replaced() {
+    use ClusterFault::{Deafen, Mute, Stall, Suspend};
+    for fault in [Suspend, Deafen, Mute, Stall(Channel::Liveness)] {
+        let report = run(&ClusterConfig {
+            fault_ms: 1_500,
+            events: Some(vec![FaultEvent { at_ms: 20, node: 0, fault, duration_ms: 1_400 }]),
+            clients: Vec::new(),
+            ..ClusterConfig::new(1, 3)
+        });
+        assert_eq!((report.failure, report.crashes), (None, 0), "{fault:?}");
+        assert!(report.leases > 1, "{fault:?}");
     }
 }
 

@@ -19,11 +19,8 @@ fn random_sql_matches_its_serial_replay() {
 #[ignore = "long"]
 fn replay_detects_injected_bugs() {
     for bug in [ClusterInjectedBug::NoRefresh, ClusterInjectedBug::UncheckedRetry] {
-        let fails = |seed| {
-            let config = ClusterConfig { injected_bug: Some(bug), ..ClusterConfig::random_sql(seed, 3) };
-            run(&config).failure.filter(|failure| failure.contains("replayed: "))
-        };
-        let failure = (1..=60).find_map(fails).unwrap_or_else(|| panic!("{bug:?} was not detected"));
-        println!("{bug:?}: {failure}");
+        crate::find_failing_seed(&["replayed: "], |seed| {
+            run(&ClusterConfig { injected_bug: Some(bug), ..ClusterConfig::random_sql(seed, 3) }).failure
+        });
     }
 }

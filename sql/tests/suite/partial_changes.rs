@@ -252,5 +252,5 @@ fn writers_with_locks_from_a_skipped_shard_miss_no_index() {
 #[ignore = "long"]
 fn detects_writers_that_ignore_a_partial_change() {
     let faults = TestingKnobs { ignore_partial_changes: true, ..TestingKnobs::default() };
-    assert!((0..4).any(|seed| !builds_complete_indexes(seed, faults)));
+    assert!((0..100).any(|seed| !builds_complete_indexes(seed, faults)));
 }

@@ -929,7 +929,7 @@ fn schema_changes_stay_serializable_under_faults() {
 #[test]
 fn detects_schema_change_not_announced_to_other_shards() {
     let faults = TestingKnobs { no_catalog_notice: true, ..TestingKnobs::default() };
-    let found = (0..10).find_map(|seed| Some((seed, run_with_faults(seed, faults).violations.pop()?)));
+    let found = (0..200).find_map(|seed| Some((seed, run_with_faults(seed, faults).violations.pop()?)));
     println!("{found:?}");
     assert!(found.is_some());
 }

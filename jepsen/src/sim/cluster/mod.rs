@@ -172,6 +172,8 @@ pub struct ClusterConfig {
     pub swarm: bool,
     /// The subsystem that gets most faults. Requires `swarm`.
     pub focus: Option<FaultFocus>,
+    /// While faults are injected, no leaseholder hands its open transactions over.
+    pub loses_handovers: bool,
     /// Let gateways propose the timestamps of multi-shard commits, where possible.
     pub propose_commit_ts: bool,
     /// Duration of fault injection in virtual milliseconds.
@@ -217,6 +219,7 @@ impl ClusterConfig {
             consumers: false,
             swarm: false,
             focus: None,
+            loses_handovers: false,
             propose_commit_ts: true,
             fault_ms: 8_000,
             events: None,
@@ -299,6 +302,7 @@ impl ClusterConfig {
             spares: if rng.one_in(12) || focus == Some(FaultFocus::Replicas) { 2 } else { 0 },
             resizes: rng.one_in(8),
             stragglers: rng.one_in(2),
+            loses_handovers: rng.one_in(3),
             operations: SimRng::stream(seed, "operations").one_in(if focus.is_some() { 12 } else { 2 }),
             ..base
         }

@@ -45,7 +45,7 @@ impl ClusterProbe {
         let rng = SimRng::stream(config.seed, "failures");
         // Each lease would otherwise begin by clearing 1 MiB.
         let mut limits = BTreeMap::from([("SLOT_BITS", 12)]);
-        let loses_handovers = config.swarm && rng.one_in(3);
+        let loses_handovers = config.loses_handovers;
         if config.swarm {
             limits.extend(swarm::draw_tunables(config.seed));
         }
