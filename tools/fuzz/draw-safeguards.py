@@ -49,7 +49,7 @@ def population(sources):
 
 def unwrap(text):
     """Removes the switches of an earlier sample."""
-    while call := re.search(re.escape(MACRO) + r"\(\s*s\d+_\w+,", text):
+    while call := re.search(r"(?:cairn_kv::)?safeguard!\(\s*s\d+_\w+,", text):
         depth, end = 1, call.end()
         while depth:
             depth += {"(": 1, ")": -1}.get(text[end], 0)

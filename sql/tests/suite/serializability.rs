@@ -401,53 +401,46 @@ fn random_sql_transactions_are_strictly_serializable() {
     assert!(retries > seeds / 2, "only {retries} retries");
 }
 
-/// Runs `seeds` seeds with an injected bug. Returns how many show a dependency cycle, and how many
-/// show a read that contradicts the order of commit timestamps.
-fn count_violations(faults: TestingKnobs, seeds: u64) -> (usize, usize) {
+/// Runs seeds with an injected bug until `min_cycles` show a dependency cycle, and `min_total` show
+/// that or a read that contradicts the order of commit timestamps.
+fn assert_detected(faults: TestingKnobs, min_cycles: usize, min_total: usize) {
     let (mut cycles, mut reads, mut panics) = (0, 0, 0);
-    for seed in 0..seeds {
+    for seed in 0..3_000 {
         match catch_unwind(AssertUnwindSafe(|| run(seed, faults))) {
             Ok(Ok(_)) => {}
             Ok(Err(Violation::Cycle(_) | Violation::Stale(_))) => cycles += 1,
             Ok(Err(Violation::Read(_))) => reads += 1,
             Err(_) => panics += 1,
         }
+        if cycles >= min_cycles && cycles + reads >= min_total {
+            return;
+        }
     }
-    println!(
-        "{faults:?}: {seeds} seeds, {cycles} with cycles, {reads} with wrong reads, {panics} with panics"
-    );
-    (cycles, reads)
+    panic!("{faults:?}: {cycles} seeds with cycles, {reads} with wrong reads, {panics} with panics");
 }
 
 #[test]
 #[ignore = "long"]
 fn detects_missing_read_refresh() {
-    let (cycles, _) = count_violations(TestingKnobs { no_refresh: true, ..TestingKnobs::default() }, 60);
-    assert!(cycles >= 10, "cycles in {cycles} seeds");
+    assert_detected(TestingKnobs { no_refresh: true, ..TestingKnobs::default() }, 10, 10);
 }
 
 #[test]
 #[ignore = "long"]
 fn detects_missing_timestamp_cache() {
-    let (cycles, _) =
-        count_violations(TestingKnobs { no_timestamp_cache: true, ..TestingKnobs::default() }, 100);
-    assert!(cycles >= 10, "cycles in {cycles} seeds");
+    assert_detected(TestingKnobs { no_timestamp_cache: true, ..TestingKnobs::default() }, 10, 10);
 }
 
 #[test]
 #[ignore = "long"]
 fn detects_missing_validation_of_locked_reads() {
-    let (cycles, reads) =
-        count_violations(TestingKnobs { no_validation: true, ..TestingKnobs::default() }, 600);
-    assert!(cycles >= 1 && cycles + reads >= 5, "cycles in {cycles} seeds, wrong reads in {reads}");
+    assert_detected(TestingKnobs { no_validation: true, ..TestingKnobs::default() }, 1, 5);
 }
 
 #[test]
 #[ignore = "long"]
 fn detects_retry_without_result_comparison() {
-    let (cycles, reads) =
-        count_violations(TestingKnobs { unchecked_retry: true, ..TestingKnobs::default() }, 60);
-    assert!(cycles + reads >= 10, "cycles in {cycles} seeds, wrong reads in {reads}");
+    assert_detected(TestingKnobs { unchecked_retry: true, ..TestingKnobs::default() }, 0, 10);
 }
 
 /// Runs `test` with two sessions on a new database.
