@@ -4,6 +4,10 @@
 //! would only repeat that run. The seed is then repeated without one triggered safeguard at a time,
 //! starting with those that have had the fewest trials, so a rare trigger is never wasted. A
 //! safeguard that most seeds trigger is tried only with those that trigger it most often.
+//!
+//! Some safeguards are *silent*: their absence rarely changes a run. Once trials have shown that,
+//! they are all disabled in the first run of each seed, which tries them at no cost. A detection
+//! always requires a seed that fails without only that safeguard, and passes with all.
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +20,9 @@ use super::{cpu_seconds, for_each_seed};
 
 /// The output of `tools/fuzz/draw-safeguards.py`: a name and a file in each line.
 const DRAWN_SAFEGUARDS: &str = include_str!("../../safeguards.tsv");
+
+/// A safeguard is silent if its first trials, of which there are this many, change nothing.
+const MIN_SILENT_TRIALS: u64 = 4;
 
 #[derive(clap::Args)]
 pub struct MutationArgs {
@@ -48,7 +55,11 @@ struct Mutant {
     reached: u64,
     /// For each seed that has triggered it, how often.
     triggers: Vec<u64>,
+    /// Trials without only this safeguard, and those of them that did not change the run.
     tried: u64,
+    unchanged: u64,
+    /// Trials together with the other silent safeguards.
+    tried_silently: u64,
     /// The first seed that fails without the safeguard and passes with it.
     detected_by: Option<u64>,
 }
@@ -56,6 +67,10 @@ struct Mutant {
 impl Mutant {
     fn new(group: &'static str, (name, origin): (&'static str, &'static str)) -> Mutant {
         Mutant { group, name, origin, ..Mutant::default() }
+    }
+
+    fn is_silent(&self) -> bool {
+        self.detected_by.is_none() && self.tried >= MIN_SILENT_TRIALS && self.unchanged == self.tried
     }
 
     /// Returns whether to try it with a seed that triggers it `count` times. After `n` seeds, that
@@ -108,8 +123,8 @@ fn run(args: &MutationArgs, groups: &[&str]) -> ExitCode {
         "safeguard", "reached", "triggered", "tried", "detected"
     );
     for group in mutants.into_inner().chunk_by(|a, b| a.group == b.group) {
-        for Mutant { name, origin, reached, triggers, tried, detected_by, .. } in group {
-            let triggered = triggers.len();
+        for Mutant { name, origin, reached, triggers, tried, tried_silently, detected_by, .. } in group {
+            let (triggered, tried) = (triggers.len(), tried + tried_silently);
             let detected = detected_by.map_or("no".to_owned(), |seed| format!("by seed {seed}"));
             println!("{name:<36} {reached:>7} {triggered:>9} {tried:>6}  {detected:<14} {origin}");
         }
@@ -124,19 +139,33 @@ fn run(args: &MutationArgs, groups: &[&str]) -> ExitCode {
 /// Runs a seed and some mutations of it. Returns the failure of the unchanged run.
 fn run_seed(seed: u64, args: &MutationArgs, mutants: &Mutex<Vec<Mutant>>) -> Result<(), String> {
     let config = ClusterConfig::mixed(seed);
-    let report = cluster::run(&config);
+    let run_without = |names: &[&str]| {
+        let disabled_safeguards = names.iter().map(|name| (*name).to_owned()).collect();
+        cluster::run(&ClusterConfig { disabled_safeguards, ..config.clone() })
+    };
+    let mut silent: Vec<&str> =
+        mutants.lock().iter().filter(|mutant| mutant.is_silent()).map(|mutant| mutant.name).collect();
+    let (mut report, mut suspects) = (run_without(&silent), Vec::new());
+    if report.failure.is_some() && !silent.is_empty() {
+        suspects = std::mem::take(&mut silent);
+        report = run_without(&[]);
+    }
     let mut candidates = Vec::new();
     for (position, mutant) in mutants.lock().iter_mut().enumerate() {
         let Some(&count) = report.triggers.get(mutant.name) else { continue };
         mutant.reached += 1;
         mutant.triggers.extend((count > 0).then_some(count));
-        if count > 0 && mutant.is_worth_trying(count) {
+        if silent.contains(&mutant.name) {
+            mutant.tried_silently += u64::from(count > 0);
+        } else if count > 0 && suspects.contains(&mutant.name) {
+            candidates.push((0, position, mutant.name));
+        } else if count > 0 && mutant.is_worth_trying(count) {
             candidates.push((mutant.tried, position, mutant.name));
         }
     }
     report.failure.map_or(Ok(()), Err)?;
     candidates.sort_unstable();
-    candidates.truncate(args.trials);
+    candidates.truncate(args.trials + suspects.len());
     if args.verbose {
         let triggers: Vec<_> = report.triggers.iter().filter(|(_, count)| **count > 0).collect();
         let names: Vec<&str> = candidates.iter().map(|(.., name)| *name).collect();
@@ -150,8 +179,13 @@ fn run_seed(seed: u64, args: &MutationArgs, mutants: &Mutex<Vec<Mutant>>) -> Res
     }
     for (_, position, name) in candidates {
         mutants.lock()[position].tried += 1;
-        let mutated = ClusterConfig { disabled_safeguards: vec![name.to_owned()], ..config.clone() };
-        if let Some(failure) = cluster::run(&mutated).failure {
+        let trial = run_without(&[name]);
+        // Each poll advances the time by a random number of nanoseconds.
+        mutants.lock()[position].unchanged += u64::from(trial.virtual_time == report.virtual_time);
+        if let Some(failure) = trial.failure {
+            if !silent.is_empty() {
+                run_without(&[]).failure.map_or(Ok(()), Err)?;
+            }
             println!(
                 "seed {seed} detects {name} after {:.0} CPU-seconds: {:.300}",
                 cpu_seconds(),
