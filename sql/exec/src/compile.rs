@@ -59,6 +59,7 @@ use crate::scan::filter::ScanFilter;
 use crate::scan::function::{FunctionScanPlan, FunctionSource};
 use crate::scan::inverted::ExactSearch;
 use crate::scan::prefetch::IndexLookup;
+use crate::scan::role_view::RoleViewPlan;
 use crate::scan::system::SystemScanPlan;
 use crate::vector_index::scan::VectorScanPlan;
 use crate::window::{self, WindowPlan};
@@ -520,10 +521,14 @@ impl Compiler<'_> {
                 if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
             }
             Op::SystemScan { view, columns, filter } => {
-                let mut scan = SystemScanPlan::new(view, columns, filter.as_ref())?;
-                if self.follows_session(filter) && !filter.iter().any(Scalar::is_volatile) {
-                    let filter = scan.take_filter().map(Arc::new);
-                    return Ok(Arc::new(OnDemandPlan { input: Arc::new(Arc::new(scan)), filter }));
+                let is_stable = !filter.iter().any(Scalar::is_volatile);
+                if self.is_cursor && !self.is_read_at_once && is_stable && RoleViewPlan::applies_to(view) {
+                    self.session_readers += 1;
+                    return Ok(Arc::new(Arc::new(RoleViewPlan::new(view, columns, filter.as_ref())?)));
+                }
+                let scan = SystemScanPlan::new(view, columns, filter.as_ref())?;
+                if self.follows_session(filter) && is_stable {
+                    return Ok(Arc::new(scan.on_demand()));
                 }
                 Arc::new(Arc::new(scan))
             }

@@ -14,6 +14,7 @@ mod packed_column;
 pub(crate) mod parallel;
 pub(crate) mod prefetch;
 pub(crate) mod prefilter;
+pub(crate) mod role_view;
 mod row_group;
 pub(crate) mod runtime_filter;
 pub(crate) mod system;

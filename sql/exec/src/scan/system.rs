@@ -18,6 +18,7 @@ use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind, interrupt};
 
 use crate::background::compute;
 use crate::large_object::LargeObjectScan;
+use crate::operator::on_demand::OnDemandPlan;
 use crate::{Context, ExecState, Operator, Plan};
 
 /// The lookup of one object costs about as much as building a view's rows for this many objects.
@@ -60,9 +61,10 @@ impl SystemScanPlan {
         })
     }
 
-    /// Leaves the filter to the caller. Its equality conditions still narrow the scan.
-    pub(crate) fn take_filter(&mut self) -> Option<Program> {
-        self.filter.take()
+    /// Returns a plan that filters only the rows that are fetched.
+    pub(crate) fn on_demand(mut self) -> OnDemandPlan {
+        let filter = self.filter.take().map(Arc::new);
+        OnDemandPlan { input: Arc::new(Arc::new(self)), filter }
     }
 }
 
