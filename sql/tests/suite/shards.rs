@@ -267,6 +267,25 @@ fn snapshot_does_not_advance_past_local_schema_change() {
     });
 }
 
+#[test]
+fn unnamed_portal_continues_with_the_current_role() {
+    let cluster = Cluster::new(3, config());
+    cluster.run(async {
+        let [.., third_node] = start_with_table_shard(&cluster).await;
+        let mut client = connect(&cluster, third_node).await;
+        client.sql("CREATE ROLE ann; CREATE ROLE bob").await;
+        client.sql("BEGIN; SET ROLE ann").await;
+        let mut output = TextSink::default();
+        for (name, sql) in [("", "SELECT current_user FROM generate_series(1, 2)"), ("set", "SET ROLE bob")] {
+            client.0.parse(name, sql, &[]).await.expect("parsed");
+            client.0.bind(name, name, &[], &[], &[]).await.expect("bound");
+            client.0.execute(name, 1, &mut output).await.expect("executed");
+        }
+        client.0.execute("", 0, &mut output).await.expect("resumed");
+        assert_eq!(output.rows, ["ann", "bob"]);
+    });
+}
+
 /// The scan reads the index in the catalog's shard. The snapshot then advances when the scan
 /// reaches the table's shard.
 #[test]
