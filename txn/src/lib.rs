@@ -37,6 +37,7 @@ pub mod rpc;
 pub mod sequence;
 mod shards;
 pub mod state;
+mod temporary;
 pub mod txn;
 
 pub use cairn_txn_types::{
@@ -61,6 +62,7 @@ pub use leaseholder::load_sampler::ShardLoad;
 pub use shards::router::Router;
 pub use state::options::{Isolation, TxnOptions};
 pub use state::scan::Scan;
+pub use temporary::TempStore;
 pub use txn::locks::PendingLocks;
 pub use txn::locks::catalog::{OpaquePlan, PlanValidator};
 pub use txn::read::fragment::FragmentCall;

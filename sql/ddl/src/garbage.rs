@@ -51,9 +51,9 @@ pub enum GarbageReason {
     Dropped { is_bucketed: bool },
     /// Being built. It is garbage unless the build succeeds.
     Building,
-    /// Belongs to a temporary relation. It is garbage as soon as the lock with this OID is free.
-    /// The OID is the session's, or the index's own once a collector has claimed it from the
-    /// session.
+    /// Belongs to a temporary relation of release 0.1.0, which replicates them. It is garbage as
+    /// soon as the lock with this OID is free. The OID is the session's, or the index's own once a
+    /// collector has claimed it from the session.
     Temporary(Oid),
 }
 

@@ -412,7 +412,7 @@ impl Ddl<'_> {
         let last = self.catalog().get(object.id).map_or(0, |last| last.version);
         object.header_mut().version = object.version.max(last) + 1;
         match object.is_temporary() {
-            true => self.list_temporary(&object).await?,
+            true => self.add_temporary(object.id, object.as_table().map(|table| &**table))?,
             false => {
                 store::write(self.txn, &object).await?;
                 self.log_descriptor(object.id, Some(&object))?;
@@ -453,6 +453,10 @@ impl Ddl<'_> {
     }
 
     async fn drop_index_data(&mut self, index: IndexStorage) -> Result<()> {
+        if self.txn.options.temporary.as_ref().is_some_and(|store| store.contains(index.id)) {
+            // The session frees it when the transaction ends.
+            return Ok(());
+        }
         self.changes.has_garbage = true;
         let reason = garbage::GarbageReason::Dropped { is_bucketed: index.is_bucketed };
         garbage::list(self.txn, index.id, reason).await
@@ -477,7 +481,8 @@ impl Ddl<'_> {
         }
         let catalog = self.catalog();
         let Some(object) = catalog.get(id).cloned() else { return Ok(None) };
-        let changed_at = locked.iter().filter_map(|id| catalog.get(*id)).map(|found| found.changed_at).max();
+        let shared = locked.iter().filter_map(|id| catalog.get(*id)).filter(|found| !found.is_temporary());
+        let changed_at = shared.map(|found| found.changed_at).max();
         if let Some(changed_at) = changed_at {
             self.advance_past(changed_at).await?;
         }

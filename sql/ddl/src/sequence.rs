@@ -159,8 +159,17 @@ impl Ddl<'_> {
         restart: Option<i64>,
     ) -> Result<()> {
         self.eval.session.release_sequences().await;
-        let (position, guard) = self.node.sequences.suspend(self.node.db(), self.txn, old).await?;
-        self.changes.suspended_sequences.push(guard);
+        let temporary = self.txn.options.temporary.clone().filter(|store| store.contains(old.state_id));
+        let position = match &temporary {
+            Some(store) => {
+                store.with_counter(old.state_id, |_, position| *position).expect("it is a sequence")
+            }
+            None => {
+                let (position, guard) = self.node.sequences.suspend(self.node.db(), self.txn, old).await?;
+                self.changes.suspended_sequences.push(guard);
+                position
+            }
+        };
         let state = restart.map_or(position, SequenceState::next_is);
         let value = state.value;
         if value < new.min {
@@ -172,6 +181,7 @@ impl Ddl<'_> {
             return Err(invalid(message));
         }
         new.state_id = self.node.new_oid().await?;
+        temporary.iter().for_each(|store| store.add_sequence(new.counter()));
         // No other transaction can see the new state before this one commits. A sequence without a
         // stored state is at its start value.
         if state != SequenceState::next_is(new.start) {

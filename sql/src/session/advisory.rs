@@ -367,6 +367,7 @@ impl Session {
     /// data. Transaction-level locks need that only at such a commit, and only with several shards.
     /// With one, the responses to the transaction itself reveal a new lease or an expired gateway.
     pub(super) async fn check_advisory(&mut self) -> Result<()> {
+        self.check_temporary_outcome()?;
         if !self.has_advisory {
             return Ok(());
         }

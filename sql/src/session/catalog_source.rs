@@ -70,6 +70,7 @@ struct SourceState {
     cursors: Arc<Mutex<Vec<CursorEntry>>>,
     statements: PreparedStatements,
     effects: Arc<Mutex<SessionEffects>>,
+    temp_space: Arc<cairn_sql_exec::spill::TempSpace>,
     acting: SessionRoles,
     is_unattended: bool,
     attempt: Option<Arc<Attempt>>,
@@ -128,6 +129,7 @@ impl SessionCatalogSource {
             cursors: view.cursors.clone(),
             statements: view.statements.clone(),
             effects: view.effects.clone(),
+            temp_space: view.temp_space.clone(),
             acting: view.acting.clone(),
             is_unattended: view.is_unattended,
             attempt: view.attempt.clone(),
@@ -525,7 +527,9 @@ impl CatalogSource for SessionCatalogSource {
 
 impl SessionCatalogSource {
     fn size(&self, of: fn(&Db, IndexStorage) -> cairn_kv::Result<u64>, index: IndexStorage) -> Option<u64> {
-        let bytes = of(self.depend_on(DependencyLevel::Volatile).node.db(), index);
+        let inner = self.depend_on(DependencyLevel::Volatile);
+        let temporary = inner.temp_space.tables().and_then(|store| store.size(index.id));
+        let bytes = temporary.map_or_else(|| of(inner.node.db(), index), Ok);
         bytes
             .inspect_err(
                 |error| tracing::warn!(index = index.id, %error, "could not read the size of an index"),

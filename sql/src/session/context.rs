@@ -440,6 +440,7 @@ impl SessionContext {
             session: self.id.into(),
             cancel: self.cancel.clone(),
             lock_timeout: self.settings.timeout("lock_timeout"),
+            temporary: self.temp_space.tables().cloned(),
             ..TxnOptions::default()
         }
     }

@@ -287,7 +287,7 @@ pub struct Session {
     historical_rows: Option<commands::historical_source::HistoricalRows>,
     /// The roles to restore after the executor has switched to another, innermost last.
     saved_roles: Vec<SavedIdentity>,
-    /// Protects the rows of temporary tables from garbage collection.
+    /// Set by the first temporary object.
     temp_guard: Option<TempGuard>,
     notifications: Notifications,
     /// Whether the connection calls [`Session::run_post_commit`] after each response.

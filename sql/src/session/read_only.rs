@@ -4,13 +4,8 @@
 //! The transaction layer still refuses to write any other key, which covers the writes that a plan
 //! does not show, such as those of large objects.
 
-use std::collections::BTreeSet;
-
-use cairn_sql_catalog::Descriptor;
-use cairn_sql_catalog::rowenc::bucket::index_of;
 use cairn_sql_planner::plan::QueryPlan;
 use cairn_sql_planner::plan::physical::{Node, Op, children};
-use cairn_sql_types::Oid;
 
 use super::Session;
 use super::run::{query_command_name, read_only_error};
@@ -27,18 +22,12 @@ impl Session {
     }
 
     /// Fails with 25006 if the transaction is read-only, unless the targets of `command` are
-    /// temporary. In that case, it lets the transaction write the session's temporary tables.
+    /// temporary.
     pub(super) fn admit_write(&mut self, command: &str, is_temporary: impl FnOnce() -> bool) -> Result<()> {
-        let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.options.read_only) else { return Ok(()) };
+        let Some(txn) = self.txn.as_deref().filter(|txn| txn.options.read_only) else { return Ok(()) };
         if txn.historical_catalog.is_some() || !is_temporary() {
             return Err(read_only_error(command));
         }
-        let changes = txn.changes.after_commit();
-        let tables = changes.temporary.relations.values().filter_map(Descriptor::as_table);
-        let indexes: BTreeSet<Oid> = tables.flat_map(|table| &table.indexes).map(|index| index.id).collect();
-        txn.txn
-            .writes
-            .exempt_from_read_only(move |key| index_of(key).is_some_and(|index| indexes.contains(&index)));
         Ok(())
     }
 }

@@ -506,7 +506,7 @@ impl Session {
                         && !self.has_current_catalog();
                 if self.try_lock_free_read(executable, compiled.version, fetch.open_only || locks_first)
                     || !locks_first
-                        && (executable.writes || !fetch.open_only)
+                        && !fetch.open_only
                         && self.try_defer_table_locks(executable, compiled.version)
                 {
                     break footprint;
@@ -668,7 +668,7 @@ impl Session {
                 Box::pin(txn.txn.read_ts()).await?;
             }
             self.check_unlocked_plan(executable).await?;
-            if let Err(error) = self.check_reads(executable).await {
+            if let Err(error) = self.check_reads().await {
                 sink.rewind(before_rows);
                 return Err(error);
             }
@@ -789,23 +789,23 @@ impl Session {
             }
             let batch = self.next_batch_with_routines(operator, eval, memory).await;
             self.routines.in_use.truncate(others);
-            self.check_reads(executable).await?;
+            self.check_reads().await?;
             return batch;
         }
         let Some(txn) = self.txn.as_deref_mut() else {
             return Err(super::prepared::portal::no_portal(""));
         };
         let batch = operator.next(&mut txn.context(&self.node, eval, memory, &self.cancel)).await;
-        self.check_reads(executable).await?;
+        self.check_reads().await?;
         batch
     }
 
     /// Fails if the tables that a plan has just read may have changed despite its locks.
-    async fn check_reads(&mut self, executable: &Executable) -> Result<()> {
+    async fn check_reads(&mut self) -> Result<()> {
         if let Some(txn) = self.txn.as_deref_mut() {
             txn.txn.check_partial_changes().await?;
         }
-        self.check_temporary_reads(executable).await
+        Ok(())
     }
 
     /// Returns the next batch of a plan that calls user-defined routines. The routines run on this

@@ -8,13 +8,14 @@
 mod lending;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::SequenceDesc;
 use cairn_sql_types::Oid;
 use cairn_txn::sequence::{Block, CACHE_LEASE, Operation, Sequence, SequenceState, Version};
 use cairn_txn::shipping::DeclineReason;
-use cairn_txn::{CancelToken, Db};
+use cairn_txn::{CancelToken, Db, TempStore};
 use parking_lot::Mutex;
 
 use super::Session;
@@ -47,6 +48,8 @@ pub struct SessionSequences {
     unspent: Option<BTreeMap<Oid, Reservation>>,
     /// In a worker, the other values that the statement has taken.
     pub taken: Option<BTreeMap<Oid, Vec<i64>>>,
+    /// Has the counters of temporary sequences, which need no reservations.
+    pub temporary: Option<Arc<TempStore>>,
 }
 
 #[derive(Clone, Debug)]
@@ -77,6 +80,10 @@ impl SessionSequences {
     }
 
     fn try_allocate(&mut self, db: &Db, state: Oid) -> Option<i64> {
+        if let Some(store) = self.temporary.as_ref().filter(|store| store.contains(state)) {
+            return store
+                .with_counter(state, |sequence, at| (sequence.advance(at, 1) == 1).then_some(at.value))?;
+        }
         if let Some(value) = self.reservation(db, state).and_then(Reservation::pop) {
             return Some(value);
         }
@@ -89,13 +96,18 @@ impl SessionSequences {
 
     /// Whether `count` calls of `nextval` can return a value or 2200H without waiting.
     pub fn has_values(&mut self, db: &Db, state: Oid, count: u64) -> bool {
-        self.reservation(db, state).is_some_and(|held| held.is_exhausted || held.count() >= count)
+        self.is_temporary(state)
+            || self.reservation(db, state).is_some_and(|held| held.is_exhausted || held.count() >= count)
             || db.has_next_values(state.into(), count)
     }
 
-    /// Whether the running statement has found the sequence at its limit.
+    /// Whether [`SessionSequences::try_next`] has failed because the sequence is at its limit.
     pub fn is_exhausted(&self, state: Oid) -> bool {
-        self.reserved.get(&state).is_some_and(|held| held.is_exhausted)
+        self.is_temporary(state) || self.reserved.get(&state).is_some_and(|held| held.is_exhausted)
+    }
+
+    fn is_temporary(&self, state: Oid) -> bool {
+        self.temporary.as_ref().is_some_and(|store| store.contains(state))
     }
 
     /// Drops the values of one sequence.

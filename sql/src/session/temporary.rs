@@ -1,45 +1,35 @@
 //! Lifetime of a session's temporary relations, from the first one to the end of the session. See
 //! also `sql/ddl/src/table/temporary.rs`.
 //!
-//! The storage of temporary relations is on the garbage list from the start. The session protects
-//! it with a lock held by a dedicated transaction. When the session ends or its node dies, the lock
-//! is released and the garbage collector removes the rows.
+//! Their rows are in the session's [`cairn_txn::TempStore`]. The cluster knows only which roles
+//! they refer to: a dedicated transaction holds a lock for each, which DROP ROLE tests.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_kv::boxed;
-use cairn_sql_catalog::rowenc::{ids, object_lock};
-use cairn_sql_catalog::store::scan_all;
-use cairn_sql_ddl::garbage::{IN_USE, temp_owner};
 use cairn_sql_ddl::{SchemaChanges, TempRelations};
-use cairn_sql_exec::node::IndexBuildGuard;
 use cairn_sql_types::Oid;
 use cairn_txn::strength::StrengthSet;
 use cairn_txn::{LockStrength, Txn, TxnOptions};
 
 use super::commands::ddl::DdlEnvironment;
-use super::prepared::plan_cache::Executable;
 use super::{Session, SqlNode};
 use crate::{Result, SqlError, SqlState};
 
-/// Holds the lock that protects a session's temporary relations from garbage collection.
+/// The state of a session that has created temporary objects.
 pub(super) struct TempGuard {
-    owner: Oid,
     txn: Txn,
-    /// The roles whose [`TempRelations::role_lock`] it holds.
+    /// The roles whose [`TempRelations::role_lock`] the transaction holds.
     roles: BTreeSet<Oid>,
-    /// Tells this node's collector that the relations are in use, so that it need not try the lock.
-    _mark: IndexBuildGuard,
+    /// A commit that changed temporary objects has had an unknown outcome.
+    pub(super) is_in_doubt: bool,
 }
 
 impl TempGuard {
-    async fn new(node: &Arc<SqlNode>, session: u32, owner: Oid) -> Result<TempGuard> {
-        let mark = node.env().begin_index_build(owner);
+    fn new(node: &SqlNode, session: u32) -> TempGuard {
         let options = TxnOptions { session: session.into(), is_resumable: true, ..TxnOptions::default() };
-        let mut txn = node.db().begin(options);
-        txn.lock(&object_lock(owner), IN_USE).await?;
-        Ok(TempGuard { owner, txn, roles: BTreeSet::new(), _mark: mark })
+        TempGuard { txn: node.db().begin(options), roles: BTreeSet::new(), is_in_doubt: false }
     }
 
     async fn hold_roles(&mut self, roles: &BTreeSet<Oid>) -> Result<()> {
@@ -52,83 +42,66 @@ impl TempGuard {
 }
 
 impl Session {
-    /// Sets up the guard. Call it before creating a temporary relation.
-    #[boxed]
-    pub(super) async fn begin_temporary(&mut self) -> Result<()> {
-        if self.temp_guard.is_none() {
-            let owner = self.node.new_oid().await?;
-            self.temp_guard = Some(TempGuard::new(&self.node, self.id, owner).await?);
-        }
-        let owner = self.temp_guard.as_ref().expect("the guard was just created").owner;
+    /// Sets up the store and the guard. Call it before creating a temporary object.
+    pub(super) fn begin_temporary(&mut self) {
+        self.temp_guard.get_or_insert_with(|| TempGuard::new(&self.node, self.id));
+        let memory = self.settings.number("temp_buffers") as usize * (8 << 10);
+        let store = Some(self.temp_space.create_tables(self.node.env(), memory).clone());
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
+        (txn.options.temporary, txn.txn.options.temporary) = (store.clone(), store.clone());
+        self.effects.lock().sequences.temporary = store;
         for changes in [&mut self.session_changes, &mut txn.changes] {
-            if changes.temporary.owner != owner {
+            if !changes.temporary.has_schema {
                 let relations = changes.temporary.relations.clone();
-                changes.temporary = Arc::new(TempRelations { owner, relations });
+                changes.temporary = Arc::new(TempRelations { has_schema: true, relations });
             }
         }
-        Ok(())
     }
 
-    /// Checks that the session still holds the lock on its temporary relations. If it was lost with
-    /// the leaseholder, takes it again. The rows are intact unless the collector got the lock
-    /// meanwhile; in that case this fails with 57P01.
+    /// Fails with 57P01 if temporary and permanent rows may disagree about a transaction.
+    pub(super) fn check_temporary_outcome(&self) -> Result<()> {
+        if !self.temp_guard.as_ref().is_some_and(|guard| guard.is_in_doubt) {
+            return Ok(());
+        }
+        let message = "terminating connection because a transaction that changed temporary tables has an unknown outcome";
+        Err(SqlError::new(SqlState::ADMIN_SHUTDOWN, message))
+    }
+
+    /// Takes the role locks again if they were lost with the leaseholder.
     #[boxed]
-    pub(super) async fn verify_temp_lock(&mut self) -> Result<()> {
+    pub(super) async fn renew_temporary_roles(&mut self) -> Result<()> {
         let Some(guard) = &mut self.temp_guard else { return Ok(()) };
         // The guard's transaction sends no other requests that would reveal the loss.
-        let verified = guard.txn.check_locks(false).await;
+        let verified = if guard.roles.is_empty() { Ok(()) } else { guard.txn.check_locks(false).await };
         if !guard.txn.has_lost_locks() {
             return verified.map_err(SqlError::from);
         }
-        let mut guard = TempGuard::new(&self.node, self.id, guard.owner).await?;
-        let roles = self.session_changes.temporary.roles();
-        guard.hold_roles(&roles).await?;
-        let mut txn = self.node.db().begin(TxnOptions { read_only: true, ..TxnOptions::default() });
-        txn.begin_statement().await?;
-        let listed = scan_all(&mut txn, ids::GARBAGE).await;
-        txn.rollback().await;
-        let mut listed = listed?;
-        listed.retain(|(_, reason)| temp_owner(reason) == Some(guard.owner));
-        self.temp_guard = Some(guard);
-        let is_listed = |own: Oid| listed.iter().any(|(id, _)| *id == u64::from(own));
-        if self.session_changes.temporary.garbage_ids().into_iter().all(is_listed) {
-            return Ok(());
-        }
-        let count = self.session_changes.count + 1;
-        self.session_changes = SchemaChanges::default();
-        self.session_changes.count = count;
-        Err(SqlError::new(
-            SqlState::ADMIN_SHUTDOWN,
-            "terminating connection because its temporary tables were lost with the leaseholder",
-        ))
-    }
-
-    /// Fails with 57P01 if temporary tables that `executable` has just read may have been
-    /// collected.
-    ///
-    /// The collector waits longer than [`cairn_txn::LOCK_CHECK_INTERVAL`] between taking a
-    /// session's tables and clearing them, so rows read before a successful check are complete.
-    pub(super) async fn check_temporary_reads(&mut self, executable: &Executable) -> Result<()> {
-        if self.temp_guard.is_some() && executable.tables.iter().any(|table| table.is_temporary()) {
-            self.verify_temp_lock().await?;
-        }
+        let mut renewed = TempGuard { is_in_doubt: guard.is_in_doubt, ..TempGuard::new(&self.node, self.id) };
+        renewed.hold_roles(&guard.roles).await?;
+        *guard = renewed;
         Ok(())
     }
 
     /// Before a commit, protects the roles that temporary objects will refer to from DROP ROLE.
     #[boxed]
     pub(super) async fn hold_temporary_roles(&mut self) -> Result<()> {
+        self.renew_temporary_roles().await?;
         let roles = self.local_changes().after_commit().temporary.roles();
         let Some(guard) = &mut self.temp_guard else { return Ok(()) };
         guard.hold_roles(&roles).await
     }
 
-    /// After a transaction, releases the roles that no temporary object refers to.
+    /// After a transaction, frees the storage and the roles that no temporary object refers to.
     #[boxed]
-    pub(super) async fn release_temporary_roles(&mut self) {
-        let Some(guard) = &mut self.temp_guard else { return };
+    pub(super) async fn release_temporary(&mut self) {
+        let (Some(guard), Some(store)) = (&mut self.temp_guard, self.temp_space.tables()) else { return };
+        store.retain(&self.session_changes.temporary.stored_ids());
         let unused = &guard.roles - &self.session_changes.temporary.roles();
+        if !unused.is_empty() && unused == guard.roles {
+            // This ends the old transaction in the background. DROP ROLE waits long enough for that.
+            *guard = TempGuard { is_in_doubt: guard.is_in_doubt, ..TempGuard::new(&self.node, self.id) };
+            return;
+        }
         for role in unused {
             guard.roles.remove(&role);
             if let Err(error) = guard.txn.unlock(&TempRelations::role_lock(role), StrengthSet::NONE).await {

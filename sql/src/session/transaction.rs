@@ -181,7 +181,7 @@ impl Transaction {
         };
         let earlier =
             |savepoint: &NamedSavepoint| savepoint.changes.descriptors.get(&table.id).cloned().flatten();
-        // Temporary tables are excluded because their storage must stay on the garbage list.
+        // Temporary tables are excluded because bulk loads are replicated.
         !table.is_temporary()
             && self.changes.descriptors.contains_key(&table.id)
             && !shares_index(committed.table(table.id))
@@ -249,6 +249,7 @@ impl Session {
             is_strict: !self.settings.flag("cairn.retry_conflicts"),
             is_resumable: false,
             attempt: None,
+            temporary: self.temp_space.tables().cloned(),
         };
         self.txn = Some(Box::new(Transaction {
             txn: self.node.db().begin(options.clone()),
@@ -454,8 +455,6 @@ impl Session {
         let has_ddl = !txn.changes.is_empty();
         self.before_commit().await?;
         if has_ddl && self.temp_guard.is_some() {
-            // A rewrite or an index build may have read a temporary table that was being collected.
-            self.verify_temp_lock().await?;
             self.hold_temporary_roles().await?;
         }
         let allocated_at = self.finish_sequences().await;
@@ -465,6 +464,9 @@ impl Session {
         self.check_advisory().await?;
         let Some(mut txn) = self.txn.take() else { return Ok(()) };
         txn.txn.writes.commit_no_earlier_than(allocated_at);
+        // Objects that were created and dropped again leave no change, but have storage.
+        let has_temporary_ddl = self.temp_guard.is_some() && txn.changes.count != self.session_changes.count;
+        let has_temporary_writes = self.temp_space.tables().is_some_and(|store| store.writer().is_some());
         let is_quiet = !self.has_advisory && !self.notifications.is_committing();
         let outcome = if !txn.changes.has_shared_changes() {
             let committed = txn.txn.try_commit(early_ack && is_quiet).await;
@@ -493,13 +495,18 @@ impl Session {
                 self.settings.commit();
                 self.journal.disable();
             }
-            Err(_) => {
+            Err(error) => {
+                if let Some(guard) =
+                    self.temp_guard.as_mut().filter(|_| has_temporary_ddl || has_temporary_writes)
+                {
+                    guard.is_in_doubt |= error.state() == SqlState(*b"40003");
+                }
                 self.count_rollback();
                 self.settings.restore(&txn.saved);
             }
         }
-        if has_ddl && self.temp_guard.is_some() {
-            self.release_temporary_roles().await;
+        if has_temporary_ddl {
+            self.release_temporary().await;
         }
         self.release_xact_advisory(0).await;
         if self.notifications.is_committing() {
@@ -597,7 +604,7 @@ impl Session {
         self.audit_rollback(0);
         self.finish_changes(txn);
         if self.temp_guard.is_some() {
-            self.release_temporary_roles().await;
+            self.release_temporary().await;
         }
         self.settings.restore(&txn.saved);
         self.release_xact_advisory(0).await;
@@ -715,6 +722,14 @@ impl Session {
             txn.txn.undo_writes(point);
         } else {
             txn.txn.rollback_to(point).await?;
+            if self.shipping.attempt.is_none() {
+                // Deferred locks were listed before they were granted, and have now been withdrawn.
+                txn.locked.retain(|(id, strength)| {
+                    let key = object_lock(*id);
+                    txn.txn.participants.held_strengths(&key).covers(*strength)
+                        || txn.options.is_temporary(&key)
+                });
+            }
         }
         let building = std::mem::take(&mut txn.changes.building);
         let garbage = txn.changes.has_garbage;
@@ -885,8 +900,9 @@ impl Session {
             self.check_privileges(&executable.plan.required_privileges)?;
             return Ok(true);
         }
-        if !txn.changes.temporary.relations.is_empty() {
-            self.verify_temp_lock().await?;
+        let is_session_local = self.temp_guard.is_some() && self.is_session_local(executable);
+        if self.temp_guard.is_some() && !is_session_local {
+            self.renew_temporary_roles().await?;
         }
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.prepare_read(executable);
@@ -909,7 +925,7 @@ impl Session {
                 && !self.routines.is_nested()
                 && self.shipping.attempt.is_none();
         // Responses that arrive after this point are not compared with the plan below.
-        txn.is_plan_checked = must_refresh || is_fresh;
+        txn.is_plan_checked = must_refresh || is_fresh || is_session_local;
         if must_refresh {
             node.refresh_catalog(&self.cancel).await?;
         } else {
@@ -1019,12 +1035,10 @@ impl Transaction {
             || executable.reads_catalog
             || executable.needs_catalog_check
             || executable.plan.needs_fresh_privileges;
-        // A stale plan restarts the statement, which must not fail. Locks that have timed out stay
-        // deferred, so they would outlast a rollback to a savepoint.
+        // A stale plan restarts the statement, which must not fail.
         let can_restart = self.options.isolation == Isolation::ReadCommitted || self.is_untouched();
         !needs_current_plan
             && can_restart
-            && self.savepoints.is_empty()
             && !self.is_watched
             && self.changes.has_no_overlay()
             && self.txn.should_prefetch()

@@ -1,12 +1,8 @@
 //! Tests of session-level locks across lease transfers and network partitions.
 //!
-//! A session holds its advisory locks, and the lock that protects its temporary tables, between
-//! transactions. These locks must survive a lease transfer. If one is lost, the session must be
-//! terminated (57P01) before it can rely on the advisory lock or use temporary data that was
-//! garbage collected.
-
-use std::sync::Arc;
-use std::task::Poll;
+//! A session holds its advisory locks between transactions. They must survive a lease transfer. If
+//! one is lost, the session must be terminated (57P01) before it can rely on it. Temporary tables
+//! depend on no lock.
 
 use cairn_sql::SqlState;
 use cairn_sql::session::SqlNode;
@@ -143,7 +139,7 @@ fn session_on_partitioned_leaseholder_terminates() {
 }
 
 #[test]
-fn collected_temporary_table_does_not_appear_empty() {
+fn temporary_relations_survive_the_loss_of_all_locks() {
     for expire_gateway in [true, false] {
         let cluster = Cluster::new(1, without_handovers());
         cluster.run(async {
@@ -153,93 +149,18 @@ fn collected_temporary_table_does_not_appear_empty() {
                 .await
                 .expect("opens");
             let (mut other, mut client) = (Client::new(&local, 1), Client::new(&remote, 2));
-            other.sql("CREATE TABLE t (n int)").await;
-            client.sql("CREATE TEMPORARY TABLE mine (n int)").await;
-            client.sql("INSERT INTO mine VALUES (1)").await;
+            other.sql("CREATE TABLE t (n int); CREATE ROLE ann").await;
+            client
+                .sql("SET ROLE ann; CREATE TEMP TABLE mine (n serial); INSERT INTO mine DEFAULT VALUES")
+                .await;
             lose_gateway_locks(&cluster, first, expire_gateway).await;
             // Garbage collection does nothing until VACUUM has set a GC threshold.
             other.sql("VACUUM t").await;
             garbage::collect(local.env()).await.expect("collects");
-            let outcome = client.run("SELECT n FROM mine").await.map_err(|error| error.state());
-            assert_eq!(outcome, Err(SqlState::ADMIN_SHUTDOWN), "gateway expired: {expire_gateway}");
+            assert_eq!(client.sql("INSERT INTO mine DEFAULT VALUES; TABLE mine").await, ["1", "2"]);
+            assert_eq!(other.run("DROP ROLE ann").await.unwrap_err().state(), SqlState::DEPENDENT_OBJECTS);
         });
     }
-}
-
-/// Runs `setup` in a session on a remote gateway, then makes the leaseholder lose that session's
-/// locks. Returns the leaseholder's node and the session.
-async fn session_with_lost_locks(cluster: &Cluster, setup: &str) -> (Arc<SqlNode>, Client) {
-    let first = cluster.start_all().await;
-    let local = SqlNode::open(cluster.db(first).expect("node is running")).await.expect("opens");
-    let remote =
-        SqlNode::open(cluster.db((first + 1) % NODES).expect("node is running")).await.expect("opens");
-    let (mut other, mut client) = (Client::new(&local, 1), Client::new(&remote, 2));
-    other.sql("CREATE TABLE t (n int)").await;
-    // Garbage collection needs a GC threshold, and a new leaseholder waits before it raises one.
-    cluster.sleep_ms(4_000).await;
-    other.sql("VACUUM t").await;
-    client.sql(setup).await;
-    lose_gateway_locks(cluster, first, true).await;
-    (local, client)
-}
-
-const CREATE_TEMP_TABLE: &str = "CREATE TEMPORARY TABLE mine (n int); INSERT INTO mine VALUES (1)";
-
-#[test]
-fn using_collected_temporary_relation_terminates_session() {
-    for (setup, statement) in [
-        (CREATE_TEMP_TABLE, "ALTER TABLE mine ALTER n TYPE bigint"),
-        (CREATE_TEMP_TABLE, "COPY mine FROM STDIN"),
-        ("CREATE TEMPORARY SEQUENCE s; SELECT nextval('s')", "SELECT nextval('s')"),
-    ] {
-        let cluster = Cluster::new(1, config());
-        cluster.run(async {
-            let (local, mut client) = session_with_lost_locks(&cluster, setup).await;
-            garbage::collect(local.env()).await.expect("collects");
-            let outcome = client.run(statement).await.map_err(|error| error.state());
-            assert_eq!(outcome, Err(SqlState::ADMIN_SHUTDOWN), "{statement}");
-        });
-    }
-}
-
-#[test]
-fn temporary_relations_survive_lock_loss_until_collected() {
-    let cluster = Cluster::new(1, config());
-    cluster.run(async {
-        let setup = format!("{CREATE_TEMP_TABLE}; CREATE TEMPORARY SEQUENCE s; ALTER SEQUENCE s RESTART 7");
-        let (_near, mut client) = session_with_lost_locks(&cluster, &setup).await;
-        client.sql("ALTER TABLE mine ALTER n TYPE bigint").await;
-        assert_eq!(client.sql("SELECT n, nextval('s') FROM mine").await, ["1|7"]);
-    });
-}
-
-#[test]
-fn interrupted_collection_never_exposes_partial_temporary_table() {
-    for polls in 1..200 {
-        let cluster = Cluster::new(1, config());
-        let finished = cluster.run(async {
-            let (local, mut client) = session_with_lost_locks(&cluster, CREATE_TEMP_TABLE).await;
-            // Drop the collection at each await point in turn, as a crash or a lost lease would.
-            let (mut collection, mut polls_left) = (garbage::collect(local.env()), polls);
-            let finished = std::future::poll_fn(|context| {
-                polls_left -= 1;
-                let finished = collection.as_mut().poll(context).is_ready();
-                if finished || polls_left == 0 { Poll::Ready(finished) } else { Poll::Pending }
-            })
-            .await;
-            drop(collection);
-            cluster.sleep_ms(100).await;
-            match client.run("SELECT n FROM mine").await {
-                Ok(rows) => assert_eq!(rows, ["1"], "after {polls} polls"),
-                Err(error) => assert_eq!(error.state(), SqlState::ADMIN_SHUTDOWN, "after {polls} polls"),
-            }
-            finished
-        });
-        if finished {
-            return;
-        }
-    }
-    panic!("garbage collection did not finish");
 }
 
 #[test]
@@ -285,18 +206,6 @@ fn advisory_lock_loss_is_reported_immediately() {
         local.db().remove_gateway(remote.db().gateway().expect("node is a remote gateway"));
         other.sql("SELECT pg_advisory_lock(1)").await;
         let outcome = client.run("SELECT 1").await.map_err(|error| error.state());
-        assert_eq!(outcome, Err(SqlState::ADMIN_SHUTDOWN));
-    });
-}
-
-#[test]
-fn a_cursor_over_a_collected_temporary_table_fails() {
-    let cluster = Cluster::new(1, config());
-    cluster.run(async {
-        let setup = format!("BEGIN; {CREATE_TEMP_TABLE}; COMMIT; BEGIN; DECLARE c CURSOR FOR TABLE mine");
-        let (local, mut client) = session_with_lost_locks(&cluster, &setup).await;
-        garbage::collect(local.env()).await.expect("collects");
-        let outcome = client.run("FETCH ALL FROM c").await.map_err(|error| error.state());
         assert_eq!(outcome, Err(SqlState::ADMIN_SHUTDOWN));
     });
 }

@@ -7,7 +7,7 @@ use cairn_kv::Timestamp;
 use cairn_raft::ShardId;
 
 use crate::state::attempt::{Attempt, DeclineReason};
-use crate::{CancelToken, TxnError};
+use crate::{CancelToken, TempStore, TxnError};
 
 /// Options for [`crate::Db::begin`].
 #[derive(Clone, Default)]
@@ -36,9 +36,22 @@ pub struct TxnOptions {
     pub is_resumable: bool,
     /// Set in the copy of a transaction in which a worker runs a shipped statement.
     pub attempt: Option<Arc<Attempt>>,
+    /// The session's temporary objects. A read-only transaction may write them.
+    pub temporary: Option<Arc<TempStore>>,
 }
 
 impl TxnOptions {
+    /// Returns whether a stored key or a lock belongs to a temporary object.
+    #[inline]
+    pub fn is_temporary(&self, key: &[u8]) -> bool {
+        self.temp_store_of(key).is_some()
+    }
+
+    #[inline]
+    pub(crate) fn temp_store_of(&self, key: &[u8]) -> Option<&TempStore> {
+        self.temporary.as_deref().filter(|store| store.owns(key))
+    }
+
     /// Declines the statement if this is a worker's copy of a transaction.
     #[inline]
     pub(crate) fn require_gateway(&self, reason: DeclineReason) -> Result<(), TxnError> {

@@ -50,6 +50,11 @@ impl Sequences {
         sequence: &Sequence,
         operation: Operation,
     ) -> Result<(Block, u64)> {
+        if let (Some(store), Operation::Take(count)) = (&options.temporary, operation)
+            && let Some(block) = store.take_values(sequence.id as Oid, count)
+        {
+            return Ok((block, 0));
+        }
         loop {
             let response = db.sequence(sequence, operation, &options.cancel).await?;
             if let Some(block) = response.block {
@@ -106,6 +111,11 @@ pub async fn set_position(
     sequence: &Sequence,
     position: SequenceState,
 ) -> Result<u64> {
+    if let Some(store) = &options.temporary
+        && store.with_counter(sequence.id as Oid, |_, own| *own = position).is_some()
+    {
+        return Ok(0);
+    }
     let mut attempt = 0;
     loop {
         let mut txn = db.begin(options.clone());
@@ -155,7 +165,15 @@ pub async fn read_positions(
 ) -> Result<BTreeMap<Oid, SequenceState>> {
     let mut txn = db.begin(options.clone());
     txn.begin_statement().await?;
-    let mut positions = BTreeMap::new();
+    let temporary = |sequence: &Sequence| {
+        options
+            .temporary
+            .as_ref()?
+            .with_counter(sequence.id as Oid, |_, position| (sequence.id as Oid, *position))
+    };
+    let mut positions: BTreeMap<Oid, SequenceState> = sequences.iter().filter_map(temporary).collect();
+    let mut sequences = sequences.to_vec();
+    sequences.retain(|sequence| !positions.contains_key(&(sequence.id as Oid)));
     for sequences in sequences.chunks(READ_BATCH) {
         let requests: Vec<_> =
             sequences.iter().map(|sequence| sequence.request(Operation::Read(()))).collect();

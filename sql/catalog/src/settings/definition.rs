@@ -520,7 +520,7 @@ static IMPLEMENTED: &[SettingDefinition] = &[
         "temp_buffers",
         "8MB",
         SettingKind::Int(100, 1073741823, Unit::Pages),
-        "Accepted for compatibility; temporary tables use the shared cache.",
+        "Memory for a session's temporary tables, as set when it creates the first one.",
     ),
     setting(
         "temp_file_limit",

@@ -115,6 +115,9 @@ impl Ddl<'_> {
         // New entries contain the primary key, as this binary encodes it.
         new.indexes[0].check_collation_version(new)?;
         let ids: Vec<Oid> = positions.iter().map(|position| new.indexes[*position].id).collect();
+        if new.is_temporary() {
+            self.add_temporary(new.id, Some(new))?;
+        }
         let has_fixed_snapshot = self.txn.keeps_snapshot();
         // Under SERIALIZABLE, reading a changed table at the snapshot would make the commit fail.
         let assumes_changes = self.isolation == Isolation::Serializable && !positions.contains(&0);
@@ -142,7 +145,7 @@ impl Ddl<'_> {
         if !LatestRowScan::new(old, self.txn).await?.has_any(self.txn).await? {
             return Ok(());
         }
-        let destination = match has_fixed_snapshot {
+        let destination = match has_fixed_snapshot || new.is_temporary() {
             true => Destination::Transaction,
             false => Destination::Load(begin_building(self.node, self.txn, self.changes, &ids).await?),
         };
@@ -214,7 +217,7 @@ impl Ddl<'_> {
             self.check_overlaps(new, position).await?;
         }
         // Under READ COMMITTED, the next statement's snapshot is later than the load.
-        if self.isolation == Isolation::Serializable && !has_fixed_snapshot {
+        if self.isolation == Isolation::Serializable && !has_fixed_snapshot && !new.is_temporary() {
             let now = self.node.db().now().await?;
             self.txn.refresh_to(now).await?;
         }

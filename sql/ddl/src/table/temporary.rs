@@ -4,9 +4,7 @@
 //! overlays them on the node's catalog. Creating one therefore needs no catalog update in the
 //! cluster, invalidates no other session's plans and reserves no shared names.
 //!
-//! Their rows are stored like other rows. Their indexes are on the garbage list from the start,
-//! protected by a lock that the session holds. A collector that obtains this lock may clear them,
-//! because the session has ended or its node has failed.
+//! Their rows and sequence positions stay on the node, in a [`cairn_txn::TempStore`].
 //!
 //! The overlay omits anything that depends on an object that another session has dropped.
 
@@ -24,14 +22,13 @@ use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
 use crate::dependents::{remove_orphans, roles_in};
 use crate::user_type::with_committed_labels;
-use crate::{Ddl, SchemaChanges, garbage, name_lock};
+use crate::{Ddl, SchemaChanges, name_lock};
 
 /// A session's committed temporary relations.
 #[derive(Debug, Default)]
 pub struct TempRelations {
-    /// The OID of the session's lock, which protects the relations' data from the garbage
-    /// collector.
-    pub owner: Oid,
+    /// Whether the session has ever created a temporary object, and so has the schema.
+    pub has_schema: bool,
     /// The temporary relations, and the temporary routines.
     pub relations: BTreeMap<Oid, Descriptor>,
 }
@@ -47,19 +44,17 @@ impl TempRelations {
         self.relations.values().flat_map(roles_in).collect()
     }
 
-    /// Returns the ids of these relations that are on the garbage list, unless a collector has
-    /// removed them.
-    pub fn garbage_ids(&self) -> Vec<Oid> {
-        self.relations.values().flat_map(storage_ids).collect()
+    /// Returns the ids that these objects have in the session's store.
+    pub fn stored_ids(&self) -> BTreeSet<Oid> {
+        let tables = self.relations.values().filter_map(Descriptor::as_table);
+        self.relations.keys().copied().chain(tables.flat_map(|table| storage_ids(table))).collect()
     }
 }
 
-/// Returns the ids under which a temporary relation stores data: those of its indexes, or of a
-/// sequence's state.
-fn storage_ids(object: &Descriptor) -> Vec<Oid> {
-    let Some(table) = object.as_table() else { return Vec::new() };
+/// Returns the ids of a relation's indexes, or of a sequence's state.
+fn storage_ids(table: &TableDesc) -> impl Iterator<Item = Oid> {
     let state = table.sequence.as_ref().map(|sequence| sequence.state_id);
-    table.indexes.iter().map(|index| index.id).chain(state).collect()
+    table.indexes.iter().map(|index| index.id).chain(state)
 }
 
 impl SchemaChanges {
@@ -91,13 +86,13 @@ impl SchemaChanges {
                 None => drop(relations.remove(id)),
             }
         }
-        let temporary = Arc::new(TempRelations { owner: self.temporary.owner, relations });
+        let temporary = Arc::new(TempRelations { has_schema: self.temporary.has_schema, relations });
         SchemaChanges { temporary, count: self.count + 1, ..SchemaChanges::default() }
     }
 
     /// Adds the session's temporary schema and relations to a catalog.
     pub(crate) fn overlay(&self, catalog: &mut Catalog) {
-        if self.temporary.owner != 0 {
+        if self.temporary.has_schema {
             catalog.put(SchemaDesc::new(oids::TEMPORARY, catalog.database, "pg_temp", oids::POSTGRES_ROLE));
         }
         self.temporary.relations.values().for_each(|table| catalog.put(table.clone()));
@@ -170,15 +165,17 @@ impl Ddl<'_> {
         }
     }
 
-    /// Adds the new storage ids of a temporary relation to the garbage list.
-    pub(crate) async fn list_temporary(&mut self, object: &Descriptor) -> Result<()> {
-        let catalog = self.catalog();
-        let already_listed: Vec<Oid> = catalog.get(object.id).map_or_else(Vec::new, storage_ids);
-        let reason = garbage::GarbageReason::Temporary(self.changes.temporary.owner);
-        for id in storage_ids(object) {
-            if !already_listed.contains(&id) {
-                garbage::list(self.txn, id, reason).await?;
-            }
+    /// Adds a temporary object to the session's store, with the storage of its `relation`.
+    pub(crate) fn add_temporary(&self, id: Oid, relation: Option<&TableDesc>) -> Result<()> {
+        let store = self
+            .txn
+            .options
+            .temporary
+            .as_ref()
+            .ok_or_else(|| SqlError::unsupported("a temporary object of this kind"))?;
+        relation.into_iter().flat_map(storage_ids).chain([id]).for_each(|id| store.add(id));
+        if let Some(sequence) = relation.and_then(|relation| relation.sequence.as_ref()) {
+            store.add_sequence(sequence.counter());
         }
         Ok(())
     }

@@ -1,11 +1,14 @@
 //! Temporary files for spilling, and the enforcement of `temp_file_limit`.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use cairn_kv::env::{Disk, DiskFile};
+use cairn_sql_catalog::rowenc::bucket::index_of;
+use cairn_sql_catalog::rowenc::{EXISTENCE_LOCK, OBJECT_LOCK};
 use cairn_sql_catalog::system::database_stats::DatabaseStats;
-use cairn_sql_types::{Result, SqlError, SqlState};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState};
+use cairn_txn::TempStore;
 
 use crate::{Context, ExecEnv, MemoryAccount};
 
@@ -18,12 +21,34 @@ pub struct TempSpace {
     /// Total size of the files that exist.
     bytes: AtomicU64,
     stats: Arc<DatabaseStats>,
+    tables: OnceLock<Arc<TempStore>>,
 }
 
 impl TempSpace {
     /// Creates an account that also counts its files in `stats`.
     pub fn new(stats: Arc<DatabaseStats>) -> TempSpace {
-        TempSpace { bytes: AtomicU64::new(0), stats }
+        TempSpace { bytes: AtomicU64::new(0), stats, tables: OnceLock::new() }
+    }
+
+    /// Returns the storage of the session's temporary relations, if it has ever had any.
+    pub fn tables(&self) -> Option<&Arc<TempStore>> {
+        self.tables.get()
+    }
+
+    /// Creates that storage, with `memory` bytes for pages, unless it exists. As in PostgreSQL,
+    /// `temp_file_limit` does not apply to it.
+    pub fn create_tables(&self, node: &ExecEnv, memory: usize) -> &Arc<TempStore> {
+        fn object_of(key: &[u8]) -> Option<Oid> {
+            match key {
+                [OBJECT_LOCK, id @ ..] => id.try_into().ok().map(Oid::from_be_bytes),
+                [EXISTENCE_LOCK, locked @ ..] => index_of(locked),
+                _ => index_of(key),
+            }
+        }
+        self.tables.get_or_init(|| {
+            let name = format!("{PREFIX}{}", node.next_temp_file());
+            Arc::new(TempStore::new(node.db().store().env().temporary.clone(), name, memory, object_of))
+        })
     }
 }
 

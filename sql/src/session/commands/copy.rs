@@ -76,7 +76,6 @@ async fn try_copy(
                     .hint("Use INSERT statements instead."));
             }
             session.admit_write("COPY FROM", || table.is_temporary())?;
-            session.verify_temp_lock().await?;
             let tables: Vec<_> = std::iter::once(table).chain(constraints.used_tables()).collect();
             for table in tables {
                 if !lock_for_copy(session, table).await? {
@@ -150,7 +149,7 @@ async fn lock_for_copy(session: &mut Session, table: &Arc<TableDesc>) -> Result<
     if catalog.table(table.id).is_none_or(|now| now.version != table.version) {
         return Ok(false);
     }
-    if table.layout_changed_at > txn.txn.read_ts().await? {
+    if !table.is_temporary() && table.layout_changed_at > txn.txn.read_ts().await? {
         return txn.use_newer_table(&node, table, LockStrength::RowExclusive).await;
     }
     Ok(true)

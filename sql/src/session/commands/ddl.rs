@@ -222,7 +222,10 @@ pub(crate) async fn run_blocking_ddl(
     if session.txn.as_ref().is_some_and(|t| t.options.read_only) {
         return Err(read_only_error(ddl_command_tag(utility)));
     }
-    session.node.refresh_catalog(&session.cancel).await?;
+    // At the top level, `run_utility` has just refreshed the catalog for these statements.
+    if session.routines.is_nested() || !matches!(utility, Utility::CreateTable(_) | Utility::DropTable(_)) {
+        session.node.refresh_catalog(&session.cancel).await?;
+    }
     // The catalog is current, so the types of statements prepared against it were correct
     // before this change.
     let version = session.derived().version;
@@ -275,9 +278,6 @@ async fn try_schema_change(
     // One statement covers the triggers and the query that fills a table, so a retry repeats
     // all of it.
     session.txn.as_deref_mut().expect("the caller opened one").txn.begin_statement().await?;
-    // Check first: after a rewrite it would be impossible to tell that a temporary table had
-    // been collected.
-    session.verify_temp_lock().await?;
     // The new table's columns come from the plan, so validate that before anything is created.
     if let Utility::CreateTable(new) = utility
         && let Some(query) = &new.query
@@ -292,7 +292,7 @@ async fn try_schema_change(
         fire_truncate(session, truncate, TriggerTiming::Before).await?;
     }
     if creates_temporary(utility) {
-        session.begin_temporary().await?;
+        session.begin_temporary();
     }
     if catalog_for_event_triggers(session, utility).is_some() {
         session.fire_event(CommandEvent::Start, ddl_command_tag(utility), Vec::new()).await?;

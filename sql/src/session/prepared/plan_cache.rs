@@ -178,6 +178,12 @@ impl Executable {
         self.calls_routines || self.plan.reads_with_side_effects
     }
 
+    /// Returns whether it needs no snapshot, because all its tables, if any, are temporary.
+    pub fn reads_only_temporary_keys(&self) -> bool {
+        !(self.may_leak() || self.reads_catalog || self.reads_other_keys)
+            && self.tables.iter().all(|table| table.is_temporary())
+    }
+
     /// Returns whether its first access to a table, if any, is a row lock.
     pub fn locks_first(&self, bulk_threshold_rows: u64) -> bool {
         match (&self.direct, &self.plan.root.op) {

@@ -155,7 +155,12 @@ impl Session {
         }
         let db = self.node.db();
         // Ignore read errors here; the statement itself will report them.
-        let size = |index| cairn_sql_catalog::rowenc::size::index_size_in_files(db, index).unwrap_or(0);
+        let size = |index: cairn_sql_catalog::rowenc::bucket::IndexStorage| {
+            let temporary = self.temp_space.tables().and_then(|store| store.size(index.id));
+            temporary.unwrap_or_else(|| {
+                cairn_sql_catalog::rowenc::size::index_size_in_files(db, index).unwrap_or(0)
+            })
+        };
         executable
             .tables
             .iter()

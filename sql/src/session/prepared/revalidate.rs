@@ -48,6 +48,26 @@ impl Session {
         self.txn.as_deref_mut().expect("checked above").unvalidated = Some(planned_with);
     }
 
+    /// Returns whether a plan uses only temporary objects of the login role, so that no schema
+    /// change by another session can affect it.
+    pub(crate) fn is_session_local(&self, executable: &Executable) -> bool {
+        let Some(view) = self.derived.as_ref().map(|derived| &derived.view) else { return false };
+        let is_own = |id: Oid| {
+            let is_builtin = id < cairn_sql_catalog::FIRST_USER_OID;
+            view.catalog.get(id).map_or(is_builtin, |object| {
+                is_builtin || object.is_temporary() && object.owner == self.login.id
+            })
+        };
+        executable.reads_only_temporary_keys()
+            && executable.reads.get().is_some()
+            && executable.plan.roles.is_none()
+            && executable.plan.catalog_use == CatalogUse::Nothing
+            && view.acting.current.id == self.login.id
+            && !executable.may_use_any_object(&view.catalog)
+            && executable.tables.iter().all(|table| view.catalog.ancestors(table).into_iter().all(is_own))
+            && executable.used_objects(&view.catalog).into_iter().all(is_own)
+    }
+
     /// Takes the scheduled revalidation, if any. Returns `None` if the statement failed with an
     /// `error` that reveals nothing about the data, such as a cancellation.
     pub(crate) fn take_revalidation(&mut self, error: Option<&SqlError>) -> Option<Arc<SessionContext>> {

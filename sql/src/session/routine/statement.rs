@@ -14,8 +14,8 @@ use cairn_sql_parser::ast::{Execute, Statement};
 use cairn_sql_planner::plan::variables::Variables;
 use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, Utility};
 use cairn_sql_types::{Datum, Field, TextContext, Type};
-use cairn_txn::View;
 use cairn_txn::shipping::DeclineReason;
+use cairn_txn::{ReadView, View};
 
 use super::frame::Frame;
 use super::prepare::PreparedFragment;
@@ -250,7 +250,10 @@ impl Session {
             // Without this, a long loop would accumulate read points in the transaction.
             self.prune_read_points(None);
             let txn = self.txn.as_deref_mut().expect("routines run in transactions");
-            let view = txn.txn.view().await?;
+            let view = match executable.reads_only_temporary_keys() {
+                true => ReadView::of_own_writes(&mut txn.txn.writes),
+                false => txn.txn.view().await?,
+            };
             let _point = Some(self.routines.register_read_point(view.point()));
             running.view = Some(view);
             return Ok((NestedRows { columns, running: Some(running), _point, ..NestedRows::empty() }, 0));

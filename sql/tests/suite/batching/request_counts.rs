@@ -213,7 +213,7 @@ fn a_long_cascade_needs_no_requests_per_level() {
 }
 
 #[test]
-fn a_small_temporary_table_is_filled_without_intents() {
+fn a_temporary_table_needs_no_log_entries() {
     let cluster = Cluster::new(0, config());
     cluster.run(async {
         let nodes = start(&cluster, SCHEMA, &[]).await;
@@ -225,7 +225,7 @@ fn a_small_temporary_table_is_filled_without_intents() {
         let before = applied();
         client.sql("CREATE TEMP TABLE second AS TABLE plain; UPDATE second SET v = 1").await;
         cluster.sleep_ms(100).await;
-        assert_eq!(applied() - before, 1);
+        assert_eq!(applied(), before);
         assert_eq!(client.sql("SELECT sum(v) FROM second").await, ["200"]);
     });
 }

@@ -104,8 +104,7 @@ fn an_advisory_lock_costs_one_trip_to_take_and_one_to_release() {
 #[test]
 fn a_loop_doubles_its_sequence_reservations() {
     with_clients(&[], async |cluster, mut client, mut other| {
-        // READ COMMITTED would also request a snapshot for each nested statement.
-        client.sql("CREATE SEQUENCE s; SET default_transaction_isolation = 'repeatable read'").await;
+        client.sql("CREATE SEQUENCE s").await;
         let block = "DO 'BEGIN FOR i IN 1..500 LOOP PERFORM nextval(''s''); END LOOP; END'";
         let found = trips(cluster, &mut client, &[block]).await;
         assert!(found[0] <= 30, "{found:?}");
@@ -132,5 +131,59 @@ fn a_setting_makes_read_only_transactions_follower_reads() {
         client.sql("BEGIN; COPY (SELECT 1 / (v - 1) FROM a WHERE id = 1) TO STDOUT; COMMIT").await;
         cluster.sleep_ms(5_100).await;
         assert_eq!(client.sql(query).await, ["1"]);
+    });
+}
+
+#[test]
+fn a_rollback_to_a_savepoint_withdraws_the_lock_that_timed_out() {
+    for splits in [&[][..], &[("a", 10)]] {
+        with_clients(splits, async |_, mut client, mut other| {
+            for statement in ["UPDATE a SET v = 1 WHERE id = 11", "SELECT v FROM a WHERE id = 11"] {
+                client.sql(statement).await;
+                other.sql("BEGIN; LOCK a").await;
+                client.sql("BEGIN; SET LOCAL lock_timeout = 50; SAVEPOINT s").await;
+                assert_eq!(client.run(statement).await.unwrap_err().state().as_str(), "55P03");
+                client.sql("ROLLBACK TO s; UPDATE b SET v = 1 WHERE id = 1").await;
+                other.sql("ROLLBACK").await;
+                client.sql(statement).await;
+                assert_eq!(other.run("BEGIN; LOCK a NOWAIT").await.unwrap_err().state().as_str(), "55P03");
+                futures_util::join!(client.sql("COMMIT"), other.sql("ROLLBACK"));
+            }
+        });
+    }
+}
+
+#[test]
+fn temporary_rows_cost_no_trips() {
+    // DDL checks for new privileges and event triggers.
+    let (statements, expected): (Vec<&str>, Vec<u64>) = [
+        ("CREATE TEMP TABLE own (id serial PRIMARY KEY, v int UNIQUE)", 1),
+        ("INSERT INTO own (v) VALUES (0)", 0),
+        ("INSERT INTO own (v) SELECT generate_series(1, 1500)", 0),
+        ("UPDATE own SET v = -v WHERE id > 10", 0),
+        ("SELECT v FROM own WHERE id = 1", 0),
+        ("SELECT count(*) FROM own", 0),
+        ("DELETE FROM own WHERE v = 5", 0),
+        ("DROP TABLE own", 1),
+    ]
+    .into_iter()
+    .unzip();
+    for splits in [&[][..], &[("a", 10)]] {
+        with_clients(splits, async |cluster, mut client, _| {
+            assert_eq!(trips(cluster, &mut client, &statements).await, expected);
+            client.sql("BEGIN; UPDATE a SET v = 1 WHERE id = 11").await;
+            assert_eq!(trips(cluster, &mut client, &statements).await, expected);
+        });
+    }
+}
+
+#[test]
+fn an_unknown_outcome_ends_a_session_that_wrote_temporary_rows() {
+    with_clients(&[], async |cluster, mut client, _| {
+        client.sql("CREATE TEMP TABLE own (v int)").await;
+        client.sql("BEGIN; INSERT INTO own VALUES (1); UPDATE a SET v = 1 WHERE id = 1").await;
+        cluster.isolate((cluster.wait_for_leader(100).await + 2) % NODES);
+        assert_eq!(client.run("COMMIT").await.unwrap_err().state().as_str(), "40003");
+        assert_eq!(client.run("TABLE own").await.unwrap_err().state().as_str(), "57P01");
     });
 }

@@ -57,7 +57,7 @@ impl Txn {
     /// one must serialize before a transaction that has already committed.
     #[boxed]
     pub(crate) async fn try_advance_to_now(&mut self) -> Result<(), TxnError> {
-        let is_due = self.has_writes() && !self.snapshot.is_pending();
+        let is_due = self.has_replicated_writes() && !self.snapshot.is_pending();
         let Some(leaseholder) = self.only_leaseholder().filter(|_| is_due) else { return Ok(()) };
         let now = self.db.now().await?;
         let checked = self.check_reads_at(&leaseholder, now).await;

@@ -62,7 +62,7 @@ impl Txn {
         self.participants.last_used_mut().participant.set_early_ack(early_ack);
         // A commit cannot be repeated after a catalog change.
         self.locks.set_plan_validator(None);
-        let is_read_only = !self.has_writes();
+        let is_read_only = !self.has_replicated_writes();
         let may_move = !self.db.store().is_alone();
         let result = following_moves!(
             self,
@@ -100,7 +100,7 @@ impl Txn {
         {
             self.flush_buffer(true).await?;
         }
-        if self.db.is_multi_shard() && self.has_writes() && self.relies_on_other_shards() {
+        if self.db.is_multi_shard() && self.has_replicated_writes() && self.relies_on_other_shards() {
             self.check_partial_changes().await?;
         }
         // A commit consumes the buffer. One that fails because of a move has had no effect.
@@ -150,7 +150,7 @@ impl Txn {
     }
 
     pub(crate) async fn commit_writes(&mut self) -> Result<Timestamp, TxnError> {
-        if self.has_writes() && !self.commit_floor().is_zero() {
+        if self.has_replicated_writes() && !self.commit_floor().is_zero() {
             // Requests carry this clock, so every leaseholder's clock passes the floor. That is
             // enough for commits that take the current time, such as those of intents.
             self.db.store().hlc().observe(self.commit_floor());
@@ -284,6 +284,7 @@ impl Txn {
         self.write_candidates.clear();
         self.leased.clear();
         self.writes.discard();
+        self.options.temporary.iter().for_each(|store| store.finish(self.id, self.serial_position.is_some()));
         state.clear_reads();
         state.unpin();
         post_commit

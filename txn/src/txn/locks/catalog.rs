@@ -150,6 +150,14 @@ impl Txn {
         Ok(())
     }
 
+    /// Withdraws the table locks that a failed statement has left deferred.
+    pub(crate) fn cancel_table_locks(&mut self) {
+        (self.locks.deferred, self.locks.precede_reads) = (None, false);
+        for state in self.participants.iter_mut() {
+            state.participant.cancel_deferred_locks(|key| self.db.config.is_catalog_lock(key));
+        }
+    }
+
     /// Takes the deferred locks that must precede a read at `handle`. If `may_carry`, it can
     /// instead leave them to that read's request, and then returns true.
     #[boxed]

@@ -81,6 +81,9 @@ impl Txn {
     /// Unlike a row lock, it survives [`Txn::rollback_to`], because plans and reads made under it
     /// may still be in use. The exception is an existence lock ([`Txn::check_references`]).
     pub async fn lock(&mut self, key: &[u8], lock: impl Into<Locking>) -> Result<(), TxnError> {
+        if self.options.is_temporary(key) {
+            return self.check_running();
+        }
         let lock: Locking = lock.into();
         if let Some(referenced) =
             self.db.config.existence_lock_prefix.and_then(|prefix| key.strip_prefix(&[prefix]))
@@ -111,6 +114,9 @@ impl Txn {
 
     /// Locks a row key, whether or not the row exists. Waits for conflicting holders.
     pub async fn lock_row(&mut self, key: &[u8], lock: impl Into<Locking>) -> Result<(), TxnError> {
+        if self.options.is_temporary(key) {
+            return self.check_running();
+        }
         let lock: Locking = lock.into();
         following_moves!(self, self.lock_row_once(key, lock).await)
     }
@@ -156,6 +162,9 @@ impl Txn {
     ) -> Result<Vec<usize>, TxnError> {
         /// Keys per request.
         const BATCH_SIZE: usize = 256;
+        if keys.iter().all(|key| self.options.is_temporary(key)) {
+            return Ok((0..limit.min(keys.len())).collect());
+        }
         self.check_writable()?;
         // A row that this selects must not be released later as unused.
         self.release_unused_locks().await?;
@@ -220,7 +229,7 @@ impl Txn {
         let was_observed = match self.participants[handle].locks.find(key, hash) {
             Some(lock) if lock.strengths() != retained => is_read && lock.observed.is_some(),
             // A request that has failed may have been granted.
-            None if self.intents.is_none() => false,
+            None if self.intents.is_none() && !self.options.is_temporary(key) => false,
             _ => return Ok(()),
         };
         let key = Bytes::copy_from_slice(key);

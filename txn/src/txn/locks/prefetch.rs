@@ -82,7 +82,8 @@ impl Txn {
     /// any earlier list. None may be a lock on a catalog object.
     ///
     /// The statement must call [`Txn::finish_expected_locks`] before it completes.
-    pub fn expect_locks(&mut self, locks: Vec<ExpectedLock>) {
+    pub fn expect_locks(&mut self, mut locks: Vec<ExpectedLock>) {
+        locks.retain(|lock| !self.options.is_temporary(&lock.key));
         if locks.len() < 2
             || !locks.iter().any(|lock| {
                 self.participants.is_remote_shard(&self.db, &self.options, self.shard_of(&lock.key))
@@ -149,7 +150,7 @@ impl Txn {
         let handle = self.last_used();
         self.check_running()?;
         let mut locks = Vec::new();
-        for (key, strength) in objects {
+        for (key, strength) in objects.into_iter().filter(|(key, _)| !self.options.is_temporary(key)) {
             self.check_may_lock(strength, LockKind::Object)?;
             if strength > LockStrength::RowExclusive
                 || self.shard_for_weak_lock(handle, &key, KeyHash::of(&key)) != handle.shard_id()

@@ -66,6 +66,7 @@ impl Txn {
             return Ok(None);
         };
         if self.writes.has_buffered_in(start, end, false)
+            || self.options.is_temporary(start)
             || self.snapshot.validates_scans()
             || self.read_lease_for(start, Read::PLAIN).is_some()
         {
@@ -86,6 +87,7 @@ impl Txn {
     pub fn has_local_copy(&self, start: &[u8], end: &[u8]) -> bool {
         let store = self.db.store();
         self.read_lease_for(start, Read::PLAIN).is_some()
+            || self.options.is_temporary(start)
             || store.ranges().covering(start, end).is_some() && !store.is_disk_exhausted()
     }
 
@@ -120,7 +122,7 @@ impl Txn {
         let is_in_scope = |(start, end): &(Bytes, Bytes)| self.is_in_declared_spans(start, Some(end));
         if !self.db.is_multi_shard()
             || self.intents.is_some()
-            || self.has_buffered_writes_in(others)
+            || self.has_private_rows_in(others)
             || !others.iter().all(is_in_scope)
         {
             return Ok(false);
@@ -172,7 +174,7 @@ impl Txn {
         self.check_running()?;
         let handle = self.route_to_key(&spans[0].0)?;
         let has_intents = self.has_intents_at(handle.shard_id()) || is_shared && self.intents.is_some();
-        if has_intents || self.has_buffered_writes_in(spans) {
+        if has_intents || self.has_private_rows_in(spans) {
             return Ok(None);
         }
         let mut at = ReadTime::New;
@@ -241,8 +243,10 @@ impl Txn {
         Ok(Some(response))
     }
 
-    fn has_buffered_writes_in(&self, spans: &[(Bytes, Bytes)]) -> bool {
-        spans.iter().any(|(start, end)| self.writes.has_buffered_in(start, end, false))
+    fn has_private_rows_in(&self, spans: &[(Bytes, Bytes)]) -> bool {
+        spans.iter().any(|(start, end)| {
+            self.options.is_temporary(start) || self.writes.has_buffered_in(start, end, false)
+        })
     }
 
     /// Records the parts of `spans` that precede `upto` as read. Routing to their shards also

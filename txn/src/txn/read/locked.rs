@@ -32,6 +32,10 @@ impl Txn {
     /// Locks a key and reads it.
     #[boxed]
     pub async fn get_locked(&mut self, key: &[u8], lock: Locking) -> Result<LockedVersion, TxnError> {
+        if let Some(store) = self.options.temp_store_of(key) {
+            let (value, _) = store.get(key, (self.id, self.writes.visible_seq(lock.sees_all_writes)))?;
+            return Ok(LockedVersion { value, changed_at: None });
+        }
         following_moves!(self, self.get_locked_once(key, lock).await)
     }
 
@@ -94,7 +98,9 @@ impl Txn {
             }
             found => found?.value,
         };
-        let is_own = self.intents.is_some() || self.writes.buffer().get(key, SeqNum::MAX).is_some();
+        let is_own = self.intents.is_some()
+            || self.options.is_temporary(key)
+            || self.writes.buffer().get(key, SeqNum::MAX).is_some();
         // Keep a lock that was already held, possibly from an earlier attempt of this statement.
         let should_unlock = !is_own && !was_held;
         if found.is_some() && should_unlock && !is_shared && self.unlock_existing_later(key) {
@@ -117,7 +123,7 @@ impl Txn {
     /// does not see, because a nested statement made it. `seen` is the value that the statement
     /// does see.
     pub async fn has_hidden_write(&mut self, key: &[u8], seen: Option<&Value>) -> Result<bool, TxnError> {
-        if self.intents.is_none() {
+        if self.intents.is_none() && !self.options.is_temporary(key) {
             return Ok(self.writes.buffer().get(key, SeqNum::MAX)
                 != self.writes.buffer().get(key, self.writes.read_seq()));
         }

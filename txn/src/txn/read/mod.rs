@@ -163,7 +163,9 @@ impl Txn {
             row
         };
         self.read(ReadTarget::Span(scan, row, &mut resume), read).await?;
-        self.report_read(read, |ts| ObservedRead::span(scan.part_before(resume.as_ref()), ts, seen));
+        if !self.options.is_temporary(&scan.start) {
+            self.report_read(read, |ts| ObservedRead::span(scan.part_before(resume.as_ref()), ts, seen));
+        }
         Ok(resume)
     }
 
@@ -190,8 +192,13 @@ impl Txn {
     #[boxed]
     pub async fn hidden_writes(&mut self, keys: &[Bytes]) -> Result<Vec<bool>, TxnError> {
         let read_seq = self.writes.read_seq();
-        let mut hidden: Vec<bool> =
-            keys.iter().map(|key| self.writes.buffer().is_written_after(key, read_seq)).collect();
+        let mut hidden = Vec::with_capacity(keys.len());
+        for key in keys {
+            hidden.push(match self.options.temp_store_of(key) {
+                Some(store) => store.get(key, (self.id, read_seq))?.1,
+                None => self.writes.buffer().is_written_after(key, read_seq),
+            });
+        }
         if self.intents.is_none() {
             return Ok(hidden);
         }
@@ -221,6 +228,7 @@ impl Txn {
         if self.db.config.contention_wait_micros == 0
             || self.options.read_only
             || !self.options.tracks_reads()
+            || self.options.is_temporary(key)
         {
             return Ok(());
         }
@@ -262,6 +270,9 @@ impl Txn {
             ReadTarget::Run(keys, ..) => (&keys[0][..], None),
             ReadTarget::Span(scan, ..) => (&scan.start[..], Some(scan)),
         };
+        if self.options.is_temporary(start) {
+            return self.read_temporary(target, read);
+        }
         if !is_reference && purpose != Purpose::CommitTimestamp {
             if let Some(lease) = self.read_lease_for(start, read) {
                 if self.may_read_copy(&lease, scan).await? {
@@ -313,6 +324,7 @@ impl Txn {
             ReadTarget::Run(keys, batch, row) => {
                 let end = keys.iter().position(|key| {
                     self.shard_of(key) != handle.shard_id()
+                        || self.options.is_temporary(key)
                         || !self.is_in_scope(handle, (&key[..], None), purpose)
                         || self.writes.buffered(key, read.sees_all_writes).is_some()
                 });
@@ -373,6 +385,25 @@ impl Txn {
         }
         self.rows_since_yield += chunk.rows;
         Ok(chunk)
+    }
+
+    fn read_temporary(&mut self, target: &mut ReadTarget<'_>, read: Read) -> Result<PointResult, TxnError> {
+        let store = self.options.temporary.as_deref().expect("the key is temporary");
+        let access = (self.id, self.writes.visible_seq(read.sees_all_writes));
+        let mut found = PointResult { is_own: true, ..PointResult::ABSENT };
+        match target {
+            ReadTarget::Key(key, _) => {
+                found.exists = store.get(key, access)?.0.map(|value| self.scratch = value.into()).is_some()
+            }
+            ReadTarget::Run(..) => {}
+            ReadTarget::Span(scan, row, resume) => {
+                **resume = store.scan(scan, access, &mut |key, value| {
+                    self.rows_since_yield += 1;
+                    row(key, value)
+                })?;
+            }
+        }
+        Ok(found)
     }
 
     /// Reads from a copy that covers the snapshot.

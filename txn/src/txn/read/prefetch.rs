@@ -62,7 +62,10 @@ impl Txn {
         self.maybe_yield(scans.len()).await;
         let (mut batches, mut handled) = (ShardBatches::<BatchedScan<'_>>::new(), scans.len());
         for (position, (scan, rows)) in scans.iter().enumerate() {
-            if scan.is_empty() || self.read_lease_for(&scan.start, read).is_some() {
+            if scan.is_empty()
+                || self.options.is_temporary(&scan.start)
+                || self.read_lease_for(&scan.start, read).is_some()
+            {
                 continue;
             }
             let (shard_id, part) = self.first_part(scan);

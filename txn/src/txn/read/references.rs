@@ -120,8 +120,9 @@ impl Txn {
         locks: Vec<Bytes>,
         read: Read,
     ) -> Result<Vec<bool>, TxnError> {
-        self.check_writable()?;
-        if injected!(self.db.config.faults, unlocked_references) {
+        if keys.iter().all(|key| self.options.is_temporary(key))
+            || injected!(self.db.config.faults, unlocked_references)
+        {
             let mut found = Vec::with_capacity(keys.len());
             let mut visit = |_: usize, value: Option<&[u8]>| {
                 found.push(value.is_some());
@@ -130,6 +131,7 @@ impl Txn {
             self.get_many(keys, read, &mut visit).await?;
             return Ok(found);
         }
+        self.check_writable()?;
         let mut found: Vec<bool> = keys.iter().map(|key| self.is_verified(key, read)).collect();
         let mut unverified: Vec<usize> = (0..keys.len()).filter(|position| !found[*position]).collect();
         unverified.retain(|&position| {

@@ -12,7 +12,7 @@ use cairn_raft::injected;
 use super::scope::SnapshotScope;
 use crate::error::{concurrent_update, leaseholder_changed};
 use crate::txn::moves::following_moves;
-use crate::{Isolation, Savepoint, Snapshot, Txn, TxnError};
+use crate::{Isolation, Savepoint, Snapshot, Txn, TxnError, Writes};
 
 /// The read position of a statement that continues after later statements have run, such as a
 /// portal that is fetched in batches (invariant `write-sequence-numbers`).
@@ -25,6 +25,12 @@ pub struct ReadView {
 }
 
 impl ReadView {
+    /// Like [`Txn::view`], for a statement that reads no replicated keys and so needs no snapshot.
+    pub fn of_own_writes(writes: &mut Writes) -> ReadView {
+        writes.mark(writes.read_seq());
+        ReadView { seq: writes.read_seq(), snapshot: None }
+    }
+
     /// Returns the point up to which the view sees the transaction's own writes.
     pub fn point(&self) -> Savepoint {
         Savepoint(self.seq)
@@ -213,8 +219,7 @@ impl Txn {
             snapshot = Some((self.read_ts().await?, self.snapshot.scope.clone()));
             self.snapshot.has_view = true;
         }
-        self.writes.mark(self.writes.read_seq());
-        Ok(ReadView { seq: self.writes.read_seq(), snapshot })
+        Ok(ReadView { snapshot, ..ReadView::of_own_writes(&mut self.writes) })
     }
 
     /// Returns a current timestamp for [`View::Latest`]. Under SERIALIZABLE this advances

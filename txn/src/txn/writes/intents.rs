@@ -17,6 +17,7 @@
 
 mod changed_rows;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -218,7 +219,9 @@ impl Txn {
             }
             outcome => outcome,
         };
-        if let Err(TxnError::Exists { key }) = &outcome {
+        if let Err(TxnError::Exists { key }) = &outcome
+            && !self.options.is_temporary(key)
+        {
             self.report(|| TxnEvent::Duplicate(key));
         }
         outcome
@@ -244,8 +247,8 @@ impl Txn {
     }
 
     async fn write_bulk(&mut self, rows: &[Row], condition: Precondition) -> Result<(), TxnError> {
-        self.prepare_bulk_write(rows).await?;
-        let mut rest = rows;
+        let rows = self.prepare_bulk_write(rows, condition).await?;
+        let mut rest = &rows[..];
         while !rest.is_empty() {
             self.follow_known_moves().await?;
             rest = &rest[following_moves!(self, self.write_next_rows(rest, condition).await)?..];
@@ -253,17 +256,33 @@ impl Txn {
         Ok(())
     }
 
-    /// Checks that `rows` may be written, and flushes the buffer.
-    async fn prepare_bulk_write(&mut self, rows: &[Row]) -> Result<(), TxnError> {
-        self.check_writable()?;
+    /// Checks that `rows` may be written, and flushes the buffer. Temporary rows are written at
+    /// once. Returns the rows that remain.
+    async fn prepare_bulk_write<'r>(
+        &mut self,
+        rows: &'r [Row],
+        condition: Precondition,
+    ) -> Result<Cow<'r, [Row]>, TxnError> {
+        let mut rows = Cow::Borrowed(rows);
+        if rows.iter().any(|(key, _)| self.options.is_temporary(key)) {
+            for (key, value) in std::mem::take(&mut rows).iter() {
+                if !self.options.is_temporary(key) {
+                    rows.to_mut().push((key.clone(), value.clone()));
+                } else if condition == Precondition::Absent && self.is_duplicate_key(key).await? {
+                    return Err(TxnError::Exists { key: key.clone() });
+                } else {
+                    self.write_temporary(key, value.as_ref())?;
+                }
+            }
+        }
         if rows.is_empty() {
             // Leave the buffer as it is.
-            return Ok(());
+            return Ok(rows);
         }
+        self.check_writable()?;
         self.db.check_disk_space(rows.last().map(|(key, _)| &key[..]))?;
         assert!(rows.is_sorted_by(|a, b| a.0 < b.0), "keys must be ascending and distinct");
-        for (key, value) in rows {
-            self.check_key_writable(key)?;
+        for (key, value) in rows.iter() {
             check_size(key, value.as_ref().map_or(0, Bytes::len))?;
             if value.is_none() {
                 self.verified_keys.delete(key, self.writes.seq);
@@ -273,7 +292,7 @@ impl Txn {
         self.writes.commit_no_earlier_than(self.writes.started_at);
         self.flush_buffer(false).await?;
         self.writes.update_read_points();
-        Ok(())
+        Ok(rows)
     }
 
     /// Writes the leading rows that belong to one shard, and returns their number.

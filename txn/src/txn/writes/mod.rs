@@ -17,7 +17,6 @@ use cairn_kv::probe::TxnEvent;
 use cairn_kv::tunable;
 use cairn_kv::version::in_span;
 
-use super::KeyFilter;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::state::buffer::{BufferEntry, BufferedValue, ReadPoints, WriteBuffer};
 use crate::state::forwarding::{DeletedKeys, OwnForwardings};
@@ -65,8 +64,6 @@ pub struct Writes {
     started_at: Timestamp,
     /// Lower bound of the commit timestamp. Only grows.
     min_commit_ts: Timestamp,
-    /// See [`Writes::exempt_from_read_only`].
-    exempt_keys: Option<KeyFilter>,
     /// Set by the first [`Txn::append_log`].
     log: Option<Box<ChangeLog>>,
     /// The number of the next entry of [`Txn::forward_row`].
@@ -87,12 +84,6 @@ impl Writes {
     #[inline]
     pub fn seq(&self) -> SeqNum {
         self.seq
-    }
-
-    /// Lets a read-only transaction write the keys that `is_exempt` accepts, and lock any row. This
-    /// replaces an earlier exemption, and has no effect on a historical transaction.
-    pub fn exempt_from_read_only(&mut self, is_exempt: impl Fn(&[u8]) -> bool + Send + Sync + 'static) {
-        self.exempt_keys = Some(Box::new(is_exempt));
     }
 
     /// Makes the running statement's writes so far visible to its later reads, like PostgreSQL's
@@ -235,8 +226,12 @@ impl Txn {
         value: BufferedValue,
         is_new: bool,
     ) -> Result<(), TxnError> {
+        if self.options.is_temporary(&key) {
+            // No other transaction follows a temporary row to its new key.
+            let is_forwarding = matches!(value, BufferedValue::LogEntry(_));
+            return if is_forwarding { Ok(()) } else { self.write_temporary(&key, value.value()) };
+        }
         self.check_writable()?;
-        self.check_key_writable(&key)?;
         cairn_kv::safeguard!(s50_write, self.db.check_disk_space(Some(&key[..])))?;
         let len = check_size(&key, value.value().map_or(0, Bytes::len))?;
         if self.writes.buffer.bytes() + len > self.db.config.max_buffer_bytes {
@@ -265,28 +260,31 @@ impl Txn {
 
     pub(crate) fn check_writable(&self) -> Result<(), TxnError> {
         self.check_running()?;
-        if self.options.read_only && self.writes.exempt_keys.is_none() || self.options.as_of.is_some() {
+        if self.options.read_only || self.options.as_of.is_some() {
             return Err(TxnError::ReadOnly);
         }
         Ok(())
     }
 
-    #[inline]
-    pub(crate) fn check_key_writable(&self, key: &[u8]) -> Result<(), TxnError> {
-        if self.options.read_only && self.writes.exempt_keys.as_ref().is_none_or(|is_exempt| !is_exempt(key))
-        {
-            return Err(TxnError::ReadOnly);
-        }
-        Ok(())
+    fn write_temporary(&mut self, key: &[u8], value: Option<&Bytes>) -> Result<(), TxnError> {
+        self.check_running()?;
+        check_size(key, value.map_or(0, Bytes::len))?;
+        self.writes.update_read_points();
+        self.writes.last_written_seq = self.writes.seq;
+        let store = self.options.temporary.as_deref().expect("the key is temporary");
+        Ok(store.write(
+            key,
+            value.map(|value| &value[..]),
+            (self.id, self.writes.seq),
+            &self.writes.read_points,
+        )?)
     }
 
     #[inline]
     pub(crate) fn check_may_lock(&self, strength: LockStrength, kind: LockKind) -> Result<(), TxnError> {
         // A read-only transaction may lock objects, except for a schema change.
         let would_write = strength == LockStrength::SchemaChange
-            || kind != LockKind::Object
-                && strength > LockStrength::Share
-                && self.writes.exempt_keys.is_none();
+            || kind != LockKind::Object && strength > LockStrength::Share;
         if self.options.read_only && would_write || self.options.as_of.is_some() {
             return Err(TxnError::ReadOnly);
         }
@@ -294,6 +292,11 @@ impl Txn {
     }
 
     pub fn has_writes(&self) -> bool {
+        self.has_replicated_writes()
+            || self.options.temporary.as_ref().is_some_and(|store| store.writer() == Some(self.id))
+    }
+
+    pub(crate) fn has_replicated_writes(&self) -> bool {
         !self.writes.buffer.is_empty()
             || self.intents.is_some()
             || self.writes.log.as_ref().is_some_and(|log| !log.is_empty())

@@ -116,7 +116,8 @@ impl Writes {
 
 impl Txn {
     /// Undoes all writes after `savepoint` and releases the row and existence locks taken since.
-    /// Keys that were written as intents stay locked until the transaction ends.
+    /// Keys that were written as intents stay locked until the transaction ends. Locks that are
+    /// still [deferred](Txn::defer_locks) are withdrawn.
     ///
     /// Reads made after the savepoint still count. That includes versions observed under the
     /// released locks: they were protected by the lock so far, and now become ordinary reads
@@ -127,6 +128,7 @@ impl Txn {
     #[boxed]
     pub async fn rollback_to(&mut self, savepoint: Savepoint) -> Result<(), TxnError> {
         self.undo_writes(savepoint);
+        self.cancel_table_locks();
         self.finish_expected_locks().await?;
         following_moves!(self, self.release_locks_since(savepoint).await)
     }
@@ -155,6 +157,7 @@ impl Txn {
         }
         self.report(|| TxnEvent::Undo(savepoint.0));
         self.writes.buffer.rollback_to(savepoint.0);
+        self.options.temporary.iter().for_each(|store| store.rollback_to((self.id, savepoint.0)));
         self.writes.log.iter_mut().for_each(|log| log.rollback_to(savepoint.0));
         self.writes.own_forwardings.iter_mut().for_each(|own| own.rollback_to(savepoint.0));
         self.verified_keys.clear();

@@ -14,9 +14,6 @@ use crate::{TxnError, Writes};
 impl Writes {
     /// Deferred items are not included.
     pub(crate) fn export(&self) -> Result<WritesState, DeclineReason> {
-        if self.exempt_keys.is_some() {
-            return Err(DeclineReason::LocalCatalog);
-        }
         let buffer = self
             .buffer
             .iter()

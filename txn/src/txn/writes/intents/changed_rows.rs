@@ -38,8 +38,8 @@ impl Txn {
     #[boxed]
     pub async fn update_except_changed(&mut self, rows: &[Row]) -> Result<Vec<Bytes>, TxnError> {
         assert!(self.options.rechecks_rows(), "the other levels fail on a changed row");
-        self.prepare_bulk_write(rows).await?;
-        let (mut rest, mut changed, mut limit, mut run) = (rows, Vec::new(), usize::MAX, 1);
+        let rows = self.prepare_bulk_write(rows, Precondition::Unchanged).await?;
+        let (mut rest, mut changed, mut limit, mut run) = (&rows[..], Vec::new(), usize::MAX, 1);
         while !rest.is_empty() {
             self.check_running()?;
             self.follow_known_moves().await?;
