@@ -87,7 +87,7 @@ impl IndexCursor {
             }
             let marked = |span: Span| (span.clone(), span.is_in_all_buckets(index));
             let pending = spans.drain(..).map(marked).collect();
-            let buckets = access.buckets(index, eval, row)?;
+            let buckets = access.buckets(index, eval, row);
             let is_ordered = (!access.is_unordered || access.search().is_some()) && buckets.count() > 1;
             fan_out = Some(Box::new(FanOut { pending, is_ordered, buckets, merge: None, entries: 0 }));
         }

@@ -193,7 +193,7 @@ impl Search {
         };
         if let Some((effort, point)) = plan.effort(cx.eval).zip(reader.space.point(&search.query)) {
             let parts =
-                reader.parts(plan.access.buckets(&reader.layout.indexes[plan.position], cx.eval, &[])?);
+                reader.parts(plan.access.buckets(&reader.layout.indexes[plan.position], cx.eval, &[]));
             // Each bucket clusters a thinner sample of the rows, so more candidates need ranking.
             search.min_ranked *= parts.len().isqrt().max(1);
             IndexReader::prefetch(cx.txn, &parts).await?;

@@ -227,19 +227,20 @@ impl AccessPlan {
         Ok(ranges.into_iter().map(|(start, end)| Span { start: start.into(), end: end.into() }).collect())
     }
 
-    /// Returns the buckets of `index` that can have matching rows.
-    pub fn buckets(&self, index: &IndexLayout, eval: &EvalContext, row: &[Datum]) -> Result<BucketSet> {
+    /// Returns the buckets of `index` that can have matching rows. If their condition fails, that is
+    /// all of them: the filter raises the error if a row reaches it, as on an ordinary table.
+    pub fn buckets(&self, index: &IndexLayout, eval: &EvalContext, row: &[Datum]) -> BucketSet {
         let (Some(condition), Some(column)) = (&self.buckets, index.bucket_key) else {
-            return Ok(BucketSet::ALL);
+            return BucketSet::ALL;
         };
-        Ok(match interrupt::catch(|| condition.evaluate(&[column], eval, row))? {
-            RangeCondition::Column(_, values)
+        match interrupt::catch(|| condition.evaluate(&[column], eval, row)) {
+            Ok(RangeCondition::Column(_, values))
                 if values.iter().all(|(start, end)| spans::is_single_value(start, end)) =>
             {
                 values.iter().map(|(element, _)| bucket_of_element(element)).collect()
             }
             _ => BucketSet::ALL,
-        })
+        }
     }
 
     /// Sets the first byte of each range that is confined to one bucket.
@@ -253,7 +254,7 @@ impl AccessPlan {
         if !index.storage().is_bucketed {
             return Ok(());
         }
-        let buckets = self.buckets(index, eval, row)?;
+        let buckets = self.buckets(index, eval, row);
         let otherwise = buckets.first_bytes().next().filter(|_| buckets.count() == 1).unwrap_or(DATA);
         for (start, end) in ranges {
             let len = index.set_bucket(start);

@@ -43,11 +43,9 @@ fn partition_key_conditions(
         .filter_map(|position| quals[position].take())
         .map(|quals| quals.condition)
         .collect();
-    out.push((!conditions.is_empty()).then_some(AccessPath {
-        conditions,
-        may_widen: true,
-        ..AccessPath::whole_index(0)
-    }));
+    let mut access = AccessPath { conditions, may_widen: true, ..AccessPath::whole_index(0) };
+    access.guard_operands(&predicates.iter().filter(|test| is_bound(test)).cloned().collect::<Vec<_>>());
+    out.push(access.is_keyed().then_some(access));
     for part in &partitions.parts {
         if let PartitionNode::Partitions(subpartitions) = part {
             partition_key_conditions(subpartitions, row, predicates, is_bound, text, out);
