@@ -482,8 +482,9 @@ async fn insert_on_conflict(
     writer.check_row(row, cx.eval)?;
     let arbiters = conflict.arbiters_in(target);
     let is_do_update = !conflict.assignments.is_empty();
+    let update_lock = is_do_update.then(|| conflict.lock_strength(target));
     let conflicting =
-        writer.find_conflict(cx.txn, state, row, arbiters.as_deref(), is_do_update, &cx.eval.text).await?;
+        writer.find_conflict(cx.txn, state, row, arbiters.as_deref(), update_lock, &cx.eval.text).await?;
     let Some((_, primary_key)) = conflicting else {
         let has_exclusions = writer.table.deferred_keys().any(|(_, key)| key.exclusion);
         if has_exclusions && writer.is_excluded(cx, row, arbiters.as_deref()).await? {
@@ -502,7 +503,7 @@ async fn insert_on_conflict(
     if state.has_changed(&key) {
         return Err(affected_twice_error());
     }
-    if conflict.lock_strength(target) == LockStrength::Exclusive {
+    if update_lock == Some(LockStrength::Exclusive) {
         cx.txn.lock_row(&key, LockStrength::Exclusive).await?;
     }
     let Some(value) = cx.txn.get_locked(&key, Locking::RECHECKED_UPSERT).await?.value else {

@@ -564,16 +564,18 @@ impl TableWriter {
 
     /// Finds an existing row that conflicts with `row` in a unique index. Returns the index
     /// position and that row's encoded primary key. `arbiters` restricts the indexes to check.
-    /// Locks keys as described for [`read_unique_key`].
+    /// Locks keys as described for [`read_unique_key`]. `update_lock` is the strength with which the
+    /// caller will lock the row, if it updates it.
     pub async fn find_conflict(
         &self,
         txn: &mut Txn,
         state: &mut WriteState,
         row: &[Datum],
         arbiters: Option<&[usize]>,
-        will_update: bool,
+        update_lock: Option<LockStrength>,
         text: &TextContext,
     ) -> Result<Option<(usize, Bytes)>> {
+        let will_update = update_lock.is_some();
         let is_arbiter = |position: usize| arbiters.is_none_or(|arbiters| arbiters.contains(&position));
         let mut key = std::mem::take(&mut state.key);
         key.clear();
@@ -591,9 +593,15 @@ impl TableWriter {
                 continue;
             }
             let mut entry = Vec::with_capacity(32);
-            if index.encode_entry(row, &primary_key, text, &mut entry)? == EntryKind::Unique
-                && let Some(other) = read_unique_key(txn, &entry, will_update).await?
-            {
+            if index.encode_entry(row, &primary_key, text, &mut entry)? != EntryKind::Unique {
+                continue;
+            }
+            let row_of = |primary_key: &[u8]| self.layout.key_of_row(primary_key);
+            let found = match update_lock {
+                Some(strength) => txn.get_entry_to_update(&entry, &row_of, strength).await,
+                None => txn.get_to_insert(&entry).await,
+            };
+            if let Some(other) = mark_spurious(txn, &entry, found.map_err(SqlError::from)).await? {
                 if self.table.indexes_after_snapshot.contains(&index.id) {
                     // Only the row itself shows whether the snapshot contains it.
                     read_unique_key(txn, &self.layout.key_of_row(&other), will_update).await?;
@@ -1085,7 +1093,12 @@ async fn read_unique_key(txn: &mut Txn, key: &[u8], will_update: bool) -> Result
     } else {
         txn.get_to_insert(key).await
     };
-    match found.map_err(SqlError::from) {
+    mark_spurious(txn, key, found.map_err(SqlError::from)).await
+}
+
+/// Marks a conflict in the read of a unique key if PostgreSQL would not report it.
+async fn mark_spurious(txn: &mut Txn, key: &[u8], found: Result<Option<Bytes>>) -> Result<Option<Bytes>> {
+    match found {
         Err(mut error) if error.fields().retryable && txn.options.has_strict_snapshot() => {
             // In PostgreSQL, a key that was deleted after the snapshot is free.
             error.fields_mut().is_spurious =

@@ -20,6 +20,9 @@ use crate::{
     Isolation, LockKind, LockStrength, Locking, OnNewer, Purpose, Read, RetryReason, Txn, TxnError, Value,
 };
 
+/// How often [`Txn::get_entry_to_update`] follows a row that moves while it waits.
+const MAX_ROW_WAITS: usize = 1_000;
+
 /// The result of [`Txn::get_locked`].
 pub struct LockedVersion {
     pub value: Option<Value>,
@@ -117,6 +120,56 @@ impl Txn {
             }
         }
         Ok(found)
+    }
+
+    /// Reads the unique index entry `key` with [`Locking::RECHECKED_UPSERT`]. If it exists, also
+    /// locks its row with `strength`. `row_of` maps an entry's value to the key of its row.
+    ///
+    /// A transaction that deletes or moves a row locks the row first and its entries afterwards. To
+    /// avoid a deadlock with it, this releases the entry while it waits for the row.
+    pub fn get_entry_to_update<'a>(
+        &'a mut self,
+        key: &'a [u8],
+        row_of: &'a (dyn Fn(&[u8]) -> Bytes + Sync),
+        strength: LockStrength,
+    ) -> cairn_kv::env::BoxFuture<'a, Result<Option<Value>, TxnError>> {
+        Box::pin(async move {
+            let row_lock = Locking { strength, ..Locking::RECHECKED_UPSERT };
+            let mut waits_left = if self.may_release_new_lock(key)? { MAX_ROW_WAITS } else { 0 };
+            let mut awaited: Option<Bytes> = None;
+            loop {
+                let entry = self.get_locked(key, Locking::RECHECKED_UPSERT).await?.value;
+                let row = entry.as_deref().map(row_of);
+                if let Some(former) = awaited.take().filter(|former| Some(former) != row.as_ref()) {
+                    self.release_lock(&former, StrengthSet::NONE, false).await?;
+                }
+                let Some(row) = row else { return Ok(None) };
+                match self.get_locked(&row, Locking { waits: waits_left == 0, ..row_lock }).await {
+                    Err(TxnError::LockTimeout) if waits_left > 0 => waits_left -= 1,
+                    locked => return locked.map(|_| entry),
+                }
+                self.release_lock(key, StrengthSet::NONE, false).await?;
+                let may_release_row = self.may_release_new_lock(&row)?;
+                if self.get_locked(&row, row_lock).await?.value.is_some() {
+                    awaited = may_release_row.then_some(row);
+                } else if may_release_row {
+                    // The holder of the entry may be about to move the row back.
+                    self.release_lock(&row, StrengthSet::NONE, false).await?;
+                }
+            }
+        })
+    }
+
+    /// Returns whether the transaction has certainly neither locked nor written `key`.
+    fn may_release_new_lock(&mut self, key: &[u8]) -> Result<bool, TxnError> {
+        if self.intents.is_some()
+            || self.options.is_temporary(key)
+            || self.writes.buffer().get(key, SeqNum::MAX).is_some()
+        {
+            return Ok(false);
+        }
+        let handle = self.route_to_key(key)?;
+        Ok(!self.holds_used_lock(handle, key))
     }
 
     /// Returns whether the transaction has a write to the locked `key` that the running statement
