@@ -27,7 +27,7 @@
 mod round_trip;
 pub(crate) mod support_file;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_kv::env::{Clock, NodeId};
@@ -168,6 +168,10 @@ pub struct StoreLiveness {
     pub(crate) own_disk: DiskStatus,
     /// The status that each other store last reported.
     pub(crate) peer_disks: BTreeMap<NodeId, DiskStatus>,
+    /// Whether this store's messages report that it is drained.
+    pub(crate) is_drained: bool,
+    /// The other stores that last reported so.
+    pub(crate) drained_peers: BTreeSet<NodeId>,
     /// Number of times that support for this store has started, with a new supporter incarnation or
     /// epoch.
     support_starts: u64,
@@ -223,6 +227,8 @@ impl StoreLiveness {
             round_trips: BTreeMap::new(),
             own_disk: DiskStatus::default(),
             peer_disks: BTreeMap::new(),
+            is_drained: false,
+            drained_peers: BTreeSet::new(),
             support_starts: 0,
             has_all_tombstones: persisted.has_all_tombstones,
         })
@@ -309,6 +315,7 @@ impl StoreLiveness {
             max_offset_micros: self.config.max_offset_micros,
             wall_micros: now.wall_micros,
             disk: self.own_disk,
+            is_drained: self.is_drained,
             ..LivenessMessage::default()
         }
     }
@@ -325,6 +332,11 @@ impl StoreLiveness {
             return None;
         }
         self.peer_disks.insert(from, message.disk);
+        if message.is_drained {
+            self.drained_peers.insert(from);
+        } else {
+            self.drained_peers.remove(&from);
+        }
         if message.echo_nanos != 0 {
             self.measure_offset(from, message, now);
         }

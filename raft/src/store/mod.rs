@@ -421,6 +421,17 @@ impl Store {
         self.inner.cluster.is_unresponsive(node, &*self.inner.env.clock)
     }
 
+    /// Reports in all further heartbeats that this node is drained.
+    pub fn set_drained(&self) {
+        self.inner.cluster.liveness.write().is_drained = true;
+    }
+
+    /// Returns whether this node is drained, or another one was at its last heartbeat.
+    pub fn is_drained(&self, node: NodeId) -> bool {
+        let liveness = self.inner.cluster.liveness.read();
+        liveness.drained_peers.contains(&node) || liveness.is_drained && node == self.inner.identity.store
+    }
+
     /// Returns whether this store currently supports `node` in store liveness.
     pub fn supports(&self, node: NodeId) -> bool {
         self.inner.cluster.liveness.read().supports(node).is_some()

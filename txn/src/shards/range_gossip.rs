@@ -13,7 +13,6 @@
 //!   digest.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -84,7 +83,7 @@ impl Router {
     /// Marks this node as drained: it transfers away every lease that it acquires, and reports this
     /// in gossip.
     pub fn set_drained(&self) {
-        self.is_drained.store(true, Ordering::Relaxed);
+        self.store().set_drained();
     }
 
     /// Asks `node` whether it is drained.
@@ -130,7 +129,7 @@ impl Router {
             Some(LedShard { shard_id, lease, sizes: leaseholder.and_then(|at| at.sizes_for(node)) })
         });
         let ranges = if digest(&known) == peer_digest { Vec::new() } else { Descriptors::of(&known).ranges };
-        let is_drained = self.is_drained.load(Ordering::Relaxed);
+        let is_drained = store.is_drained(self.node);
         GossipResponse {
             ranges,
             led_shards: led.collect(),

@@ -44,8 +44,6 @@ pub struct Router {
     pub(crate) is_multi_shard: AtomicBool,
     pub(super) remote_sizes: Mutex<RemoteSizes>,
     pub(super) allocator_report: Mutex<AllocatorReport>,
-    /// Whether this node transfers away every lease that it acquires.
-    pub(super) is_drained: AtomicBool,
     pub(crate) strong_lock_holders: StrongLockHolders,
 }
 
@@ -74,7 +72,6 @@ impl Router {
             is_multi_shard: AtomicBool::new(false),
             remote_sizes: Mutex::default(),
             allocator_report: Mutex::default(),
-            is_drained: AtomicBool::new(false),
             strong_lock_holders: StrongLockHolders::default(),
         }
     }

@@ -231,12 +231,14 @@ impl SqlNode {
         self.members.get()?().into_iter().find(|member| member.id == node).map(|member| member.sql_address)
     }
 
-    /// Returns the members that respond to this node and are not being decommissioned.
+    /// Returns the members that respond to this node and are neither drained nor leaving.
     pub(crate) fn live_nodes(&self) -> Vec<NodeEntry> {
         let mut members = self.members.get().map_or_else(Vec::new, |list| list());
         let own = members.first().map(|member| member.id);
         members.retain(|member| {
-            !member.is_leaving && (Some(member.id) == own || !self.db().store().is_unresponsive(member.id))
+            !member.is_leaving
+                && !self.db().store().is_drained(member.id)
+                && (Some(member.id) == own || !self.db().store().is_unresponsive(member.id))
         });
         members.sort_by_key(|member| member.id);
         members.dedup_by_key(|member| member.id);
