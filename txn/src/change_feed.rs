@@ -49,7 +49,7 @@ impl Db {
         Box::pin(async move {
             db.buffer_local_changes();
             let client = &db.first_shard.client;
-            let peers = client.peers().into_iter().filter(|node| !db.store().is_unresponsive(*node));
+            let peers = client.peers().into_iter().filter(|node| !db.store().is_unreachable(*node));
             let request = |node| client.call_node(node, RequestBody::BufferChanges(EmptyRequest {}));
             join_all(peers.map(request).collect::<Vec<_>>()).await;
         })

@@ -52,6 +52,8 @@ pub struct DbConfig {
     pub history_pin_span: Option<(Bytes, Bytes)>,
     /// Memory for recent changes while a [change feed](crate::change_feed) runs (default 64 MiB).
     pub change_buffer_bytes: usize,
+    /// Whether requests go through a third node while a link is down (default false).
+    pub relays_requests: bool,
     /// Number of rows that a scan fetches from a remote leaseholder first (default 64). The
     /// remainder is read from local replicas once they have caught up.
     pub remote_scan_rows: u32,
@@ -112,6 +114,7 @@ impl Default for DbConfig {
             subscribed_span: None,
             history_pin_span: None,
             change_buffer_bytes: 64 << 20,
+            relays_requests: false,
             remote_scan_rows: 64,
             requests_before_local_reads: 16,
             bulk_threshold_rows: 1_000,
@@ -245,6 +248,8 @@ pub struct TestingKnobs {
     pub serve_unowned_keys: bool,
     /// Keeps running a fragment for which its gateway no longer waits.
     pub keep_abandoned_fragments: bool,
+    /// Fences a gateway although a relay reaches it.
+    pub fence_relayed_gateway: bool,
     /// Runs a shipped statement that may commit under any lease, without looking for its marker.
     pub repeat_shipped_commit: bool,
     /// Does not return the reads of a shipped statement to its gateway.

@@ -394,6 +394,11 @@ impl StoreLiveness {
         self.round_trips.entry(from).or_default().record(Duration::from_nanos(round_trip));
     }
 
+    /// Returns the monotonic time at which `store` last responded to a request.
+    pub(crate) fn last_response_nanos(&self, store: NodeId) -> Option<u64> {
+        self.offsets.get(&store).map(|offset| offset.measured_nanos)
+    }
+
     /// Returns the estimated round-trip time to `store`, or zero if it has never responded.
     pub fn round_trip(&self, store: NodeId) -> Duration {
         self.round_trips.get(&store).map_or(Duration::ZERO, RoundTrips::estimate)

@@ -59,6 +59,7 @@ pub(crate) struct Cluster {
     pub(super) disk: Mutex<DiskMonitor>,
     pub(super) disk_signals: DiskSignals,
     pub(super) watchdog: Watchdog,
+    pub(super) relay_routes: Arc<super::RelayRoutes>,
     /// Whether the work queue refuses proposals. Every commit locks that queue, and a heartbeat
     /// must not wait for a session that was preempted while holding the lock.
     pub(super) is_closed: AtomicBool,
@@ -95,6 +96,7 @@ impl Cluster {
             disk: Mutex::default(),
             disk_signals: DiskSignals::default(),
             watchdog: Watchdog::default(),
+            relay_routes: Arc::default(),
             is_closed: AtomicBool::new(false),
             peers: RwLock::default(),
             members: RwLock::default(),

@@ -17,6 +17,7 @@ pub(crate) mod metrics;
 pub(crate) mod open;
 pub(crate) mod range_cache;
 mod ranges;
+mod reachability;
 pub(crate) mod replica_tombstone;
 mod split_merge;
 pub(crate) mod waiter;
@@ -55,6 +56,7 @@ use flush::FlushState;
 use metrics::StoreMetrics;
 use range_cache::RangeCache;
 pub use ranges::Ranges;
+pub use reachability::RelayRoutes;
 use waiter::CommitNotifier;
 
 /// Identifies a shard. Never reused.

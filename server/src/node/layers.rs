@@ -64,6 +64,7 @@ pub fn db_config() -> DbConfig {
         // The large objects of the built-in databases precede all tables.
         user_data_start: Some(key::index_prefix(large_object::storage_index_id(0)).to_vec().into()),
         contention_wait_micros: 500_000,
+        relays_requests: true,
         // The buffer counts against the budget, and must leave room for statements.
         change_buffer_bytes: DbConfig::default()
             .change_buffer_bytes

@@ -321,7 +321,10 @@ impl LeaseholderClient {
         // The store has no liveness information about a node with which it shares no shard, such as
         // a replaced one.
         let is_unresponsive = self.unresponsive.lock().contains(&node);
-        if !is_unresponsive || self.store.supports(node) {
+        if !is_unresponsive
+            || self.store.supports(node)
+            || self.store.relay_routes().relay_for(node).is_some()
+        {
             return call.await;
         }
         // Continue in the background: a late response still shows that the node is back.
@@ -426,7 +429,7 @@ impl LeaseholderClient {
     fn hint(&self) -> Option<NodeId> {
         match self.hints {
             LeaseholderHint::FromStore => {
-                self.store.leaseholder_hint(self.shard_id).filter(|node| !self.store.is_unresponsive(*node))
+                self.store.leaseholder_hint(self.shard_id).filter(|node| !self.store.is_unreachable(*node))
             }
             LeaseholderHint::Fixed(_) => None,
         }
@@ -462,7 +465,7 @@ impl LeaseholderClient {
             // A request to a dead node would wait for the RPC timeout.
             let peers = self.peers();
             let mut responsive = peers.clone();
-            responsive.retain(|peer| *peer == node || !self.store.is_unresponsive(*peer));
+            responsive.retain(|peer| *peer == node || !self.store.is_unreachable(*peer));
             after(if responsive.len() > 1 { &responsive } else { &peers })
         });
         if let Some(next) = next {
@@ -478,7 +481,7 @@ impl LeaseholderClient {
         let known = self.store.cached_ranges();
         let stores =
             known.get(self.shard_id).into_iter().flat_map(|range| &range.replicas).map(|of| of.store);
-        stores.filter(|node| *node != self.node && !self.store.is_unresponsive(*node)).collect()
+        stores.filter(|node| *node != self.node && !self.store.is_unreachable(*node)).collect()
     }
 
     /// Returns this gateway's identity.

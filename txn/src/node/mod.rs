@@ -15,7 +15,8 @@ mod sequence;
 mod serve;
 mod vacuum;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
@@ -25,12 +26,13 @@ use cairn_raft::store::FIRST_SHARD;
 use tokio::sync::mpsc;
 
 use crate::client::{LeaseholderClient, LeaseholderHint};
+use crate::cluster_version::RELAYED_FRAMES;
 use crate::gateway::db::BroadcastHandler;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::rpc::convert::malformed;
 use crate::rpc::endpoint::RpcEndpoint;
 use crate::rpc::inline_tasks::InlineSpawner;
-use crate::rpc::{GatewayId, NodeId, RequestBody, ResponseBody, RpcClient};
+use crate::rpc::{GatewayId, NodeId, RequestBody, ResponseBody, RpcClient, relay};
 use crate::shards::router::{Router, Target};
 use crate::{CancelToken, Db, DbConfig, TxnError};
 
@@ -50,7 +52,8 @@ impl Db {
     async fn open_inner(store: Arc<Store>, config: DbConfig) -> Result<Arc<Db>, TxnError> {
         let (env, node, changes) = (store.env().clone(), store.identity().store, store.lease_changes());
         let (inline_tasks, inbox) = InlineSpawner::new(Arc::clone(&env.runtime));
-        let calls = RpcEndpoint::new(env.clone(), node, inline_tasks.clone());
+        let calls =
+            RpcEndpoint::new(env.clone(), node, inline_tasks.clone(), Arc::clone(store.relay_routes()));
         let remote = Arc::clone(&calls) as Arc<dyn RpcClient>;
         let client =
             LeaseholderClient::new(store, (remote, inline_tasks), node, LeaseholderHint::FromStore).await?;
@@ -60,6 +63,9 @@ impl Db {
             leases::start_leaseholder(&db, &db.first_shard, lease).await?;
         }
         env.runtime.spawn("shards", leases::track_shards(Arc::downgrade(&db), changes));
+        if db.config.relays_requests {
+            env.runtime.spawn("relay routes", Box::pin(maintain_relay_routes(Arc::downgrade(&db))));
+        }
         Ok(db)
     }
 
@@ -90,7 +96,7 @@ impl Db {
     pub async fn broadcast(&self, request: Bytes) -> Vec<Bytes> {
         let (sender, mut responses) = mpsc::unbounded_channel();
         let client = &self.first_shard.client;
-        let others = client.peers().into_iter().filter(|node| !self.store().is_unresponsive(*node));
+        let others = client.peers().into_iter().filter(|node| !self.store().is_unreachable(*node));
         for node in others {
             let (client, sender, request) = (Arc::clone(client), sender.clone(), request.clone());
             let send = async move {
@@ -155,5 +161,21 @@ impl Db {
             ResponseBody::SpanCommitCount(count) => Ok(CatalogVersion { lease: reply.lease, count }),
             _ => Err(malformed()),
         }
+    }
+}
+
+/// Background task that finds [relays](relay) for the peers to which there is no link.
+async fn maintain_relay_routes(db: Weak<Db>) {
+    /// The interval on a single node.
+    const IDLE_INTERVAL: Duration = Duration::from_secs(2);
+    let mut round = 0;
+    while let Some(db) = db.upgrade() {
+        let peers = db.first_shard.client.peers();
+        let is_active = db.cluster_version() >= RELAYED_FRAMES;
+        relay::ping_lost_peers(db.store(), if is_active { peers.as_slice() } else { &[] }, round);
+        let (runtime, is_alone) = (Arc::clone(&db.store().env().runtime), db.store().is_alone());
+        drop(db);
+        runtime.sleep(if is_alone && peers.is_empty() { IDLE_INTERVAL } else { relay::PING_INTERVAL }).await;
+        round += 1;
     }
 }

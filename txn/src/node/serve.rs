@@ -1,7 +1,6 @@
 //! Dispatches incoming RPCs to the gateway and the leaseholders of this node.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
@@ -103,8 +102,8 @@ impl RpcServer for Db {
         }
     }
 
-    fn round_trip(&self, node: NodeId) -> Duration {
-        self.store().round_trip(node)
+    fn local_store(&self) -> &cairn_raft::Store {
+        self.store()
     }
 
     fn keeps_abandoned_calls(&self) -> bool {

@@ -35,7 +35,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_kv::env::{BoxFuture, Channel, Env};
-use cairn_raft::{child_span, trace};
+use cairn_raft::store::RelayRoutes;
+use cairn_raft::{Store, child_span, trace};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -43,7 +44,7 @@ use prost::Message;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::inline_tasks::{InlineSpawner, InlineTaskQueue};
-use super::{CallError, NodeId, Reads, Request, RequestBody, RpcClient};
+use super::{CallError, NodeId, Reads, Request, RequestBody, RpcClient, relay};
 use crate::proto::{AbandonableRequest, Frame, FrameKind};
 
 /// Minimum interval between probes for a call, in addition to the round-trip time.
@@ -129,6 +130,7 @@ pub struct RpcEndpoint {
     /// Responses waiting to be piggybacked, by destination.
     piggybacked: Mutex<BTreeMap<NodeId, Vec<Frame>>>,
     server: OnceLock<Weak<dyn RpcServer>>,
+    routes: Arc<RelayRoutes>,
 }
 
 /// The node that executes incoming calls.
@@ -140,8 +142,8 @@ pub(crate) trait RpcServer: Send + Sync {
     /// Records that the gateway of `node` is alive, because it is still waiting for a response.
     fn record_gateway_activity(&self, node: NodeId);
 
-    /// Returns the estimated round-trip time to `node`.
-    fn round_trip(&self, node: NodeId) -> Duration;
+    /// Returns the store, whose heartbeats measure the links to other nodes.
+    fn local_store(&self) -> &Store;
 
     /// Returns whether an injected bug makes abandonable calls run to completion.
     fn keeps_abandoned_calls(&self) -> bool;
@@ -169,7 +171,12 @@ struct ServedCalls {
 }
 
 impl RpcEndpoint {
-    pub(crate) fn new(env: Env, node: NodeId, inline_tasks: InlineSpawner) -> Arc<RpcEndpoint> {
+    pub(crate) fn new(
+        env: Env,
+        node: NodeId,
+        inline_tasks: InlineSpawner,
+        routes: Arc<RelayRoutes>,
+    ) -> Arc<RpcEndpoint> {
         Arc::new(RpcEndpoint {
             incarnation: env.rng.next_u64(),
             env,
@@ -182,6 +189,7 @@ impl RpcEndpoint {
             served: Mutex::default(),
             piggybacked: Mutex::default(),
             server: OnceLock::new(),
+            routes,
         })
     }
 
@@ -213,7 +221,9 @@ impl RpcEndpoint {
         let server = self.server();
         let mut all = self.waiting.lock();
         for (call, waiting) in all.iter_mut() {
-            let round_trip = server.as_ref().map_or(Duration::ZERO, |server| server.round_trip(waiting.node));
+            let round_trip = server
+                .as_ref()
+                .map_or(Duration::ZERO, |server| server.local_store().round_trip(waiting.node));
             if now < waiting.probed_nanos + (PROBE_INTERVAL + round_trip).as_nanos() as u64 {
                 continue;
             }
@@ -242,7 +252,11 @@ impl RpcEndpoint {
 
     fn send(&self, to: NodeId, mut frame: Frame) {
         frame.piggybacked = self.piggybacked.lock().remove(&to).unwrap_or_default();
-        self.env.transport.send(to, Channel::Request, frame.encode_to_vec().into());
+        let frame = Bytes::from(frame.encode_to_vec());
+        match self.routes.relay_for(to) {
+            None => self.env.transport.send(to, Channel::Request, frame),
+            Some(through) => relay::send(&self.env, through, to, frame),
+        }
     }
 
     /// Queues a response for the next frame to that node.
@@ -360,7 +374,8 @@ impl RpcEndpoint {
     ) -> BoxFuture<'static, ()> {
         let ((sender, mut probes), runtime) = (mpsc::channel(1), Arc::clone(&self.env.runtime));
         self.served.lock().probes.insert(call, sender);
-        let round_trip = self.server().map_or(Duration::ZERO, |server| server.round_trip(call.0));
+        let round_trip =
+            self.server().map_or(Duration::ZERO, |server| server.local_store().round_trip(call.0));
         let abandoned = async move {
             loop {
                 tokio::select! {
@@ -455,7 +470,15 @@ async fn receive(env: Env, calls: Weak<RpcEndpoint>, mut inline_queue: InlineTas
         })
         .await;
         let Some(calls) = calls.upgrade() else { return };
-        let mut frame = Frame::decode(frame);
+        let (from, mut frame) = match Frame::decode(frame) {
+            Ok(outer) if matches!(outer.kind(), FrameKind::Relay | FrameKind::Relayed) => {
+                let inner =
+                    calls.server().and_then(|server| relay::receive(server.local_store(), from, outer));
+                let Some((origin, inner)) = inner else { continue };
+                (origin, Ok(inner))
+            }
+            direct => (from, direct),
+        };
         for piggybacked in frame.iter_mut().flat_map(|frame| std::mem::take(&mut frame.piggybacked)) {
             calls.handle_frame(from, piggybacked);
         }
@@ -577,7 +600,7 @@ mod tests {
     fn call_times_out_only_after_the_peer_was_probed() {
         let machine = sim::Env::new(1);
         let (inline_tasks, _queue) = InlineSpawner::new(machine.env().runtime);
-        let endpoint = RpcEndpoint::new(machine.env(), 1, inline_tasks);
+        let endpoint = RpcEndpoint::new(machine.env(), 1, inline_tasks, Arc::default());
         let mut call = RpcClient::call(&*endpoint, 2, Bytes::new());
         for _ in 0..=MIN_UNANSWERED_PROBES {
             assert!(call.as_mut().now_or_never().is_none());

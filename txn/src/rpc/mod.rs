@@ -121,6 +121,7 @@ pub mod endpoint;
 mod error;
 pub(crate) mod inline_tasks;
 mod message;
+pub(crate) mod relay;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;

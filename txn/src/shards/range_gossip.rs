@@ -51,7 +51,7 @@ impl Router {
         }
         let digest = digest(&store.cached_ranges());
         let mut others = client.peers();
-        others.retain(|node| !store.is_unresponsive(*node));
+        others.retain(|node| !store.is_unreachable(*node));
         while others.len() > max_nodes {
             others.swap_remove(store.env().rng.next_u64() as usize % others.len());
         }

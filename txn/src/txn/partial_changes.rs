@@ -116,7 +116,7 @@ impl Txn {
     pub async fn prepare_catalog_commit(&mut self, resolver: CommitResolver) -> Result<(), TxnError> {
         let (db, cancel) = (&self.db, &self.options.cancel);
         let is_any_down =
-            || db.first_shard.client.peers().into_iter().any(|node| db.store().is_unresponsive(node));
+            || db.first_shard.client.peers().into_iter().any(|node| db.store().is_unreachable(node));
         if db.is_multi_shard() && is_any_down() {
             let guarded = Box::pin(async { resolver() });
             db.ask_available_nodes(&NodeRequest::default(), guarded, &mut self.partial, cancel).await?;

@@ -238,7 +238,7 @@ impl SqlNode {
         members.retain(|member| {
             !member.is_leaving
                 && !self.db().store().is_drained(member.id)
-                && (Some(member.id) == own || !self.db().store().is_unresponsive(member.id))
+                && (Some(member.id) == own || !self.db().store().is_unreachable(member.id))
         });
         members.sort_by_key(|member| member.id);
         members.dedup_by_key(|member| member.id);

@@ -27,11 +27,15 @@ use crate::rpc::{GatewayId, NodeId};
 use crate::{CancelToken, TxnError};
 
 impl Leaseholder {
-    /// Returns the gateways that have open transactions and whose stores are unresponsive.
+    /// Returns the gateways that have open transactions and are unreachable, even by a relay.
     pub(crate) fn unresponsive_gateways(&self) -> Vec<GatewayId> {
         let mut gateways = self.gateways.with_txns();
         let local = self.store.identity().store;
-        gateways.retain(|gateway| gateway.node != local && self.store.is_unresponsive(gateway.node));
+        let is_lost = |node: NodeId| match cairn_raft::injected!(self.faults, fence_relayed_gateway) {
+            true => self.store.is_unresponsive(node),
+            false => self.store.is_unreachable(node),
+        };
+        gateways.retain(|gateway| gateway.node != local && is_lost(gateway.node));
         gateways
     }
 

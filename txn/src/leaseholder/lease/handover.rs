@@ -518,7 +518,7 @@ async fn watch_reservations(leaseholder: Weak<Leaseholder>) {
                 *contact = now;
             }
             let is_expired = now - *contact > GATEWAY_TIMEOUT.as_nanos() as u64;
-            let is_down = leaseholder.store.is_unresponsive(*node);
+            let is_down = leaseholder.store.is_unreachable(*node);
             // As with fencing, an advisory lock may guard work that no commit validates.
             let is_advisory = |key: &Bytes| config.is_object_key(key) && !config.is_catalog_lock(key);
             for txn in txns {

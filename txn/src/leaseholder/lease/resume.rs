@@ -108,11 +108,11 @@ impl Leaseholder {
         let (sender, mut responses) = mpsc::unbounded_channel();
         for node in nodes {
             let (report, sender) = (ask(node), sender.clone());
-            let timeout = runtime.sleep(match self.store.is_unresponsive(node) {
+            let timeout = runtime.sleep(match self.store.is_unreachable(node) {
                 true => UNRESPONSIVE_REPORT_TIMEOUT,
                 false => REPORT_TIMEOUT + self.store.round_trip(node) * 3 / 2,
             });
-            let may_hand_over = replicas.contains_key(&node) && !self.store.is_unresponsive(node);
+            let may_hand_over = replicas.contains_key(&node) && !self.store.is_unreachable(node);
             let (has_handover, timers) = (Arc::clone(&has_handover), Arc::clone(runtime));
             let timeout = async move {
                 timeout.await;

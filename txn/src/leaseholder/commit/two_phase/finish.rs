@@ -104,7 +104,7 @@ impl Leaseholder {
     /// even if the gateway is alive. Returns whether any transaction is prepared.
     pub(crate) fn end_orphaned_prepared(self: &Arc<Leaseholder>) -> bool {
         let all: Vec<Arc<PreparedTxn>> = self.prepared.0.lock().values().map(Arc::clone).collect();
-        let is_unresponsive = |node| node != self.store.identity().store && self.store.is_unresponsive(node);
+        let is_unresponsive = |node| node != self.store.identity().store && self.store.is_unreachable(node);
         for prepared in all.iter().filter(|prepared| is_unresponsive(prepared.requester.node)) {
             self.end_prepared(prepared, Outcome::Unknown);
         }
