@@ -48,7 +48,7 @@ fn exhausted_follower_is_paused_until_it_has_room_or_is_needed() {
             let logged = store(&world, full).stats().log_bytes;
             write_many(&world, leader).await;
             assert_eq!(store(&world, full).stats().log_bytes, logged, "seed {seed}");
-            assert_eq!(store(&world, leader).find_full_quorum_member(), None);
+            assert_eq!(store(&world, leader).find_full_quorums().pop(), None);
 
             match seed % 3 {
                 0 => set_space(&world, full, 2 * RESERVE_BYTES).await,
@@ -57,7 +57,7 @@ fn exhausted_follower_is_paused_until_it_has_room_or_is_needed() {
             }
             world.sleep(3_000).await;
             let (leader, _) = world.wait_for_leader(5_000).await;
-            assert_eq!(store(&world, leader).find_full_quorum_member().is_some(), seed % 3 > 0);
+            assert_eq!(store(&world, leader).find_full_quorums().pop().is_some(), seed % 3 > 0);
             write_many(&world, leader).await;
             assert!(are_equal(&world, other, full), "seed {seed}");
         });

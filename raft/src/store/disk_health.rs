@@ -17,7 +17,7 @@ use super::catch_up_budget::CatchUpBudget;
 use crate::liveness::StoreLiveness;
 use crate::replica::pausing::{is_quorum, voter_sets};
 use crate::store::StoreInner;
-use crate::{DiskStatus, Store};
+use crate::{DiskStatus, ShardId, Store};
 
 /// Number of syncs from which the latency is computed.
 const SYNC_SAMPLES: usize = 24;
@@ -115,20 +115,23 @@ impl Store {
             || cluster.watchdog.raft_loop.has_passed(now)
     }
 
-    /// Returns a node whose disk is full, and without which a shard that this store leads has no
-    /// quorum. Such a node still gets entries, so the caller must refuse new writes.
-    pub fn find_full_quorum_member(&self) -> Option<NodeId> {
+    /// Returns each shard that this store leads and that has no quorum without a node whose disk is
+    /// full, with that node. Such a node still gets entries, so the caller must refuse new writes.
+    pub fn find_full_quorums(&self) -> Vec<(ShardId, NodeId)> {
         let is_peer_full = self.inner.cluster.liveness.read().peer_disks.values().any(|disk| disk.is_full());
         if !is_peer_full && !self.own_disk().is_full() {
-            return None;
+            return Vec::new();
         }
         let is_full = |node: NodeId| self.disk_of(node).map(DiskStatus::is_full);
-        let descriptors = self.leased_shards().into_iter().filter_map(|shard| self.descriptor(shard));
-        descriptors
-            .flat_map(|descriptor| voter_sets(&descriptor))
-            .filter(|voters| !is_quorum(voters, |node| is_full(node) == Some(false)))
-            .flatten()
-            .find(|node| is_full(*node) == Some(true))
+        let full_member = |shard: ShardId| {
+            self.descriptor(shard)
+                .into_iter()
+                .flat_map(|descriptor| voter_sets(&descriptor))
+                .filter(|voters| !is_quorum(voters, |node| is_full(node) == Some(false)))
+                .flatten()
+                .find(|node| is_full(*node) == Some(true))
+        };
+        self.leased_shards().into_iter().filter_map(|shard| Some((shard, full_member(shard)?))).collect()
     }
 }
 

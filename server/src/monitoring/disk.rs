@@ -146,13 +146,17 @@ async fn refuse_writes(state: &NodeState, sql: &SqlNode) {
             last_safe = state.env.now();
         }
         let is_overdue = state.env.now() - last_safe >= LEASE_TRANSFER_TIMEOUT;
-        let full_node = store.find_full_quorum_member().or(is_overdue.then_some(store.identity().store));
+        let full: Vec<_> = match is_overdue {
+            true => store.leased_shards().into_iter().map(|shard| (shard, store.identity().store)).collect(),
+            false => store.find_full_quorums(),
+        };
+        let full_node = full.first().map(|(_, node)| *node);
         let has_changed = std::mem::replace(&mut last_full_node, full_node) != full_node;
         if let Some(node) = full_node {
             if has_changed {
                 tracing::warn!(node, "started refusing writes: a shard depends on a node with a full disk");
             }
-            sql.report_disk_full(node).await;
+            sql.report_disk_full(&full).await;
         }
         state.env.sleep(CHECK_INTERVAL).await;
     }

@@ -27,7 +27,7 @@ const MAX_CHANGE_BYTES: usize = (2 << 30) - (8 << 20);
 
 /// The anchor of a log without row changes, or with schema changes before them. The first shard has
 /// it, like the descriptors.
-const DEFAULT_ANCHOR: [u8; 5] = {
+pub const DEFAULT_ANCHOR: [u8; 5] = {
     let [a, b, c, d] = ids::CHANGE_LOGS.to_be_bytes();
     [DATA, a, b, c, d]
 };

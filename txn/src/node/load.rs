@@ -36,12 +36,13 @@ impl Db {
         others: bool,
         at: Option<Timestamp>,
     ) -> Result<(), TxnError> {
-        cairn_kv::safeguard!(s38_load, self.check_disk_space(None))?;
+        let whole = BulkLoad { ts: 0, entries };
+        cairn_kv::safeguard!(s38_load, self.check_load_space(&whole))?;
         let others_upto = if others { self.now().await? } else { Timestamp::ZERO };
         // If such a load were executed twice, the duplicate check could not distinguish its own
         // keys from earlier ones by their timestamp.
         let may_repeat = !others || at.is_none();
-        let mut parts = self.split_load_by_shard(BulkLoad { ts: 0, entries })?;
+        let mut parts = self.split_load_by_shard(whole)?;
         parts.reverse();
         while let Some((shard_id, load)) = parts.pop() {
             match self.load_into(shard_id, &load, (others_upto, at), may_repeat).await {

@@ -176,11 +176,13 @@ impl SqlNode {
 
     /// Handles an encoded [`SessionsRequest`] from another node.
     pub(crate) fn handle_sessions_request(&self, request: Bytes) -> Bytes {
-        let Ok(SessionsRequest { signal, last_write, full_node }) = SessionsRequest::decode(request) else {
+        let Ok(SessionsRequest { signal, last_write, full_node, full_spans }) =
+            SessionsRequest::decode(request)
+        else {
             return Bytes::new();
         };
         if let Some(node) = full_node {
-            self.refuse_user_writes(node);
+            self.refuse_user_writes(node, &full_spans);
             return Bytes::new();
         }
         if let Some(lookup) = last_write {

@@ -320,7 +320,7 @@ fn an_expired_pin_fails_its_job_and_releases_the_history() {
                 admin.script(&format!("VACUUM (PURGE_HISTORY)\n{read} => 1")).await;
                 for _ in 0..12 {
                     if reason.contains("disk") {
-                        node.report_disk_full(node.db().node()).await;
+                        node.report_disk_full(&[(cairn_raft::store::FIRST_SHARD, node.db().node())]).await;
                     }
                     sleep_ms(&node, 2000).await;
                 }

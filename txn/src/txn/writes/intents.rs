@@ -280,7 +280,7 @@ impl Txn {
             return Ok(rows);
         }
         self.check_writable()?;
-        self.db.check_disk_space(rows.last().map(|(key, _)| &key[..]))?;
+        rows.iter().try_for_each(|(key, _)| self.db.check_disk_space(key))?;
         assert!(rows.is_sorted_by(|a, b| a.0 < b.0), "keys must be ascending and distinct");
         for (key, value) in rows.iter() {
             check_size(key, value.as_ref().map_or(0, Bytes::len))?;

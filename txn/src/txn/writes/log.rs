@@ -188,6 +188,13 @@ impl Txn {
         Ok(())
     }
 
+    /// Fails if the shard that stores the log is short of disk space. Appending does not check this,
+    /// because some records are needed to free space.
+    pub fn check_log_space(&self) -> Result<(), TxnError> {
+        let Some(log) = &self.writes.log else { return Ok(()) };
+        self.db.check_shard_space(log.anchor.as_ref().map_or(&log.default_anchor[..], |(_, key)| &key[..]))
+    }
+
     /// Writes the buffer as intents if the log has filled it.
     pub async fn flush_log(&mut self) -> Result<(), TxnError> {
         let is_full =

@@ -232,7 +232,7 @@ impl Txn {
             return if is_forwarding { Ok(()) } else { self.write_temporary(&key, value.value()) };
         }
         self.check_writable()?;
-        cairn_kv::safeguard!(s50_write, self.db.check_disk_space(Some(&key[..])))?;
+        cairn_kv::safeguard!(s50_write, self.db.check_disk_space(&key))?;
         let len = check_size(&key, value.value().map_or(0, Bytes::len))?;
         if self.writes.buffer.bytes() + len > self.db.config.max_buffer_bytes {
             self.flush_buffer(false).await?;
