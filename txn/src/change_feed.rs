@@ -39,6 +39,8 @@ pub struct ChangeReader {
     db: Arc<Db>,
     /// The part that has not been returned.
     remaining: Option<ChangeQuery>,
+    /// See [`ChangeReader::needing`].
+    needed: Option<Arc<[(Bytes, Bytes)]>>,
 }
 
 impl Db {
@@ -64,7 +66,11 @@ impl Db {
 
     /// Starts reading changes. `query.upto` must not be ahead of this node's clock.
     pub fn read_changes(self: &Arc<Db>, query: ChangeQuery) -> ChangeReader {
-        ChangeReader { db: Arc::clone(self), remaining: (query.after < query.upto).then_some(query) }
+        ChangeReader {
+            db: Arc::clone(self),
+            remaining: (query.after < query.upto).then_some(query),
+            needed: None,
+        }
     }
 
     pub(crate) fn buffer_local_changes(&self) {
@@ -73,6 +79,13 @@ impl Db {
 }
 
 impl ChangeReader {
+    /// Skips the shards that have no key in any of the bounded `spans`, so that they need not be
+    /// available. The result can still have changes outside the spans.
+    #[must_use]
+    pub fn needing(self, spans: Arc<[(Bytes, Bytes)]>) -> ChangeReader {
+        ChangeReader { needed: Some(spans), ..self }
+    }
+
     /// Returns the next encoded [changes](cairn_kv::changes::Change), up to about 1 MiB, or `None`
     /// when the whole span is resolved. A transaction's changes have the same timestamp, but can be
     /// on any pages.
@@ -102,6 +115,13 @@ impl ChangeReader {
     async fn read_first_shard(&mut self, query: ChangeQuery) -> Result<Bytes, TxnError> {
         let span = Scan { start: query.start.clone(), end: query.end.clone(), reverse: false };
         let (shard_id, part) = crate::state::scan::first_scan_part(&self.db.store().cached_ranges(), &span);
+        let overlaps =
+            |(start, end): &(Bytes, Bytes)| part.start < *end && (part.end.is_empty() || *start < part.end);
+        if self.needed.as_ref().is_some_and(|spans| !spans.iter().any(overlaps)) {
+            let rest = ChangeQuery { start: part.end, resume_ts: Timestamp::ZERO, ..query };
+            self.remaining = (rest.start != rest.end).then_some(rest);
+            return Ok(Bytes::new());
+        }
         let request = ReadChangesRequest {
             start: part.start,
             end: part.end.clone(),

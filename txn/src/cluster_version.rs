@@ -30,6 +30,9 @@ pub const BUCKET_LAYOUTS: ClusterVersion = 4;
 /// if an object that it has listed is replaced.
 pub const ARCHIVE_COMPACTION: ClusterVersion = 4;
 
+/// From this version on, every node adds the members of a publication to its database's log scope.
+pub const LOG_SCOPES: ClusterVersion = 4;
+
 /// From this version on, every node passes on RPC frames for others.
 pub const RELAYED_FRAMES: ClusterVersion = 4;
 

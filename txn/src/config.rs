@@ -250,6 +250,8 @@ pub struct TestingKnobs {
     pub keep_abandoned_fragments: bool,
     /// Fences a gateway although a relay reaches it.
     pub fence_relayed_gateway: bool,
+    /// Makes a stream skip the shards of tables that are no longer published.
+    pub shrink_log_scope: bool,
     /// Runs a shipped statement that may commit under any lease, without looking for its marker.
     pub repeat_shipped_commit: bool,
     /// Does not return the reads of a shipped statement to its gateway.

@@ -5,6 +5,8 @@
 //! replaces is never stored. Only tables that some replication slot can decode are logged
 //! ([`LogLevel`]). See `docs/design/publisher.md`.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, interrupt, long_text, memory};
 use cairn_txn::Txn;
@@ -13,6 +15,7 @@ use prost::Message;
 pub use crate::proto::log_record::Kind as LogRecordKind;
 pub use crate::proto::{LoggedDescriptor, LoggedMessage, LoggedRow, LoggedTruncate};
 
+use crate::descriptor::publication::PublicationDesc;
 use crate::proto::LogRecord;
 use crate::rowenc::value::{decode_datum, put_datum};
 use crate::rowenc::{DATA, ids};
@@ -32,6 +35,9 @@ pub const DEFAULT_ANCHOR: [u8; 5] = {
     [DATA, a, b, c, d]
 };
 
+/// Beyond this number of objects, a [`LogScope`] has the whole database.
+const MAX_SCOPE_OBJECTS: usize = 10_000;
+
 /// The length that stands for NULL in a [`LoggedRow`].
 const NULL_LEN: u32 = u32::MAX;
 
@@ -45,6 +51,14 @@ pub enum LogLevel {
     /// All that a publication could include.
     All = 2,
 }
+
+/// The tables of a database beside which its logs can be stored: those of the listed tables and
+/// schemas, or all for `None`. A stream needs only their shards.
+///
+/// An open transaction keeps its log beside a table that has left its publication. The scope
+/// therefore only grows while the database has slots (invariant `change-log-follows-writes`).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogScope(pub(crate) Option<BTreeSet<Oid>>);
 
 /// Says whose records a log holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +94,37 @@ impl TableDesc {
     /// partition may be published with the identity of an ancestor.
     pub fn logs_whole_old_rows(&self) -> bool {
         self.replica_identity == ReplicaIdentity::Full || self.is_partition()
+    }
+}
+
+impl LogScope {
+    /// Returns the scope of a database that starts to log the tables of its publications.
+    pub fn of_publications(catalog: &Catalog, database: Oid) -> LogScope {
+        let empty = LogScope(Some(BTreeSet::new()));
+        catalog.publications_of(database).fold(empty, |scope, publication| scope.with(publication))
+    }
+
+    /// Adds the members of a publication.
+    #[must_use]
+    pub fn with(mut self, publication: &PublicationDesc) -> LogScope {
+        if let Some(objects) = &mut self.0 {
+            objects.extend(publication.members.iter().map(|member| member.object));
+        }
+        LogScope(self.0.filter(|objects| !publication.all_tables && objects.len() <= MAX_SCOPE_OBJECTS))
+    }
+
+    /// Returns the spans that contain the rows of those `tables` that are in the scope.
+    pub fn row_spans(&self, catalog: &Catalog, tables: &[&TableDesc]) -> Vec<(Bytes, Bytes)> {
+        let has = |id: Oid| self.0.as_ref().is_none_or(|objects| objects.contains(&id));
+        // A partition is published through its ancestors, which its writers do not lock.
+        let has_partitions =
+            self.0.iter().flatten().any(|id| catalog.table(*id).is_none_or(|table| table.is_partitioned()));
+        tables
+            .iter()
+            .filter(|table| table.is_publishable() && !table.is_partitioned() && !table.indexes.is_empty())
+            .filter(|table| has(table.id) || has(table.schema) || has_partitions && table.is_partition())
+            .map(|table| table.row_storage().bounds())
+            .collect()
     }
 }
 

@@ -32,7 +32,7 @@ use cairn_sql_types::{
 use prost::Message;
 
 use self::partition::{decode_key, encode_bound, encode_key};
-use crate::change_log::LogLevel;
+use crate::change_log::{LogLevel, LogScope};
 use crate::dependency::Part;
 use crate::descriptor::role_settings::RoleSettingsDesc;
 use crate::descriptor::text_search::TextSearchDesc;
@@ -372,6 +372,8 @@ impl From<&DatabaseDesc> for StoredDatabase {
             connection_limit: (database.connection_limit >= 0).then_some(database.connection_limit),
             plpgsql_comment: database.plpgsql_comment.clone(),
             log_level: database.log_level as u32,
+            has_log_scope: database.log_scope.0.is_some(),
+            log_scope: database.log_scope.0.iter().flatten().copied().collect(),
             settings: encode_settings(&database.settings),
         }
     }
@@ -984,6 +986,7 @@ fn decode_database(header: ObjectHeader, stored: StoredTable) -> Result<Database
         subscriptions: stored.subscriptions,
         settings: decode_settings(options.settings),
         plpgsql_comment: options.plpgsql_comment,
+        log_scope: LogScope(options.has_log_scope.then_some(options.log_scope.into_iter().collect())),
         log_level: match options.log_level {
             0 => LogLevel::None,
             1 => LogLevel::Published,

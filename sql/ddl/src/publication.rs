@@ -6,11 +6,13 @@ use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::descriptor::publication::{PublicationDesc, PublicationMember, PublishedActions};
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, TableDesc, oids};
+use cairn_sql_catalog::rowenc::object_lock;
+use cairn_sql_catalog::{DatabaseDesc, Descriptor, DescriptorKind, ObjectHeader, TableDesc, oids};
 use cairn_sql_parser::ast::{Ident, PublicationChange, PublicationObject, PublicationStatement, RoleName};
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_types::text::parse_bool;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
+use cairn_txn::LockStrength;
 
 use crate::Ddl;
 
@@ -77,6 +79,7 @@ impl Ddl<'_> {
         };
         set_options(&mut publication, options)?;
         self.add_members(&mut publication, objects).await?;
+        self.extend_log_scope(&publication).await?;
         self.put_object(publication).await
     }
 
@@ -100,6 +103,7 @@ impl Ddl<'_> {
                     publication.members.clear();
                 }
                 self.add_members(publication, objects).await?;
+                self.extend_log_scope(publication).await?;
             }
             Drop(objects) => objects.iter().try_for_each(|object| self.drop_member(publication, object))?,
             SetOptions(options) => {
@@ -116,6 +120,23 @@ impl Ddl<'_> {
             }
         }
         self.put_object(changed).await
+    }
+
+    /// Adds the members of a publication to the log scope of the database.
+    #[boxed]
+    async fn extend_log_scope(&mut self, publication: &PublicationDesc) -> Result<()> {
+        // The first slot takes the same lock before it computes the scope.
+        self.txn.lock(&object_lock(self.database), LockStrength::ShareUpdateExclusive).await?;
+        self.node.refresh_catalog_for(self.txn).await?;
+        let Some(database) = self.catalog().database_by_id(self.database).cloned() else { return Ok(()) };
+        let log_scope = database.log_scope.clone().with(publication);
+        if log_scope == database.log_scope {
+            return Ok(());
+        }
+        if database.changed_at > self.txn.read_ts().await? {
+            self.txn.refresh_to(database.changed_at).await?;
+        }
+        self.put_object(DatabaseDesc { log_scope, ..DatabaseDesc::clone(&database) }).await
     }
 
     async fn drop_publication(&mut self, name: &str) -> Result<()> {

@@ -49,6 +49,7 @@ pub struct DatabaseDesc {
     pub plpgsql_comment: Option<String>,
     /// Maintained by the replication slots.
     pub log_level: crate::change_log::LogLevel,
+    pub log_scope: crate::change_log::LogScope,
     /// Event triggers, sorted by name.
     pub event_triggers: Vec<EventTriggerDesc>,
     /// ALTER DEFAULT PRIVILEGES for objects that will be created in the database.
@@ -76,6 +77,7 @@ impl DatabaseDesc {
             settings: Vec::new(),
             plpgsql_comment: None,
             log_level: Default::default(),
+            log_scope: Default::default(),
             event_triggers: Vec::new(),
             default_privileges: Vec::new(),
         }

@@ -78,6 +78,7 @@ impl RestorePlan {
                 // The level follows from the target's slots, and a backup has none.
                 let log_level = target.log_level(database.id);
                 Arc::make_mut(database).log_level = log_level;
+                Arc::make_mut(database).log_scope = Default::default();
             }
             object.header_mut().version = target.get(object.id).map_or(0, |replaced| replaced.version) + 1;
             store::write(txn, &object).await?;

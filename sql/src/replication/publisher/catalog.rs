@@ -9,10 +9,10 @@ use cairn_kv::Timestamp;
 use cairn_kv::changes::{Change, ChangeQuery};
 use cairn_kv::encoding::take_i64;
 use cairn_sql_catalog::cache::historical_version;
-use cairn_sql_catalog::change_log::{LogLevel, LoggedDescriptor};
+use cairn_sql_catalog::change_log::{DEFAULT_ANCHOR, LogLevel, LoggedDescriptor};
 use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::rowenc::key::{PREFIX_LEN, index_end, index_prefix};
-use cairn_sql_catalog::{Catalog, Descriptor, codec};
+use cairn_sql_catalog::{Catalog, Descriptor, TableDesc, codec};
 use cairn_sql_types::{Oid, TextContext};
 use cairn_txn::TxnError;
 
@@ -33,6 +33,10 @@ pub struct CatalogHistory {
     /// The catalog after each later commit of the interval.
     later: VecDeque<(Timestamp, Arc<Catalog>)>,
     next_serial: u64,
+    /// The spans that contain all logs of the interval.
+    pub log_spans: Arc<[(Bytes, Bytes)]>,
+    /// Whether `log_spans` is for an interval without schema changes, and so can serve the next.
+    are_spans_stable: bool,
 }
 
 /// A catalog, and what has been derived from it so far.
@@ -59,7 +63,15 @@ impl CatalogHistory {
                 .hint("Drop the slot, create it again, and copy the tables again."));
         }
         let committed = CatalogVersion::new(Arc::new(catalog));
-        Ok(CatalogHistory { options, committed, private: None, later: VecDeque::new(), next_serial: 0 })
+        Ok(CatalogHistory {
+            options,
+            committed,
+            private: None,
+            later: VecDeque::new(),
+            next_serial: 0,
+            log_spans: Vec::new().into(),
+            are_spans_stable: false,
+        })
     }
 
     /// Moves on to the interval `(after, upto]`.
@@ -69,13 +81,20 @@ impl CatalogHistory {
     pub async fn advance(&mut self, after: Timestamp, upto: Timestamp) -> Result<()> {
         self.begin_transaction(Timestamp::MAX);
         let (options, mut last) = (self.options.clone(), self.committed.catalog.clone());
+        let mut written: Vec<Arc<TableDesc>> = Vec::new();
         for (ts, writes) in read_commits(&options, after, upto).await? {
             let mut catalog = Catalog::clone(&last);
             for (id, object) in &writes {
                 catalog.update(*id, object.as_ref());
             }
+            let tables = writes.values().flatten().filter_map(Descriptor::as_table);
+            written.extend(tables.filter(|table| catalog.database_of(table) == options.database).cloned());
             last = Arc::new(catalog);
             self.later.push_back((ts, last.clone()));
+        }
+        if !self.are_spans_stable || !self.later.is_empty() {
+            self.log_spans = self.find_log_spans(&last, &written).into();
+            self.are_spans_stable = self.later.is_empty();
         }
         let TableSelection::Publications(names) = &options.tables else { return Ok(()) };
         for name in names {
@@ -127,6 +146,25 @@ impl CatalogHistory {
     pub fn text(&mut self) -> Arc<TextContext> {
         let CatalogVersion { catalog, text, .. } = self.private.as_mut().unwrap_or(&mut self.committed);
         text.get_or_insert_with(|| Arc::new((self.options.text_context)(catalog.clone()))).clone()
+    }
+
+    /// Computes the spans for an interval that ends with the catalog `last`, and has `written` these
+    /// versions of tables. A log can be in an index that the interval creates or drops.
+    fn find_log_spans(&self, last: &Catalog, written: &[Arc<TableDesc>]) -> Vec<(Bytes, Bytes)> {
+        let (first, database) = (&self.committed.catalog, self.options.database);
+        let mut scope =
+            last.database_by_id(database).map(|found| found.log_scope.clone()).unwrap_or_default();
+        if cairn_raft::injected!(self.options.node.db().faults(), shrink_log_scope) {
+            scope = cairn_sql_catalog::change_log::LogScope::of_publications(last, database);
+        }
+        let existing = first.tables().filter(|table| first.database_of(table) == database);
+        let tables: Vec<&TableDesc> = existing.chain(written).map(|table| &**table).collect();
+        let mut spans = scope.row_spans(last, &tables);
+        spans.push((
+            Bytes::from_static(&DEFAULT_ANCHOR),
+            Bytes::copy_from_slice(&index_end(ids::CHANGE_LOGS)),
+        ));
+        spans
     }
 
     fn current(&mut self) -> &mut CatalogVersion {

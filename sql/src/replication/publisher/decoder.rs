@@ -81,7 +81,8 @@ impl Decoder {
         let after = self.upto;
         self.upto = upto.max(after);
         self.catalog.advance(after, upto).await?;
-        self.records = CommittedRecords::read(&self.options, after, upto).await?;
+        self.records =
+            CommittedRecords::read(&self.options, self.catalog.log_spans.clone(), after, upto).await?;
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
-use cairn_sql_catalog::change_log::LogLevel;
+use cairn_sql_catalog::change_log::{LogLevel, LogScope};
 use cairn_sql_catalog::replication_slot::{ReplicationSlot, own_writes_error};
 use cairn_sql_catalog::rowenc::ids::REPLICATION_SLOTS;
 use cairn_sql_catalog::rowenc::{NAME_LOCK, OBJECT_LOCK, object_lock};
@@ -17,6 +17,7 @@ use cairn_sql_catalog::{DatabaseDesc, Descriptor};
 use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_ddl::garbage::IN_USE;
 use cairn_sql_types::Oid;
+use cairn_txn::cluster_version::LOG_SCOPES;
 use cairn_txn::strength::StrengthSet;
 use cairn_txn::{CancelToken, LockEntry, LockHolders, LockStrength, TxnOptions};
 
@@ -77,7 +78,13 @@ async fn update_level(node: &SqlNode, id: Oid, options: &TxnOptions) -> Result<(
     let log_level = required_level(&slots, id);
     let old = node.catalog().database_by_id(id).filter(|old| old.log_level != log_level).cloned();
     let Some(old) = old else { return Ok(()) };
-    let mut new = Descriptor::from(DatabaseDesc { log_level, ..DatabaseDesc::clone(&old) });
+    let log_scope = match (old.log_level, log_level) {
+        (LogLevel::None, LogLevel::Published) if node.db().cluster_version() >= LOG_SCOPES => {
+            LogScope::of_publications(&node.catalog(), id)
+        }
+        _ => LogScope::default(),
+    };
+    let mut new = Descriptor::from(DatabaseDesc { log_level, log_scope, ..DatabaseDesc::clone(&old) });
     new.header_mut().version += 1;
     cairn_sql_catalog::store::write(&mut txn, &new).await?;
     let mut changes = SchemaChanges::default();

@@ -1,6 +1,6 @@
 //! Decides when a stream polls the change feed.
 //!
-//! A poll costs requests to every shard, so a stream polls often only while it
+//! A poll costs requests to several shards, so a stream polls often only while it
 //! expects changes: when it has recently output some, or when this node has applied a commit that
 //! the stream has not read. The second test reads the store's change buffer, so writers wake no
 //! one. It misses shards without a local replica, which the slower polls of an idle stream cover.

@@ -1,4 +1,4 @@
-//! Reads the change logs of an interval from all shards, and puts them in commit order.
+//! Reads the change logs of an interval from the shards that can have any, in commit order.
 //!
 //! The change feed returns their entries by key, so they are sorted. Logs with the same timestamp
 //! belong to independent transactions, and are ordered by their IDs. The result is the same on
@@ -60,15 +60,17 @@ pub struct CommittedRecords {
 }
 
 impl CommittedRecords {
-    /// Reads the commits in `(after, upto]`. Returns `None` if there are no logs.
+    /// Reads the commits in `(after, upto]`, whose logs are in `spans`. Returns `None` if there
+    /// are no logs.
     pub async fn read(
         options: &Arc<DecoderOptions>,
+        spans: Arc<[(Bytes, Bytes)]>,
         after: Timestamp,
         upto: Timestamp,
     ) -> Result<Option<CommittedRecords>> {
         let (start, end) = (Bytes::from_static(&[DATA]), Bytes::from_static(&[BUCKET_BYTES.end]));
         let query = ChangeQuery { start, end, after, upto, selects_logs: true, ..ChangeQuery::default() };
-        let (mut reader, mut sorter) = (options.node.db().read_changes(query), None);
+        let (mut reader, mut sorter) = (options.node.db().read_changes(query).needing(spans), None);
         while let Some(page) = reader.next_page(&options.stop).await? {
             let mut rest = &page[..];
             while let Some(change) = Change::take(&mut rest).map_err(TxnError::Storage)? {
