@@ -1,6 +1,6 @@
 //! Sequences: non-transactional counters that all nodes share.
 //!
-//! A sequence counts in the memory of the first shard's leaseholder
+//! A sequence counts in the memory of the leaseholder of its key
 //! ([`crate::leaseholder::commands::sequences`]). Its key holds a state that is logged ahead of the
 //! values handed out, so a crash or a lease change skips values but never repeats one. This module
 //! has the arithmetic, the stored format and the messages.

@@ -25,8 +25,13 @@ const ROW_ID_GAP: u64 = 1 << 40;
 /// The timestamp of the new values. It is below that of any intent that replaces them.
 const WRITE_TIMESTAMP: Timestamp = Timestamp(1);
 
-/// Advances the counters and sequences in `recovered`. `survivor` has the newest catalog.
-pub(super) fn advance(recovered: &dyn Engine, survivor: &dyn Engine, sequence_gap: u64) -> Result<()> {
+/// Advances the counters and sequences in `recovered`. `survivor_of` returns the store with the
+/// newest version of a key.
+pub(super) fn advance<'a>(
+    recovered: &dyn Engine,
+    survivor_of: impl Fn(&[u8]) -> &'a dyn Engine,
+    sequence_gap: u64,
+) -> Result<()> {
     let mut batch = WriteBatch::default();
     let mut put =
         |key: Bytes, value: &[u8]| batch.put(Cf::Data, key, version::encode(WRITE_TIMESTAMP, Some(value)));
@@ -34,7 +39,7 @@ pub(super) fn advance(recovered: &dyn Engine, survivor: &dyn Engine, sequence_ga
     let min_oid = u64::from(highest_index(recovered)?.max(FIRST_USER_OID));
     for (counter, floor, gap) in [(counters::OIDS, min_oid, OID_GAP), (counters::ROW_IDS, 0, ROW_ID_GAP)] {
         let key = system_key(ids::COUNTERS, counter);
-        let stored = read(survivor, &key)?.map(|value| <[u8; 8]>::try_from(&value[..]));
+        let stored = read(survivor_of(&key[..]), &key)?.map(|value| <[u8; 8]>::try_from(&value[..]));
         let newest = stored.transpose().map_err(failure)?.map_or(0, u64::from_le_bytes);
         put(key, &(newest.max(floor) + gap).to_le_bytes());
     }
@@ -48,7 +53,8 @@ pub(super) fn advance(recovered: &dyn Engine, survivor: &dyn Engine, sequence_ga
         let sequence = sequence.counter();
         let kept = sequence.decode(read(recovered, &sequence.key)?.as_deref()).map_err(failure)?;
         // A later ALTER SEQUENCE leaves no position under this key.
-        let newest = sequence.decode(read(survivor, &sequence.key)?.as_deref()).unwrap_or(kept);
+        let newest =
+            sequence.decode(read(survivor_of(&sequence.key[..]), &sequence.key)?.as_deref()).unwrap_or(kept);
         let further = std::cmp::min_by_key(kept, newest, |state| (sequence.remaining(*state), !state.called));
         put(sequence.key.clone(), &sequence.skip(further, sequence_gap).encode());
         Ok(())

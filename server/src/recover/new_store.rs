@@ -66,7 +66,7 @@ impl RecoveryPlan {
         let keys = self.copy_data(&engine, &mut discarded)?;
         let discarded = discarded.finish()?;
         if self.outcome != Outcome::Complete {
-            counters::advance(&engine, &*self.catalog_store().engine, sequence_gap)?;
+            counters::advance(&engine, |key| self.survivor_of(key), sequence_gap)?;
         }
         bootstrap(&directory, Arc::new(engine)).await?;
         NodeFile::open(directory.path())?.set_versions(self.cluster_version()?)?;
@@ -78,6 +78,12 @@ impl RecoveryPlan {
         let is_suspect = self.damaged_source().is_some() || self.outcome == Outcome::Inconsistent;
         let problems = if is_suspect { verify::find_problems(&target).await? } else { Vec::new() };
         Ok(RecoveryReport { keys, discarded, problems })
+    }
+
+    /// Returns the engine that is the source of `key`, or that of the catalog if the key is lost.
+    fn survivor_of(&self, key: &[u8]) -> &dyn Engine {
+        let found = self.sources().find(|(span, _)| version::in_span(key, &span.start, &span.end));
+        &*found.map_or(self.catalog_store(), |(_, source)| &self.stores[source.store]).engine
     }
 
     /// Returns the highest cluster version that the survivors' data may use.

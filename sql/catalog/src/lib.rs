@@ -514,6 +514,9 @@ pub struct SequenceDesc {
     /// The id under which the sequence's counter is stored. DDL that restarts the sequence assigns
     /// a new id, so that a rollback restores the old counter.
     pub state_id: Oid,
+    /// The first byte of the counter's key: [`rowenc::DATA`], or that of a bucket. It changes only
+    /// together with `state_id`.
+    pub key_byte: u8,
 }
 
 /// The binder's interface to one version of the catalog.

@@ -140,6 +140,7 @@ impl Ddl<'_> {
             self.rewrite_sequence_dependents(owned).await?;
             if let Some(owned) = self.lock_object(owned).await? {
                 self.move_to_schema(&owned, schema).await?;
+                self.follow_schema(owned.id).await?;
             }
         }
         Ok(())

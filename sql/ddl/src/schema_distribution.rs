@@ -1,4 +1,4 @@
-//! Distributed schemas, each of which keeps all its tables in one bucket.
+//! Distributed schemas, each of which keeps all its tables and sequences in one bucket.
 //!
 //! The schema records the bucket for new tables. The keys of a table depend only on its own
 //! parameter `schema_bucket`, so a table that disagrees with its schema still has correct results.
@@ -7,7 +7,7 @@ use cairn_kv::boxed;
 use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_catalog::rowenc::bucket::BUCKETS;
 use cairn_sql_catalog::settings::parse_bool;
-use cairn_sql_catalog::{DescriptorKind, SchemaDesc, TableDesc};
+use cairn_sql_catalog::{DescriptorKind, SchemaDesc, SequenceDesc, TableDesc};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
 use crate::Ddl;
@@ -49,8 +49,10 @@ impl Ddl<'_> {
             return Ok(());
         }
         let (schema, declared) = (table.schema, table.schema_bucket());
-        let is_unplaced =
-            |ddl: &Self| ddl.bucket_of_schema(schema).is_none() && ddl.tables_of(schema).is_empty();
+        let is_unplaced = |ddl: &Self| {
+            ddl.bucket_of_schema(schema).is_none()
+                && ddl.relations_of(schema, DescriptorKind::Table).is_empty()
+        };
         if declared.is_some()
             && is_unplaced(self)
             && self.catalog().schema_name(schema) != "public"
@@ -68,10 +70,14 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Rewrites a locked object if it is a table that is not placed like its schema.
+    /// Moves a locked object if it is a table or sequence that is not placed like its schema.
     #[boxed]
     pub(crate) async fn follow_schema(&mut self, id: Oid) -> Result<()> {
         let Some(old) = self.catalog().table(id).cloned() else { return Ok(()) };
+        if old.sequence.is_some() {
+            let key_byte = self.sequence_key_byte(old.schema);
+            return self.move_sequence(&old, key_byte).await;
+        }
         let bucket = self.bucket_of_schema(old.schema);
         if old.kind != DescriptorKind::Table || old.schema_bucket() == bucket {
             return Ok(());
@@ -95,7 +101,10 @@ impl Ddl<'_> {
             self.node.db().spread_buckets(&self.txn.options.cancel.clone()).await?;
         }
         self.put_object(SchemaDesc { bucket, ..(*schema).clone() }).await?;
-        for table in self.tables_of(id) {
+        // Writers lock a table before they use its sequences.
+        let relations =
+            [DescriptorKind::Table, DescriptorKind::Sequence].map(|kind| self.relations_of(id, kind));
+        for table in relations.concat() {
             if self.lock_owned_object(table).await?.is_some() {
                 self.follow_schema(table).await?;
             }
@@ -103,14 +112,19 @@ impl Ddl<'_> {
         Ok(())
     }
 
+    /// Returns the [`SequenceDesc::key_byte`] for a sequence in `schema`.
+    pub(crate) fn sequence_key_byte(&self, schema: Oid) -> u8 {
+        SequenceDesc::key_byte_in(self.bucket_of_schema(schema))
+    }
+
     fn bucket_of_schema(&self, id: Oid) -> Option<u8> {
         self.catalog().get(id)?.as_schema()?.bucket
     }
 
-    fn tables_of(&self, schema: Oid) -> Vec<Oid> {
+    fn relations_of(&self, schema: Oid, kind: DescriptorKind) -> Vec<Oid> {
         let catalog = self.catalog();
         let relations = catalog.tables_with(ObjectKey::Container(schema));
-        relations.filter(|table| table.kind == DescriptorKind::Table).map(|table| table.id).collect()
+        relations.filter(|table| table.kind == kind).map(|table| table.id).collect()
     }
 
     /// Returns a bucket with the fewest schemas of this database. A shard has adjacent buckets, so

@@ -49,6 +49,7 @@ impl Ddl<'_> {
         sequence: SequenceDesc,
         unlogged: bool,
     ) -> Result<Arc<TableDesc>> {
+        let sequence = SequenceDesc { key_byte: self.sequence_key_byte(schema), ..sequence };
         let mut header = ObjectHeader::new(DescriptorKind::Sequence, id, schema, name);
         if let Some((table, _)) = sequence.owned_by
             && let Some(table) = self.catalog().table(table)
@@ -191,6 +192,15 @@ impl Ddl<'_> {
         Ok(())
     }
 
+    /// Moves the counter of a locked sequence to a key that starts with `key_byte`.
+    #[boxed]
+    pub(crate) async fn move_sequence(&mut self, table: &TableDesc, key_byte: u8) -> Result<()> {
+        let Some(old) = table.sequence.as_ref().filter(|old| old.key_byte != key_byte) else { return Ok(()) };
+        let mut new = SequenceDesc { key_byte, ..old.clone() };
+        self.replace_sequence_state(&mut new, old, None).await?;
+        self.put(TableDesc { sequence: Some(new), ..table.clone() }).await.map(drop)
+    }
+
     /// Resets a sequence to its start value, for TRUNCATE … RESTART IDENTITY.
     pub(crate) async fn restart_sequence(&mut self, id: Oid) -> Result<()> {
         let Some(table) = self.lock(id).await? else { return Ok(()) };
@@ -280,7 +290,8 @@ pub(crate) fn build_sequence_desc(
     }
     let cycle = options.cycle.or(old.map(|old| old.cycle)).unwrap_or(false);
     let owned_by = old.and_then(|old| old.owned_by);
-    Ok(SequenceDesc { start, increment, min, max, cycle, ty, cache, owned_by, state_id })
+    let key_byte = old.map_or(cairn_sql_catalog::rowenc::DATA, |old| old.key_byte);
+    Ok(SequenceDesc { start, increment, min, max, cycle, ty, cache, owned_by, state_id, key_byte })
 }
 
 fn invalid(message: String) -> SqlError {

@@ -681,7 +681,7 @@ impl SessionView for SessionContext {
         let mut effects = self.effects.lock();
         count == 0
             || effects.setvals.contains_key(&desc.state_id)
-            || effects.sequences.has_values(self.node.db(), desc.state_id, count)
+            || effects.sequences.has_values(self.node.db(), desc, count)
     }
 
     fn reserve_sequence(&self, sequence: Oid, count: u64) -> BoxFuture<'_, Result<()>> {
@@ -727,7 +727,7 @@ impl SessionView for SessionContext {
                 _ => Some(position.value),
             },
             None => {
-                let generate = || sequences.try_next(self.node.db(), desc.state_id).map(|value| value as u64);
+                let generate = || sequences.try_next(self.node.db(), desc).map(|value| value as u64);
                 volatile_log.next(VolatileSource::Sequence(desc.state_id), generate).map(|value| value as i64)
             }
         };

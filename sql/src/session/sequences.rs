@@ -65,21 +65,23 @@ struct Reservation {
 
 impl SessionSequences {
     /// Takes the next value if that needs no waiting.
-    pub fn try_next(&mut self, db: &Db, state: Oid) -> Option<i64> {
+    pub fn try_next(&mut self, db: &Db, desc: &SequenceDesc) -> Option<i64> {
+        let state = desc.state_id;
         if self.taken.is_some()
             && let Some(value) =
                 self.reservation(db, state).filter(|held| held.sequence.is_cached).and_then(Reservation::pop)
         {
             return Some(value);
         }
-        let value = self.try_allocate(db, state)?;
+        let value = self.try_allocate(db, desc)?;
         if let Some(taken) = &mut self.taken {
             taken.entry(state).or_default().push(value);
         }
         Some(value)
     }
 
-    fn try_allocate(&mut self, db: &Db, state: Oid) -> Option<i64> {
+    fn try_allocate(&mut self, db: &Db, desc: &SequenceDesc) -> Option<i64> {
+        let state = desc.state_id;
         if let Some(store) = self.temporary.as_ref().filter(|store| store.contains(state)) {
             return store
                 .with_counter(state, |sequence, at| (sequence.advance(at, 1) == 1).then_some(at.value))?;
@@ -87,7 +89,7 @@ impl SessionSequences {
         if let Some(value) = self.reservation(db, state).and_then(Reservation::pop) {
             return Some(value);
         }
-        let (value, logged_at) = db.try_next_value(state.into())?;
+        let (value, logged_at) = db.try_next_value(state.into(), desc.placed_key().as_deref())?;
         // The session's values must ascend, so those with an expired lease are of no further use.
         self.cached.remove(&state);
         self.logged_at = self.logged_at.max(logged_at);
@@ -95,10 +97,11 @@ impl SessionSequences {
     }
 
     /// Whether `count` calls of `nextval` can return a value or 2200H without waiting.
-    pub fn has_values(&mut self, db: &Db, state: Oid, count: u64) -> bool {
+    pub fn has_values(&mut self, db: &Db, desc: &SequenceDesc, count: u64) -> bool {
+        let state = desc.state_id;
         self.is_temporary(state)
             || self.reservation(db, state).is_some_and(|held| held.is_exhausted || held.count() >= count)
-            || db.has_next_values(state.into(), count)
+            || db.has_next_values(state.into(), desc.placed_key().as_deref(), count)
     }
 
     /// Whether [`SessionSequences::try_next`] has failed because the sequence is at its limit.
@@ -197,14 +200,14 @@ impl SessionContext {
         loop {
             let missing = {
                 let own = &mut self.effects.lock().sequences;
-                if own.has_values(db, state, count) {
+                if own.has_values(db, desc, count) {
                     return Ok(());
                 }
                 count.saturating_sub(
                     own.reserved.get(&state).or(own.cached.get(&state)).map_or(0, Reservation::count),
                 )
             };
-            let is_local = db.has_lease();
+            let is_local = db.serves(&sequence.key);
             let least = self.effects.lock().sequences.next_refill(state, &sequence);
             let operation = match missing {
                 _ if is_local => Operation::LogAhead(count.max(least)),

@@ -136,6 +136,11 @@ fn a_transaction_in_a_distributed_schema_writes_one_log_entry() {
     with_gateway(&schema, async |cluster, mut client| {
         client.script("SELECT count(DISTINCT shardid), count(*) FROM citus_shards => 3|6").await;
         for n in 0..3 {
+            // The sequence logs 32 values at a time, in the same shard.
+            assert_eq!(
+                log_entries(cluster, &mut client, &[format!("SELECT nextval('t{n}.users_id_seq')")]).await,
+                1
+            );
             let statements = [format!(
                 "INSERT INTO t{n}.users (mail) VALUES ('a'); INSERT INTO t{n}.notes VALUES (lastval(), '{{1}}')"
             )];

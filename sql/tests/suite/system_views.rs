@@ -159,6 +159,7 @@ impl CatalogSource for SampleCatalog {
             cache: 1,
             owned_by: None,
             state_id: 1,
+            key_byte: cairn_sql_catalog::rowenc::DATA,
         };
         Some(SequenceEntry { sequence, last_value: None })
     }

@@ -26,7 +26,11 @@ impl Descriptor {
     /// [`cairn_txn::cluster_version::BUCKET_LAYOUTS`] on.
     pub fn needs_bucket_layouts(&self) -> bool {
         match self {
-            Descriptor::Relation(table) => table.buckets_inverted_indexes || table.schema_bucket().is_some(),
+            Descriptor::Relation(table) => {
+                table.buckets_inverted_indexes
+                    || table.schema_bucket().is_some()
+                    || table.sequence.as_ref().is_some_and(crate::SequenceDesc::is_placed)
+            }
             Descriptor::Schema(schema) => schema.bucket.is_some(),
             _ => false,
         }

@@ -17,7 +17,8 @@ use cairn_txn::{Db, Read, Txn, TxnOptions};
 use parking_lot::Mutex;
 
 use crate::counter::retry_after;
-use crate::rowenc::ids;
+use crate::rowenc::bucket::{BUCKET_BYTES, with_first_byte};
+use crate::rowenc::{DATA, ids};
 use crate::store::system_key;
 use crate::tree::{Call, Constant, Definition, Expr, Form, Function};
 use crate::{ObjectHeader, SequenceDesc};
@@ -215,14 +216,42 @@ impl SequenceDesc {
     pub fn counter(&self) -> Sequence {
         let SequenceDesc { start, increment, min, max, cycle, .. } = *self;
         let id = u64::from(self.state_id);
-        let key = system_key(ids::SEQUENCES, id);
+        let key = self.placed_key().unwrap_or_else(|| system_key(ids::SEQUENCES, id));
         Sequence { id, key, start, increment, min, max, cycle, is_cached: self.cache > 1 }
+    }
+
+    /// Returns whether the counter is stored apart from the system tables, and so in any shard.
+    pub fn is_placed(&self) -> bool {
+        self.key_byte != DATA
+    }
+
+    /// Returns the key of the counter if it [is placed](SequenceDesc::is_placed).
+    #[inline]
+    pub fn placed_key(&self) -> Option<Bytes> {
+        self.is_placed()
+            .then(|| with_first_byte(&system_key(ids::SEQUENCES, self.state_id.into()), self.key_byte))
+    }
+
+    /// Returns the [`SequenceDesc::key_byte`] for a schema with this bucket.
+    pub fn key_byte_in(bucket: Option<u8>) -> u8 {
+        bucket.map_or(DATA, |bucket| BUCKET_BYTES.start + bucket)
     }
 
     /// Creates a sequence of type `ty` with the defaults of CREATE SEQUENCE.
     pub fn new(ty: TypeKind, state_id: Oid, owned_by: Option<(Oid, i16)>) -> SequenceDesc {
         let max = limits(ty).1;
-        SequenceDesc { start: 1, increment: 1, min: 1, max, cycle: false, ty, cache: 1, owned_by, state_id }
+        SequenceDesc {
+            start: 1,
+            increment: 1,
+            min: 1,
+            max,
+            cycle: false,
+            ty,
+            cache: 1,
+            owned_by,
+            state_id,
+            key_byte: DATA,
+        }
     }
 }
 

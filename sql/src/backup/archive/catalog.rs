@@ -88,11 +88,17 @@ impl CatalogTracker {
             upto,
             catalog: Vec::new(),
             indexes: self.indexes.iter().map(|index| (*index, after)).collect(),
+            sequences: self.sequences.iter().map(|(state, id)| (*state, (*id, after))).collect(),
         };
         for (ts, writes) in commits {
             let (change, published) = self.apply(ts, &writes).await?;
             if self.check_database().is_err() {
                 return Ok(Interval { upto: ts.prev(), ..interval });
+            }
+            for position in &change.written.sequences {
+                if let Some(sequence) = self.catalog.get(position.sequence).and_then(sequence_of) {
+                    interval.sequences.entry(sequence.state_id).or_insert((position.sequence, ts));
+                }
             }
             for index in published.indexes.keys() {
                 interval.indexes.entry(*index).or_insert(ts);

@@ -128,6 +128,9 @@ impl ShardKeys {
             RequestBody::Resolve(conclude) => conclude.txns.iter().all(|request| span(&request.span)),
             RequestBody::GetTimestampForSpans(over) => over.spans.iter().all(span),
             RequestBody::CollectGarbage(collect) => collect.spans.iter().all(span),
+            RequestBody::Sequences(batch) => {
+                batch.requests.iter().all(|request| self.contains(&request.sequence.key))
+            }
             RequestBody::ReadChanges(read) => self.contains_span(&read.start, &read.end),
             RequestBody::Claim(claim) => {
                 let mut keys = claim.locks.iter().map(|lock| &lock.key).chain(&claim.home);
