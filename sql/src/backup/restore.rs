@@ -152,7 +152,11 @@ impl<'a> Restore<'a> {
                 checkpoint.loading = OidRange::default();
                 checkpoint.loading_originals = indexes.into_iter().rev().collect();
             }
-            checkpoint.matched = flatten(&self.selection.check_target(&node.catalog())?);
+            let matched = self.selection.check_target(&node.catalog())?;
+            checkpoint.matched = flatten(&matched);
+            for (id, bucket) in self.selection.moved_relations(&node.catalog(), &matched) {
+                checkpoint.moved.push(crate::proto::MovedRelation { id, bucket: bucket.map(u32::from) });
+            }
             // Inserts do not check hidden row ids for duplicates (invariant `restored-row-ids`).
             counter::advance(&mut txn, counters::ROW_IDS, self.point.contents.next_row_id.max(1), 0).await?;
             counter::advance(&mut txn, counters::ROW_ID_FLOOR, self.point.contents.next_row_id, 0).await?;
@@ -378,7 +382,9 @@ impl RestoreCheckpoint {
     fn reserved(&self) -> ReservedOids {
         let indexes =
             self.loaded.iter().flat_map(|range| range.start..range.end).chain(self.unfinished()).collect();
-        ReservedOids { first: self.first_oid, keeps_originals: self.keeps_original_oids, indexes }
+        let moved =
+            self.moved.iter().map(|moved| (moved.id, moved.bucket.map(|bucket| bucket as u8))).collect();
+        ReservedOids { first: self.first_oid, keeps_originals: self.keeps_original_oids, indexes, moved }
     }
 
     /// Returns the OIDs into which the current attempt loads the remaining indexes, in order.

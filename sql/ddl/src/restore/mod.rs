@@ -20,7 +20,9 @@ use cairn_sql_catalog::codec::{self, Renumbering};
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::role::Role;
 use cairn_sql_catalog::rowenc::key::index_prefix;
-use cairn_sql_catalog::{Catalog, Descriptor, FIRST_USER_OID, PartitionBound, TableDesc, TypeDesc, TypeForm};
+use cairn_sql_catalog::{
+    Catalog, Descriptor, FIRST_USER_OID, PartitionBound, SequenceDesc, TableDesc, TypeDesc, TypeForm,
+};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
 pub use self::stored_oids::OidRewriter;
@@ -64,6 +66,8 @@ pub struct ReservedOids {
     pub keeps_originals: bool,
     /// The new OID of each of [`Selection::indexes`].
     pub indexes: Vec<Oid>,
+    /// The result of [`Selection::moved_relations`] when the restore began.
+    pub moved: BTreeMap<Oid, Option<u8>>,
 }
 
 /// A [`Selection`] with its OIDs in the target cluster.
@@ -74,12 +78,15 @@ pub struct RestorePlan {
     pub matched: BTreeMap<Oid, Oid>,
     /// The result of [`RestorePlan::map_bounds`], by the partitions' OIDs in the backup.
     bounds: BTreeMap<Oid, PartitionBound>,
+    moved: BTreeMap<Oid, Option<u8>>,
 }
 
 /// Converts the entries of one index of the backup for loading.
 pub struct IndexRewriter {
     from: TemplateIndex,
     to: Oid,
+    /// The first byte of all keys, if the table changes its bucket.
+    first_byte: Option<u8>,
     renumbering: Arc<Renumbering>,
 }
 
@@ -201,6 +208,28 @@ impl Selection {
         }
     }
 
+    /// Returns the tables and sequences that are restored into an existing schema with another
+    /// bucket, and that bucket. `matched` is the result of [`Selection::check_target`].
+    pub fn moved_relations(
+        &self,
+        target: &Catalog,
+        matched: &BTreeMap<Oid, Oid>,
+    ) -> BTreeMap<Oid, Option<u8>> {
+        let moved = self.tables().filter_map(|table| {
+            let bucket = target.get(*matched.get(&table.schema)?)?.as_schema()?.bucket;
+            let moves = match &table.sequence {
+                Some(sequence) => sequence.key_byte != SequenceDesc::key_byte_in(bucket),
+                None => {
+                    let mut placed = TableDesc::clone(table);
+                    placed.set_schema_bucket(bucket);
+                    table.schema_bucket() != bucket && placed.check_distribution().is_ok()
+                }
+            };
+            moves.then_some((table.id, bucket))
+        });
+        moved.collect()
+    }
+
     fn tables(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
         self.objects.values().filter_map(Descriptor::as_table)
     }
@@ -257,6 +286,7 @@ impl RestorePlan {
             renumbering: Arc::new(Renumbering(map)),
             matched,
             bounds: BTreeMap::new(),
+            moved: reserved.moved.clone(),
         })
     }
 
@@ -298,15 +328,32 @@ impl RestorePlan {
         let mut rewriters = BTreeMap::new();
         // Copying the types as well registers the range types that rows may contain.
         for object in self.selection.objects.values() {
-            let copy = self.renumbering.copy(object)?;
+            let copy = self.placed_copy(object)?;
             let Some((table, copy)) = object.as_table().zip(copy.as_table()) else { continue };
             for (position, to) in copy.indexes.iter().enumerate() {
                 let (from, renumbering) =
                     (TemplateIndex::new(table, copy, position), self.renumbering.clone());
-                rewriters.insert(from.index.id, Arc::new(IndexRewriter { from, to: to.id, renumbering }));
+                let first_byte =
+                    self.moved.contains_key(&table.id).then(|| copy.storage_of(to).first_bytes().start);
+                rewriters.insert(
+                    from.index.id,
+                    Arc::new(IndexRewriter { from, to: to.id, first_byte, renumbering }),
+                );
             }
         }
         Ok(rewriters)
+    }
+
+    /// Renumbers an object, and gives it the bucket of its schema in the target.
+    fn placed_copy(&self, object: &Descriptor) -> Result<Descriptor> {
+        let mut copy = self.renumbering.copy(object)?;
+        if let Some((&bucket, table)) = self.moved.get(&object.id).zip(copy.as_table_mut()) {
+            match &mut table.sequence {
+                Some(sequence) => sequence.key_byte = SequenceDesc::key_byte_in(bucket),
+                None => table.set_schema_bucket(bucket),
+            }
+        }
+        Ok(copy)
     }
 }
 
@@ -318,6 +365,7 @@ impl IndexRewriter {
         scratch.extend_from_slice(&index_prefix(self.to));
         let (bucket, key) = key.split_at(usize::from(self.from.index.is_bucketed).min(key.len()));
         scratch[..bucket.len()].copy_from_slice(bucket);
+        scratch[0] = self.first_byte.unwrap_or(scratch[0]);
         scratch.extend_from_slice(key);
         if self.from.changes_values() {
             BulkLoad::pack(load, scratch, &self.from.copy_value(key, value, &self.renumbering)?);

@@ -164,7 +164,7 @@ impl RestorePlan {
     ) -> Result<BTreeMap<Oid, Descriptor>> {
         let mut copies = BTreeMap::new();
         for (id, object) in &self.selection.objects {
-            let mut copy = self.renumbering.copy(object)?;
+            let mut copy = self.placed_copy(object)?;
             self.map_roles(&mut copy);
             if let Some((bound, table)) = self.bounds.get(id).zip(copy.as_table_mut()) {
                 table.bound = Some(bound.clone());
