@@ -150,6 +150,54 @@ fn a_transaction_in_a_distributed_schema_writes_one_log_entry() {
 }
 
 #[test]
+fn an_upsert_does_not_hold_a_unique_entry_while_it_waits_for_the_row() {
+    let schema = "CREATE TABLE t (id int PRIMARY KEY, org int, n int) WITH (distribution_column = org);
+        INSERT INTO t VALUES (1, 1, 0)";
+    with_gateway(schema, async |cluster, mut client| {
+        let mut other = connect(cluster, 1, 2).await;
+        for session in [&mut client, &mut other] {
+            session
+                .sql("SET cairn.retry_conflicts = off; SET default_transaction_isolation = 'read committed'")
+                .await;
+        }
+        for (change, row) in [("UPDATE t SET org = 2", "2|1"), ("DELETE FROM t", "9|0")] {
+            other.sql("BEGIN; SELECT FROM t FOR UPDATE").await;
+            let upsert = format!(
+                "INSERT INTO t VALUES (1, 9, 0) ON CONFLICT (id) DO UPDATE SET n = t.n + 1 RETURNING org, n => {row}"
+            );
+            let change = async {
+                cluster.sleep_ms(100).await;
+                other.sql(&format!("SET LOCAL lock_timeout = 1; {change}; COMMIT")).await;
+            };
+            futures_util::future::join(client.script(&upsert), change).await;
+        }
+    });
+}
+
+#[test]
+fn a_search_does_not_evaluate_an_operand_that_another_condition_guards() {
+    with_node(0, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        for layout in [
+            "(org int PRIMARY KEY)",
+            "(org int) WITH (distribution_column = org)",
+            "(org int, id serial PRIMARY KEY) WITH (distribution_column = org)",
+            "(org int) PARTITION BY LIST (org); CREATE TABLE a PARTITION OF t DEFAULT; CREATE TABLE b PARTITION OF t FOR VALUES IN (1)",
+        ] {
+            client
+                .script(&format!(
+                "CREATE TABLE t {layout}; INSERT INTO t VALUES (4); SET plan_cache_mode = force_generic_plan
+                 PREPARE guarded (int) AS SELECT count(*) FROM t WHERE $1 <> 0 AND org = 8 / $1
+                 EXECUTE guarded (0); EXECUTE guarded (2) => 0,1
+                 PREPARE bare (int) AS SELECT FROM t WHERE org = 8 / $1; EXECUTE bare (0) => 22012
+                 DEALLOCATE ALL; DROP TABLE t"
+            ))
+                .await;
+        }
+    });
+}
+
+#[test]
 fn tables_follow_their_schema() {
     with_node(0, |_, node| async move {
         Client::new(&node, 1).script(

@@ -27,6 +27,7 @@ mod jobs;
 mod large_inputs;
 mod large_values;
 mod limits;
+mod local_failures;
 mod locks;
 mod long_transactions;
 mod nodes;

@@ -415,3 +415,31 @@ async fn check_bank(cluster: &Cluster, rng: SeededRng) {
         assert_eq!(restore(&nodes[0], &mut admin, &time).await.sql(STATE).await, expected, "at {time}");
     }
 }
+
+#[test]
+fn a_distributed_schema_is_restored_with_its_sequences() {
+    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
+        admin.script("CREATE SCHEMA s; CREATE TABLE s.t (id serial PRIMARY KEY, v int UNIQUE); INSERT INTO s.t (v) VALUES (0)
+             BACKUP INTO 'b' WITH (continuous)").await;
+        let before = now(&node, &mut admin).await;
+        admin
+            .script(
+                "SELECT citus_schema_distribute('s')
+             INSERT INTO s.t (v) SELECT generate_series(1, 99); SELECT max(id) FROM s.t => 100",
+            )
+            .await;
+        let time = now(&node, &mut admin).await;
+        restore(&node, &mut admin, &time).await.script("SELECT nextval('s.t_id_seq') > 100 => t").await;
+        admin
+            .script(&format!(
+                "RESTORE TABLE s.t FROM 'b' AS OF SYSTEM TIME '{before}' WITH (new_name = 'inward')
+             SELECT count(*), count(DISTINCT shardid) FROM citus_shards => 2|1
+             INSERT INTO s.inward (v) VALUES (0) => 23505
+             SELECT citus_schema_undistribute('s')
+             RESTORE TABLE s.t FROM 'b' AS OF SYSTEM TIME '{time}' WITH (new_name = 'outward')
+             SELECT count(*), nextval('s.t_id_seq') FROM citus_shards => 0|101
+             INSERT INTO s.outward (v) VALUES (-1); SELECT count(*) FROM s.outward => 101"
+            ))
+            .await;
+    });
+}

@@ -455,3 +455,50 @@ async fn check_logs(cluster: &Cluster, rng: SeededRng) {
         (consumer.catch_up(&mut admin).await, attempts.borrow()[first..=last].join(" / "));
     assert!(first <= last && changes == expected, "{first} to {last}: {}", changes.replace("vv", ""));
 }
+
+/// Returns node 0 and a session there. The table `far` has a shard that node 1 leads.
+async fn with_far_table(cluster: &Cluster) -> (std::sync::Arc<SqlNode>, crate::nodes::Client) {
+    let first = cluster.start_all().await;
+    assert!(first == 0 || cluster.transfer_lease(first, 0).await);
+    let node = open_node(cluster, 0, &MemoryStorage::default()).await;
+    let mut admin = connect(&node, "postgres", "postgres");
+    admin.script(&format!("{TABLE}\nCREATE TABLE far (id int)\n{CREATE_SLOT}")).await;
+    let far = node.catalog().tables().find(|table| table.name == "far").unwrap().row_storage();
+    cluster.split_new_shard(&far.bounds().0, 1).await;
+    (node, admin)
+}
+
+#[test]
+fn a_stream_does_not_need_a_shard_without_published_tables() {
+    let cluster = Cluster::new(1, config());
+    cluster.run(async {
+        let (node, mut admin) = with_far_table(&cluster).await;
+        cluster.network.set_link(1, 2, cairn_kv::sim::Link { cut: true, ..Default::default() });
+        admin.script("TABLE far => 57P03\nINSERT INTO t VALUES (1, 1)").await;
+        let mut consumer = Consumer::start(&node, "p", Lsn(0)).await.unwrap();
+        assert_eq!(consumer.catch_up(&mut admin).await, "insert t 1|1");
+        consumer.confirm(consumer.position).await;
+        admin.script("SELECT pg_sleep(1)\nDELETE FROM t").await;
+        assert_eq!(consumer.catch_up(&mut admin).await, "delete t 1|NULL");
+    });
+}
+
+#[test]
+fn a_log_is_found_beside_a_table_that_is_no_longer_published() {
+    for (shrink_log_scope, expected) in [(false, "insert t 1|1"), (true, "")] {
+        let faults = cairn_txn::TestingKnobs { shrink_log_scope, ..Default::default() };
+        let cluster = Cluster::new(1, DbConfig { faults, ..config() });
+        cluster.run(async {
+            let (node, mut admin) = with_far_table(&cluster).await;
+            let mut writer = connect(&node, "postgres", "postgres");
+            admin.sql("CREATE PUBLICATION q FOR TABLE far").await;
+            writer.sql("BEGIN; INSERT INTO far VALUES (1)").await;
+            admin
+                .script("DROP PUBLICATION q\nSELECT pg_replication_slot_advance('s', pg_current_wal_lsn())")
+                .await;
+            writer.sql("INSERT INTO t VALUES (1, 1); COMMIT").await;
+            let mut consumer = Consumer::start(&node, "p", Lsn(0)).await.unwrap();
+            assert_eq!(consumer.catch_up(&mut admin).await, expected);
+        });
+    }
+}
