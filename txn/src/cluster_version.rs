@@ -26,6 +26,9 @@ pub const ROW_FORWARDING: ClusterVersion = 4;
 /// distributed.
 pub const BUCKET_LAYOUTS: ClusterVersion = 4;
 
+/// From this version on, tablespaces can be created and altered.
+pub const TABLESPACES: ClusterVersion = 4;
+
 /// From this version on, every restore follows the compaction of a backup archive. Before, it fails
 /// if an object that it has listed is replaced.
 pub const ARCHIVE_COMPACTION: ClusterVersion = 4;

@@ -85,6 +85,9 @@ pub struct DbConfig {
     /// none). They follow all other data and precede the object keys. See
     /// [`crate::Router::spread_buckets`].
     pub buckets: std::ops::Range<u8>,
+    /// The first key bytes of the tablespaces, by number (default: none). They directly precede the
+    /// buckets. See [`crate::Router::isolate_tablespace`].
+    pub tablespaces: std::ops::Range<u8>,
     /// Policy for automatic splits and merges (default: disabled).
     pub sizing: Option<SplitPolicy>,
     /// Whether a multi-shard commit first tries a timestamp of the gateway's choice, which saves a
@@ -125,6 +128,7 @@ impl Default for DbConfig {
             contention_wait_micros: 0,
             user_data_start: None,
             buckets: 0..0,
+            tablespaces: 0..0,
             sizing: None,
             propose_commit_ts: true,
             shipping: ShippingMode::Auto,

@@ -11,6 +11,7 @@ mod multi_shard;
 mod node_replacement;
 mod operations;
 mod random_sql;
+mod regions;
 mod same_answers;
 mod scale;
 mod split_merge;

@@ -114,7 +114,9 @@ impl Replica {
         let planned = membership::plan(&self.descriptor, change)?;
         if let ReplicaChange::Voters(stores) = change {
             for store in stores.iter().filter(|store| **store != self.store) {
-                let is_caught_up = self.replica_on(*store).is_some_and(|replica| self.is_caught_up(replica));
+                let is_caught_up = self
+                    .replica_on(*store)
+                    .is_some_and(|replica| self.keeps_up(replica, liveness.round_trip(*store)));
                 if !is_caught_up || !fortification.is_followed_by(*store, liveness) {
                     return Err(format!("the replica of shard {shard} on store {store} has not caught up"));
                 }

@@ -9,11 +9,15 @@ use raft::ProgressState;
 
 use super::Replica;
 use super::append_batching::QuorumRanking;
-use crate::liveness::ClockReading;
+use crate::liveness::{ClockReading, StoreLiveness};
 use crate::store::ReplicaProgress;
 
 /// Maximum number of entries by which a replica may lag and still become a voter.
 const MAX_PROMOTION_LAG: u64 = 64;
+
+/// A replica with at least this round-trip time may lag by [`MAX_PROMOTION_LAG`] entries for each
+/// 4 ms of it. A quorum in one region commits that many while they are on their way to another.
+const DISTANT_ROUND_TRIP_MS: u64 = 20;
 
 /// Follower state that raft-rs does not track.
 #[derive(Default)]
@@ -48,8 +52,23 @@ impl Replica {
         raft.prs().get(replica).is_some_and(|p| p.matched + MAX_PROMOTION_LAG >= raft.raft_log.committed)
     }
 
+    /// Like [`Replica::is_caught_up`], but allows for the entries in flight to a distant store.
+    pub(super) fn keeps_up(&self, replica: u64, round_trip: Duration) -> bool {
+        let (raft, ms) = (&self.raw.raft, round_trip.as_millis() as u64);
+        self.is_caught_up(replica)
+            || ms >= DISTANT_ROUND_TRIP_MS
+                && raft.prs().get(replica).is_some_and(|p| {
+                    p.state == ProgressState::Replicate
+                        && p.matched + MAX_PROMOTION_LAG * ms / 4 >= raft.raft_log.committed
+                })
+    }
+
     /// Returns the progress of each replica, or `None` if this replica is not the leader.
-    pub(crate) fn progress(&self, now: ClockReading) -> Option<Vec<ReplicaProgress>> {
+    pub(crate) fn progress(
+        &self,
+        now: ClockReading,
+        liveness: &StoreLiveness,
+    ) -> Option<Vec<ReplicaProgress>> {
         if !self.is_leader() {
             return None;
         }
@@ -65,7 +84,7 @@ impl Replica {
                 replica: r.replica,
                 role: r.role(),
                 matched: progress.map_or(0, |p| p.matched),
-                is_caught_up: self.is_caught_up(r.replica),
+                is_caught_up: self.keeps_up(r.replica, liveness.round_trip(r.store)),
                 needs_snapshot: self.outgoing_snapshots.contains_key(&r.replica)
                     || progress.is_some_and(|p| p.matched < self.raw.store().truncated().0),
                 since_last_response: last_response

@@ -677,7 +677,9 @@ impl Store {
 
     /// Returns the progress of the shard's replicas, or `None` if this store is not the leader.
     pub async fn progress(&self, shard: ShardId) -> Option<Vec<ReplicaProgress>> {
-        let progress = |inner: &StoreInner, replica: &mut Replica| replica.progress(inner.read_clocks());
+        let progress = |inner: &StoreInner, replica: &mut Replica| {
+            replica.progress(inner.read_clocks(), &inner.cluster.liveness.read())
+        };
         self.inspect(shard, progress).await.ok()?
     }
 

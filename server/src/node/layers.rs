@@ -9,6 +9,7 @@ use cairn_kv::env::Env;
 use cairn_raft::{Store, StoreConfig, StoreError};
 use cairn_sql::session::SqlNode;
 use cairn_sql::{SqlError, SqlState};
+use cairn_sql_catalog::descriptor::tablespace::TABLESPACE_BYTES;
 use cairn_sql_catalog::rowenc::bucket::BUCKET_BYTES;
 use cairn_sql_catalog::rowenc::{EXISTENCE_LOCK, key, large_object};
 use cairn_txn::{Db, DbConfig, TxnError};
@@ -60,6 +61,7 @@ pub fn db_config() -> DbConfig {
         subscribed_span: Some(SqlNode::notification_span()),
         history_pin_span: Some(SqlNode::history_pin_span()),
         buckets: BUCKET_BYTES,
+        tablespaces: TABLESPACE_BYTES,
         existence_lock_prefix: Some(EXISTENCE_LOCK),
         // The large objects of the built-in databases precede all tables.
         user_data_start: Some(key::index_prefix(large_object::storage_index_id(0)).to_vec().into()),

@@ -9,6 +9,7 @@ use cairn_kv::engine::{Cf, Engine, WriteBatch};
 use cairn_kv::version::{self, HEADER_LEN};
 use cairn_kv::{Timestamp, mvcc};
 use cairn_sql_catalog::counter::counters;
+use cairn_sql_catalog::descriptor::tablespace::TABLESPACE_BYTES;
 use cairn_sql_catalog::rowenc::bucket::{BUCKET_BYTES, index_of};
 use cairn_sql_catalog::rowenc::{DATA, ids, key};
 use cairn_sql_catalog::store::system_key;
@@ -65,7 +66,7 @@ pub(super) fn advance<'a>(
 /// Returns the highest id of an index that has entries, or zero.
 fn highest_index(engine: &dyn Engine) -> Result<u32> {
     let mut highest = 0;
-    for first in BUCKET_BYTES.chain([DATA]) {
+    for first in BUCKET_BYTES.chain(TABLESPACE_BYTES).chain([DATA]) {
         let mut iter = engine.iter(Cf::Data, &[first], &[first + 1]).map_err(failure)?;
         iter.seek_to_last();
         iter.status().map_err(failure)?;

@@ -471,9 +471,9 @@ impl Catalog {
             Descriptor::RoleSettings(_) => {
                 self.role_settings.insert((object.schema, object.owner), id);
             }
-            // Extensions need no name index: there are few, and their names may equal those of
+            // These need no name index: there are few, and their names may equal those of
             // relations.
-            Descriptor::Extension(_) => {}
+            Descriptor::Extension(_) | Descriptor::Tablespace(_) => {}
         }
         if let Some(dependents) = self.dependents.get_mut() {
             add_dependent(dependents, &object);
@@ -540,7 +540,10 @@ impl Catalog {
             Descriptor::RoleSettings(_) if self.role_settings.get(&(old.schema, old.owner)) == Some(&id) => {
                 self.role_settings.remove(&(old.schema, old.owner));
             }
-            Descriptor::Cast(_) | Descriptor::Extension(_) | Descriptor::RoleSettings(_) => {}
+            Descriptor::Cast(_)
+            | Descriptor::Extension(_)
+            | Descriptor::RoleSettings(_)
+            | Descriptor::Tablespace(_) => {}
         }
         old.object_keys()
     }
@@ -648,7 +651,7 @@ impl CatalogView {
                 format!("{schema}.{}", object.name)
             };
         }
-        if matches!(object.kind, DescriptorKind::Schema | DescriptorKind::Database) {
+        if object.kind == DescriptorKind::Schema || object.kind.is_shared() {
             return quote_identifier(&object.name);
         }
         match self.is_visible(object) {

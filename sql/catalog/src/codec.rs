@@ -35,6 +35,7 @@ use self::partition::{decode_key, encode_bound, encode_key};
 use crate::change_log::{LogLevel, LogScope};
 use crate::dependency::Part;
 use crate::descriptor::role_settings::RoleSettingsDesc;
+use crate::descriptor::tablespace::{MAX_TABLESPACES, Placement, TablespaceDesc};
 use crate::descriptor::text_search::TextSearchDesc;
 use crate::privilege::{AclItem, DefaultPrivileges, Privileges};
 pub use crate::proto::StoredStats;
@@ -71,7 +72,8 @@ use crate::{
 /// - 12: domains in operators, casts and the states of aggregates; NOT NULL constraints that are
 ///   NOT VALID or NO INHERIT
 /// - 13: distributed schemas, and tables that were distributed from cluster version 4 on
-pub const FORMAT: u32 = 13;
+/// - 14: tablespaces, and the objects in them
+pub const FORMAT: u32 = 14;
 
 /// Set for a deferrable unique constraint or an exclusion constraint.
 const FLAG_DEFERRED_KEY: u32 = 1;
@@ -141,7 +143,12 @@ impl From<StoredStats> for TableStats {
 /// Encodes a descriptor.
 pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
     // Only relations use `next_attnum`. Other objects store 1, or 0 if bootstrap created them.
-    let common = StoredTable { format: required_format(object), next_attnum: 1, ..encode_header(object) };
+    let common = StoredTable {
+        format: required_format(object),
+        next_attnum: 1,
+        tablespace: object.tablespace().into(),
+        ..encode_header(object)
+    };
     let stored = match object {
         Descriptor::Relation(table) => encode_relation(table, common)?,
         Descriptor::Type(ty) => StoredTable { definition: Some(encode_definition(ty)), ..common },
@@ -156,6 +163,12 @@ pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
             StoredTable { operator: Some((&operator.definition).into()), ..common }
         }
         Descriptor::Cast(cast) => StoredTable { cast: Some((&cast.definition).into()), ..common },
+        Descriptor::Tablespace(tablespace) => StoredTable {
+            tablespace: tablespace.number.into(),
+            regions: tablespace.placement.regions.clone(),
+            survives_region: tablespace.placement.survives_region,
+            ..common
+        },
         Descriptor::Extension(_) => common,
         Descriptor::Schema(schema) => StoredTable {
             next_attnum: (schema.id >= FIRST_USER_OID && !schema.is_initial).into(),
@@ -218,6 +231,7 @@ fn encode_header(header: &ObjectHeader) -> StoredTable {
             DescriptorKind::Cast => 10,
             DescriptorKind::Publication => 11,
             DescriptorKind::RoleSettings => 12,
+            DescriptorKind::Tablespace => 13,
         },
         version: header.version,
         owner: header.owner,
@@ -278,6 +292,7 @@ fn encode_relation(table: &TableDesc, common: StoredTable) -> Result<StoredTable
             .collect(),
         detach_pending: table.detach_pending,
         unlogged: table.unlogged,
+        tablespace: table.tablespace.into(),
         buckets_inverted_indexes: table.buckets_inverted_indexes,
         parents: table.parents.clone(),
         partition_key: table.partition_key.as_ref().map(|key| encode_key(key, table)),
@@ -493,6 +508,8 @@ fn decode_inherited(stored: u32) -> Inherited {
 /// Returns the oldest format that can represent the descriptor.
 fn required_format(object: &Descriptor) -> u32 {
     match object {
+        Descriptor::Tablespace(_) => 14,
+        _ if object.tablespace() != 0 => 14,
         _ if object.needs_bucket_layouts() => 13,
         _ if define::has_domains(object) => 12,
         Descriptor::Relation(table)
@@ -891,6 +908,9 @@ pub fn decode_unregistered(bytes: &[u8]) -> Result<Descriptor> {
             ),
         ));
     }
+    if stored.tablespace > u32::from(MAX_TABLESPACES) {
+        return Err(corrupt("the number of a tablespace is out of range"));
+    }
     let header = take_header(&mut stored)?;
     let missing = || corrupt("the definition is missing");
     Ok(match header.kind {
@@ -923,6 +943,10 @@ pub fn decode_unregistered(bytes: &[u8]) -> Result<Descriptor> {
             let bucket = stored.bucket.map(|bucket| bucket as u8);
             SchemaDesc { header, default_privileges, bucket, is_initial: stored.next_attnum == 0 }.into()
         }
+        DescriptorKind::Tablespace => {
+            let placement = Placement { regions: stored.regions, survives_region: stored.survives_region };
+            TablespaceDesc { header, number: stored.tablespace as u8, placement }.into()
+        }
         DescriptorKind::Database => decode_database(header, stored)?.into(),
         DescriptorKind::Publication => {
             stored.publication.ok_or_else(missing)?.into_descriptor(header)?.into()
@@ -952,6 +976,7 @@ fn take_header(stored: &mut StoredTable) -> Result<ObjectHeader> {
         10 => DescriptorKind::Cast,
         11 => DescriptorKind::Publication,
         12 => DescriptorKind::RoleSettings,
+        13 => DescriptorKind::Tablespace,
         _ => return Err(corrupt("unknown kind of relation")),
     };
     let comment = |comment: StoredComment| Ok((decode_part(comment.part)?, comment.text));
@@ -982,6 +1007,7 @@ fn decode_database(header: ObjectHeader, stored: StoredTable) -> Result<Database
         header,
         locale: stored.locale.map(Locale::try_from).transpose()?.unwrap_or_default(),
         is_template: options.is_template,
+        tablespace: stored.tablespace as u8,
         allows_connections: !options.refuses_connections,
         connection_limit: options.connection_limit.unwrap_or(-1),
         subscriptions: stored.subscriptions,
@@ -1068,6 +1094,7 @@ fn decode_relation(header: ObjectHeader, stored: StoredTable) -> Result<TableDes
             .collect(),
         detach_pending: stored.detach_pending,
         unlogged: stored.unlogged,
+        tablespace: stored.tablespace as u8,
         buckets_inverted_indexes: stored.buckets_inverted_indexes,
         parents: stored.parents,
         partition_key,

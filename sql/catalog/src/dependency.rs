@@ -92,7 +92,7 @@ impl Descriptor {
     /// Returns the dependencies of all parts of this object, including those on its own parts.
     pub fn dependencies(&self) -> Vec<Dependency> {
         let mut deps = Vec::new();
-        if self.kind != DescriptorKind::Database {
+        if !self.kind.is_shared() {
             deps.push(Dependency::normal(Part::Whole, ObjectRef::whole(self.schema)));
         }
         match self {
@@ -112,7 +112,10 @@ impl Descriptor {
                     Dependency::normal(Part::Trigger(trigger.id), ObjectRef::whole(trigger.function))
                 }));
             }
-            Descriptor::Schema(_) | Descriptor::Extension(_) | Descriptor::RoleSettings(_) => {}
+            Descriptor::Schema(_)
+            | Descriptor::Extension(_)
+            | Descriptor::RoleSettings(_)
+            | Descriptor::Tablespace(_) => {}
         }
         let collations = self.declared_collations().into_iter();
         deps.extend(collations.map(|(part, oid)| Dependency::normal(part, ObjectRef::whole(oid))));

@@ -9,12 +9,17 @@
 use cairn_sql_types::Oid;
 use cairn_txn::GuardedKeys;
 
+use crate::descriptor::tablespace::PG_DEFAULT;
 use crate::{Catalog, Descriptor, DescriptorKind, FIRST_USER_OID, IndexDesc, TableDesc};
 
 impl Catalog {
     /// Returns the keys that a lock on the object `id` guards. Other transactions cannot use an
     /// object that this catalog lacks.
     pub fn keys_guarded_by_lock(&self, id: Oid) -> GuardedKeys {
+        // Only schema changes use a tablespace, and it must be possible to replace a lost region.
+        if id == PG_DEFAULT || self.get(id).is_some_and(|object| object.kind == DescriptorKind::Tablespace) {
+            return Some(Vec::new());
+        }
         let Some(object) = self.get(id) else {
             return (id >= FIRST_USER_OID && self.roles.get(id).is_none()).then(Vec::new);
         };
@@ -43,7 +48,7 @@ impl Catalog {
             }
         }
         match (old, new) {
-            (_, None) | (None, Some(Descriptor::Schema(_))) => {}
+            (_, None | Some(Descriptor::Tablespace(_))) | (None, Some(Descriptor::Schema(_))) => {}
             // Statements on any table can call `nextval`.
             (Some(old), _) if old.kind == DescriptorKind::Sequence => return None,
             (Some(old), Some(new)) if (old.schema, &old.name) == (new.schema, &new.name) => {}

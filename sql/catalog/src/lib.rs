@@ -253,6 +253,8 @@ pub enum DescriptorKind {
     Publication,
     /// The settings of the descriptor's owner in the database that its `schema` field holds.
     RoleSettings,
+    /// A tablespace. It has no containing object.
+    Tablespace,
 }
 
 impl DescriptorKind {
@@ -274,7 +276,13 @@ impl DescriptorKind {
             DescriptorKind::Cast => "cast",
             DescriptorKind::Publication => "publication",
             DescriptorKind::RoleSettings => "settings of role",
+            DescriptorKind::Tablespace => "tablespace",
         }
+    }
+
+    /// Returns whether objects of this kind belong to the cluster, and not to a database.
+    pub fn is_shared(self) -> bool {
+        matches!(self, DescriptorKind::Database | DescriptorKind::Tablespace)
     }
 
     /// Returns whether objects of this kind are relations, which have their own row in `pg_class`.
@@ -305,6 +313,8 @@ pub struct TableDesc {
     pub options: Vec<String>,
     /// UNLOGGED. It shows in the catalog and restricts foreign keys; the data stays durable.
     pub unlogged: bool,
+    /// The number of the [tablespace](descriptor::tablespace) of the table and all its indexes.
+    pub tablespace: u8,
     /// Whether the entries of inverted and vector indexes are in the buckets of their rows. Set for
     /// a table with a distribution column, unless it was last rewritten at cluster version 3.
     pub buckets_inverted_indexes: bool,

@@ -115,6 +115,7 @@ impl Privileges {
             DescriptorKind::Database => {
                 Privileges::CREATE.union(Privileges::TEMPORARY).union(Privileges::CONNECT)
             }
+            DescriptorKind::Tablespace => Privileges::CREATE,
             DescriptorKind::TextSearch(_) => Privileges::NONE,
             DescriptorKind::Extension | DescriptorKind::Operator | DescriptorKind::Cast => Privileges::NONE,
         }
@@ -134,6 +135,7 @@ impl Privileges {
             | DescriptorKind::MaterializedView
             | DescriptorKind::Sequence
             | DescriptorKind::Schema
+            | DescriptorKind::Tablespace
             | DescriptorKind::TextSearch(_)
             | DescriptorKind::Extension
             | DescriptorKind::Operator

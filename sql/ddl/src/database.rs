@@ -34,6 +34,9 @@ pub trait SessionRegistry: Sync {
 
     /// Signals this node's sessions that are connected to `database` to terminate.
     fn terminate_local(&self, database: &str);
+
+    /// Returns the locality of each node that responds.
+    fn live_localities(&self) -> Vec<String>;
 }
 
 impl Ddl<'_> {
@@ -62,7 +65,12 @@ impl Ddl<'_> {
             return Err(duplicate_database(name));
         }
         let id = self.node.new_oid().await?;
+        let tablespace = match &new.tablespace {
+            Some(name) => self.use_tablespace(name, 0).await?,
+            None => self.lock_tablespace(source.tablespace).await.map(|()| source.tablespace)?,
+        };
         let database = DatabaseDesc {
+            tablespace,
             is_template: new.options.is_template.unwrap_or(false),
             allows_connections: new.options.allows_connections.unwrap_or(true),
             connection_limit: new.options.connection_limit.unwrap_or(-1),
@@ -98,6 +106,9 @@ impl Ddl<'_> {
                     self.check_createdb("change owner of")?;
                 }
                 return self.put_object(changed).await;
+            }
+            DatabaseChange::SetTablespace(name) => {
+                changed.tablespace = self.move_database(&database, name).await?
             }
             DatabaseChange::Options(options) => {
                 let DatabaseOptions { is_template, allows_connections, connection_limit } = options;

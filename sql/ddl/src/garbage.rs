@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
+use cairn_sql_catalog::descriptor::tablespace::MAX_TABLESPACES;
 use cairn_sql_catalog::notify::queue;
-use cairn_sql_catalog::rowenc::bucket::IndexStorage;
+use cairn_sql_catalog::rowenc::bucket::{BucketRule, IndexStorage};
 use cairn_sql_catalog::rowenc::{ids, object_lock};
 use cairn_sql_catalog::store::{scan_all, system_key};
 use cairn_sql_exec::ExecEnv;
@@ -47,7 +48,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(1);
 /// clearing the index too early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GarbageReason {
-    /// Dropped or truncated. If it may be bucketed, its keys are cleared in both layouts.
+    /// Dropped or truncated. If it may be bucketed, its keys are cleared in all layouts.
     Dropped { is_bucketed: bool },
     /// Being built. It is garbage unless the build succeeds.
     Building,
@@ -201,6 +202,10 @@ async fn remove(node: &Arc<ExecEnv>, collectable: &[(Oid, Bytes)]) -> Result<Vec
             spans.extend(IndexStorage::plain(*index).spans());
             if owner.is_none() && *reason != (GarbageReason::Dropped { is_bucketed: false }).encode() {
                 spans.extend(IndexStorage::in_all_buckets(*index).spans());
+                // Its tablespace may have been dropped too.
+                for number in (1..=MAX_TABLESPACES).filter(|_| node.db().has_tablespaces()) {
+                    spans.extend(IndexStorage::new(*index, Some(BucketRule::Tablespace(number))).spans());
+                }
             }
             cleared.push((*index, owner.is_some()));
         }

@@ -33,6 +33,7 @@ mod sequence;
 mod statistics;
 mod subscription;
 mod table;
+mod tablespace;
 mod template;
 mod text_search;
 mod trigger;
@@ -383,7 +384,7 @@ impl Ddl<'_> {
             // been dropped.
             object.header_mut().owner = self.role(self.acting.current.id)?.id;
         }
-        if object.grants.is_empty() && object.kind != DescriptorKind::Database {
+        if object.grants.is_empty() && !object.kind.is_shared() {
             let catalog = self.catalog();
             if catalog.get(object.id).is_none()
                 && let Some(acl) = catalog.initial_acl(&object)

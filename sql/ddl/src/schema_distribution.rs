@@ -4,7 +4,9 @@
 //! parameter `schema_bucket`, so a table that disagrees with its schema still has correct results.
 
 use cairn_kv::boxed;
+use cairn_sql_catalog::descriptor::tablespace::key_byte;
 use cairn_sql_catalog::object_index::ObjectKey;
+use cairn_sql_catalog::oids::TEMPORARY;
 use cairn_sql_catalog::rowenc::bucket::BUCKETS;
 use cairn_sql_catalog::settings::parse_bool;
 use cairn_sql_catalog::{DescriptorKind, SchemaDesc, SequenceDesc, TableDesc};
@@ -74,8 +76,8 @@ impl Ddl<'_> {
     #[boxed]
     pub(crate) async fn follow_schema(&mut self, id: Oid) -> Result<()> {
         let Some(old) = self.catalog().table(id).cloned() else { return Ok(()) };
-        if old.sequence.is_some() {
-            let key_byte = self.sequence_key_byte(old.schema);
+        if let Some(sequence) = &old.sequence {
+            let key_byte = self.sequence_key_byte(old.schema, sequence);
             return self.move_sequence(&old, key_byte).await;
         }
         let bucket = self.bucket_of_schema(old.schema);
@@ -112,9 +114,20 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Returns the [`SequenceDesc::key_byte`] for a sequence in `schema`.
-    pub(crate) fn sequence_key_byte(&self, schema: Oid) -> u8 {
-        SequenceDesc::key_byte_in(self.bucket_of_schema(schema))
+    /// Returns the [`SequenceDesc::key_byte`] for a sequence in `schema`. Outside distributed
+    /// schemas, it is in the tablespace of its table, or else of the database.
+    pub(crate) fn sequence_key_byte(&self, schema: Oid, sequence: &SequenceDesc) -> u8 {
+        let (catalog, bucket) = (self.catalog(), self.bucket_of_schema(schema));
+        if bucket.is_some() || schema == TEMPORARY {
+            return SequenceDesc::key_byte_in(bucket);
+        }
+        match sequence.owned_by {
+            // A table that is being created has passed on its tablespace.
+            Some((table, _)) => {
+                key_byte(catalog.table(table).map_or(sequence.tablespace(), |table| table.tablespace))
+            }
+            None => key_byte(catalog.database_tablespace()),
+        }
     }
 
     fn bucket_of_schema(&self, id: Oid) -> Option<u8> {

@@ -49,7 +49,7 @@ impl Ddl<'_> {
         sequence: SequenceDesc,
         unlogged: bool,
     ) -> Result<Arc<TableDesc>> {
-        let sequence = SequenceDesc { key_byte: self.sequence_key_byte(schema), ..sequence };
+        let sequence = SequenceDesc { key_byte: self.sequence_key_byte(schema, &sequence), ..sequence };
         let mut header = ObjectHeader::new(DescriptorKind::Sequence, id, schema, name);
         if let Some((table, _)) = sequence.owned_by
             && let Some(table) = self.catalog().table(table)

@@ -13,6 +13,7 @@ use cairn_kv::boxed;
 use cairn_sql_catalog::codec::Renumbering;
 use cairn_sql_catalog::descriptor::namespace::public;
 use cairn_sql_catalog::descriptor::sequence::copy_position;
+use cairn_sql_catalog::descriptor::tablespace::key_byte;
 use cairn_sql_catalog::rowenc::bucket::IndexStorage;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::large_object;
@@ -30,6 +31,8 @@ use crate::dependents::roles_in;
 /// An index whose entries are to be copied under new OIDs.
 pub(crate) struct TemplateIndex {
     pub(crate) index: IndexStorage,
+    /// The first key byte of the copy, if that is in another tablespace.
+    pub(crate) new_first_byte: Option<u8>,
     /// Set if the entries are rows that contain composite values, which must be re-encoded.
     rows: Option<RowLayout>,
 }
@@ -39,7 +42,8 @@ impl TemplateIndex {
     pub(crate) fn new(table: &TableDesc, copy: &TableDesc, position: usize) -> TemplateIndex {
         let has_records = table.columns.iter().any(|column| is_composite(column.ty.kind));
         let rows = (position == 0 && has_records).then(|| RowLayout::new(copy));
-        TemplateIndex { index: table.storage_of(&table.indexes[position]), rows }
+        let new_first_byte = (copy.tablespace != table.tablespace).then(|| key_byte(copy.tablespace));
+        TemplateIndex { index: table.storage_of(&table.indexes[position]), new_first_byte, rows }
     }
 
     /// Returns whether [`TemplateIndex::copy_value`] can change a value.
@@ -100,11 +104,17 @@ impl Ddl<'_> {
         let (id, mut roles) = (database.id, BTreeSet::new());
         let large_objects = TemplateIndex {
             index: IndexStorage::plain(large_object::storage_index_id(template)),
+            new_first_byte: None,
             rows: None,
         };
         let mut indexes = BTreeMap::from([(large_object::storage_index_id(id), large_objects)]);
         for object in &objects {
-            let copy = renumbering.copy(object)?;
+            let mut copy = renumbering.copy(object)?;
+            if copy.tablespace() == source.tablespace() {
+                copy.set_tablespace(database.tablespace);
+                copy.as_table().map_or(Ok(()), |table| table.check_distribution())?;
+            }
+            self.lock_tablespace(copy.tablespace()).await?;
             if let Some((table, copy)) = object.as_table().zip(copy.as_table()) {
                 for (position, to) in copy.indexes.iter().enumerate() {
                     indexes.insert(to.id, TemplateIndex::new(table, copy, position));
@@ -149,12 +159,12 @@ impl Ddl<'_> {
                 self.eval.session.check_cancel()?;
                 let mut failure = None;
                 let mut take = |key: &[u8], value: &[u8]| {
-                    let key_suffix = &key[PREFIX_LEN..];
+                    let (first, key_suffix) = ([from.new_first_byte.unwrap_or(key[0])], &key[PREFIX_LEN..]);
                     match from.copy_value(key_suffix, value, renumbering) {
                         Ok(value) => {
                             bytes += key.len() + value.len();
                             entries
-                                .push((Bytes::from([&key[..1], &prefix[1..], key_suffix].concat()), value));
+                                .push((Bytes::from([&first[..], &prefix[1..], key_suffix].concat()), value));
                         }
                         Err(error) => failure = Some(error),
                     }

@@ -163,6 +163,10 @@ impl Ddl<'_> {
                     self.set_owner(&view, role).await?;
                     continue;
                 }
+                AlterAction::SetTablespace(name) if !view.is_view() => {
+                    self.set_tablespace(&view, name).await?;
+                    continue;
+                }
                 AlterAction::SetSchema(schema) => {
                     self.set_schema(&view, schema).await?;
                     continue;

@@ -319,6 +319,21 @@ impl ExecEnv {
         }
     }
 
+    /// Like [`Self::refresh_catalog`], but first asks a leaseholder in this node's region. It can
+    /// miss a change to a table that was made while that leaseholder was cut off. Changes to roles,
+    /// databases, types and routines reach all leaseholders.
+    #[boxed]
+    pub async fn refresh_catalog_nearby(&self, cancel: &CancelToken) -> Result<()> {
+        if self.db.nearby_key().is_some() {
+            self.await_publication(cancel).await?;
+            let watch = self.watch();
+            if self.db.confirm_catalog_nearby(watch, cancel).await && watch == self.watch() {
+                return Ok(());
+            }
+        }
+        self.refresh_catalog(cancel).await
+    }
+
     async fn try_refresh_catalog(&self) -> Result<()> {
         // Many sessions may refresh at once. One load serves all sessions whose watch is no newer
         // than it. If each asked for the watch while holding the lock, the last would wait one

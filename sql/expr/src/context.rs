@@ -185,6 +185,10 @@ pub trait SessionView: Send + Sync {
     fn trigger_depth(&self) -> i32 {
         0
     }
+    /// Returns the region of the node to which the client is connected, if it has one.
+    fn region(&self) -> Result<Option<String>> {
+        Err(SqlError::unsupported("cairn_region in this context"))
+    }
     /// Returns the active cluster version, as far as this node knows.
     fn cluster_version(&self) -> Result<u32> {
         Err(SqlError::unsupported("cairn_cluster_version in this context"))

@@ -18,6 +18,7 @@ use cairn_sql_catalog::rowenc::key::index_prefix;
 use cairn_sql_catalog::rowenc::large_object::{entry_owner, storage_index_id};
 use cairn_sql_catalog::rowenc::large_value::is_chunk_key;
 use cairn_sql_catalog::settings::Settings;
+use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_ddl::garbage::{self, GarbageReason};
 use cairn_sql_ddl::restore::{
     IndexRewriter, ReservedOids, RestorePlan, RestoreScope, Selection, decode_catalog,
@@ -137,6 +138,7 @@ impl<'a> Restore<'a> {
         }
         checkpoint.loading = OidRange { start: end - remaining as Oid, end };
         checkpoint.loading_originals.clear();
+        let mut changes = SchemaChanges::default();
         if checkpoint.first_oid == 0 {
             checkpoint.first_oid = end - count as Oid;
             checkpoint.keeps_original_oids =
@@ -152,7 +154,8 @@ impl<'a> Restore<'a> {
                 checkpoint.loading = OidRange::default();
                 checkpoint.loading_originals = indexes.into_iter().rev().collect();
             }
-            let matched = self.selection.check_target(&node.catalog())?;
+            changes = self.selection.create_tablespaces(node.env(), &mut txn, &checkpoint.reserved()).await?;
+            let matched = self.selection.check_target(&changes.apply(&node.catalog()))?;
             checkpoint.matched = flatten(&matched);
             for (id, bucket) in self.selection.moved_relations(&node.catalog(), &matched) {
                 checkpoint.moved.push(crate::proto::MovedRelation { id, bucket: bucket.map(u32::from) });
@@ -162,7 +165,11 @@ impl<'a> Restore<'a> {
             counter::advance(&mut txn, counters::ROW_ID_FLOOR, self.point.contents.next_row_id, 0).await?;
         }
         self.claim.save_in(&mut txn, &*checkpoint, self.progress).await?;
-        txn.commit().await?;
+        if changes.is_empty() {
+            txn.commit().await?;
+        } else {
+            node.commit_changes(&mut txn, &changes).await?;
+        }
         node.raise_row_id_floor(self.point.contents.next_row_id);
         Ok(())
     }

@@ -83,7 +83,9 @@ impl Snapshot {
         match database {
             Some(name) => {
                 let database = catalog.database_named(name).ok_or_else(|| undefined_database(name))?.id;
-                objects.retain(|object| catalog.database_of(object) == database);
+                objects.retain(|object| {
+                    catalog.database_of(object) == database || object.as_tablespace().is_some()
+                });
                 // The backup of one database must not reveal the password verifiers of the cluster.
                 roles.iter_mut().for_each(|role| *role = Role::new(role.id, &role.name));
             }

@@ -16,6 +16,7 @@ use cairn_sql_catalog::descriptor::extension::Extension;
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::descriptor::policy::RlsStatus;
 use cairn_sql_catalog::descriptor::subscription::SubscriptionEntry;
+use cairn_sql_catalog::descriptor::tablespace::{PG_DEFAULT, PG_GLOBAL, PlacedShard};
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::replication_slot::{ReplicationSlot, SlotLag};
 use cairn_sql_catalog::role::{Roles, SessionRoles};
@@ -307,6 +308,9 @@ impl CatalogSource for SessionCatalogSource {
     fn privileges(&self, role: Oid, object: Oid, part: Part) -> Option<(Privileges, Privileges)> {
         let catalog = self.privileges_catalog();
         // Every role may use built-in objects.
+        if [PG_DEFAULT, PG_GLOBAL].contains(&object) {
+            return Some((Privileges::CREATE, Privileges::NONE));
+        }
         if cairn_sql_catalog::system::all_views().any(|view| view.oid == object) {
             let all = Privileges::all_for(DescriptorKind::Table);
             let is_superuser = catalog.roles.get(role).is_some_and(|role| role.is_superuser);
@@ -483,6 +487,10 @@ impl CatalogSource for SessionCatalogSource {
 
     fn span_size(&self, start: &[u8], end: &[u8]) -> Option<u64> {
         size::span_size(self.depend_on(DependencyLevel::Volatile).node.db(), start, end).ok()
+    }
+
+    fn placed_shards(&self) -> Vec<PlacedShard> {
+        self.depend_on(DependencyLevel::Volatile).node.placed_shards()
     }
 
     fn live_nodes(&self) -> Vec<cairn_sql_catalog::system::NodeEntry> {

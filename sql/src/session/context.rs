@@ -502,6 +502,11 @@ impl SessionView for SessionContext {
         self.effects.lock().check_unrestricted(what)
     }
 
+    fn region(&self) -> Result<Option<String>> {
+        self.require_gateway()?;
+        Ok(self.node.region())
+    }
+
     fn cluster_version(&self) -> Result<u32> {
         Ok(self.node.db().cluster_version())
     }

@@ -38,7 +38,7 @@ impl SqlNode {
     /// Returns the current credentials of `user`, including changes made on other nodes.
     #[boxed]
     pub async fn credentials(&self, user: &str) -> Result<Credentials> {
-        self.refresh_catalog(&CancelToken::default()).await?;
+        self.refresh_catalog_nearby(&CancelToken::default()).await?;
         let catalog = self.catalog();
         let role = catalog.roles.find(user);
         let password = role.and_then(|role| role.password.clone());

@@ -866,8 +866,16 @@ impl Session {
             return Ok(None);
         }
         let footprint = executable.footprint().evaluate(&self.eval_context(params.clone(), 0));
-        if let Some(key) = footprint.routing_key(self.node.db()) {
-            self.shipping.note_routing_key(&key);
+        let key = footprint.routing_key(self.node.db());
+        if let Some(key) = &key {
+            self.shipping.note_routing_key(key);
+        }
+        // Any leaseholder can serve a statement that reads no rows, or only leased copies.
+        let db = self.node.db();
+        let nearby = db
+            .nearby_key()
+            .filter(|_| key.as_ref().is_none_or(|key| !executable.writes && db.has_read_lease(key)));
+        if let Some(key) = nearby.or(key) {
             self.txn.as_deref_mut().expect("statements run in transactions").txn.prefer_shard_of(&key)?;
         }
         Ok(Some(footprint))

@@ -57,12 +57,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
 
 use crate::leaseholder::catalog_version::CatalogVersion;
-use crate::{Db, TxnError};
+use crate::{CancelToken, Db, TxnError};
+
+/// How long a leaseholder in the same region may take to confirm a version.
+const NEARBY_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A version that matches no leaseholder and no cached catalog.
 const UNKNOWN: CatalogVersion = CatalogVersion { lease: u64::MAX, count: u64::MAX };
@@ -97,6 +101,19 @@ impl Db {
             *known = reported.max(*known);
         }
         Ok(version)
+    }
+
+    /// Returns whether a leaseholder in this node's region confirms that no catalog commit has
+    /// notified it since the first shard's version `cached`.
+    pub async fn confirm_catalog_nearby(&self, cached: CatalogVersion, cancel: &CancelToken) -> bool {
+        let Some(key) = self.nearby_key() else { return false };
+        let shard = self.shard(self.shard_id_of(&key));
+        let expected = Some(self.expected_version_at(shard.id, cached));
+        tokio::select! {
+            biased;
+            confirmed = shard.get_timestamp(self.node, Vec::new(), expected, cancel) => confirmed.is_ok(),
+            () = self.store().env().runtime.sleep(NEARBY_TIMEOUT) => false,
+        }
     }
 
     /// Returns the version that a shard must report for a plan built under the first shard's

@@ -360,7 +360,9 @@ async fn renew_leases(db: Weak<Db>) {
         if leases.renewer.release_if_ended(|| leases.held.read().is_empty()) {
             return;
         }
-        let mut pause = runtime.sleep(RENEWAL_INTERVAL);
+        // A promise from another region has lost a round trip by the time that it is replaced.
+        let is_distant = leases.held.read().keys().any(|start| db.is_distant(start));
+        let mut pause = runtime.sleep(if is_distant { RENEWAL_INTERVAL / 2 } else { RENEWAL_INTERVAL });
         let renewals: Vec<_> =
             by_shard.iter().map(|(grantor, leases)| renew_at(&db, *grantor, leases)).collect();
         // A distant shard takes longer than the interval, and an unavailable one must not delay the

@@ -341,6 +341,9 @@ impl Leaseholder {
             self.pin_for_merge();
             return Ok(());
         }
+        if router.differ_in_tablespace([self.shard_id, target]) {
+            return Err(TxnError::Unsupported("merging shards of different tablespaces".into()));
+        }
         let known = self.store.cached_ranges();
         let members = |shard_id: ShardId| known.get(shard_id).map(|range| range.members());
         if members(self.shard_id) != members(target) {

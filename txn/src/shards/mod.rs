@@ -23,6 +23,7 @@ pub(crate) mod remote_sizes;
 pub(crate) mod router;
 pub(crate) mod sizing;
 pub(crate) mod strong_lock_holders;
+pub(crate) mod tablespaces;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

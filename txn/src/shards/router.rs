@@ -1,8 +1,8 @@
 //! [`Router`], which has a node's routing state for all shards.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
@@ -23,6 +23,7 @@ use crate::shards::Shard;
 use crate::shards::balance::AllocatorReport;
 use crate::shards::remote_sizes::RemoteSizes;
 use crate::shards::strong_lock_holders::StrongLockHolders;
+use crate::shards::tablespaces::LocalRegion;
 use crate::{CancelToken, DbConfig, ShardLoad, TestingKnobs, TxnError};
 
 /// Routes a node's requests to the leaseholders of the shards, and administers the shards.
@@ -44,6 +45,8 @@ pub struct Router {
     pub(crate) is_multi_shard: AtomicBool,
     pub(super) remote_sizes: Mutex<RemoteSizes>,
     pub(super) allocator_report: Mutex<AllocatorReport>,
+    /// Unset until the cluster has tablespaces.
+    pub(super) local_region: OnceLock<RwLock<LocalRegion>>,
     pub(crate) strong_lock_holders: StrongLockHolders,
 }
 
@@ -72,6 +75,7 @@ impl Router {
             is_multi_shard: AtomicBool::new(false),
             remote_sizes: Mutex::default(),
             allocator_report: Mutex::default(),
+            local_region: OnceLock::new(),
             strong_lock_holders: StrongLockHolders::default(),
         }
     }

@@ -1,5 +1,6 @@
 //! `cairn demo`: runs a whole cluster in one process, on temporary stores.
 
+mod regions;
 mod sample;
 
 use std::time::Duration;
@@ -28,6 +29,9 @@ pub(super) struct DemoArgs {
     /// Do not create the sample tables.
     #[arg(long, conflicts_with = "load")]
     empty: bool,
+    /// Run 9 nodes in 3 regions that are 70 ms apart, with sample tablespaces.
+    #[arg(long, conflicts_with_all = ["nodes", "load"])]
+    regions: bool,
     /// Verbosity of the log on standard error
     #[arg(long, value_name = "LEVEL", default_value = "error")]
     log_level: LogLevel,
@@ -42,10 +46,10 @@ pub struct Demo {
 impl Demo {
     /// Starts `count` nodes on free ports and waits until all of them serve clients.
     pub async fn start(count: usize) -> Result<Demo> {
-        Demo::start_on(count, 0).await
+        Demo::start_on(count, 0, None).await
     }
 
-    async fn start_on(count: usize, first_sql_port: u16) -> Result<Demo> {
+    async fn start_on(count: usize, first_sql_port: u16, network: Option<&regions::Network>) -> Result<Demo> {
         let temp_dir = create_temp_dir("demo")?;
         let mut demo = Demo { nodes: Vec::new(), temp_dir };
         for number in 1..=count {
@@ -57,9 +61,11 @@ impl Demo {
                 // The first node bootstraps the cluster.
                 join: demo.nodes.first().map(|node| node.rpc_address().to_owned()).into_iter().collect(),
                 cache_bytes: (128 << 20) / count.max(1),
+                locality: network.map(|_| regions::locality(number as u64)).unwrap_or_default(),
                 ..NodeConfig::default()
             };
-            match Node::start_with(&config, TestHooks::default()).await {
+            let hooks = network.map_or_else(TestHooks::default, |network| network.hooks(number as u64));
+            match Node::start_with(&config, hooks).await {
                 Ok(node) => demo.nodes.push(node),
                 Err(error) => {
                     let _ = demo.stop(Duration::ZERO).await;
@@ -93,7 +99,8 @@ pub(super) fn run(args: &DemoArgs) -> Result<()> {
 }
 
 async fn serve(args: &DemoArgs) -> Result<()> {
-    let count = usize::from(args.nodes);
+    let count = if args.regions { regions::NODES } else { usize::from(args.nodes) };
+    let network = args.regions.then(regions::Network::default);
     // The nodes share this process, and therefore one memory budget.
     let cache_bytes = count.saturating_mul(NodeConfig::default().cache_bytes);
     cairn_sql_types::memory::set_budget(default_budget(cache_bytes));
@@ -102,30 +109,37 @@ async fn serve(args: &DemoArgs) -> Result<()> {
     let demo = tokio::select! {
         biased;
         () = signals.next() => return Ok(()),
-        demo = Demo::start_on(count, args.port) => demo?,
+        demo = Demo::start_on(count, args.port, network.as_ref()) => demo?,
     };
     let failed = select_all(demo.nodes().iter().map(|node| Box::pin(node.wait_for_failure())));
     let result = tokio::select! {
         biased;
         () = signals.next() => Ok(()),
         (error, ..) = failed => Err(error),
-        Err(error) = run_clients(demo.nodes(), args) => Err(error),
+        Err(error) = run_clients(demo.nodes(), args, network.as_ref()) => Err(error),
     };
     let stopped = demo.stop(Duration::from_secs(1)).await;
     result.and(stopped)
 }
 
 /// Creates the sample data, prints the banner and runs the load, as far as `args` select them.
-async fn run_clients(nodes: &[Node], args: &DemoArgs) -> Result<()> {
+async fn run_clients(nodes: &[Node], args: &DemoArgs, network: Option<&regions::Network>) -> Result<()> {
     let first = &nodes[0];
     let mut text = format!("Cairn {}: a cluster of {}, until Ctrl-C\n", crate::VERSION, nodes.len());
     for (node, number) in nodes.iter().zip(1..) {
-        text += &format!("  node {number}  {}\n", psql_command(node.sql_addr()));
+        let region = if args.regions { format!("{}  ", regions::region(number)) } else { String::new() };
+        text += &format!("  node {number}  {region}{}\n", psql_command(node.sql_addr()));
     }
     text += &format!("  status  cairn node status --host {}\n", first.rpc_address());
     text.extend(first.http_addr().map(|http| format!("  console http://{http}/\n")));
     text += "  sign in as postgres, without a password\n";
-    if !args.empty {
+    if let Some(network) = network {
+        if !args.empty {
+            sample::create_regions(first.sql_addr()).await?;
+            text += "  tables  users (by region), payments (survives a region), plans\n";
+        }
+        network.start_delay();
+    } else if !args.empty {
         sample::create(first.sql_addr()).await?;
         text += "  tables  customers, products, orders\n";
     }

@@ -32,6 +32,25 @@ pub(super) async fn create(node: SocketAddr) -> Result<()> {
     client.batch_execute(include_str!("sample.sql")).await.map_err(failed)
 }
 
+/// Creates the tablespaces and tables of `--regions`, and waits up to 60 s until they are placed.
+pub(super) async fn create_regions(node: SocketAddr) -> Result<()> {
+    let failed = |error: tokio_postgres::Error| {
+        Error::new(format!("cannot create the tablespaces: {}", describe(&error)))
+    };
+    let client = connect(node).await.map_err(failed)?;
+    for statement in include_str!("regions.sql").split_terminator(";\n") {
+        client.batch_execute(statement).await.map_err(failed)?;
+    }
+    for _ in 0..60 {
+        let unplaced = "SELECT 1 FROM cairn_internal.placement WHERE problem IS NOT NULL";
+        if client.query(unplaced, &[]).await.map_err(failed)?.is_empty() {
+            return Ok(());
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    Err(Error::new("the replicas have not reached their regions within 60 s".to_owned()))
+}
+
 /// Places and reads orders through one node until it is dropped. The user may change the tables or
 /// end the session, so the client reconnects after an error, which it logs unless it is a repeat.
 pub(super) async fn run_load(node: SocketAddr) {

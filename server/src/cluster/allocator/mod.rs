@@ -51,6 +51,7 @@ mod free_space;
 pub mod lease_rebalancer;
 pub mod placement;
 pub mod reconciler;
+mod regions;
 pub mod weights;
 
 use std::cmp::Reverse;

@@ -150,7 +150,11 @@ impl ClusterView<'_> {
 
     /// Returns the locality tiers of a node, broadest first.
     pub(crate) fn tiers(&self, node: NodeId) -> impl Iterator<Item = &str> {
-        self.peer(node).map_or("", |peer| peer.locality.as_str()).split_terminator(',')
+        self.locality(node).split_terminator(',')
+    }
+
+    pub(super) fn locality(&self, node: NodeId) -> &str {
+        self.peer(node).map_or("", |peer| peer.locality.as_str())
     }
 
     fn is_leaving(&self, node: NodeId) -> bool {

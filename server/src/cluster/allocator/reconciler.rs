@@ -11,14 +11,15 @@
 //! to learn the addresses of its peers and whether it is being decommissioned.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_kv::engine::Cf;
 use cairn_kv::env::NodeId;
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::{ProposeError, ReplicaProgress, ShardId, SplitReason, Store};
-use cairn_txn::Db;
+use cairn_sql_catalog::descriptor::tablespace::{Placement, region_of};
+use cairn_txn::{CancelToken, Db};
 use futures_util::future::join_all;
 
 use super::free_space::FreeSpace;
@@ -74,6 +75,9 @@ const REPLICA_MOVE_DELAY: Duration = Duration::from_secs(5);
 /// A change of voters that takes longer is re-examined in the next round.
 const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A round uses the cached tablespaces if it cannot refresh the catalog within this time.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Returns the ids of the shards whose leases this store holds.
 pub fn leased_shards(store: &Store) -> Vec<ShardId> {
     store.leased_shards()
@@ -113,6 +117,10 @@ pub struct ReplicaReconciler {
     lease_targets: BTreeMap<ShardId, (u64, NodeId)>,
     /// Where the other nodes are moving their leases.
     announced_targets: BTreeMap<ShardId, NodeId>,
+    /// The placements of the tablespaces that have regions, by number.
+    placements: BTreeMap<u8, Placement>,
+    /// What was last logged about each leased shard whose placement is not satisfied.
+    problems: BTreeMap<(String, ShardId), String>,
     replication_factor: usize,
 }
 
@@ -136,12 +144,92 @@ impl ReplicaReconciler {
             weights: ShardWeights::default(),
             lease_targets: BTreeMap::new(),
             announced_targets: BTreeMap::new(),
+            placements: BTreeMap::new(),
+            problems: BTreeMap::new(),
             replication_factor,
         }
     }
 
     fn view<'a>(&'a self, members: &'a [Peer]) -> ClusterView<'a> {
         ClusterView { members, downtime: &self.downtime, replication_factor: self.replication_factor }
+    }
+
+    /// Reads the tablespaces from the catalog. Returns false if there are some, but this node does
+    /// not know them yet and so must move no replica.
+    async fn update_placements(&mut self, state: &NodeState, members: &[Peer]) -> bool {
+        let Some(sql) = state.job_node.get().and_then(Weak::upgrade) else {
+            return !self.db.has_tablespaces();
+        };
+        if !self.db.has_tablespaces() && sql.catalog().stored_tablespaces().next().is_none() {
+            return true;
+        }
+        let neighbors = members.iter().filter(|peer| region_of(&peer.locality) == region_of(&state.locality));
+        self.db.set_local_region(neighbors.map(|peer| peer.node).collect());
+        let cancel = CancelToken::default();
+        state.env.timeout(CATALOG_TIMEOUT, sql.refresh_catalog(&cancel)).await;
+        let tablespaces: Vec<_> = sql.catalog().stored_tablespaces().cloned().collect();
+        self.placements.clear();
+        for tablespace in tablespaces {
+            // It may have been created on a single node.
+            if self.db.has_lease()
+                && let Err(error) = self.db.isolate_tablespace(tablespace.number, &cancel).await
+            {
+                tracing::debug!(%error, "failed to split off a tablespace");
+            }
+            if !tablespace.placement.regions.is_empty() {
+                self.placements.insert(tablespace.number, tablespace.placement.clone());
+            }
+        }
+        let logged = std::mem::take(&mut self.problems);
+        for shard in sql.placed_shards() {
+            let Some(problem) = shard.problem.filter(|_| self.store.lease(shard.shard_id).is_some()) else {
+                continue;
+            };
+            let key = (shard.tablespace, shard.shard_id);
+            if logged.get(&key) != Some(&problem) {
+                tracing::warn!(tablespace = %key.0, shard = key.1, %problem, "found an unsatisfied placement");
+            }
+            self.problems.insert(key, problem);
+        }
+        true
+    }
+
+    /// Returns the placement of a shard's tablespace. The catalog is never confined to one region.
+    fn placement_of(&self, shard_id: ShardId) -> Option<&Placement> {
+        if self.placements.is_empty() {
+            return None;
+        }
+        let number = self.db.tablespace_of(&self.store.cached_ranges().get(shard_id)?.start);
+        self.placements.get(&number).filter(|placement| shard_id != SYSTEM_SHARD || placement.survives_region)
+    }
+
+    /// Returns a number that is lower the more a shard's tablespace prefers `node` for the lease.
+    fn lease_rank(&self, shard_id: ShardId, node: NodeId, nodes: &ClusterView<'_>) -> usize {
+        self.placement_of(shard_id).map_or(0, |placement| placement.rank(nodes.locality(node)))
+    }
+
+    /// Returns a voter in a region that the shard's tablespace prefers to that of this node.
+    async fn preferred_leaseholder(
+        &self,
+        shard_id: ShardId,
+        nodes: &ClusterView<'_>,
+        progress: &[ReplicaProgress],
+    ) -> Option<NodeId> {
+        let own_rank = self.lease_rank(shard_id, self.store.identity().store, nodes);
+        // Let the transactions that a failover has delayed finish first.
+        if own_rank == 0
+            || !self.has_held_lease_for(shard_id, self.round_interval * FIRST_LEASE_COOLDOWN_ROUNDS)
+        {
+            return None;
+        }
+        let mut candidates = nodes.lease_candidates(progress);
+        candidates.sort_by_key(|node| self.lease_rank(shard_id, *node, nodes));
+        for node in candidates {
+            if self.lease_rank(shard_id, node, nodes) < own_rank && !self.db.is_drained(node).await {
+                return Some(node);
+            }
+        }
+        None
     }
 
     /// Returns the nodes that have a replica of any shard, according to the range cache.
@@ -159,7 +247,10 @@ impl ReplicaReconciler {
             return Vec::new();
         }
         let has_learners = |shard_id| shard_id == SYSTEM_SHARD && self.replication_factor < MAX_REPLICAS;
-        let others = known.shard_ids().iter().filter(|shard_id| !has_learners(**shard_id));
+        let others = known
+            .shard_ids()
+            .iter()
+            .filter(|shard_id| !has_learners(**shard_id) && self.placement_of(**shard_id).is_none());
         let shares = self.db.bucket_shares();
         others
             .filter_map(|shard_id| self.shard_placement(*shard_id))
@@ -384,7 +475,9 @@ impl ReplicaReconciler {
             learners.contains(&node) || nodes.free_space(node, shard.bytes, 0) == FreeSpace::Ample
         };
         let is_eligible = |node: &NodeId| {
-            voters.contains(node) || may_copy && has_space(*node) && nodes.can_replace_a_voter(voters, *node)
+            (voters.contains(node)
+                || may_copy && has_space(*node) && nodes.can_replace_a_voter(voters, *node))
+                && self.lease_rank(*shard_id, *node, nodes) <= self.lease_rank(*shard_id, own_id, nodes)
         };
         let candidate = |node: NodeId| LeaseCandidate {
             node,
@@ -437,6 +530,12 @@ impl ReplicaReconciler {
         }
         let (known, moves) = (self.store.cached_ranges(), nodes.plan_moves(allocated));
         shares.keys().all(|shard_id| {
+            if let Some((placement, shard)) =
+                self.placement_of(*shard_id).zip(self.shard_placement(*shard_id))
+            {
+                return shard.learners.is_empty()
+                    && shard.has_voters(&nodes.wanted_voters(&shard, placement));
+            }
             let members = known.get(*shard_id).map(|first| first.members()).unwrap_or_default();
             let is_waiting = nodes.has_spare_nodes()
                 && self.store.lease(*shard_id).is_some()
@@ -460,7 +559,8 @@ impl ReplicaReconciler {
             tracing::info!(shard = shard_id, node = to, "started a lease transfer: the disk is unhealthy");
             return self.db.transfer_lease(shard_id, to).await.map(|()| true);
         }
-        if let Some(to) = self.lease_target(shard_id)
+        let preferred = self.preferred_leaseholder(shard_id, nodes, &progress).await;
+        if let Some(to) = preferred.or_else(|| self.lease_target(shard_id))
             && is_config_stable(&progress)
             && nodes.lease_candidates(&progress).contains(&to)
             // A transfer could abort a schema change.
@@ -532,6 +632,13 @@ impl ReplicaReconciler {
         nodes: &ClusterView<'_>,
         progress: &[ReplicaProgress],
     ) -> ReplicaChanges {
+        if let Some(placement) = self.placement_of(shard_id) {
+            let Some(shard) = self.shard_placement(shard_id) else { return ReplicaChanges::default() };
+            // A shard that is about to be merged goes where the other one belongs.
+            let other = self.db.pending_merge_target(shard_id).and_then(|other| self.shard_placement(other));
+            let wanted = nodes.wanted_voters(other.as_ref().unwrap_or(&shard), placement);
+            return nodes.changes_for_voters(&shard, wanted, progress);
+        }
         if let PlacementPolicy::VotersOnly(replica_move) = policy {
             let other = self.db.pending_merge_target(shard_id).and_then(|other| self.shard_placement(other));
             let is_forced = replica_move.is_some_and(|ReplicaMove { source, target }| {
@@ -598,6 +705,7 @@ pub async fn run(state: Arc<NodeState>, round_interval: Duration) {
         }
         let connected = connected_nodes(&state);
         reconciler.observe_liveness(&members, &connected);
+        let knows_placements = Box::pin(reconciler.update_placements(&state, &members)).await;
         for peer in members.iter().filter(|peer| peer.is_leaving && !connected.contains(&peer.node)) {
             if has_replica && !reconciler.nodes_with_replicas().contains(&peer.node) {
                 transport.remove_peer(peer.node);
@@ -620,7 +728,7 @@ pub async fn run(state: Arc<NodeState>, round_interval: Duration) {
             if should_rebalance || needs_weights { fetch_peer_statuses(&state).await } else { Vec::new() };
         reconciler.update_remote_loads(&reported);
         *state.weights.lock() = reconciler.weights.all();
-        if has_lease {
+        if has_lease && knows_placements {
             if state.sessions.phase() != ShutdownPhase::Serving && state.sessions.count() == 0 {
                 // The node is drained but holds a lease: no other node could take it earlier, or
                 // this node has been elected since.

@@ -1,10 +1,11 @@
 //! The status of all nodes. It comes from the Admin service, which responds even while the cluster
 //! has no quorum.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use axum::Json;
 use axum::extract::State;
+use cairn_sql_catalog::descriptor::tablespace::region_of;
 use serde_json::{Value, json};
 
 use super::Console;
@@ -18,8 +19,14 @@ use crate::proto::DiagnosticsRequest;
 pub(super) async fn get_cluster(State(console): State<Arc<Console>>, _: Superuser) -> ApiResult<Json<Value>> {
     let statuses = status::collect_statuses(&console.state).await;
     let nodes: Vec<Value> = statuses.iter().map(|node| describe_node(node, &statuses)).collect();
+    let placed = console.state.job_node.get().and_then(Weak::upgrade).map(|sql| sql.placed_shards());
+    let problems = placed
+        .into_iter()
+        .flatten()
+        .filter_map(|shard| Some(format!("tablespace {}: {}", shard.tablespace, shard.problem?)));
     Ok(Json(json!({
         "nodes": nodes,
+        "placement_problems": problems.collect::<Vec<_>>(),
         "shards": statuses.iter().flat_map(describe_shards).collect::<Vec<_>>(),
         "shard_count": statuses.iter().map(|node| node.shard_count).max(),
     })))
@@ -44,6 +51,7 @@ fn describe_node(node: &NodeStatus, all: &[NodeStatus]) -> Value {
         "id": node.peer.node,
         "sql_address": node.peer.sql_address,
         "locality": node.peer.locality,
+        "region": region_of(&node.peer.locality),
         "is_live": node.is_live,
         "is_serving": node.is_serving,
         "membership": status::membership(node, all),

@@ -51,7 +51,6 @@ SHOW client_min_messages;
 RESET client_min_messages;
 --! differs: only one value is supported
 SELECT set_config('xmlbinary', 'hex', false);
---! differs: the error is different
 SET default_tablespace = 'nosuch';
 --! differs: the error is different
 SET default_table_access_method = 'nosuch';

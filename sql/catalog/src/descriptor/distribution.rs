@@ -109,6 +109,11 @@ impl TableDesc {
         if self.kind != DescriptorKind::Table || self.is_temporary() {
             return Err(SqlError::unsupported("distributing a temporary table or a materialized view"));
         }
+        if self.tablespace != 0 {
+            return Err(SqlError::unsupported(
+                "a distributed or reference table outside tablespace pg_default",
+            ));
+        }
         if is_declared && self.schema_bucket().is_some() {
             let message =
                 format!("table \"{}\" cannot be distributed on its own in a distributed schema", self.name);

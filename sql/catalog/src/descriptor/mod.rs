@@ -24,6 +24,7 @@ pub mod sequence;
 pub mod statistics;
 pub mod storage_option;
 pub mod subscription;
+pub mod tablespace;
 pub mod text_search;
 pub mod trigger;
 pub mod user_type;

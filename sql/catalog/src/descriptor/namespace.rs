@@ -35,6 +35,8 @@ pub struct DatabaseDesc {
     pub header: ObjectHeader,
     /// The locale of the collation `default`. It never changes.
     pub locale: Locale,
+    /// The number of the tablespace for new tables.
+    pub tablespace: u8,
     /// Any role with CREATEDB may copy the database.
     pub is_template: bool,
     pub allows_connections: bool,
@@ -70,6 +72,7 @@ impl DatabaseDesc {
         DatabaseDesc {
             header: ObjectHeader::new(DescriptorKind::Database, id, 0, name).owned_by(owner),
             locale: Locale::default(),
+            tablespace: 0,
             is_template: false,
             allows_connections: true,
             connection_limit: -1,
@@ -196,8 +199,10 @@ impl Catalog {
 
     /// Returns whether an object belongs to `database` or is shared by all databases.
     fn is_visible_in(&self, found: &ObjectHeader, database: Oid) -> bool {
-        matches!(found.kind, DescriptorKind::Database | DescriptorKind::RoleSettings)
-            || self.database_of(found) == database
+        matches!(
+            found.kind,
+            DescriptorKind::Database | DescriptorKind::RoleSettings | DescriptorKind::Tablespace
+        ) || self.database_of(found) == database
     }
 
     /// Returns whether an object can stay in the catalog of `database` without affecting it.

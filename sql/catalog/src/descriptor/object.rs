@@ -13,6 +13,7 @@ use cairn_sql_types::Oid;
 use crate::dependency::Part;
 use crate::descriptor::publication::PublicationDesc;
 use crate::descriptor::role_settings::RoleSettingsDesc;
+use crate::descriptor::tablespace::TablespaceDesc;
 use crate::descriptor::text_search::TextSearchDesc;
 use crate::privilege::{AclItem, DefaultPrivileges};
 use crate::{
@@ -39,6 +40,7 @@ pub enum Descriptor {
     Database(Arc<DatabaseDesc>),
     Publication(Arc<PublicationDesc>),
     RoleSettings(Arc<RoleSettingsDesc>),
+    Tablespace(Arc<TablespaceDesc>),
 }
 
 /// The fields that objects of all kinds have. The struct of each kind dereferences to it.
@@ -226,4 +228,5 @@ descriptor_kinds! {
     Database(DatabaseDesc), as_database, [DescriptorKind::Database];
     Publication(PublicationDesc), as_publication, [DescriptorKind::Publication];
     RoleSettings(RoleSettingsDesc), as_role_settings, [DescriptorKind::RoleSettings];
+    Tablespace(TablespaceDesc), as_tablespace, [DescriptorKind::Tablespace];
 }

@@ -19,6 +19,7 @@ use cairn_txn::{Read, Scan, Txn};
 
 use super::DATA;
 use super::key::{IndexPrefix, PREFIX_LEN, index_end, index_prefix, rows_end};
+use crate::descriptor::tablespace::{TABLESPACE_BYTES, key_byte};
 use crate::{IndexColumn, IndexDesc, TableDesc};
 
 /// The number of buckets. Part of the stored format.
@@ -38,6 +39,8 @@ pub enum BucketRule {
     Row,
     /// All keys are in this bucket, which is that of the table's schema.
     Fixed(u8),
+    /// All keys start with the byte of the tablespace with this number, in place of a bucket.
+    Tablespace(u8),
 }
 
 /// A set of buckets.
@@ -48,10 +51,12 @@ pub struct BucketSet(u128);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexStorage {
     pub id: Oid,
-    /// Whether its keys start with a bucket instead of [`DATA`].
+    /// Whether its keys start with a bucket or tablespace instead of [`DATA`].
     pub is_bucketed: bool,
     /// Set if it has a part in only this bucket, and not in each.
     pub only_bucket: Option<u8>,
+    /// The number of its tablespace. Only `pg_default` has buckets.
+    pub tablespace: u8,
 }
 
 impl TableDesc {
@@ -60,6 +65,9 @@ impl TableDesc {
     /// An index that enforces a constraint is bucketed only if conflicting rows agree in the
     /// distribution column.
     pub fn bucket_rule(&self, index: &IndexDesc) -> Option<BucketRule> {
+        if self.tablespace != 0 {
+            return Some(BucketRule::Tablespace(self.tablespace));
+        }
         let Some(column) = self.distribution_column() else {
             return self.schema_bucket().map(BucketRule::Fixed);
         };
@@ -81,7 +89,7 @@ impl TableDesc {
             BucketRule::Row => self.bucket_column(&self.indexes[0]),
             // The index includes the column if row ids follow its changes.
             BucketRule::RowId => index.included.first().copied().map(IndexColumn::new),
-            BucketRule::Fixed(_) => None,
+            BucketRule::Fixed(_) | BucketRule::Tablespace(_) => None,
         }
     }
 
@@ -121,6 +129,15 @@ impl FromIterator<u8> for BucketSet {
 }
 
 impl BucketRule {
+    /// Like [`BucketRule::bucket`], but returns the first key byte.
+    #[inline]
+    pub fn first_byte(self, elements: &[u8]) -> Option<(u8, usize)> {
+        match self {
+            BucketRule::Tablespace(number) => Some((key_byte(number), 0)),
+            _ => self.bucket(elements).map(|(bucket, len)| (BUCKET_BYTES.start + bucket, len)),
+        }
+    }
+
     /// Returns the bucket of all keys that start with `elements`, and the length of the part that
     /// determines it. Returns `None` if there are too few elements, and for [`BucketRule::Row`].
     pub fn bucket(self, elements: &[u8]) -> Option<(u8, usize)> {
@@ -133,7 +150,7 @@ impl BucketRule {
                 bucket_of_element(&element[..element.len() - rest.len()])
             }
             BucketRule::RowId => encoding::take_i64(&mut rest).ok()??.rem_euclid(BUCKETS.into()) as u8,
-            BucketRule::Row => return None,
+            BucketRule::Row | BucketRule::Tablespace(_) => return None,
             BucketRule::Fixed(bucket) => bucket,
         };
         Some((bucket, elements.len() - rest.len()))
@@ -171,7 +188,8 @@ pub fn with_first_byte(key: &[u8], first: u8) -> Bytes {
 /// Returns the index to which a stored key belongs.
 pub fn index_of(key: &[u8]) -> Option<Oid> {
     let [first, id @ ..] = *key.first_chunk::<PREFIX_LEN>()?;
-    (first == DATA || BUCKET_BYTES.contains(&first)).then(|| Oid::from_be_bytes(id))
+    (first == DATA || TABLESPACE_BYTES.contains(&first) || BUCKET_BYTES.contains(&first))
+        .then(|| Oid::from_be_bytes(id))
 }
 
 /// Returns whether any of `spans` has a key. The parts of an index take one request per shard.
@@ -200,7 +218,8 @@ impl IndexStorage {
     /// Describes an index with the given rule, or one that is not bucketed for `None`.
     pub fn new(id: Oid, rule: Option<BucketRule>) -> IndexStorage {
         let only_bucket = if let Some(BucketRule::Fixed(bucket)) = rule { Some(bucket) } else { None };
-        IndexStorage { id, is_bucketed: rule.is_some(), only_bucket }
+        let tablespace = if let Some(BucketRule::Tablespace(number)) = rule { number } else { 0 };
+        IndexStorage { id, is_bucketed: rule.is_some(), only_bucket, tablespace }
     }
 
     /// Describes an index with a part in each bucket.
@@ -217,8 +236,8 @@ impl IndexStorage {
     pub fn first_bytes(self) -> Range<u8> {
         match self.only_bucket.map(|bucket| BUCKET_BYTES.start + bucket) {
             Some(first) => first..first + 1,
-            None if self.is_bucketed => BUCKET_BYTES,
-            None => DATA..DATA + 1,
+            None if self.is_bucketed && self.tablespace == 0 => BUCKET_BYTES,
+            None => key_byte(self.tablespace)..key_byte(self.tablespace) + 1,
         }
     }
 

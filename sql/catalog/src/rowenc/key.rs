@@ -9,6 +9,7 @@ use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TypeKind, interrup
 
 use super::DATA;
 use super::bucket::BUCKET_BYTES;
+use crate::descriptor::tablespace::TABLESPACE_BYTES;
 
 /// Length of an index prefix in bytes.
 pub const PREFIX_LEN: usize = 5;
@@ -76,8 +77,9 @@ pub fn corrupt(error: cairn_kv::Error) -> SqlError {
 /// Formats a key for `cairn debug` and error messages, such as `/data/16385/1/"abc"`.
 pub fn describe_key(key: &[u8]) -> String {
     let mut out = String::new();
-    if let Some(first) = key.first().filter(|first| BUCKET_BYTES.contains(first)) {
-        let _ = write!(out, "/bucket/{}", first - BUCKET_BYTES.start);
+    for (name, bytes) in [("bucket", BUCKET_BYTES), ("tablespace", TABLESPACE_BYTES)] {
+        let Some(first) = key.first().filter(|first| bytes.contains(first)) else { continue };
+        let _ = write!(out, "/{name}/{}", first - bytes.start);
         if key.len() > 1 {
             out.push_str(&describe_key(&super::bucket::with_first_byte(key, DATA)));
         }

@@ -291,8 +291,8 @@ impl IndexLayout {
 
     /// Returns the prefix of a row's entries in an inverted or vector index.
     pub fn prefix_for_row(&self, primary_key: &[u8]) -> IndexPrefix {
-        let found = self.bucket_rule.and(self.row_rule).and_then(|rule| rule.bucket(primary_key));
-        self.storage().prefix(found.map_or(DATA, |(bucket, _)| BUCKET_BYTES.start + bucket))
+        let found = self.bucket_rule.and(self.row_rule).and_then(|rule| rule.first_byte(primary_key));
+        self.storage().prefix(found.map_or(DATA, |(first, _)| first))
     }
 
     /// Appends the prefix of a key, and returns its offset. Once the key columns follow it, the
@@ -307,8 +307,8 @@ impl IndexLayout {
     /// prefix that determines the bucket, or `None` if `key` is unchanged.
     #[inline]
     pub fn set_bucket(&self, key: &mut [u8]) -> Option<usize> {
-        let (bucket, len) = self.bucket_rule?.bucket(key.get(PREFIX_LEN..)?)?;
-        key[0] = BUCKET_BYTES.start + bucket;
+        let (first, len) = self.bucket_rule?.first_byte(key.get(PREFIX_LEN..)?)?;
+        key[0] = first;
         Some(PREFIX_LEN + len)
     }
 

@@ -285,7 +285,12 @@ static IMPLEMENTED: &[SettingDefinition] = &[
         "Most common values and histogram buckets that ANALYZE keeps per column.",
     ),
     setting("default_table_access_method", "heap", SettingKind::Only("heap"), "How tables are stored."),
-    setting("default_tablespace", "", SettingKind::Only(""), "Tablespaces are not supported."),
+    setting(
+        "default_tablespace",
+        "",
+        SettingKind::Text,
+        "Tablespace of new tables, instead of that of the database.",
+    ),
     setting(
         "default_text_search_config",
         "pg_catalog.english",

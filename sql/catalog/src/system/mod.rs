@@ -524,6 +524,10 @@ pub trait CatalogSource: Send + Sync {
     fn leaseholder_address(&self, _key: &[u8]) -> Option<String> {
         None
     }
+    /// Returns the shards of the tablespaces that have regions.
+    fn placed_shards(&self) -> Vec<crate::descriptor::tablespace::PlacedShard> {
+        Vec::new()
+    }
     /// Returns the nodes that respond to this one and are not being decommissioned.
     fn live_nodes(&self) -> Vec<NodeEntry> {
         Vec::new()

@@ -53,6 +53,7 @@ impl Ddl<'_> {
         }
         let table = self.lock_relation(&new.table, TableDesc::has_rows).await?;
         self.check_owner(&table)?;
+        self.check_index_tablespace(&table, new.tablespace.as_deref())?;
         let mut index = self.bind(|binder| binder.bind_create_index(&table, new))?;
         if new.name.is_none() {
             index.name = self.choose_relation_name(&table, &index.column_names(&table), "idx");

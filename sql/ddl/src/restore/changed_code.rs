@@ -114,9 +114,10 @@ impl ChangedCode {
                     return true;
                 }
                 let named = catalog.all().filter(|object| match object.kind {
-                    DescriptorKind::Database | DescriptorKind::Publication | DescriptorKind::RoleSettings => {
-                        false
-                    }
+                    DescriptorKind::Database
+                    | DescriptorKind::Publication
+                    | DescriptorKind::RoleSettings
+                    | DescriptorKind::Tablespace => false,
                     kind => kind == DescriptorKind::Cast || is_named(&object.name),
                 });
                 reached.extend(named.map(|object| object.id));

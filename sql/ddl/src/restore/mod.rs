@@ -9,6 +9,7 @@ mod changed_code;
 mod matching;
 mod publish;
 mod stored_oids;
+mod tablespaces;
 mod validation;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
 use cairn_sql_catalog::codec::{self, Renumbering};
 use cairn_sql_catalog::dependency::Part;
+use cairn_sql_catalog::descriptor::tablespace::TablespaceDesc;
 use cairn_sql_catalog::role::Role;
 use cairn_sql_catalog::rowenc::key::index_prefix;
 use cairn_sql_catalog::{
@@ -79,6 +81,8 @@ pub struct RestorePlan {
     /// The result of [`RestorePlan::map_bounds`], by the partitions' OIDs in the backup.
     bounds: BTreeMap<Oid, PartitionBound>,
     moved: BTreeMap<Oid, Option<u8>>,
+    /// The target's tablespaces, by their numbers in the backup.
+    tablespaces: BTreeMap<u8, Arc<TablespaceDesc>>,
 }
 
 /// Converts the entries of one index of the backup for loading.
@@ -126,7 +130,11 @@ impl Selection {
     /// Selects the objects of `scope`. Fails with 0A000 for a table whose parent is not selected.
     pub fn new(source: Catalog, scope: RestoreScope) -> Result<Selection> {
         let ids: BTreeSet<Oid> = match &scope {
-            RestoreScope::Cluster => source.all().map(|object| object.id).collect(),
+            RestoreScope::Cluster => source
+                .all()
+                .filter(|object| object.as_tablespace().is_none())
+                .map(|object| object.id)
+                .collect(),
             RestoreScope::Database { source: database, .. } => {
                 let within = source.all().filter(|object| source.database_of(object) == *database);
                 within.map(|object| object.id).collect()
@@ -160,7 +168,9 @@ impl Selection {
         // In a cluster restore, the initial databases and schemas replace those of the target.
         let lowest = if matches!(self.scope, RestoreScope::Cluster) { FIRST_USER_OID } else { 1 };
         let own = self.objects.values().flat_map(Renumbering::own_oids).filter(|oid| *oid >= lowest);
-        own.chain(roles).collect::<BTreeSet<_>>().into_iter().collect()
+        let tablespaces =
+            self.tablespaces().into_iter().map(|found| found.id).filter(|id| *id >= FIRST_USER_OID);
+        own.chain(roles).chain(tablespaces).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Returns the OIDs in the backup of the indexes to load, ascending.
@@ -179,10 +189,21 @@ impl Selection {
     /// Fails with 42P04 or 42P07 if the name is taken, with 55000 if a cluster restore finds user
     /// objects, and with 42704 if an object that a table uses is missing or different.
     pub fn check_target(&self, target: &Catalog) -> Result<BTreeMap<Oid, Oid>> {
+        let mut matched = self.match_objects(target)?;
+        for old in self.tablespaces() {
+            matched.extend(target.tablespace_named(&old.name).ok().map(|new| (old.id, new.id)));
+        }
+        Ok(matched)
+    }
+
+    fn match_objects(&self, target: &Catalog) -> Result<BTreeMap<Oid, Oid>> {
         const RENAME_HINT: &str = "Drop or rename it, or restore under a new name.";
         match &self.scope {
             RestoreScope::Cluster => {
-                let problem = if let Some(object) = target.all().find(|object| object.id >= FIRST_USER_OID) {
+                let problem = if let Some(object) = target
+                    .all()
+                    .find(|object| object.id >= FIRST_USER_OID && object.as_tablespace().is_none())
+                {
                     format!("It has {} \"{}\".", object.kind_noun(), object.name)
                 } else if target.databases().count() < Catalog::default().databases().count() {
                     "One of its initial databases has been dropped.".to_owned()
@@ -218,7 +239,9 @@ impl Selection {
         let moved = self.tables().filter_map(|table| {
             let bucket = target.get(*matched.get(&table.schema)?)?.as_schema()?.bucket;
             let moves = match &table.sequence {
-                Some(sequence) => sequence.key_byte != SequenceDesc::key_byte_in(bucket),
+                Some(sequence) => {
+                    sequence.tablespace() == 0 && sequence.key_byte != SequenceDesc::key_byte_in(bucket)
+                }
                 None => {
                     let mut placed = TableDesc::clone(table);
                     placed.set_schema_bucket(bucket);
@@ -287,6 +310,7 @@ impl RestorePlan {
             matched,
             bounds: BTreeMap::new(),
             moved: reserved.moved.clone(),
+            tablespaces: selection.match_tablespaces(target)?,
         })
     }
 
@@ -344,9 +368,12 @@ impl RestorePlan {
         Ok(rewriters)
     }
 
-    /// Renumbers an object, and gives it the bucket of its schema in the target.
+    /// Renumbers an object, and gives it its tablespace, or the bucket of its schema, in the target.
     fn placed_copy(&self, object: &Descriptor) -> Result<Descriptor> {
         let mut copy = self.renumbering.copy(object)?;
+        if let Some(new) = self.tablespaces.get(&object.tablespace()) {
+            copy.set_tablespace(new.number);
+        }
         if let Some((&bucket, table)) = self.moved.get(&object.id).zip(copy.as_table_mut()) {
             match &mut table.sequence {
                 Some(sequence) => sequence.key_byte = SequenceDesc::key_byte_in(bucket),
@@ -365,7 +392,7 @@ impl IndexRewriter {
         scratch.extend_from_slice(&index_prefix(self.to));
         let (bucket, key) = key.split_at(usize::from(self.from.index.is_bucketed).min(key.len()));
         scratch[..bucket.len()].copy_from_slice(bucket);
-        scratch[0] = self.first_byte.unwrap_or(scratch[0]);
+        scratch[0] = self.first_byte.or(self.from.new_first_byte).unwrap_or(scratch[0]);
         scratch.extend_from_slice(key);
         if self.from.changes_values() {
             BulkLoad::pack(load, scratch, &self.from.copy_value(key, value, &self.renumbering)?);

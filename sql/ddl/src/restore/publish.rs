@@ -8,7 +8,7 @@ use cairn_kv::boxed;
 use cairn_sql_catalog::privilege::AclItem;
 use cairn_sql_catalog::role::{Membership, Role};
 use cairn_sql_catalog::rowenc::{ids, object_lock};
-use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind, FIRST_USER_OID, store};
+use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind, FIRST_USER_OID, ObjectHeader, store};
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 use cairn_txn::{LockStrength, Txn, TxnError};
@@ -60,11 +60,22 @@ impl RestorePlan {
             store::write_role(txn, &role).await?;
             changes.roles.insert(role.id, Some(Arc::new(role)));
         }
-        let is_dropped = |object: &&Descriptor| is_cluster && !selection.objects.contains_key(&object.id);
+        let is_dropped = |object: &&Descriptor| {
+            is_cluster && object.as_tablespace().is_none() && !selection.objects.contains_key(&object.id)
+        };
         let dropped: Vec<Descriptor> = target.all().filter(is_dropped).cloned().collect();
         for object in dropped {
             store::remove(txn, &object).await?;
             changes.descriptors.insert(object.id, None);
+        }
+        // The owners and grantees of the tablespaces exist only now.
+        for old in if is_cluster { selection.tablespaces() } else { Vec::new() } {
+            let mut new = Descriptor::from(target.tablespace_named(&old.name)?);
+            let (id, version) = (new.id, new.version + 1);
+            *new.header_mut() = ObjectHeader { id, version, ..old.header.clone() };
+            self.map_roles(&mut new);
+            store::write(txn, &new).await?;
+            changes.descriptors.insert(id, Some(new));
         }
         for (old, mut object) in objects {
             if let Some(sequence) = object.as_table().and_then(|table| table.sequence.as_ref()) {

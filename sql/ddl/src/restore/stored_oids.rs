@@ -119,7 +119,7 @@ impl RestorePlan {
             if object.as_table().is_none_or(|table| !is_partitioned_by_oids(&self.selection.source, table)) {
                 continue;
             }
-            let copy = self.renumbering.copy(object)?;
+            let copy = self.placed_copy(object)?;
             let Some(mut bound) = copy.as_table().and_then(|table| table.bound.clone()) else { continue };
             rewriter.map_bound(&mut bound);
             if rewriter.has_invalid_range {

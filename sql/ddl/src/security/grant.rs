@@ -309,7 +309,7 @@ impl Ddl<'_> {
         let (catalog, database) = (self.catalog(), self.database);
         // The catalog may also contain the schemas of other databases.
         let is_local = |object: &&Descriptor| match object.kind {
-            DescriptorKind::Database => true,
+            DescriptorKind::Database | DescriptorKind::Tablespace => true,
             DescriptorKind::RoleSettings => false,
             _ => catalog.database_of(object) == database,
         };
@@ -336,7 +336,7 @@ impl Ddl<'_> {
             }
             return Ok(());
         }
-        let dropped = catalog.all().filter(is_owned).filter(|object| object.kind != DescriptorKind::Database);
+        let dropped = catalog.all().filter(is_owned).filter(|object| !object.kind.is_shared());
         let dropped = dropped.map(|object| ObjectRef::whole(object.id));
         let part =
             |trigger: &&EventTriggerDesc| ObjectRef { object: database, part: Part::Trigger(trigger.id) };
@@ -434,6 +434,10 @@ impl Ddl<'_> {
                     SqlError::new(SqlState::INVALID_CATALOG_NAME, message)
                 })
             }
+            ObjectKind::Tablespace if matches!(name.name.as_str(), "pg_default" | "pg_global") => {
+                Err(SqlError::unsupported(format!("{} on a system tablespace", self.command)))
+            }
+            ObjectKind::Tablespace => catalog.tablespace_named(&name.name).map(Descriptor::from),
             ObjectKind::Extension => self
                 .find_extension(&name.name)
                 .map(Descriptor::from)

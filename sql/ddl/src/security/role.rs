@@ -140,7 +140,7 @@ impl Ddl<'_> {
             let triggers = object.event_triggers().iter().filter(|trigger| trigger.owner == role.id);
             let triggers = triggers.map(|trigger| ("owner of", Part::Trigger(trigger.id)));
             for (relation, part) in owned.into_iter().chain(policies).chain(triggers) {
-                let is_shared = object.kind == DescriptorKind::Database && part == Part::Whole;
+                let is_shared = object.kind.is_shared() && part == Part::Whole;
                 if database != self.database && !is_shared {
                     *per_database.entry(database).or_default() += 1;
                 } else {

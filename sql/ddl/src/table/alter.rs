@@ -71,6 +71,7 @@ fn pass(action: &AlterAction) -> AlterPass {
         | A::ClusterOn(_)
         | A::Cluster(_)
         | A::SetUnlogged(_)
+        | A::SetTablespace(_)
         | A::SetTriggerState(_)
         | A::RowSecurity(_)
         | A::ReplicaIdentity(_)
@@ -325,6 +326,7 @@ impl Ddl<'_> {
             AlterAction::ClusterOn(index) => self.cluster_on(&table, index.as_ref()).await,
             AlterAction::Cluster(index) => self.cluster(&table, index.as_ref()).await,
             AlterAction::SetUnlogged(unlogged) => self.set_unlogged(&table, *unlogged).await,
+            AlterAction::SetTablespace(name) => self.set_tablespace(&table, name).await,
             AlterAction::RowSecurity(change) => self.set_row_security(&table, *change).await,
             AlterAction::ReplicaIdentity(identity) => self.set_replica_identity(&table, identity).await,
             AlterAction::OwnerTo(role) => self.set_owner(&table, role).await,
@@ -401,6 +403,7 @@ impl Ddl<'_> {
                     self.attach_index(table, id, part).await?;
                     continue;
                 }
+                AlterAction::SetTablespace(name) => self.check_index_tablespace(&new, Some(name))?,
                 _ => return Err(SqlError::unsupported("this action of ALTER INDEX")),
             }
             self.put(new).await?;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::sequence::nextval;
+use cairn_sql_catalog::descriptor::tablespace::key_byte;
 use cairn_sql_catalog::{Identity, TableDesc};
 use cairn_sql_parser::ast::{Ident, IdentityDef, SequenceOptions};
 use cairn_sql_planner::bind::check_identity_type;
@@ -44,6 +45,7 @@ impl Ddl<'_> {
         let id = self.node.new_oid().await?;
         let mut sequence = build_sequence_desc(None, Some(ty), options, id)?;
         sequence.owned_by = Some((table.id, attnum));
+        sequence.key_byte = key_byte(table.tablespace);
         self.put_sequence(id, schema, &name, sequence, table.unlogged).await
     }
 

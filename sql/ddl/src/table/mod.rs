@@ -100,6 +100,7 @@ impl Ddl<'_> {
             bound: new.bound.clone(),
             ..TableDesc::default()
         };
+        table.tablespace = self.choose_tablespace(&table, new.tablespace.as_deref()).await?;
         if let Some(view) = &new.view {
             self.lock_bound_objects(&new.uses).await?;
             (table.kind, table.view) = (DescriptorKind::MaterializedView, Some(view.clone()));
@@ -246,6 +247,7 @@ impl Ddl<'_> {
         table: &TableDesc,
         new: &ExclusionConstraint,
     ) -> Result<IndexDesc> {
+        self.check_index_tablespace(table, new.index.tablespace.as_deref())?;
         let mut index = self.bind(|binder| binder.bind_exclusion_constraint(table, new))?;
         if new.index.name.is_none() {
             index.name = self.choose_relation_name(table, &index.column_names(table), "excl");
@@ -436,6 +438,7 @@ pub(crate) fn check_column_count(columns: usize) -> Result<()> {
 
 /// Builds the index descriptor for a key constraint, without its OID and name.
 fn key_index(ddl: &Ddl<'_>, table: &TableDesc, constraint: &KeyConstraint) -> Result<IndexDesc> {
+    ddl.check_index_tablespace(table, constraint.tablespace.as_deref())?;
     let position = |ident: &Ident| {
         let found = table.columns.iter().position(|c| c.name == ident.name && !c.hidden);
         found.ok_or_else(|| {

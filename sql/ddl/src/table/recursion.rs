@@ -351,6 +351,7 @@ fn rule<'a>(action: &'a AlterAction, table: &'a TableDesc) -> Rule<'a> {
         | A::ClusterOn(_)
         | A::Cluster(_)
         | A::SetUnlogged(_)
+        | A::SetTablespace(_)
         | A::RowSecurity(_)
         | A::ReplicaIdentity(_)
         | A::OwnerTo(_)

@@ -54,7 +54,7 @@ impl Colocation {
     fn visit(&mut self, node: &Node, number: usize) -> Option<Vec<BucketColumn>> {
         match &node.op {
             Op::TableScan { table, access, columns, .. } => {
-                table.bucket_rule(&table.indexes[access.index])?;
+                table.bucket_rule(&table.indexes[access.index]).filter(|_| table.tablespace == 0)?;
                 self.scans.push(number);
                 Some(Vec::from_iter(bucket_column(table, access, columns, 0)))
             }
@@ -67,8 +67,9 @@ impl Colocation {
             Op::LookupJoin { kind, left, table, access, columns, .. } => {
                 let mut all = self.visit(left, number + 1)?;
                 let index = &table.indexes[access.index];
-                let Some(rule) =
-                    table.bucket_rule(index).filter(|rule| !matches!(rule, BucketRule::Fixed(_)))
+                let Some(rule) = table
+                    .bucket_rule(index)
+                    .filter(|rule| !matches!(rule, BucketRule::Fixed(_) | BucketRule::Tablespace(_)))
                 else {
                     self.remote_tables.push(table.clone());
                     return Some(all);

@@ -63,7 +63,7 @@ impl FullTableReader {
         let eval = EvalContext::constant();
         let read_ts = txn.latest_timestamp().await?;
         let saved_view = txn.enter(View::Latest(read_ts));
-        let parallel = match storage.is_bucketed {
+        let parallel = match storage.is_bucketed && storage.tablespace == 0 {
             true => Ok(None),
             false => ParallelScan::start((txn, node), &eval, pipeline, &span, sample, PARALLEL_WORKERS).await,
         };

@@ -18,6 +18,7 @@ pub enum ObjectKind {
     Domain,
     Schema,
     Database,
+    Tablespace,
     Extension,
 }
 

@@ -1,4 +1,4 @@
-//! AST for statements on schemas and databases, and for ALTER LARGE OBJECT.
+//! AST for statements on schemas, databases and tablespaces, and for ALTER LARGE OBJECT.
 
 use super::{Ident, RoleName, Statement};
 
@@ -44,6 +44,7 @@ pub struct CreateDatabase {
     pub name: Ident,
     pub owner: Option<RoleName>,
     pub template: Option<String>,
+    pub tablespace: Option<String>,
     pub locale: super::LocaleOptions,
     pub options: DatabaseOptions,
 }
@@ -70,6 +71,7 @@ pub struct AlterDatabase {
 pub enum DatabaseChange {
     Namespace(NamespaceChange),
     Options(DatabaseOptions),
+    SetTablespace(String),
     Setting(SettingDefault),
 }
 
@@ -97,4 +99,22 @@ pub struct AlterLargeObject {
     /// OID of the large object.
     pub object: u32,
     pub owner: RoleName,
+}
+
+/// CREATE, ALTER or DROP TABLESPACE.
+#[derive(Clone, Debug, PartialEq)]
+pub struct TablespaceStatement {
+    pub name: String,
+    pub action: TablespaceAction,
+}
+
+/// The action of a [`TablespaceStatement`].
+#[derive(Clone, Debug, PartialEq)]
+#[allow(missing_docs)]
+pub enum TablespaceAction {
+    Create { owner: Option<RoleName>, options: super::StorageOptions },
+    Namespace(NamespaceChange),
+    SetOptions(super::StorageOptions),
+    ResetOptions(Vec<String>),
+    Drop { if_exists: bool },
 }

@@ -79,6 +79,7 @@ pub enum Statement {
     EventTrigger(Box<EventTriggerStatement>),
     AlterLargeObject(AlterLargeObject),
     DropDatabase(DropDatabase),
+    Tablespace(Box<super::TablespaceStatement>),
     GrantPrivileges(Box<GrantPrivileges>),
     AlterDefaultPrivileges(Box<AlterDefaultPrivileges>),
     Comment(Box<Comment>),
@@ -324,6 +325,7 @@ pub struct CreateTable {
     pub no_data: bool,
     /// WITH.
     pub options: StorageOptions,
+    pub tablespace: Option<String>,
 }
 
 impl CreateTable {
@@ -332,6 +334,7 @@ impl CreateTable {
         CreateTable {
             name,
             unlogged: false,
+            tablespace: None,
             temporary: false,
             on_commit: OnCommit::PreserveRows,
             if_not_exists: false,
@@ -576,6 +579,7 @@ pub struct KeyConstraint {
     /// INITIALLY DEFERRED.
     pub deferred: bool,
     pub position: usize,
+    pub tablespace: Option<String>,
 }
 
 /// EXCLUDE.
@@ -619,6 +623,7 @@ pub struct CreateIndex {
     pub options: StorageOptions,
     /// WHERE.
     pub filter: Option<Expr>,
+    pub tablespace: Option<String>,
 }
 
 /// Storage parameters: names and values.
@@ -862,6 +867,7 @@ pub enum AlterAction {
     Cluster(Option<Ident>),
     /// SET UNLOGGED (true) or SET LOGGED (false).
     SetUnlogged(bool),
+    SetTablespace(String),
     SetTriggerState(SetTriggerState),
     RowSecurity(RowSecurity),
     ReplicaIdentity(ReplicaIdentity),

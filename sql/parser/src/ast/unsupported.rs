@@ -1,4 +1,4 @@
-//! AST for DROP of object kinds that cannot be created in Cairn, such as tablespaces and
+//! AST for DROP of object kinds that cannot be created in Cairn, such as conversions and
 //! servers. Only built-in objects of these kinds exist.
 
 use cairn_sql_types::SqlState;
@@ -45,7 +45,6 @@ kinds! {
     ["foreign", "data", "wrapper"], "DROP FOREIGN DATA WRAPPER", "foreign-data wrapper", [];
     ["language"], "DROP LANGUAGE", "language", ["c", "internal", "plpgsql", "sql"];
     ["server"], "DROP SERVER", "server", [];
-    ["tablespace"], "DROP TABLESPACE", "tablespace", ["pg_default", "pg_global"];
     ["text", "search", "parser"], "DROP TEXT SEARCH PARSER", "text search parser", ["default"];
     ["text", "search", "template"], "DROP TEXT SEARCH TEMPLATE", "text search template", ["simple", "snowball"];
 }

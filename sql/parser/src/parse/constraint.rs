@@ -126,6 +126,7 @@ impl Parser<'_> {
             nulls_not_distinct: !primary_key && self.nulls_not_distinct()?,
             options: Vec::new(),
             using_index: None,
+            tablespace: None,
             deferrable: false,
             deferred: false,
             position,
@@ -144,9 +145,7 @@ impl Parser<'_> {
             key.included = self.parenthesized(Parser::ident)?;
         }
         key.options = self.storage_options()?;
-        if self.eat_words(&["using", "index", "tablespace"])? {
-            self.tablespace_name()?;
-        }
+        key.tablespace = self.index_tablespace()?;
         let attributes = self.constraint_attributes(column.is_some())?;
         let kind = if primary_key { "PRIMARY KEY" } else { "UNIQUE" };
         attributes.reject(
@@ -191,9 +190,7 @@ impl Parser<'_> {
         let included =
             if self.eat_word("include")? { self.parenthesized(Parser::index_item)? } else { Vec::new() };
         let options = self.storage_options()?;
-        if self.eat_words(&["using", "index", "tablespace"])? {
-            self.tablespace_name()?;
-        }
+        let tablespace = self.index_tablespace()?;
         let mut filter = None;
         if self.eat_word("where")? {
             self.expect("(")?;
@@ -208,6 +205,7 @@ impl Parser<'_> {
         ];
         attributes.reject("EXCLUDE", &marks)?;
         let index = CreateIndex {
+            tablespace,
             name,
             table: table.clone(),
             unique: false,

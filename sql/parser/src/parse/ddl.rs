@@ -101,6 +101,9 @@ impl Parser<'_> {
         if self.eat_word("database")? {
             return self.create_database();
         }
+        if self.eat_word("tablespace")? {
+            return self.create_tablespace();
+        }
         if self.at_role()? {
             return self.create_role();
         }
@@ -165,7 +168,7 @@ impl Parser<'_> {
                 return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
             }
         }
-        self.tablespace()?;
+        table.tablespace = self.tablespace()?;
         if self.eat_word("as")? {
             if self.is_word("execute") {
                 let execute = self.execute_clause()?;
@@ -230,24 +233,13 @@ impl Parser<'_> {
         })
     }
 
-    fn tablespace(&mut self) -> Result<()> {
-        if self.eat_word("tablespace")? { self.tablespace_name() } else { Ok(()) }
+    pub(super) fn tablespace(&mut self) -> Result<Option<String>> {
+        Ok(if self.eat_word("tablespace")? { Some(self.ident()?.name) } else { None })
     }
 
-    /// Parses a tablespace name. Only `pg_default` is accepted.
-    pub(super) fn tablespace_name(&mut self) -> Result<()> {
-        let name = self.ident()?;
-        match name.name.as_str() {
-            "pg_default" => Ok(()),
-            "pg_global" => {
-                let message = "only shared relations can be placed in pg_global tablespace";
-                Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message))
-            }
-            name => {
-                let message = format!("tablespace \"{name}\" does not exist");
-                Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message))
-            }
-        }
+    /// Parses the optional USING INDEX TABLESPACE of a constraint.
+    pub(super) fn index_tablespace(&mut self) -> Result<Option<String>> {
+        Ok(if self.eat_words(&["using", "index", "tablespace"])? { Some(self.ident()?.name) } else { None })
     }
 
     fn table_element(&mut self, table: &mut CreateTable) -> Result<()> {
@@ -488,7 +480,7 @@ impl Parser<'_> {
             if self.eat_word("include")? { self.parenthesized(Parser::index_item)? } else { Vec::new() };
         let nulls_not_distinct = self.nulls_not_distinct()?;
         let options = self.storage_options()?;
-        self.tablespace()?;
+        let tablespace = self.tablespace()?;
         let filter = if self.eat_word("where")? { Some(self.expr()?) } else { None };
         Ok(Statement::CreateIndex(Box::new(CreateIndex {
             name,
@@ -502,6 +494,7 @@ impl Parser<'_> {
             nulls_not_distinct,
             options,
             filter,
+            tablespace,
         })))
     }
 
@@ -690,6 +683,9 @@ impl Parser<'_> {
         if self.eat_word("database")? {
             return self.drop_database();
         }
+        if self.eat_word("tablespace")? {
+            return self.drop_tablespace();
+        }
         if let Some(kind) = self.routine_kind() {
             return self.drop_routine(kind);
         }
@@ -851,6 +847,9 @@ impl Parser<'_> {
         if self.eat_word("database")? {
             return self.alter_database();
         }
+        if self.eat_word("tablespace")? {
+            return self.alter_tablespace();
+        }
         if self.is_any(&["trigger", "rule"]) {
             let is_rule = self.is_word("rule");
             self.advance()?;
@@ -956,11 +955,12 @@ impl Parser<'_> {
         if self.eat_words(&["attach", "partition"])? {
             return Ok(AlterAction::AttachIndex(self.object_name()?));
         }
+        if self.eat_words(&["set", "tablespace"])? {
+            return Ok(AlterAction::SetTablespace(self.ident()?.name));
+        }
         match self.set_or_reset()? {
             Some(action) => Ok(action),
-            None if self.is_any(&["alter", "depends", "no"])
-                || self.is_word("set") && self.peek_is_word(1, "tablespace")? =>
-            {
+            None if self.is_any(&["alter", "depends", "no"]) => {
                 Err(SqlError::unsupported("this action of ALTER INDEX").at(position))
             }
             None => Err(self.unexpected()),
@@ -1061,6 +1061,9 @@ impl Parser<'_> {
         if self.eat_words(&["set", "unlogged"])? {
             return Ok(AlterAction::SetUnlogged(true));
         }
+        if self.eat_words(&["set", "tablespace"])? {
+            return Ok(AlterAction::SetTablespace(self.ident()?.name));
+        }
         if self.eat_words(&["replica", "identity"])? {
             let identity = if self.eat_word("default")? {
                 ReplicaIdentity::Default
@@ -1084,7 +1087,7 @@ impl Parser<'_> {
             return Ok(action);
         }
         let unsupported_words: &[&str] = match self.text().to_ascii_lowercase().as_str() {
-            "set" => &["access", "tablespace"],
+            "set" => &["access"],
             "enable" | "disable" => &["always", "replica", "rule"],
             "not" if self.eat_words(&["not", "of"])? => return Ok(AlterAction::OfType(None)),
             "of" if self.eat_word("of")? => return Ok(AlterAction::OfType(Some(self.simple_type_name()?))),

@@ -184,9 +184,10 @@ impl Parser<'_> {
             "sequence" => ObjectKind::Sequence,
             "schema" => ObjectKind::Schema,
             "database" => ObjectKind::Database,
+            "tablespace" => ObjectKind::Tablespace,
             "type" => ObjectKind::Type,
             "domain" => ObjectKind::Domain,
-            word @ ("language" | "tablespace" | "parameter" | "foreign") => {
+            word @ ("language" | "parameter" | "foreign") => {
                 let what = format!("GRANT ON {}", word.to_uppercase());
                 return Err(SqlError::unsupported(what).at(position));
             }
@@ -245,6 +246,7 @@ impl Parser<'_> {
             "domain" => Some(ObjectKind::Domain),
             "schema" => Some(ObjectKind::Schema),
             "database" => Some(ObjectKind::Database),
+            "tablespace" => Some(ObjectKind::Tablespace),
             "extension" => Some(ObjectKind::Extension),
             _ => None,
         };

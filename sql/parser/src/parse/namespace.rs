@@ -7,6 +7,7 @@ use super::lex::{self, TokenKind};
 use crate::ast::{
     AlterDatabase, AlterLargeObject, AlterSchema, CreateDatabase, CreateSchema, DatabaseChange,
     DatabaseOptions, DropDatabase, LocaleOptions, NamespaceChange, SchemaAction, SettingDefault, Statement,
+    TablespaceAction, TablespaceStatement,
 };
 
 impl Parser<'_> {
@@ -70,12 +71,45 @@ impl Parser<'_> {
         })
     }
 
+    /// Parses the rest of CREATE TABLESPACE. Dumps have an empty LOCATION.
+    pub(super) fn create_tablespace(&mut self) -> Result<Statement> {
+        let name = self.ident()?.name;
+        let owner = if self.eat_word("owner")? { Some(self.role_name()?) } else { None };
+        let position = self.token.start;
+        if self.eat_word("location")? && !self.option_word()?.is_empty() {
+            return Err(SqlError::unsupported("LOCATION of a tablespace").at(position));
+        }
+        let action = TablespaceAction::Create { owner, options: self.storage_options()? };
+        Ok(Statement::Tablespace(Box::new(TablespaceStatement { name, action })))
+    }
+
+    /// Parses the rest of ALTER TABLESPACE.
+    pub(super) fn alter_tablespace(&mut self) -> Result<Statement> {
+        let name = self.ident()?.name;
+        let action = if let Some(change) = self.namespace_change()? {
+            TablespaceAction::Namespace(change)
+        } else if self.eat_word("reset")? {
+            TablespaceAction::ResetOptions(self.parenthesized(Parser::option_name)?)
+        } else {
+            self.expect_word("set")?;
+            TablespaceAction::SetOptions(self.storage_parameters()?)
+        };
+        Ok(Statement::Tablespace(Box::new(TablespaceStatement { name, action })))
+    }
+
+    /// Parses the rest of DROP TABLESPACE.
+    pub(super) fn drop_tablespace(&mut self) -> Result<Statement> {
+        let action = TablespaceAction::Drop { if_exists: self.eat_words(&["if", "exists"])? };
+        Ok(Statement::Tablespace(Box::new(TablespaceStatement { name: self.ident()?.name, action })))
+    }
+
     /// Parses the rest of CREATE DATABASE.
     pub(super) fn create_database(&mut self) -> Result<Statement> {
         let mut new = CreateDatabase {
             name: self.ident()?,
             owner: None,
             template: None,
+            tablespace: None,
             locale: LocaleOptions::default(),
             options: DatabaseOptions::default(),
         };
@@ -108,8 +142,7 @@ impl Parser<'_> {
                 "icu_rules" => return Err(SqlError::unsupported("ICU_RULES").at(position)),
                 // These options do not affect the contents of the database.
                 "strategy" | "collation_version" => {}
-                "tablespace" if lower == "pg_default" => {}
-                "tablespace" => return Err(SqlError::unsupported("TABLESPACE").at(position)),
+                "tablespace" => new.tablespace = Some(value),
                 "oid" => return Err(SqlError::unsupported("OID of a database").at(position)),
                 _ => {
                     let message = format!("option \"{name}\" not recognized");
@@ -145,11 +178,10 @@ impl Parser<'_> {
     /// Parses the rest of ALTER DATABASE.
     pub(super) fn alter_database(&mut self) -> Result<Statement> {
         let name = self.ident()?;
-        let position = self.token.start;
         let change = if let Some(change) = self.namespace_change()? {
             DatabaseChange::Namespace(change)
-        } else if self.is_word("set") && self.peek_is_word(1, "tablespace")? {
-            return Err(SqlError::unsupported("TABLESPACE").at(position));
+        } else if self.eat_words(&["set", "tablespace"])? {
+            DatabaseChange::SetTablespace(self.ident()?.name)
         } else if let Some(setting) = self.setting_default()? {
             DatabaseChange::Setting(setting)
         } else if self.eat_words(&["refresh", "collation", "version"])? {

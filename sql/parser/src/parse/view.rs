@@ -48,9 +48,16 @@ impl Parser<'_> {
         let name = self.object_name()?;
         let names = if self.is("(") { self.parenthesized(Parser::ident)? } else { Vec::new() };
         let options = self.storage_options()?;
+        let tablespace = self.tablespace()?;
         self.expect_word("as")?;
-        let mut table =
-            CreateTable { if_not_exists, names, options, materialized: true, ..CreateTable::named(name) };
+        let mut table = CreateTable {
+            if_not_exists,
+            names,
+            options,
+            tablespace,
+            materialized: true,
+            ..CreateTable::named(name)
+        };
         self.create_as_query(&mut table)?;
         Ok(Statement::CreateTable(Box::new(table)))
     }

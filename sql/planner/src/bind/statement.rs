@@ -147,6 +147,7 @@ impl Binder<'_> {
             Statement::EventTrigger(statement) => Utility::EventTrigger(statement.clone()),
             Statement::AlterLargeObject(alter) => Utility::AlterLargeObject(alter.clone()),
             Statement::DropDatabase(drop) => Utility::DropDatabase(drop.clone()),
+            Statement::Tablespace(statement) => Utility::Tablespace(statement.clone()),
             Statement::GrantPrivileges(grant) => Utility::GrantRights((**grant).clone()),
             Statement::AlterDefaultPrivileges(alter) => Utility::DefaultRights((**alter).clone()),
             Statement::Comment(comment) => Utility::Comment((**comment).clone()),
@@ -376,6 +377,7 @@ impl Binder<'_> {
         Ok(NewTable {
             name: table.name.clone(),
             unlogged: table.unlogged,
+            tablespace: table.tablespace.clone(),
             temporary: table.temporary,
             on_commit: table.on_commit,
             if_not_exists: table.if_not_exists,

@@ -81,7 +81,7 @@ impl AccessPath {
     /// Returns whether the access may read several buckets of a distributed table.
     pub fn spans_buckets(&self, table: &TableDesc) -> bool {
         match table.bucket_rule(&table.indexes[self.index]) {
-            None | Some(BucketRule::Fixed(_)) => false,
+            None | Some(BucketRule::Fixed(_) | BucketRule::Tablespace(_)) => false,
             _ if self.bucket_value().is_some() => false,
             Some(BucketRule::Element(position)) => self.prefix.len() <= position,
             Some(BucketRule::RowId) => self.prefix.is_empty(),

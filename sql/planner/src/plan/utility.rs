@@ -86,6 +86,7 @@ pub enum Utility {
     EventTrigger(Box<ast::EventTriggerStatement>),
     AlterLargeObject(ast::AlterLargeObject),
     DropDatabase(ast::DropDatabase),
+    Tablespace(Box<ast::TablespaceStatement>),
     GrantRights(ast::GrantPrivileges),
     DefaultRights(ast::AlterDefaultPrivileges),
     Comment(ast::Comment),
@@ -215,6 +216,7 @@ pub struct NewTable {
     pub name: ObjectName,
     /// UNLOGGED was specified. The table is still as durable as any other.
     pub unlogged: bool,
+    pub tablespace: Option<String>,
     /// TEMPORARY.
     pub temporary: bool,
     /// ON COMMIT.

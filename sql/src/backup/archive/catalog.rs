@@ -205,7 +205,11 @@ impl CatalogTracker {
     }
 
     fn covers(&self, object: &Descriptor) -> bool {
-        self.database.as_ref().is_none_or(|(database, _)| self.catalog.database_of(object) == *database)
+        object.as_tablespace().is_some()
+            || self
+                .database
+                .as_ref()
+                .is_none_or(|(database, _)| self.catalog.database_of(object) == *database)
     }
 }
 

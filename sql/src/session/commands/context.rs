@@ -89,6 +89,11 @@ impl CommandContext<'_> {
         self.session.node.refresh_catalog(&self.session.cancel)
     }
 
+    /// See [`cairn_sql_exec::ExecEnv::refresh_catalog_nearby`].
+    pub fn refresh_catalog_nearby(&self) -> impl Future<Output = Result<()>> {
+        self.session.node.refresh_catalog_nearby(&self.session.cancel)
+    }
+
     /// Refreshes the catalog if the session's privileges may have changed on another node.
     pub fn refresh_privileges(&mut self) -> impl Future<Output = Result<()>> {
         self.session.refresh_privileges()

@@ -12,6 +12,7 @@ use cairn_sql_ddl::index::indexed_objects::{BindingContext, check_indexed_functi
 use cairn_sql_ddl::{Ddl, SchemaChanges};
 use cairn_sql_exec::dml::triggers::{TriggerCall, TriggerOp};
 use cairn_sql_expr::EvalContext;
+use cairn_sql_parser::ast::TablespaceAction;
 use cairn_sql_parser::ast::{
     AlterAction, AlterObjectKind, ColumnStorage, CommandEvent, Constraint, EventTriggerStatement,
     ReindexTarget, RoleStatement, RoutineChange, RoutineKind, TriggerTiming, Truncate,
@@ -136,6 +137,15 @@ pub(super) async fn execute_ddl(
             run_ddl(session, utility, sink).await
         }
         Utility::Role(statement) if matches!(**statement, RoleStatement::System(_)) => {
+            session.check_not_in_block(ddl_command_tag(utility))?;
+            run_ddl(session, utility, sink).await
+        }
+        Utility::Tablespace(statement)
+            if matches!(
+                statement.action,
+                TablespaceAction::Create { .. } | TablespaceAction::Drop { .. }
+            ) =>
+        {
             session.check_not_in_block(ddl_command_tag(utility))?;
             run_ddl(session, utility, sink).await
         }
@@ -348,6 +358,7 @@ async fn try_schema_change(
         Utility::EventTrigger(statement) => ddl.change_event_triggers(statement).await,
         Utility::AlterLargeObject(alter) => ddl.alter_large_object(alter).await,
         Utility::DropDatabase(drop) => ddl.drop_database(drop).await,
+        Utility::Tablespace(statement) => ddl.change_tablespace(statement).await,
         Utility::GrantRights(grant) => ddl.grant_privileges(grant).await,
         Utility::DefaultRights(alter) => ddl.alter_default_privileges(alter).await,
         Utility::Comment(comment) => ddl.comment(comment).await,
@@ -563,6 +574,11 @@ pub(crate) fn ddl_command_tag(utility: &Utility) -> &'static str {
         },
         Utility::AlterLargeObject(_) => "ALTER LARGE OBJECT",
         Utility::DropDatabase(_) => "DROP DATABASE",
+        Utility::Tablespace(statement) => match statement.action {
+            TablespaceAction::Create { .. } => "CREATE TABLESPACE",
+            TablespaceAction::Drop { .. } => "DROP TABLESPACE",
+            _ => "ALTER TABLESPACE",
+        },
         Utility::CreateRoutine(new) if new.routine.is_procedure => "CREATE PROCEDURE",
         Utility::CreateRoutine(_) => "CREATE FUNCTION",
         Utility::AlterRoutine { alter, .. } => match (&alter.change, alter.kind) {

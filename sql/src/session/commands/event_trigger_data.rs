@@ -187,8 +187,7 @@ pub(crate) async fn fire_ddl_end_triggers(
 
 /// Returns rows for the created objects or, if there are none, for the altered ones.
 fn command_rows(touched: &[Oid], before: &Catalog, now: &Catalog, tag: &str) -> Vec<Vec<Datum>> {
-    let is_reported =
-        |found: &&Descriptor| found.kind != DescriptorKind::Database && found.id != oids::TEMPORARY;
+    let is_reported = |found: &&Descriptor| !found.kind.is_shared() && found.id != oids::TEMPORARY;
     let objects = || touched.iter().filter_map(|id| now.get(*id)).filter(is_reported);
     let mut created: Vec<&Descriptor> = objects().filter(|object| before.get(object.id).is_none()).collect();
     // Sequences come before the tables that own them.

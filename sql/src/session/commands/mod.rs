@@ -41,6 +41,7 @@ use std::sync::Arc;
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::settings::{Settings, is_identity_setting};
+use cairn_sql_parser::ast::TablespaceAction;
 use cairn_sql_parser::ast::{DiscardTarget, Set};
 use cairn_sql_planner::plan::Utility;
 
@@ -255,6 +256,9 @@ fn needs_catalog_refresh(utility: &Utility) -> bool {
 fn commits_at_once(utility: &Utility) -> bool {
     match utility {
         Utility::CreateDatabase(_) | Utility::DropDatabase(_) | Utility::Discard(DiscardTarget::All) => true,
+        Utility::Tablespace(statement) => {
+            matches!(statement.action, TablespaceAction::Create { .. } | TablespaceAction::Drop { .. })
+        }
         Utility::Reindex(reindex) => reindex.concurrently,
         _ => false,
     }

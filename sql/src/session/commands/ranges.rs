@@ -162,6 +162,9 @@ pub(crate) async fn split_at(cx: &mut CommandContext<'_>, split: &SplitAt) -> Re
     }
     let layout = TableLayout::new(&table);
     let index = &layout.indexes[position];
+    if table.tablespace != 0 {
+        return Err(SqlError::unsupported(format!("{clause} outside tablespace pg_default")));
+    }
     if index.storage().is_bucketed {
         return Err(SqlError::unsupported(format!("{clause} in a distributed table"))
             .detail("Its buckets are divided among shards automatically."));
@@ -341,7 +344,7 @@ fn send_ranges(
     let bound = |key: &[u8]| {
         if key <= &first[..] || key >= &index_end[..] {
             Datum::Null
-        } else if storage.is_bucketed {
+        } else if storage.is_bucketed && storage.tablespace == 0 {
             // A bound within a bucket may be a key of another table.
             Datum::text(format!("bucket {}", key[0] - BUCKET_BYTES.start))
         } else if shows_keys {

@@ -118,6 +118,16 @@ pub(crate) async fn change_setting(
     if name.eq_ignore_ascii_case("seed") {
         return set_seed(cx, value.ok_or_else(refused)?);
     }
+    if name.eq_ignore_ascii_case("default_tablespace")
+        && let Some(value) = value.filter(|value| !matches!(*value, "" | "pg_global"))
+    {
+        cx.refresh_catalog().await?;
+        if cx.current_catalog().tablespace_named(value).is_err() {
+            let message = format!("invalid value for parameter \"default_tablespace\": \"{value}\"");
+            return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message)
+                .detail(format!("Tablespace \"{value}\" does not exist.")));
+        }
+    }
     match cx.settings().parse_mode(name, value)? {
         Some(_) if value.is_none() => Err(refused()),
         Some(modes) => cx.set_modes(&modes).await,
@@ -163,7 +173,7 @@ async fn set_identity(
         cx.effects().check_unrestricted(&what)?;
         return Err(permission_denied(format!("cannot {what} within security-definer function")));
     }
-    cx.refresh_catalog().await?;
+    cx.refresh_catalog_nearby().await?;
     let (catalog, login) = (cx.current_catalog(), cx.login().clone());
     check_identity(cx.settings(), &login, &catalog.roles, name, value)?;
     cx.settings_mut().set(name, value, local)?;

@@ -266,6 +266,10 @@ impl SessionRegistry for SqlNode {
         })
     }
 
+    fn live_localities(&self) -> Vec<String> {
+        self.live_nodes().into_iter().map(|node| node.locality).collect()
+    }
+
     fn terminate_local(&self, database: &str) {
         self.apply_signal(&SessionSignal::terminate_database(database));
     }

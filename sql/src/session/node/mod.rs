@@ -6,6 +6,7 @@ pub mod listeners;
 pub(crate) mod metrics;
 mod partial_changes;
 mod placement;
+mod regions;
 pub mod statement_stats;
 
 use super::isolated::maintenance_context;

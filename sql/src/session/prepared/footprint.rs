@@ -6,18 +6,22 @@
 //! in one shard thus involves no other. The transaction layer checks every read against the
 //! snapshot's scope, so an inaccurate footprint costs only a restart.
 
+use std::borrow::Cow;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 use cairn_raft::{Ranges, ShardId};
 use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::inheritance_tree::{InheritanceTree, PartitionNode, Partitions};
 use cairn_sql_catalog::rowenc::bucket::BucketRule;
 use cairn_sql_catalog::rowenc::key;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::func::{Comparison, Volatility};
 use cairn_sql_expr::{EvalContext, Scalar};
 use cairn_sql_planner::plan::access::AccessPlan;
-use cairn_sql_planner::plan::physical::{AccessPath, KeyCondition, Node, Op, children};
+use cairn_sql_planner::plan::choice::PruningPlan;
+use cairn_sql_planner::plan::physical::{AccessPath, KeyCondition, Node, Op, RuntimePruning, children};
 use cairn_txn::{Db, Txn};
 
 use super::plan_cache::Executable;
@@ -35,6 +39,7 @@ const MAX_KEYED_ACCESSES: usize = 32;
 const RESTART_BACKOFF: u32 = 64;
 
 /// The part of a footprint that depends only on the plan.
+#[derive(Default)]
 pub struct FootprintPlan {
     /// The accesses whose keys follow from the parameters, each with the span of its whole index.
     keyed: Vec<(TableLayout, AccessPlan, Span)>,
@@ -46,6 +51,8 @@ pub struct FootprintPlan {
     /// writes. `None` if it may read anything.
     others: Option<Vec<Span>>,
     is_restartable: bool,
+    /// The accesses to partitions in tablespaces, of which the parameters select some.
+    pruned: Vec<(PruningPlan, Vec<FootprintPlan>)>,
 }
 
 /// The footprint of one execution.
@@ -53,6 +60,8 @@ pub struct Footprint<'a> {
     plan: &'a FootprintPlan,
     /// One span for each of [`FootprintPlan::keyed`] that can match a row.
     spans: Vec<Span>,
+    /// [`FootprintPlan::probed`], with those of the selected partitions.
+    probed: Cow<'a, [Span]>,
 }
 
 /// Predicts whether the next execution of a statement stays within one shard.
@@ -70,12 +79,13 @@ impl FootprintPlan {
             keyed: Vec::new(),
             probed: Vec::new(),
             appended: None,
+            pruned: Vec::new(),
             others: (!reads_anything && !executable.may_leak()).then(Vec::new),
             is_restartable: !reads_anything
                 && !plan.reads_with_side_effects
                 && plan.root.cost <= MAX_RESTART_COST,
         };
-        footprint.add_node(&plan.root);
+        footprint.add_node(&plan.root, &plan.inheritance_trees);
         if executable.writes {
             // Rows can be routed to partitions that the plan does not list.
             footprint.others.take_if(|_| !plan.inheritance_trees.is_empty());
@@ -84,8 +94,22 @@ impl FootprintPlan {
         footprint
     }
 
-    fn add_node(&mut self, node: &Node) {
-        children(node).into_iter().for_each(|child| self.add_node(child));
+    fn add_node(&mut self, node: &Node, trees: &[Arc<InheritanceTree>]) {
+        if let Op::Append { inputs, pruning: Some(pruning), .. } = &node.op
+            && let Some(pruning) = early_pruning(pruning)
+        {
+            let mut parts = Vec::new();
+            for input in inputs {
+                let (others, is_restartable) = (self.others.take(), self.is_restartable);
+                let mut part = FootprintPlan { others, is_restartable, ..FootprintPlan::default() };
+                part.add_node(input, trees);
+                (self.others, self.is_restartable) = (part.others.take(), part.is_restartable);
+                parts.push(part);
+            }
+            self.pruned.push((pruning, parts));
+            return;
+        }
+        children(node).into_iter().for_each(|child| self.add_node(child, trees));
         match &node.op {
             Op::TableScan { table, access, .. } | Op::LookupJoin { table, access, .. } => {
                 if access.nearest_to().is_some() {
@@ -117,6 +141,22 @@ impl FootprintPlan {
                     substitute(&mut value, first_row?);
                     Some(value)
                 };
+                if let Some(tree) =
+                    trees.iter().find(|tree| tree.table.id == table.id && is_in_tablespaces(tree))
+                    && let Some(partitions) = &tree.partitions
+                {
+                    let mut accesses = Vec::new();
+                    add_partition_keys(partitions, &value_of, &mut accesses);
+                    let members = (0..tree.members.len()).collect();
+                    let parts = tree.members.iter().map(|member| FootprintPlan {
+                        appended: Some(index_span(&member.table, 0)),
+                        ..FootprintPlan::default()
+                    });
+                    let pruning =
+                        early_pruning(&RuntimePruning { tree: Arc::clone(tree), accesses, members });
+                    self.pruned.extend(pruning.map(|pruning| (pruning, parts.collect::<Vec<_>>())));
+                    return;
+                }
                 let columns = table.indexes[0].columns.iter();
                 let prefix: Vec<_> = columns.map_while(|column| value_of(column.column()?)).collect();
                 let equality =
@@ -178,7 +218,16 @@ impl FootprintPlan {
                 // The executor reports the error if it gets there.
                 Err(_) => Some(whole.clone()),
             });
-        Footprint { plan: self, spans: bounds.collect() }
+        let mut footprint =
+            Footprint { plan: self, spans: bounds.collect(), probed: Cow::Borrowed(&self.probed[..]) };
+        for (pruning, parts) in &self.pruned {
+            for position in pruning.surviving_inputs(eval).unwrap_or_else(|_| (0..parts.len()).collect()) {
+                let part = parts[position].evaluate(eval);
+                footprint.spans.extend(part.spans.into_iter().chain(part.plan.appended.clone()));
+                footprint.probed.to_mut().extend_from_slice(&part.probed);
+            }
+        }
+        footprint
     }
 }
 
@@ -189,9 +238,12 @@ impl Footprint<'_> {
         let ranges = &db.store().cached_ranges();
         let common_len = |(start, end): &Span| start.iter().zip(end).take_while(|(a, b)| a == b).count();
         // Of equally narrow spans, take the first.
-        let narrowest =
-            self.spans.iter().rev().max_by_key(|span| (!db.has_read_lease(&span.0), common_len(span)));
-        let key = narrowest.or(self.plan.probed.first()).map(|(start, _)| start);
+        let narrowest = self
+            .spans
+            .iter()
+            .rev()
+            .max_by_key(|span| (!db.has_read_lease(&span.0), !db.is_distant(&span.0), common_len(span)));
+        let key = narrowest.or(self.probed.first()).map(|(start, _)| start);
         let Some(target) = &self.plan.appended else { return key.cloned() };
         let is_near_target =
             |key: &&Bytes| ranges.find(key).is_some_and(|range| has_part(ranges, range.shard, target));
@@ -218,7 +270,7 @@ impl Footprint<'_> {
             return;
         }
         if let Some(others) = &self.plan.others {
-            txn.limit_reads([&self.spans[..], &self.plan.probed, others].concat());
+            txn.limit_reads([&self.spans[..], &self.probed[..], others].concat());
         }
     }
 
@@ -234,7 +286,7 @@ impl Footprint<'_> {
             }
         }
         home.is_none_or(|home| {
-            self.plan.probed.iter().filter(needs_shard).all(|index| has_part(ranges, home, index))
+            self.probed.iter().filter(needs_shard).all(|index| has_part(ranges, home, index))
         })
     }
 }
@@ -248,6 +300,37 @@ impl ShardPredictor {
     /// Records that the assumption has caused a restart.
     pub fn record_restart(&self) {
         self.backoff.store(RESTART_BACKOFF, Ordering::Relaxed);
+    }
+}
+
+fn is_in_tablespaces(tree: &InheritanceTree) -> bool {
+    tree.members.iter().any(|member| member.table.tablespace != 0)
+}
+
+/// Compiles a pruning that can run ahead of the statement, if it may spare a trip to another region.
+fn early_pruning(pruning: &RuntimePruning) -> Option<PruningPlan> {
+    let is_early = |access: &AccessPath| {
+        access.prefix.iter().all(is_known) && access.conditions.iter().all(has_known_operands)
+    };
+    if !is_in_tablespaces(&pruning.tree) || !pruning.accesses.iter().flatten().all(is_early) {
+        return None;
+    }
+    PruningPlan::new(pruning).ok()
+}
+
+/// Appends the [`RuntimePruning::accesses`] that select the partition of a new row.
+fn add_partition_keys(
+    partitions: &Partitions,
+    value_of: &dyn Fn(usize) -> Option<Scalar>,
+    accesses: &mut Vec<Option<AccessPath>>,
+) {
+    let key: Option<Vec<Scalar>> =
+        partitions.key.columns.iter().map(|part| value_of(part.column()?).filter(is_known)).collect();
+    accesses.push(key.map(|prefix| AccessPath { prefix, ..AccessPath::whole_index(0) }));
+    for part in &partitions.parts {
+        if let PartitionNode::Partitions(below) = part {
+            add_partition_keys(below, value_of, accesses);
+        }
     }
 }
 
@@ -275,7 +358,8 @@ fn is_known(value: &Scalar) -> bool {
         Scalar::Const { .. } | Scalar::Param { .. } => true,
         Scalar::Call { function, args, .. } => {
             // Row security policies usually take the tenant from a setting.
-            (function.volatility == Volatility::Immutable || function.name == "current_setting")
+            (function.volatility == Volatility::Immutable
+                || matches!(function.name, "current_setting" | "cairn_region"))
                 && args.iter().all(is_known)
         }
         Scalar::Array { items, .. } => items.iter().all(is_known),

@@ -315,7 +315,12 @@ impl Session {
             && self.is_top_level_current(&compiled)
             && prepared.types.iter().any(|ty| !is_independent_type(ty.kind))
         {
-            self.node.refresh_catalog(&self.cancel).await?;
+            // Only an OID alias can name a table.
+            if prepared.types.iter().any(|ty| ty.kind.element().unwrap_or(ty.kind).is_oid_alias()) {
+                self.node.refresh_catalog(&self.cancel).await?;
+            } else {
+                self.node.refresh_catalog_nearby(&self.cancel).await?;
+            }
             return Box::pin(self.compile_prepared(prepared)).await;
         }
         Ok(Some(compiled))

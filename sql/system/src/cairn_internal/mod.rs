@@ -38,6 +38,7 @@ mod locks;
 mod log_entries;
 mod log_writes;
 pub mod objects;
+mod placement;
 mod ranges;
 mod replicas;
 mod tables;
@@ -65,6 +66,7 @@ static TABLES: &[(&SystemView, &str)] = &[
         "Replication slots of the cluster, with their lag and the history that each retains.",
     ),
     (&live_nodes::VIEW, "Nodes that respond to this one, with their SQL addresses and localities."),
+    (&placement::VIEW, "Shards of the tablespaces that have regions, and what each placement lacks."),
     (&tables::VIEW, "The views in this schema."),
 ];
 

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use cairn_kv::encoding::{prefix_end, skip, take_i64};
 use cairn_kv::engine::Engine;
 use cairn_kv::{mvcc, version};
+use cairn_sql_catalog::descriptor::tablespace::TABLESPACE_BYTES;
 use cairn_sql_catalog::rowenc::bucket::{BUCKET_BYTES, with_first_byte};
 use cairn_sql_catalog::rowenc::large_value::{StoredRow, decode_chunk};
 use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout};
@@ -411,7 +412,7 @@ fn describe_chunk(mut rest: &[u8]) -> Option<String> {
 fn split(key: &[u8]) -> Option<(u8, Oid, &[u8])> {
     let (&space, rest) = key.split_first()?;
     let (id, rest) = rest.split_first_chunk()?;
-    let space = if BUCKET_BYTES.contains(&space) { DATA } else { space };
+    let space = if BUCKET_BYTES.contains(&space) || TABLESPACE_BYTES.contains(&space) { DATA } else { space };
     matches!(space, DATA | OBJECT_LOCK | NAME_LOCK).then_some((space, u32::from_be_bytes(*id), rest))
 }
 

@@ -21,6 +21,7 @@ use cairn_sql_types::{
     text as names,
 };
 
+use super::tablespace::tablespace_size;
 use crate::bootstrap_filter::SIGNATURE_TYPES;
 use crate::deparse::{self, partition, routine};
 use crate::pg_catalog::{pg_rules, pg_statistic_ext};
@@ -163,9 +164,6 @@ fn relation_size(c: &EvalContext, relation: u32, with_data: bool, with_indexes: 
         .map_or(Datum::Null, Datum::Int8))
 }
 
-/// OID of the `pg_global` tablespace.
-const PG_GLOBAL: u32 = 1664;
-
 /// Returns the total size of all tables and indexes of a database, in bytes.
 fn size_of_tables(source: &dyn CatalogSource, database: u32) -> i64 {
     let tables = source.relations_in(database);
@@ -178,15 +176,6 @@ fn database_size(c: &EvalContext, database: u32) -> Result<Datum> {
     let source = catalog_source(c)?;
     let exists = source.databases().iter().any(|found| found.id == database);
     Ok(if exists { Datum::Int8(size_of_tables(&*source, database)) } else { Datum::Null })
-}
-
-/// `pg_tablespace_size`. All data is attributed to `pg_default`.
-fn tablespace_size(c: &EvalContext, tablespace: u32) -> Result<Datum> {
-    if tablespace == PG_GLOBAL {
-        return Ok(Datum::Int8(0));
-    }
-    let source = catalog_source(c)?;
-    Ok(Datum::Int8(source.databases().iter().map(|found| size_of_tables(&*source, found.id)).sum()))
 }
 
 fn pg_table_is_visible(c: &EvalContext, relation: u32) -> Result<Datum> {
@@ -633,7 +622,7 @@ static DEFINITIONS: &[Builtin] = &[
     // node, Zero would resume a copy after the last `ctid` that it read, and could skip rows.
     null!("pg_relation_filenode"(Regclass) -> OID),
     null!("pg_relation_filepath"(Regclass) -> Text),
-    null!("pg_tablespace_location"(OID) -> Text),
+    Builtin::new("pg_tablespace_location", &[OID], Text, Body::Plain(|_| Ok(Datum::text("")))).stable(),
     Builtin::new(
         "obj_description",
         &[OID, Name],
@@ -782,7 +771,9 @@ static SIZES: &[Builtin] = &[
         Body::Context(|c, a| database_size(c, resolve_database(c, &a[0])?)),
     )
     .volatile(),
-    Builtin::new("pg_tablespace_size", &[OID], Int8, Body::Context(|c, a| tablespace_size(c, oid(&a[0]))))
+    Builtin::new("pg_tablespace_size", &[OID], Int8, Body::Context(|c, a| tablespace_size(c, &a[0])))
+        .volatile(),
+    Builtin::new("pg_tablespace_size", &[Name], Int8, Body::Context(|c, a| tablespace_size(c, &a[0])))
         .volatile(),
 ];
 

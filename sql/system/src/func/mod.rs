@@ -12,13 +12,17 @@ mod replication;
 mod server_files;
 mod session;
 mod table_activity;
+mod tablespace;
 mod temp_files;
 mod types;
 
 use cairn_sql_expr::func::RoutineList;
 
-pub(crate) static ROUTINES: &[RoutineList] =
-    &[RoutineList::Scalar(session::LISTS), RoutineList::OfCatalog(CATALOG_ROUTINES)];
+pub(crate) static ROUTINES: &[RoutineList] = &[
+    RoutineList::Scalar(session::LISTS),
+    RoutineList::Since(4, &[RoutineList::Scalar(&[tablespace::REGION])]),
+    RoutineList::OfCatalog(CATALOG_ROUTINES),
+];
 
 static CATALOG_ROUTINES: &[RoutineList] = &[
     RoutineList::Table(&[session::SETS, identify::SETS]),

@@ -14,6 +14,7 @@ use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind, interrupt};
 use super::catalog::{
     catalog_source, resolve_database, resolve_function, resolve_relation, resolve_schema, resolve_type,
 };
+use super::tablespace::resolve_tablespace;
 
 const OID: TypeKind = TypeKind::Oid;
 
@@ -257,6 +258,8 @@ static ON_ANY_COLUMNS: [Builtin; 6] =
 static ON_SEQUENCES: [Builtin; 6] = has!("has_sequence_privilege" resolve_relation check_object Privileges::all_for(DescriptorKind::Sequence));
 static ON_SCHEMAS: [Builtin; 6] =
     has!("has_schema_privilege" resolve_schema check_object Privileges::all_for(DescriptorKind::Schema));
+static ON_TABLESPACES: [Builtin; 6] =
+    has!("has_tablespace_privilege" resolve_tablespace check_object Privileges::CREATE);
 static ON_DATABASES: [Builtin; 6] = has!("has_database_privilege" resolve_database check_object Privileges::all_for(DescriptorKind::Database));
 static ON_TYPES: [Builtin; 6] =
     has!("has_type_privilege" resolve_type check_object Privileges::all_for(DescriptorKind::Type));
@@ -340,8 +343,6 @@ static OTHERS: &[Builtin] = &[
         Body::Context(|c, a| has_parameter_privilege(c, Some(&a[0]), &a[2])),
     )
     .stable(),
-    yes!("has_tablespace_privilege"(OID, Text)),
-    yes!("has_tablespace_privilege"(Text, Text)),
     yes!("has_language_privilege"(OID, Text)),
     yes!("has_language_privilege"(Text, Text)),
     of_roles!([Name, Text] | a | (None, &a[0], &a[1])),
@@ -360,6 +361,7 @@ pub(super) static LISTS: &[&[Builtin]] = &[
     &ON_SEQUENCES,
     &ON_SCHEMAS,
     &ON_DATABASES,
+    &ON_TABLESPACES,
     &ON_TYPES,
     &ON_FUNCTIONS,
 ];

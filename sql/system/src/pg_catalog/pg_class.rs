@@ -139,6 +139,10 @@ fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, has_child
         Relation::Index(t, i) => t.indexes[*i].parent.is_some(),
         _ => false,
     };
+    let tablespace = match relation {
+        Relation::Table(t) | Relation::Index(t, _) => super::pg_tablespace::tablespace_of(source, t),
+        _ => None,
+    };
     let replica_identity = match relation {
         Relation::Table(t) => t.replica_identity.letter(),
         _ => b'n',
@@ -152,7 +156,7 @@ fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, has_child
         ("relowner", oid(relation.owner())),
         ("relam", oid(am)),
         ("relfilenode", oid(if matches!(kind, b'v' | b'c' | b'p' | b'I') { 0 } else { relation.oid() })),
-        ("reltablespace", oid(0)),
+        ("reltablespace", oid(tablespace.map_or(0, |found| found.id))),
         ("relpages", int4(pages as i32)),
         ("reltuples", float4(tuples)),
         ("relallvisible", int4(0)),

@@ -14,6 +14,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     databases
         .iter()
         .map(|database| {
+            let tablespace = source.objects().tablespace_numbered(database.tablespace);
             VIEW.row(&[
                 ("oid", oid(database.id)),
                 ("datname", name(&database.name)),
@@ -26,7 +27,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("datconnlimit", int4(database.connection_limit)),
                 ("datfrozenxid", oid(0)),
                 ("datminmxid", oid(0)),
-                ("dattablespace", oid(DEFAULT_TABLESPACE)),
+                ("dattablespace", oid(tablespace.map_or(DEFAULT_TABLESPACE, |found| found.id))),
                 ("datcollate", text(&database.locale.collate)),
                 ("datctype", text(&database.locale.ctype)),
                 ("datlocale", database.locale.provider_locale().map_or(Datum::Null, text)),

@@ -62,6 +62,7 @@ pub(crate) fn class_of(kind: DescriptorKind) -> u32 {
         DescriptorKind::Cast => 2605,
         DescriptorKind::Publication => 6104,
         DescriptorKind::Database => PG_DATABASE,
+        DescriptorKind::Tablespace => 1213,
         _ => 1259,
     }
 }
@@ -75,7 +76,7 @@ fn objects_with_oid(source: &dyn CatalogSource, oid: u32) -> Vec<Descriptor> {
     let filter = KeyFilter { oid: Some(index_of_constraint(oid)), ..KeyFilter::default() };
     // The catalog also has the databases, and may have the schemas of other databases.
     let is_local = |object: &&Descriptor| match object {
-        Descriptor::Database(_) | Descriptor::RoleSettings(_) => false,
+        Descriptor::Database(_) | Descriptor::RoleSettings(_) | Descriptor::Tablespace(_) => false,
         Descriptor::Schema(schema) => schema.schema == catalog.database,
         _ => true,
     };
@@ -119,16 +120,21 @@ fn local_comments(source: &dyn CatalogSource, only: Option<u32>) -> Vec<CommentE
     all
 }
 
-/// Returns the comments on shared objects: databases and roles.
+/// Returns the databases, and the tablespaces that have descriptors.
+pub(super) fn shared_objects(source: &dyn CatalogSource) -> Vec<Descriptor> {
+    let mut all = descriptors(source.databases());
+    all.extend(source.objects().stored_tablespaces().map(Descriptor::from));
+    all
+}
+
+/// Returns the comments on shared objects and roles.
 fn shared_comments(source: &dyn CatalogSource) -> Vec<CommentEntry> {
-    let databases = source.databases();
-    let database_comments = databases.iter().filter_map(|database| {
-        let text = database.comments.get(&Part::Whole)?;
-        Some((database.id, PG_DATABASE, 0, text.clone()))
+    let object_comments = shared_objects(source).into_iter().filter_map(|object| {
+        Some((object.id, class_of(object.kind), 0, object.comments.get(&Part::Whole)?.clone()))
     });
     let roles = source.roles();
     let role_comments = roles.iter().filter_map(|role| Some((role.id, PG_AUTHID, 0, role.comment.clone()?)));
-    database_comments.chain(role_comments).collect()
+    object_comments.chain(role_comments).collect()
 }
 
 /// Finds the comment on an object or column. If `class` is given, the object must be in the system

@@ -1,5 +1,6 @@
 //! `pg_indexes`: indexes with their definitions.
 
+use super::pg_tablespace::tablespace_name;
 use crate::cell::*;
 use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
@@ -17,6 +18,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("schemaname", name(&schema)),
                 ("tablename", name(&table.name)),
                 ("indexname", name(&index.name)),
+                ("tablespace", tablespace_name(source, &table)),
                 ("indexdef", text(&crate::deparse::index(source, &table, index, false))),
             ]));
         }

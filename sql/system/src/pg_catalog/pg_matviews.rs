@@ -3,6 +3,7 @@
 use cairn_sql_catalog::DescriptorKind;
 use cairn_sql_planner::print::Layout;
 
+use super::pg_tablespace::tablespace_name;
 use crate::cell::*;
 use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row, deparse};
@@ -21,6 +22,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("schemaname", name(&crate::schema_name(source, view.schema))),
             ("matviewname", name(&view.name)),
             ("matviewowner", name(&crate::owner_name(&roles, view))),
+            ("tablespace", tablespace_name(source, view)),
             ("hasindexes", flag(view.indexes.iter().any(|index| is_index_visible(view, index)))),
             ("ispopulated", flag(view.view.as_ref().is_some_and(|view| !view.is_unpopulated))),
             ("definition", definition.map_or(Datum::Null, Datum::text)),

@@ -24,10 +24,10 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut all: BTreeSet<(u32, u32, u32, i16, u32, u8)> = BTreeSet::new();
     for object in objects(source)
         .into_iter()
-        .chain(crate::descriptors(databases))
+        .chain(super::pg_description::shared_objects(source))
         .filter(|object| object.kind != DescriptorKind::Cast)
     {
-        let database = if object.kind == DescriptorKind::Database { 0 } else { current_oid };
+        let database = if object.kind.is_shared() { 0 } else { current_oid };
         let class = class_of(object.kind);
         all.insert((database, class, object.id, 0, object.owner, b'o'));
         for (part, acl) in &object.grants {

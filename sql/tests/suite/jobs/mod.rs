@@ -8,6 +8,7 @@ mod publisher;
 mod restore;
 mod row_ttl;
 pub(crate) mod storage;
+mod tablespaces;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -173,7 +173,9 @@ impl ShardPolicy {
             _ if is_joining_group => None,
             _ => merge_target(leaseholder, is_small, is_cold)?,
         };
-        if let Some(shard_id) = target {
+        if let Some(shard_id) =
+            target.filter(|target| !router.differ_in_tablespace([leaseholder.shard_id, *target]))
+        {
             if !self.is_schema_changing(&router, leaseholder).await {
                 leaseholder.merge_into(&router, shard_id).await?;
             } else {
@@ -208,8 +210,7 @@ impl ShardPolicy {
             return Ok(None);
         }
         let shard = leaseholder.store.descriptor(leaseholder.shard_id).ok_or_else(leaseholder_changed)?;
-        let (has_buckets, buckets) = (router.is_bucket_key(&shard.start), &router.config.buckets);
-        let tables_end = if buckets.is_empty() { Bytes::new() } else { bucket_start(buckets.start) };
+        let (has_buckets, tables_end) = (router.is_bucket_key(&shard.start), router.tables_end(&shard.start));
         let by_size = match has_buckets {
             true => bucket_size_split_span(&planner.sizes(), policy.shard_bytes),
             false => size_split_span(&planner.sizes(), policy.shard_bytes, (lowest, &tables_end)),

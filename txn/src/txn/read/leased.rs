@@ -86,9 +86,12 @@ impl Txn {
         {
             let shard_id = self.shard_of(key);
             let mut others = self.participants.iter().filter(|state| state.shard_id != shard_id);
-            if others.any(|state| state.has_locks() || state.participant.has_begun())
-                && let Some(start) = self.db.count_foreign_read(key)
-            {
+            let is_useful = match self.db.is_distant(key) {
+                // Writers in a tablespace must not have to recall a lease from another region.
+                true => self.db.tablespace_of(key) == 0,
+                false => others.any(|state| state.has_locks() || state.participant.has_begun()),
+            };
+            if is_useful && let Some(start) = self.db.count_foreign_read(key) {
                 let task = obtain_lease(Arc::downgrade(&self.db), start);
                 self.db.store().env().runtime.spawn("request a read lease", task);
             }

@@ -75,6 +75,9 @@ pub fn home_shard(txn: &Txn, key: Option<&[u8]>, only_reads: bool) -> Result<Sha
     {
         return Err(None);
     }
+    if let Some(key) = key.filter(|key| only_reads && txn.db.is_distant(key)) {
+        txn.note_unleased_read(key);
+    }
     // The table locks would add a shard to the commit.
     let is_new = txn.participants.at_shard(home).is_none_or(|state| !state.has_locks());
     if only_reads && is_new && txn.participants.iter().any(ParticipantState::has_locks) {

@@ -14,6 +14,7 @@ export async function loadCluster() {
   return {
     availableCount: shards.filter(hasQuorum).length,
     nodes: cluster.nodes.filter(node => node.membership !== 'decommissioned'),
+    placementProblems: [...new Set(cluster.placement_problems)],
     shards: shards.sort((a, b) => a.id - b.id),
     shardCount: Math.max(cluster.shard_count, shards.length),
   };

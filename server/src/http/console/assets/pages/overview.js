@@ -20,12 +20,13 @@ export function mount(root, signal) {
   const [health, tiles] = [element('div'), element('div.tiles')];
   root.append(health, tiles);
   const updateCharts = historyCharts(root, CHARTS, signal);
-  const updateNodes = tableCard(root, 'Nodes');
+  const updateNodes = nodeTables(root);
   return async () => {
     const [cluster, latest] = await Promise.all([loadCluster(), updateCharts()]);
     const { nodes, shards, shardCount, availableCount } = cluster;
     const [tone, summary] = assess(cluster);
     health.replaceChildren(element(`p.notice.${tone}`, summary));
+    health.append(...cluster.placementProblems.map(problem => element('p.notice.warn', `Placement of ${problem}.`)));
     tiles.replaceChildren(
       tile('Live nodes', `${nodes.filter(node => node.is_live).length} of ${nodes.length}`),
       tile('Available shards', `${availableCount} of ${shardCount}`),
@@ -35,6 +36,20 @@ export function mount(root, signal) {
       tile('Archive / slot lag', `${duration(latest('archive_lag') || null)} / ${duration(latest('slot_lag'))}`),
     );
     updateNodes(nodeColumns(shards), nodes);
+  };
+}
+
+// Shows one table of nodes for each region.
+function nodeTables(root) {
+  let [cards, tables] = [[], new Map()];
+  return (columns, nodes) => {
+    const regions = [...new Set(nodes.map(node => node.region))].sort();
+    if (regions.length !== tables.size || !regions.every(region => tables.has(region))) {
+      cards.forEach(card => card.remove());
+      tables = new Map(regions.map(region => [region, tableCard(root, region ? `Nodes in ${region}` : 'Nodes')]));
+      cards = [...root.children].slice(-regions.length);
+    }
+    tables.forEach((update, region) => update(columns, nodes.filter(node => node.region === region)));
   };
 }
 
