@@ -128,7 +128,10 @@ impl Ddl<'_> {
         }
         let owned_by = self.resolve_owned_by(owner.as_ref(), table.schema, table.owner).await?;
         let given = SequenceDesc { owned_by, ..sequence.clone() };
-        let table = self.put(TableDesc { sequence: Some(given), ..(*table).clone() }).await?;
+        self.put(TableDesc { sequence: Some(given), ..(*table).clone() }).await?;
+        // A dump links a serial column to its sequence in this way.
+        self.follow_schema(table.id).await?;
+        let table = self.locked(table.id);
         let others = SequenceOptions { owned_by: None, ..options.clone() };
         if others == SequenceOptions::default() {
             return Ok(());
