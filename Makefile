@@ -163,6 +163,10 @@ benchmarks: setup postgresql $(if $(CAIRN),,release) ## regenerate docs/benchmar
 	clients=$$(.ci/clients benchmarks) && $$clients/py/bin/python tools/bench/pages.py \
 		--cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) --jepsen $(or $(JEPSEN),$(CARGO_TARGET_DIR)/release/cairn-jepsen) $(PAGES)
 
+.PHONY: regions
+regions: setup $(if $(CAIRN),,release) ## check tablespaces on nine nodes in three regions: latency, moves and the loss of a region; CAIRN is a binary to use
+	clients=$$(.ci/clients suite) && $$clients/py/bin/python tools/bench/regions.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(ARGS)
+
 .PHONY: bench-zones
 bench-zones: setup postgresql $(if $(CAIRN),,release) ## compare with PostgreSQL under network delay; for ARGS see tools/bench/zones.py --help
 	clients=$$(.ci/clients suite) && $$clients/py/bin/python tools/bench/zones.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(ARGS)

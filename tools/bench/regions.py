@@ -1,0 +1,192 @@
+#!/usr/bin/env python3
+"""Checks tablespaces on nine nodes in three regions, with the schema of `cairn demo --regions`.
+
+Measures logins and transactions, moves a tablespace under load, cuts off a region and then kills
+it. Fails on a needless trip to another region, a client error or a lost commit. A proxy in front of
+each node delays the streams from other regions. Admin requests, which only join nodes and poll
+their load, are neither delayed nor cut. Needs psycopg.
+"""
+
+import argparse
+import asyncio
+import contextlib
+import pathlib
+import signal
+import statistics
+import sys
+import tempfile
+import threading
+import time
+
+import psycopg
+
+from launcher import Cluster, Node, free_port
+
+REGIONS = ["eu", "us", "ap"]
+SCHEMA = pathlib.Path(__file__).parents[2] / "server/src/cli/demo/regions.sql"
+ADD_USER = "INSERT INTO users (name) VALUES (%(name)s)"
+ADD_PAYMENT = "INSERT INTO payments (amount) VALUES (1)"
+OWN_ROW = "region = %(region)s AND users.name = %(name)s"
+
+# The client's region, the trips to other regions, and the statements of each measurement.
+WORK = {
+    "Login": ("us", 0, []),
+    "Read a lookup table": ("us", 0, ["SELECT price FROM plans WHERE name = 'team'"]),
+    "Insert a row that references it": ("us", 0, [ADD_USER]),
+    "Join and update in a transaction block": ("us", 0, [
+        "BEGIN",
+        f"SELECT price FROM users JOIN plans ON plans.name = plan WHERE {OWN_ROW}",
+        f"UPDATE users SET plan = 'team' WHERE {OWN_ROW}",
+        "COMMIT",
+    ]),
+    "Insert a row that survives a region": ("eu", 1, [ADD_PAYMENT]),
+    "Read a row of another region": ("us", 1, ["SELECT * FROM users WHERE region = 'ap' AND name = 'yuki'"]),
+}
+
+
+class Network:
+    """The proxies. `isolated` is the region that is cut off, if any."""
+
+    def __init__(self):
+        self.delay, self.isolated, self.loop = 0, None, asyncio.new_event_loop()
+        threading.Thread(target=self.loop.run_forever, daemon=True).start()
+
+    def add(self, node):
+        port = free_port()
+        server = asyncio.start_server(lambda *client: self.serve(node, *client), "127.0.0.1", port)
+        asyncio.run_coroutine_threadsafe(server, self.loop).result()
+        node.options += ["--advertise-addr", f"127.0.0.1:{port}"]
+
+    async def serve(self, node, reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            hello, regions = await reader.read(65536), {node.region}
+            if hello.startswith(b"\xcairn"):
+                # The sender's id is field 2 of the hello, after the 16 bytes of the cluster id.
+                regions.add(REGIONS[(hello[hello.index(b"\x0a\x10") + 19] - 1) % 3])
+            responses, target = await asyncio.open_connection(*node.rpc.split(":"))
+            target.write(hello)
+            await asyncio.gather(self.copy(reader, target, regions), self.copy(responses, writer, regions))
+
+    async def copy(self, reader, writer, regions):
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            while data := await reader.read(65536):
+                while len(regions) > 1 and self.isolated in regions:
+                    await asyncio.sleep(0.1)
+                delay = self.delay if len(regions) > 1 else 0
+                self.loop.call_later(delay, lambda data=data: writer.is_closing() or writer.write(data))
+
+
+class Writer(threading.Thread):
+    """Repeats an INSERT, and records the time of each commit."""
+
+    def __init__(self, node, statement):
+        super().__init__(daemon=True)
+        self.client, self.statement, self.commits, self.errors, self.done = connect(node), statement, [], [], threading.Event()
+        self.start()
+
+    def run(self):
+        while not self.done.wait(0.02):
+            try:
+                self.client.execute(self.statement, {"name": str(time.monotonic_ns())})
+                self.commits.append(time.monotonic())
+            except psycopg.Error as error:
+                self.errors.append(error)
+
+
+@contextlib.contextmanager
+def writing(label, node, statement, table):
+    """Inserts rows during the block. Checks that all are stored, and prints the longest pause."""
+    def count():
+        return connect(node).execute(f"SELECT count(*) FROM {table}").fetchone()[0]
+
+    before, writer = count(), Writer(node, statement)
+    time.sleep(1)
+    yield
+    writer.done.set()
+    writer.join()
+    assert not writer.errors, f"{label}: {writer.errors}"
+    assert count() == before + len(writer.commits), f"{label}: the rows differ from the commits"
+    pause = max(b - a for a, b in zip(writer.commits, writer.commits[1:]))
+    print(f"| Longest pause: {label} | {pause * 1e3:,.0f} |", flush=True)
+
+
+def connect(node):
+    return psycopg.connect(host="127.0.0.1", port=node.port, user="postgres", autocommit=True)
+
+
+def wait_for_placement(client):
+    for _ in range(120):
+        time.sleep(1)
+        if not (problems := client.execute("SELECT * FROM cairn_internal.placement WHERE problem IS NOT NULL").fetchall()):
+            return
+    sys.exit(f"the placement is not satisfied: {problems}")
+
+
+def measure(node, statements):
+    """Returns the median time in ms, once the node has obtained its read leases."""
+    client, times = connect(node), []
+    for number in range(30):
+        start = time.monotonic()
+        for statement in statements:
+            client.execute(statement, {"region": node.region, "name": str(number)})
+        if not statements:
+            connect(node).close()
+        times.append((time.monotonic() - start) * 1e3)
+    return statistics.median(times[15:])
+
+
+def run(cluster, network, rtt):
+    """Returns the measurements with too many trips."""
+    gateways, slow = {node.region: node for node in cluster.nodes}, []
+    admin = connect(gateways["us"])
+    for statement in SCHEMA.read_text().split(";\n")[:-1]:
+        admin.execute(statement)
+    network.delay = rtt / 2e3
+    wait_for_placement(admin)
+    print("| Measurement | ms |\n|---|--:|")
+    for name, (region, trips, statements) in WORK.items():
+        ms = measure(gateways[region], statements)
+        print(f"| {name} | {ms:.1f} |", flush=True)
+        slow += [name] * (ms // rtt > trips)
+    with writing("the tablespace moves to another region", gateways["ap"], ADD_USER, "users_ap"):
+        admin.execute("ALTER TABLESPACE ap SET (regions = 'us')")
+        wait_for_placement(admin)
+    with writing("the first region is cut off, and returns", gateways["us"], ADD_PAYMENT, "payments"):
+        network.isolated = "eu"
+        time.sleep(5)
+        network.isolated = None
+        wait_for_placement(admin)
+    admin.execute("INSERT INTO users VALUES ('eu', 'last')")
+    with writing("the first region is killed", gateways["us"], ADD_PAYMENT, "payments"):
+        for node in cluster.nodes[::3]:
+            node.process.kill()
+        time.sleep(5)
+    for node in cluster.nodes[::3]:
+        node.kill()
+        node.launch(cluster.nodes[1:3])
+    wait_for_placement(admin)
+    assert admin.execute("SELECT name FROM users_eu ORDER BY 1").fetchall() == [("ada",), ("last",)]
+    return slow
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--cairn", required=True, help="the binary")
+    parser.add_argument("--rtt", type=float, default=70, help="round trip between regions, in ms")
+    parser.add_argument("--logs", type=pathlib.Path, help="an existing directory in which to keep the logs")
+    args = parser.parse_args()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    with tempfile.TemporaryDirectory() as root, contextlib.ExitStack() as cleanup:
+        network, cluster = Network(), Cluster([Node(args.cairn, f"{root}/node-{n + 1}") for n in range(9)])
+        for n, node in enumerate(cluster.nodes):
+            node.region, node.cache_mib, node.log = REGIONS[n % 3], 64, pathlib.Path(args.logs or root, f"{node.name}.log")
+            node.options.append(f"--locality=region={node.region},zone={n // 3 + 1}")
+            network.add(node)
+        cleanup.callback(cluster.kill)
+        cluster.start()
+        slow = run(cluster, network, args.rtt)
+    return f"too many trips: {', '.join(slow)}" if slow else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
