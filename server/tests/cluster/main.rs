@@ -9,6 +9,7 @@ mod monitoring;
 mod process;
 mod repair;
 mod shards;
+mod shipping;
 mod upgrade;
 
 use std::sync::Arc;

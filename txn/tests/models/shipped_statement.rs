@@ -30,6 +30,8 @@ enum Bug {
     /// The gateway does not report the locks of the response to the next lease.
     UnreportedLocks,
     KeepLocksOfDecline,
+    /// The leaseholder confirms the revocation of a commit that has begun.
+    LateRevocation,
 }
 
 #[derive(Clone, Copy, Debug, Hash, PartialEq)]
@@ -74,6 +76,8 @@ struct Shipping {
     /// A response in transit, with its lease.
     response: Option<(u8, Response)>,
     has_fallen_back: bool,
+    /// The leaseholder has promised not to commit.
+    is_revoked: bool,
 }
 
 impl Shipping {
@@ -94,7 +98,7 @@ impl Shipping {
                         (Request::Answered(Response::NoEffect), bug == Some(Bug::KeepLocksOfDecline))
                 });
                 steps.add("return the state", true, |s| s.request = Request::Answered(Response::State));
-                steps.add("propose", self.commits_under.is_some(), |s| {
+                steps.add("propose", self.commits_under.is_some() && !self.is_revoked, |s| {
                     (s.request, s.is_commit_in_flight) = (Request::Committing, true)
                 });
             }
@@ -110,6 +114,8 @@ impl Shipping {
                 steps.add("evict the response", response != Response::State, |s| s.request = next);
             }
         }
+        let can_revoke = self.request == Request::Running || bug == Some(Bug::LateRevocation);
+        steps.add("revoke the commit", can_revoke, |s| s.is_revoked = true);
         steps.add("apply", self.is_commit_in_flight, |s| {
             (s.is_commit_in_flight, s.has_marker, s.applied) = (false, true, s.applied + 1)
         });
@@ -140,7 +146,11 @@ impl Protocol for Shipping {
         let fall_back = |s: &mut Shipping| {
             (s.gateway, s.applied, s.has_fallen_back) = (Gateway::Done, s.applied + 1, true)
         };
-        steps.add("time out", is_waiting && bug == Some(Bug::FallBackOnTimeout), fall_back);
+        steps.add(
+            "time out",
+            is_waiting && (self.is_revoked || bug == Some(Bug::FallBackOnTimeout)),
+            fall_back,
+        );
         if let Some((lease, response)) = self.response {
             let is_accepted = is_waiting && (lease == self.lease || bug == Some(Bug::AcceptOldResponse));
             steps.add("receive", is_accepted, |s| match response {
@@ -181,7 +191,7 @@ fn a_shipped_statement_takes_effect_once() {
 
 #[test]
 fn each_rule_of_statement_shipping_is_needed() {
-    for bug in [Bug::AnyLease, Bug::FallBackOnTimeout, Bug::EarlyEnd, Bug::ForgetEnded] {
+    for bug in [Bug::AnyLease, Bug::FallBackOnTimeout, Bug::EarlyEnd, Bug::ForgetEnded, Bug::LateRevocation] {
         assert_violates::<Shipping>(bug, ONCE);
     }
     for bug in [Bug::AcceptOldResponse, Bug::UnreportedLocks] {

@@ -89,7 +89,7 @@ impl Fixture<'_> {
         rows
     }
 
-    /// Moves `account` and the later tables to a shard of their own at the third node.
+    /// Moves the rows of `account` to a shard of their own at the third node.
     async fn split(&self, client: &mut Client) {
         client.sql("ALTER TABLE account SPLIT AT VALUES (0) WITH NEW SHARD").await;
         let db = self.nodes[self.leaseholder].db();

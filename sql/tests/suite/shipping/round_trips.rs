@@ -1,5 +1,6 @@
 //! The budgets for sequential round trips, of which replication counts as one.
 
+use cairn_sql_catalog::rowenc::{key, large_object};
 use cairn_txn::DbConfig;
 
 use super::{Fixture, with_cluster, with_fixture};
@@ -84,6 +85,44 @@ fn the_trips_of_a_large_loop_follow_its_intent_flushes() {
             let trips =
                 fixture.trips(&mut client, &["BEGIN", work, "SELECT pay(1), pay(2)", "ROLLBACK"]).await;
             assert!(trips[1] <= 3 + 2 && trips[2] == 1, "{size} nodes: {trips:?}");
+        });
+    }
+}
+
+#[test]
+fn a_tenant_transaction_uses_leased_copies_and_cached_sequence_values() {
+    for size in [3, 9] {
+        let user_data_start =
+            Some(bytes::Bytes::copy_from_slice(&key::index_prefix(large_object::storage_index_id(0))));
+        with_cluster(size, DbConfig { user_data_start, ..config() }, async |fixture, mut client, _| {
+            client
+                .sql(
+                    "ALTER TABLE account ADD FOREIGN KEY (boss) REFERENCES account NOT VALID;
+                ALTER SEQUENCE audit_id_seq RESTART 100 CACHE 256;
+                SET cairn.statement_shipping = auto",
+                )
+                .await;
+            fixture.split(&mut client).await;
+            fixture.add_delay();
+            let block = [
+                "BEGIN",
+                "SELECT balance FROM account WHERE id = 3",
+                "SELECT id FROM kind WHERE id = 1",
+                "INSERT INTO account VALUES (nextval('audit_id_seq'), 3, 0, 1)",
+                "UPDATE account SET balance = balance + 1 WHERE id = 3",
+                "SELECT a.id FROM account a JOIN kind k ON k.id = a.kind WHERE a.id >= 100 LIMIT 2",
+                "COMMIT",
+            ];
+            // Frequent reads earn both nodes a read lease on `kind`.
+            for _ in 0..12 {
+                fixture.trips(&mut client, &block).await;
+            }
+            let trips = fixture.trips(&mut client, &block).await;
+            // The read of `kind` takes its table lock with a request of its own.
+            assert!(
+                trips.iter().zip([0, 1, 2, 1, 1, 1, 2]).all(|(trips, budget)| *trips <= budget),
+                "{size} nodes: {trips:?}"
+            );
         });
     }
 }

@@ -192,8 +192,9 @@ fn a_worker_uses_the_cached_sequence_values_of_its_client() {
     with_fixture(async |fixture, mut client, mut other| {
         other.sql("ALTER SEQUENCE audit_id_seq CACHE 100").await;
         fixture.split(&mut client).await;
-        let insert = "INSERT INTO audit (account) VALUES (1) RETURNING id";
-        let declined = "DO $$ BEGIN INSERT INTO audit (account) VALUES (1); PERFORM pg_sleep(0); END $$";
+        let insert = "INSERT INTO account VALUES (nextval('audit_id_seq') + 20) RETURNING id - 20";
+        let declined = "DO $$ BEGIN INSERT INTO account VALUES (nextval('audit_id_seq') + 20);
+            PERFORM pg_sleep(0); END $$";
         assert!(fixture.run(&mut client, declined).await.1.is_some());
         assert_eq!(fixture.shipped(&mut client, insert).await, ["2"]);
         assert_eq!(other.sql(insert).await, ["101"]);
