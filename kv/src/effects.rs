@@ -505,8 +505,9 @@ impl<'a> Applier<'a> {
         }
         let existing: Vec<Bytes> =
             intents.iter().filter(|intent| !intent.fresh).map(|intent| intent.key.clone()).collect();
-        let mut data =
-            AscendingReader::new(self.engine, Cf::Data, &first.key, &last.key).expecting(&existing);
+        let mut data = AscendingReader::new(self.engine, Cf::Data, &first.key, &last.key)
+            .expecting(&existing)
+            .for_uncached_keys();
         let (mut written, mut versions) = (Vec::with_capacity(intents.len()), Vec::new());
         let before = self.batch.ops.len();
         for CommittedIntent { key, value, fresh, .. } in &intents {

@@ -120,6 +120,12 @@ class Run {
         AddTables(level, tables, FindFile(state.order(), tables, first.Encode()), tables.num_files, first);
       }
     }
+    for (Source& source : sources_) {
+      if (source.is_valid) {
+        sorted_.push_back(&source);
+      }
+    }
+    std::sort(sorted_.begin(), sorted_.end(), Precedes);
     Choose();
   }
 
@@ -203,7 +209,7 @@ class Run {
         page_[count++] = Entry{last_.data(), last_.size(), value.data(), value.size()};
         value_bytes += value.size();
         if (least_->tables != nullptr && most_ > kFewEntries) {
-          Prefetch(value.data() + value.size());
+          Prefetch(value.data() + value.size(), least_->prefetched);
         }
       } else if (type != kTypeDeletion && type != kTypeSingleDeletion) {
         Fail(Status::Corruption("entry of an unknown type"));
@@ -227,17 +233,19 @@ class Run {
     const LevelFilesBrief* tables = nullptr;
     size_t next_table = 0, end_table = 0;
     int level = 0;
+    // The address up to which memory has been prefetched.
+    uintptr_t prefetched = 0;
   };
 
   // Each entry's position depends on the length of the previous one, so without this the CPU would
   // wait for memory once per entry. Prefetching beyond the end of a block is harmless.
-  void Prefetch(const char* next_entry) {
+  static void Prefetch(const char* next_entry, uintptr_t& prefetched) {
     const auto position = reinterpret_cast<uintptr_t>(next_entry);
-    if (prefetched_ < position || prefetched_ > position + 2 * kPrefetchBytes) {
-      prefetched_ = position;
+    if (prefetched < position || prefetched > position + 2 * kPrefetchBytes) {
+      prefetched = position;
     }
-    for (; prefetched_ < position + kPrefetchBytes; prefetched_ += CACHE_LINE_SIZE) {
-      __builtin_prefetch(reinterpret_cast<const char*>(prefetched_));
+    for (; prefetched < position + kPrefetchBytes; prefetched += CACHE_LINE_SIZE) {
+      __builtin_prefetch(reinterpret_cast<const char*>(prefetched));
     }
   }
 
@@ -332,10 +340,20 @@ class Run {
 
   // Updates `least_` after `source` has advanced.
   void ChooseAfter(const Source& source) {
-    // For equal user keys, `Choose` decides which source has the newer version.
-    if (!source.is_valid || (has_others_ && ExtractUserKey(source.key).compare(ExtractUserKey(others_)) >= 0)) {
-      Choose();
+    if (!source.is_valid) {
+      sorted_.erase(sorted_.begin());
+    } else {
+      for (size_t next = 1; next < sorted_.size() && Precedes(sorted_[next], &source); next++) {
+        std::swap(sorted_[next - 1], sorted_[next]);
+      }
     }
+    Choose();
+  }
+
+  // The order of internal keys, without the comparator's virtual call.
+  static bool Precedes(const Source* a, const Source* b) {
+    const int order = ExtractUserKey(a->key).compare(ExtractUserKey(b->key));
+    return order != 0 ? order < 0 : ExtractInternalKeyFooter(a->key) > ExtractInternalKeyFooter(b->key);
   }
 
   // Compares the last byte first, because consecutive keys usually differ at the end.
@@ -344,32 +362,7 @@ class Run {
     return has_last_ && size == last_.size() && (size == 0 || key[size - 1] == last_[size - 1]) && key == last_;
   }
 
-  // Finds the source with the smallest key, and the smallest key among the other sources.
-  void Choose() {
-    least_ = nullptr;
-    has_others_ = false;
-    if (!status_.ok()) {
-      return;
-    }
-    for (Source& source : sources_) {
-      if (!source.is_valid) {
-        continue;
-      }
-      if (least_ == nullptr) {
-        least_ = &source;
-        continue;
-      }
-      Slice greater = source.key;
-      if (state_.order().Compare(source.key, least_->key) < 0) {
-        greater = least_->key;
-        least_ = &source;
-      }
-      if (!has_others_ || state_.order().Compare(greater, others_) < 0) {
-        others_ = greater;
-        has_others_ = true;
-      }
-    }
-  }
+  void Choose() { least_ = status_.ok() && !sorted_.empty() ? sorted_.front() : nullptr; }
 
   void Fail(const Status& status) {
     if (status_.ok() && !status.ok()) {
@@ -385,10 +378,10 @@ class Run {
   PinnedIteratorsManager pins_;
   ReadRangeDelAggregator removed_;
   std::vector<Source> sources_;
+  // The sources that have entries left, by their current keys.
+  std::vector<Source*> sorted_;
+  // The first of `sorted_`, or null once the run has ended.
   Source* least_ = nullptr;
-  // The smallest key among the other sources.
-  Slice others_;
-  bool has_others_ = false;
   // The last user key visited. Its older versions are skipped.
   Slice last_;
   bool has_last_ = false;
@@ -396,8 +389,6 @@ class Run {
   bool hands_over_ = false;
   // Memtable versions stepped over since the last visible entry or seek.
   size_t versions_ = 0;
-  // The address up to which memory has been prefetched.
-  uintptr_t prefetched_ = 0;
   std::unique_ptr<char[]> keys_;
   size_t key_room_ = kKeyBytes;
   size_t most_ = kFewEntries;

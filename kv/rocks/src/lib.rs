@@ -136,6 +136,7 @@ pub struct RocksEngine {
     lent_bytes: AtomicUsize,
     thresholds: Arc<SharedThresholds>,
     read: ReadOptions,
+    read_without_caching: ReadOptions,
     read_flushed: ReadOptions,
     write: WriteOptions,
     read_only: bool,
@@ -148,8 +149,8 @@ pub struct RocksEngine {
     next_sst_number: AtomicU64,
     /// See [`Engine::overwritten_entries_skipped`].
     overwritten_skipped: AtomicU64,
-    /// Number of calls of [`Engine::bulk_iter`].
-    bulk_iterators: AtomicU64,
+    /// Number of calls of [`RocksEngine::should_cache_blocks`] with a full cache.
+    bulk_reads: AtomicU64,
     /// SST files that bulk loads have added since their last compaction.
     loaded: Mutex<BTreeMap<Cf, IngestedFiles>>,
     /// SST files of prepared bulk loads, by name.
@@ -314,6 +315,9 @@ impl RocksEngine {
         }
         let mut read = ReadOptions::default();
         read.set_verify_checksums(true);
+        let mut read_without_caching = ReadOptions::default();
+        read_without_caching.set_verify_checksums(true);
+        read_without_caching.fill_cache(false);
         let mut read_flushed = ReadOptions::default();
         read_flushed.set_verify_checksums(true);
         read_flushed.set_read_tier(ReadTier::Persisted);
@@ -331,6 +335,7 @@ impl RocksEngine {
             lent_bytes: AtomicUsize::new(0),
             thresholds,
             read,
+            read_without_caching,
             read_flushed,
             write,
             read_only,
@@ -340,7 +345,7 @@ impl RocksEngine {
             compactions_suspended: Mutex::new(suspended),
             next_sst_number: AtomicU64::new(0),
             overwritten_skipped: AtomicU64::new(0),
-            bulk_iterators: AtomicU64::new(0),
+            bulk_reads: AtomicU64::new(0),
             loaded: Mutex::default(),
             prepared: Mutex::default(),
             small_ssts: SmallSstBatches::default(),
@@ -662,10 +667,26 @@ impl RocksEngine {
         }
     }
 
-    /// Reads keys of `data` that the row cache lacks.
-    fn multi_get(&self, keys: &[Bytes], found: &mut ValueSink<'_>) -> Result<()> {
+    /// Returns whether a read of many blocks should add them to the block cache.
+    ///
+    /// If repeated scans read slightly more than the cache holds, each new block evicts one that is
+    /// needed soon, and nearly all reads miss. Caching a quarter of the missed blocks keeps most of
+    /// the others, and still replaces those that nobody reads (bimodal insertion; Qureshi et al.,
+    /// "Adaptive Insertion Policies for High Performance Caching", ISCA 2007).
+    fn should_cache_blocks(&self) -> bool {
         self.share_cache();
-        let values = self.db.batched_multi_get_cf_opt(self.handle(Cf::Data), keys, false, &self.read);
+        let capacity = self.block_cache_capacity();
+        // Fibonacci hashing has no short period, so repeated scans choose different parts.
+        self.cache.get_usage() < capacity - capacity / 16
+            || self.bulk_reads.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+                < u64::MAX / 4
+    }
+
+    /// Reads keys of `data` that the row cache lacks. It keeps them afterwards, so their blocks are
+    /// worth less than those of the index that led to them.
+    fn multi_get(&self, keys: &[Bytes], found: &mut ValueSink<'_>) -> Result<()> {
+        let options = if self.should_cache_blocks() { &self.read } else { &self.read_without_caching };
+        let values = self.db.batched_multi_get_cf_opt(self.handle(Cf::Data), keys, false, options);
         for (position, (key, value)) in keys.iter().zip(values).enumerate() {
             let value = value.map_err(|error| read_error(Cf::Data, Some(key), error.as_ref()));
             if let Some(value) = value.map_err(|error| self.damage.observe(error))? {
@@ -720,19 +741,12 @@ impl Engine for RocksEngine {
         Ok(self.approximate_size(Cf::Data, start, end)? > self.cache_bytes as u64 / 4)
     }
 
-    /// If repeated scans read slightly more than the cache holds, each new block evicts one that is
-    /// needed soon, and nearly all reads miss. Caching a quarter of the missed blocks keeps most of
-    /// the others, and still replaces those that nobody reads (bimodal insertion; Qureshi et al.,
-    /// "Adaptive Insertion Policies for High Performance Caching", ISCA 2007).
     fn bulk_iter<'a>(&'a self, lower: &[u8], upper: &[u8]) -> Result<Box<dyn EngineIter + Send + 'a>> {
-        self.share_cache();
-        let capacity = self.cache_bytes - self.lent_bytes.load(Ordering::Relaxed);
-        let has_room = self.cache.get_usage() < capacity - capacity / 16;
-        // Fibonacci hashing has no short period, so repeated scans choose different parts.
-        let number = self.bulk_iterators.fetch_add(1, Ordering::Relaxed);
-        let is_chosen = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) < u64::MAX / 4;
-        let purpose =
-            if has_room || is_chosen { IteratorPurpose::Read } else { IteratorPurpose::ReadWithoutCaching };
+        let purpose = if self.should_cache_blocks() {
+            IteratorPurpose::Read
+        } else {
+            IteratorPurpose::ReadWithoutCaching
+        };
         Ok(self.open_iter(Cf::Data, lower, upper, purpose))
     }
 
@@ -1216,10 +1230,9 @@ fn family_options(cf: Cf, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> 
             family.set_arena_block_size(64 << 10);
             family.add_compact_on_deletion_collector_factory(128, 64, 0.5);
             // A blob file is deleted with its last intent. All intents are eventually resolved, so
-            // blob garbage collection is unnecessary.
+            // blobs need neither garbage collection nor compression.
             family.set_enable_blob_files(true);
             family.set_min_blob_size(MIN_BLOB_BYTES);
-            family.set_blob_compression_type(DBCompressionType::Lz4);
             family.set_blob_cache(cache);
             family.set_periodic_compaction_seconds(24 * 3600);
         }

@@ -8,14 +8,17 @@ use bytes::Bytes;
 use super::{Cf, Engine, EngineIter};
 use crate::Result;
 
-/// Maximum number of `next` calls before falling back to a seek. A seek costs about as much as
-/// several steps.
-const MAX_STEPS_BEFORE_SEEK: usize = 8;
+/// The iterator steps that cost as much as a point lookup of a cached or absent key.
+const STEPS_PER_CHEAP_LOOKUP: usize = 6;
 
-/// After this many consecutive seeks, the reader switches to point lookups for the next
-/// `FALLBACK_POINT_READS` keys.
-const MAX_CONSECUTIVE_SEEKS: usize = 4;
-const FALLBACK_POINT_READS: usize = 256;
+/// The iterator steps that cost as much as a point lookup that reads a block.
+const STEPS_PER_BLOCK_LOOKUP: usize = 32;
+
+/// The number of keys over which the steps are averaged.
+const AVERAGED_KEYS: usize = 16;
+
+/// The number of point lookups after an iterator that did not pay off.
+const FALLBACK_POINT_READS: usize = 1024;
 
 /// Number of initial keys to read with point lookups, so that a short sequence needs no iterator.
 const INITIAL_POINT_READS: usize = 4;
@@ -29,9 +32,14 @@ pub struct AscendingReader<'a> {
     engine: &'a dyn Engine,
     cf: Cf,
     bounds: (Vec<u8>, Vec<u8>),
-    /// Opened on first use.
+    /// Opened at a requested key. It never seeks, because that would end paged iteration.
     iter: Option<Box<dyn EngineIter + Send + 'a>>,
-    consecutive_seeks: usize,
+    /// See [`AscendingReader::for_uncached_keys`].
+    reads_blocks: bool,
+    /// The steps that `iter` may take before point lookups would have been cheaper.
+    steps_left: usize,
+    /// The number of keys for which `iter` has been used.
+    iterated_keys: usize,
     point_reads_left: usize,
     /// See [`AscendingReader::expecting`]. Those below the last requested key have been removed.
     expected: &'a [Bytes],
@@ -49,7 +57,9 @@ impl<'a> AscendingReader<'a> {
             cf,
             bounds,
             iter: None,
-            consecutive_seeks: 0,
+            reads_blocks: false,
+            steps_left: 0,
+            iterated_keys: 0,
             point_reads_left: INITIAL_POINT_READS,
             expected: &[],
             fetched: VecDeque::new(),
@@ -64,6 +74,14 @@ impl<'a> AscendingReader<'a> {
         AscendingReader { expected, ..self }
     }
 
+    /// Declares that most keys exist but are not in the row cache, so that an iterator pays off
+    /// even if they are further apart. The column family must be `data`.
+    #[must_use]
+    pub fn for_uncached_keys(self) -> AscendingReader<'a> {
+        assert_eq!(self.cf, Cf::Data, "only `data` has bulk iterators");
+        AscendingReader { reads_blocks: true, ..self }
+    }
+
     /// Copies the value of `key` into `out`. Returns false if the key does not exist. `key` must be
     /// greater than the previous key.
     pub fn get(&mut self, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
@@ -71,30 +89,32 @@ impl<'a> AscendingReader<'a> {
             self.point_reads_left -= 1;
             return self.get_point(key, out);
         }
+        let steps = if self.reads_blocks { STEPS_PER_BLOCK_LOOKUP } else { STEPS_PER_CHEAP_LOOKUP };
         let iter = match &mut self.iter {
-            Some(iter) => {
-                for _ in 0..MAX_STEPS_BEFORE_SEEK {
-                    if !iter.valid() || iter.key() >= key {
-                        break;
-                    }
-                    iter.next();
-                }
-                iter
-            }
+            Some(iter) => iter,
             None => {
-                let iter = self.iter.insert(self.engine.iter(self.cf, &self.bounds.0, &self.bounds.1)?);
-                iter.seek(key);
+                let (lower, upper) = (key.max(&self.bounds.0[..]), &self.bounds.1[..]);
+                let iter = self.iter.insert(match self.reads_blocks {
+                    true => self.engine.bulk_iter(lower, upper)?,
+                    false => self.engine.iter(self.cf, lower, upper)?,
+                });
+                iter.seek_to_first();
+                (self.steps_left, self.iterated_keys) = (steps * AVERAGED_KEYS / 4, 0);
                 iter
             }
         };
-        if iter.valid() && iter.key() < key {
-            iter.seek(key);
-            self.consecutive_seeks += 1;
-            if self.consecutive_seeks == MAX_CONSECUTIVE_SEEKS {
-                (self.consecutive_seeks, self.point_reads_left) = (0, FALLBACK_POINT_READS);
+        self.steps_left = (self.steps_left + steps).min(steps * AVERAGED_KEYS);
+        self.iterated_keys += 1;
+        while iter.entry().is_some_and(|(found, _)| found < key) {
+            if self.steps_left == 0 {
+                // After a long run, this is probably a single gap, such as between two indexes.
+                let was_long = self.iterated_keys > 4 * AVERAGED_KEYS;
+                self.point_reads_left = if was_long { INITIAL_POINT_READS } else { FALLBACK_POINT_READS };
+                self.iter = None;
+                return self.get_point(key, out);
             }
-        } else {
-            self.consecutive_seeks = 0;
+            self.steps_left -= 1;
+            iter.next();
         }
         match iter.entry() {
             Some((found, value)) if found == key => {

@@ -38,7 +38,7 @@ const MAX_BYTES: usize = 16 << 10;
 /// Maximum size of the rows that one command writes in blocks. Other commits wait while the command
 /// is written to the log, and a short wait helps them more than the extra syncs cost the writer.
 /// Larger rows get separate intents.
-const MAX_COMMAND_BYTES: usize = 256 << 10;
+const MAX_PACKED_BYTES: usize = 256 << 10;
 
 /// Overhead counted for each row in a block.
 const ROW_OVERHEAD_BYTES: usize = 10;
@@ -114,10 +114,10 @@ impl Iterator for Rows {
 /// needs a separate intent.
 pub fn count_packable(rows: &[Row]) -> usize {
     let Some(common) = rows.first().and_then(|(key, _)| key.get(..COMMON_PREFIX_LEN)) else { return 0 };
-    let mut bytes = 0;
+    let (mut bytes, max_bytes) = (0, tunable!(MAX_PACKED_BYTES));
     let fits = rows.iter().take_while(|(key, value)| {
         bytes += row_bytes(key, value.as_ref());
-        bytes <= MAX_COMMAND_BYTES && key.starts_with(common)
+        bytes <= max_bytes && key.starts_with(common)
     });
     fits.count()
 }
@@ -380,7 +380,7 @@ mod tests {
         let next = (Bytes::from_static(b"tablf"), None);
         assert_eq!(count_packable(&[row(1, None), other.clone(), next.clone()]), 2);
         assert_eq!(count_packable(&[(Bytes::from_static(b"tabl"), None), other.clone()]), 0);
-        assert_eq!(count_packable(&[(other.0, Some(vec![0_u8; MAX_COMMAND_BYTES].into())), next]), 0);
+        assert_eq!(count_packable(&[(other.0, Some(vec![0_u8; MAX_PACKED_BYTES].into())), next]), 0);
         assert_eq!(count_packable(&[]), 0);
     }
 
