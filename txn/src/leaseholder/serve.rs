@@ -982,7 +982,7 @@ impl Leaseholder {
                 absent,
                 wait_policy,
             };
-            return Ok(if self.write_blocks(request).await? {
+            return Ok(if self.write_blocks(request).await? == rows.len() {
                 DONE
             } else {
                 ResponseBody::BlocksRejected(Done {})

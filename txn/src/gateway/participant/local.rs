@@ -460,7 +460,7 @@ impl LocalParticipant {
         ctx: &RequestContext<'_>,
         rows: &[BlockRow],
         conditions: IntentConditions,
-    ) -> Result<bool, TxnError> {
+    ) -> Result<usize, TxnError> {
         let request = WriteBlocksArgs {
             holder: self.intent_holder(),
             isolation: conditions.isolation,

@@ -634,7 +634,7 @@ impl Participant {
         }
     }
 
-    /// Writes many rows of one table or index as intent blocks. Returns false if they need
+    /// Writes leading rows as intent blocks, and returns their number. Zero means that they need
     /// individual intents instead.
     pub(crate) async fn write_blocks(
         &mut self,
@@ -642,7 +642,7 @@ impl Participant {
         locks: &mut HeldLocks,
         rows: &[BlockRow],
         conditions: IntentConditions,
-    ) -> Result<bool, TxnError> {
+    ) -> Result<usize, TxnError> {
         match self {
             Participant::Local(local) => local.write_blocks(ctx, rows, conditions).await,
             Participant::Remote(remote) => Box::pin(remote.write_blocks(ctx, locks, rows, conditions)).await,

@@ -804,7 +804,9 @@ impl RemoteParticipant {
         locks: &mut HeldLocks,
         rows: &[BlockRow],
         conditions: IntentConditions,
-    ) -> Result<bool, TxnError> {
+    ) -> Result<usize, TxnError> {
+        // The response has no count, so a request holds only one command.
+        let rows = &rows[..cairn_kv::mvcc::block::count_packable(rows)];
         let write = |(key, value): &BlockRow| Write {
             key: key.clone(),
             values: vec![ProvisionalValue {
@@ -818,8 +820,8 @@ impl RemoteParticipant {
         let request =
             WriteIntentsRequest { in_blocks: true, ..self.intents_request(ctx, writes, &conditions) };
         match self.send_sequenced(ctx, locks, RequestBody::WriteIntents(request)).await?.body {
-            ResponseBody::Done(_) => Ok(true),
-            ResponseBody::BlocksRejected(_) => Ok(false),
+            ResponseBody::Done(_) => Ok(rows.len()),
+            ResponseBody::BlocksRejected(_) => Ok(0),
             _ => Err(malformed()),
         }
     }

@@ -6,8 +6,8 @@
 //! checks are made once for the span from the first to the last key, under a span latch that
 //! excludes other writers ([`crate::leaseholder::concurrency::latch`]):
 //!
-//! - No other transaction has locks or intents in the span, except committed transactions that the
-//!   snapshot includes. Their intents are resolved first
+//! - No other transaction has locks in the span, or an intent on any of the keys, except committed
+//!   transactions that the snapshot includes. Their intents are resolved first
 //!   ([`crate::leaseholder::commit::with_intents`]).
 //! - Updated rows are unchanged since the snapshot, and inserted rows are absent. One pass over the
 //!   span shows that, or else the write fails. Updates skip the pass if nothing was committed to
@@ -18,17 +18,23 @@
 //! If another check fails, the rows get individual intents, which is only slower. That also happens
 //! to a resent request of which an earlier leaseholder has written some blocks. Those keys then
 //! have the same value twice, under one sequence number.
+//!
+//! A request may need several commands. Each is checked while the earlier ones are replicated. Their
+//! spans are disjoint, so they may be applied in any order, but they are latched in key order and
+//! none follows one that fails a check.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::effects::{BLOCKS_FORMAT, Effects, RawWrite};
 use cairn_kv::engine::{AscendingReader, Cf, Engine};
+use cairn_kv::env::BoxFuture;
 use cairn_kv::mvcc::block::{self, PackedBlock, Row};
 use cairn_kv::mvcc::{self, BLOCK_FORMAT, LockValue, SeqNum, Strength};
 use cairn_kv::{Timestamp, tunable, version};
 use cairn_raft::{injected, unless_injected};
 use prost::Message;
+use tokio::sync::oneshot;
 
 use super::lock::WaitPolicy;
 use super::read::BlockReader;
@@ -38,6 +44,12 @@ use crate::leaseholder::concurrency::admit::{ReadBlocker, next_key};
 use crate::leaseholder::concurrency::latch::LatchGuard;
 use crate::leaseholder::intents::holder::{IntentHolder, WaitCondition};
 use crate::{Isolation, TxnError, unless_canceled};
+
+/// Limit on the commands of one request, which may all be in flight at once.
+pub(crate) const MAX_PIPELINED_COMMANDS: usize = 8;
+
+/// The same limit while small transactions commit, because they queue behind those commands.
+const MAX_PIPELINED_BESIDE_WRITERS: usize = 2;
 
 /// Number of attempts to latch the span.
 const MAX_LATCH_ATTEMPTS: usize = 8;
@@ -51,12 +63,13 @@ const MAX_UNRESOLVED_COMMITS: usize = 2;
 const MAX_INTENTS_PER_ROW: usize = 4;
 
 /// The arguments of [`Leaseholder::write_blocks`].
+#[derive(Clone, Copy)]
 pub struct WriteBlocksArgs<'a> {
     pub holder: &'a Arc<IntentHolder>,
     /// Under REPEATABLE READ, all rows must be unchanged since the snapshot.
     pub isolation: Isolation,
     pub read_ts: Timestamp,
-    /// Ascending by key, and no more than [`block::count_packable`] allows.
+    /// Ascending by key.
     pub rows: &'a [Row],
     /// The sequence number of the writes.
     pub seq: SeqNum,
@@ -66,18 +79,20 @@ pub struct WriteBlocksArgs<'a> {
 }
 
 impl Leaseholder {
-    /// Writes rows as intent blocks, and returns once they are applied. Returns false, without
-    /// writing anything, if they need individual intents.
+    /// Writes leading rows as intent blocks, and returns their number once they are applied. Zero
+    /// means that the first [`block::count_packable`] rows need individual intents.
+    ///
+    /// If a row is a duplicate or has changed, the request either stops before it or fails without
+    /// writing anything. After other errors, any of the rows may have been written.
     pub async fn write_blocks(
         self: &Arc<Leaseholder>,
         request: WriteBlocksArgs<'_>,
-    ) -> Result<bool, TxnError> {
-        let WriteBlocksArgs { holder, isolation, read_ts, rows, seq, absent, wait_policy } = request;
-        let (Some((first, _)), Some((last, _))) = (rows.first(), rows.last()) else { return Ok(true) };
-        let end = next_key(last);
-        if holder.may_have_blocks(first, last) || !self.owns_span(first, &end) {
-            return Ok(false);
-        }
+    ) -> Result<usize, TxnError> {
+        let WriteBlocksArgs { holder, read_ts, rows, seq, absent, wait_policy, .. } = request;
+        let commands = self.divide_into_commands(holder, rows);
+        let total: usize = commands.iter().map(|rows| rows.len()).sum();
+        let Some((last, _)) = rows[..total].last() else { return Ok(0) };
+        let (first, end) = (&rows[0].0, next_key(last));
         if absent {
             let unresolved = self.intent_holders.committed(first, &end, read_ts);
             // Commits are resolved in order, so this also waits for the earlier ones.
@@ -87,29 +102,102 @@ impl Leaseholder {
             }
         }
         let _admitted = self.enter(&self.intent_batches, wait_policy.cancel).await?;
+        let (mut written, mut in_flight, mut result) = (0, Vec::new(), Ok(()));
+        for rows in commands {
+            let blocks = block::pack(rows, seq);
+            let (latch, fresh) = match self.check_blocks(WriteBlocksArgs { rows, ..request }).await {
+                Ok(Some(checked)) => checked,
+                Err(error) if written == 0 => return Err(error),
+                // The next request begins with these rows.
+                Ok(None) | Err(_) => break,
+            };
+            written += rows.len();
+            let is_first = holder.will_write_blocks(&blocks);
+            match self.prepare_proposal(holder, blocks, (fresh, is_first), latch, wait_policy).await {
+                Err(error) => result = Err(error),
+                // No intent may precede the record.
+                Ok(proposal) if is_first || written == total => result = proposal.await,
+                Ok(proposal) => {
+                    let (sender, outcome) = oneshot::channel();
+                    let task = async move { drop(sender.send(proposal.await)) };
+                    self.store
+                        .env()
+                        .runtime
+                        .spawn("intent blocks", cairn_raft::trace::inherit(Box::pin(task)));
+                    in_flight.push(outcome);
+                }
+            }
+            if let Err(error) = &result {
+                if is_first && !matches!(error, TxnError::Ambiguous(_)) {
+                    holder.did_not_write();
+                }
+                break;
+            }
+        }
+        for outcome in in_flight {
+            let outcome =
+                outcome.await.unwrap_or_else(|_| Err(TxnError::Ambiguous("the node is stopping".into())));
+            result = result.and(outcome);
+        }
+        match result {
+            // Intents decide nothing, so this is a plain cancellation.
+            Err(TxnError::Ambiguous(_)) if wait_policy.cancel.is_canceled() => Err(TxnError::Canceled),
+            result => result.map(|()| written),
+        }
+    }
+
+    /// Returns the rows of each command, as far as the transaction may write blocks for them.
+    fn divide_into_commands<'r>(&self, holder: &IntentHolder, mut rest: &'r [Row]) -> Vec<&'r [Row]> {
+        let limit = if self.has_commits_since(Timestamp::ZERO) {
+            MAX_PIPELINED_BESIDE_WRITERS
+        } else {
+            MAX_PIPELINED_COMMANDS
+        };
+        let mut commands = Vec::new();
+        while commands.len() < limit {
+            let (rows, later) = rest.split_at(block::count_packable(rest));
+            let (Some((first, _)), Some((last, _))) = (rows.first(), rows.last()) else { break };
+            if holder.may_have_blocks(first, last) || !self.owns_span(first, &next_key(last)) {
+                break;
+            }
+            commands.push(rows);
+            rest = later;
+        }
+        commands
+    }
+
+    /// Latches and checks the rows of one command. Returns the latch and [`DuplicateCheck::fresh`],
+    /// or `None` if they need individual intents.
+    async fn check_blocks(
+        self: &Arc<Leaseholder>,
+        request: WriteBlocksArgs<'_>,
+    ) -> Result<Option<(LatchGuard, bool)>, TxnError> {
+        let WriteBlocksArgs { holder, isolation, read_ts, rows, absent, wait_policy, .. } = request;
+        let (first, last) = (&rows[0].0, &rows[rows.len() - 1].0);
+        let end = next_key(last);
         unless_canceled(wait_policy.cancel, self.wait_for_write_capacity()).await??;
-        let blocks = block::pack(rows, seq);
-        let Some(latch) = self.latch_span(first, last, wait_policy).await? else { return Ok(false) };
+        let Some(latch) = self.latch_span(first, last, wait_policy).await? else { return Ok(None) };
         if self.read_leases.find(|start, end| *first < end && *last >= start).is_some() {
             // Writing individual intents recalls the lease.
-            return Ok(false);
+            return Ok(None);
         }
         // Check the intent holders first: one that is resolved records its last writes before it
-        // unregisters.
-        let has_no_conflicts = self.intent_holders.all_committed_by(first, &end, read_ts, Some(holder));
+        // leaves this list. Those on the list may be resolved at any moment.
+        let mut writers = self.intent_holders.concurrent(first, &end, read_ts, holder);
         let is_unchanged = isolation != Isolation::RepeatableRead
             || injected!(self.faults, no_validation)
-            || self.last_writes.is_unwritten(first, &end, read_ts);
-        if !has_no_conflicts || self.locks.is_any_held_by_other(holder.requester.owner, first, last) {
-            return Ok(false);
+            || writers.is_empty() && self.last_writes.is_unwritten(first, &end, read_ts);
+        if self.locks.is_any_held_by_other(holder.requester.owner, first, last) {
+            return Ok(None);
         }
         // Check intents before versions, so that a concurrent resolution cannot hide a key.
-        let mut writers =
-            if absent { self.intent_holders.committed(first, &end, read_ts) } else { Vec::new() };
+        if absent {
+            writers.extend(self.intent_holders.committed(first, &end, read_ts));
+        }
         writers.push(Arc::clone(holder));
         if unless_injected!(self.faults, blocks_ignore_intents, may_share_key(self.engine(), rows, &writers)?)
         {
-            return Ok(false);
+            return Ok(None);
         }
         if !is_unchanged && let Some(key) = find_changed(self.engine(), rows, read_ts)? {
             return Err(self.with_other_session(concurrent_update(key)));
@@ -124,16 +212,7 @@ impl Leaseholder {
             }
             fresh = found.fresh && !injected!(self.faults, no_validation);
         }
-        let is_first = holder.will_write_blocks(&blocks);
-        let result = self.propose_blocks(holder, blocks, (fresh, is_first), latch, wait_policy).await;
-        if is_first && !matches!(result, Ok(()) | Err(TxnError::Ambiguous(_))) {
-            holder.did_not_write();
-        }
-        match result {
-            // Intents decide nothing, so this is a plain cancellation.
-            Err(TxnError::Ambiguous(_)) if wait_policy.cancel.is_canceled() => Err(TxnError::Canceled),
-            result => result.map(|()| true),
-        }
+        Ok(Some((latch, fresh)))
     }
 
     /// Latches the span. Returns `None` if other writers keep it busy.
@@ -156,14 +235,15 @@ impl Leaseholder {
         Ok(None)
     }
 
-    async fn propose_blocks(
+    /// Builds a command, and returns the future that replicates it.
+    async fn prepare_proposal(
         self: &Arc<Leaseholder>,
         holder: &Arc<IntentHolder>,
         blocks: Vec<PackedBlock>,
         (fresh, is_first): (bool, bool),
         latch: LatchGuard,
         wait_policy: WaitPolicy<'_>,
-    ) -> Result<(), TxnError> {
+    ) -> Result<BoxFuture<'static, Result<(), TxnError>>, TxnError> {
         let lease = self.lease()?;
         let [first, ..] = blocks.as_slice() else { panic!("there are rows") };
         // Widen the bounds before taking the timestamp. A reader that did not find the transaction
@@ -193,7 +273,10 @@ impl Leaseholder {
             ..Effects::default()
         };
         holder.track_write(latch.set());
-        self.propose(lease, effects, Some(latch), wait_policy.cancel).await
+        let (leaseholder, cancel) = (Arc::clone(self), wait_policy.cancel.clone());
+        let proposal: BoxFuture<'static, Result<(), TxnError>> =
+            Box::pin(async move { leaseholder.propose(lease, effects, Some(latch), &cancel).await });
+        Ok(proposal)
     }
 }
 

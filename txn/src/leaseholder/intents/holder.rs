@@ -759,23 +759,20 @@ impl IntentHolders {
         })
     }
 
-    /// Returns whether all other transactions that may have intents in `[start, end)` have
+    /// Returns the other transactions that may have intents in `[start, end)` and have not
     /// committed at or below `known`.
-    pub fn all_committed_by(
+    pub fn concurrent(
         &self,
         start: &[u8],
         end: &[u8],
         known: Timestamp,
-        own: Option<&Arc<IntentHolder>>,
-    ) -> bool {
+        own: &Arc<IntentHolder>,
+    ) -> Vec<Arc<IntentHolder>> {
         let holders = self.holders.read();
-        let mut others =
-            holders.iter().filter(|holder| !is_own(holder, own) && holder.may_overlap(start, end));
-        others.all(|holder| match *holder.status.lock() {
-            HolderStatus::Committed(commit_ts) => commit_ts <= known,
-            HolderStatus::Finished => true,
-            HolderStatus::Pending(_) | HolderStatus::Committing(_) => false,
-        })
+        let others = holders
+            .iter()
+            .filter(|holder| !is_own(holder, Some(own)) && holder.may_be_unresolved(start, end));
+        others.filter(|holder| holder.committed().is_none_or(|ts| ts > known)).map(Arc::clone).collect()
     }
 
     /// Returns the other transactions that may have an intent on `key`.

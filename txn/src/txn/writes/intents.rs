@@ -36,6 +36,7 @@ use crate::gateway::deadlock::with_deadlock_detection;
 use crate::gateway::intents::{IntentSpans, Intents, divide_span};
 use crate::gateway::participant::IntentConditions;
 use crate::gateway::participant::set::ParticipantHandle;
+use crate::leaseholder::commands::write_blocks::MAX_PIPELINED_COMMANDS;
 use crate::leaseholder::commands::write_intents::intent_bytes;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::state::attempt::{DeclineReason, WORKER_BUFFER_FACTOR};
@@ -299,31 +300,47 @@ impl Txn {
     async fn write_next_rows(&mut self, rows: &[Row], condition: Precondition) -> Result<usize, TxnError> {
         let (handle, part) = self.route_next_batch(rows).await?;
         self.snapshot.note_read();
-        self.write_bulk_at_participant(handle, part, condition).await.map(|()| part.len())
+        self.write_bulk_at_participant(handle, part, part.len(), condition).await
     }
 
-    /// Writes rows that belong to one participant.
+    /// Writes at least `min_rows` leading rows, which belong to one participant, and returns their
+    /// number.
     async fn write_bulk_at_participant(
         &mut self,
         handle: ParticipantHandle,
         rows: &[Row],
+        min_rows: usize,
         condition: Precondition,
-    ) -> Result<(), TxnError> {
+    ) -> Result<usize, TxnError> {
         self.writes.last_written_seq = self.writes.seq;
         self.report_writes(rows, false);
         // Rows that cannot go into blocks get individual intents.
-        let (mut rest, mut single) = (rows, Vec::new());
-        while !rest.is_empty() {
-            let (count, is_packed) = self.next_bulk_run(self.snapshot.prefix_with_same_exemption(rest));
-            let (part, remaining) = rest.split_at(count);
-            rest = remaining;
-            if !is_packed || !self.write_blocks(handle, part, condition).await? {
-                single.extend(part.iter().map(|row| self.entry(row)));
+        let (mut done, mut single) = (0, Vec::new());
+        while done < min_rows {
+            let rest = self.snapshot.prefix_with_same_exemption(&rows[done..]);
+            let mut count = self.count_pipelined(rest);
+            if count > 0 {
+                count = self.write_blocks(handle, &rest[..count], condition).await?;
             }
+            if count == 0 {
+                count = self.next_bulk_run(rest).0;
+                single.extend(rest[..count].iter().map(|row| self.entry(row)));
+            }
+            done += count;
         }
         self.flush_entries(handle, &single, condition).await.map_err(|(_, error)| error)?;
-        self.report_writes(rows, true);
-        Ok(())
+        self.report_writes(&rows[..done], true);
+        Ok(done)
+    }
+
+    /// Returns how many leading `rows` one request may write in blocks.
+    fn count_pipelined(&self, rows: &[Row]) -> usize {
+        let mut total = 0;
+        for _ in 0..MAX_PIPELINED_COMMANDS {
+            let (count, true) = self.next_bulk_run(&rows[total..]) else { break };
+            total += count;
+        }
+        total
     }
 
     /// Returns how many leading `rows` to write together, at least one, and whether in blocks.
@@ -331,13 +348,22 @@ impl Txn {
     /// A command has the blocks of only one index in one bucket. Rows that are spread thinly over
     /// the buckets would thus need a command for every few.
     fn next_bulk_run(&self, rows: &[Row]) -> (usize, bool) {
-        let is_sparse = |run: &&[Row]| {
-            run.len() < tunable!(MIN_BUCKET_BLOCK_ROWS).min(rows.len())
-                && run[0].0.first().is_some_and(|first| self.db.config.buckets.contains(first))
-        };
-        let len = block::COMMON_PREFIX_LEN;
-        let runs = rows.chunk_by(|a, b| a.0.get(..len) == b.0.get(..len));
-        match (runs.take_while(is_sparse).map(<[Row]>::len).sum::<usize>(), block::count_packable(rows)) {
+        let (min_rows, mut sparse) = (tunable!(MIN_BUCKET_BLOCK_ROWS).min(rows.len()), 0);
+        while let Some((first, _)) = rows.get(sparse)
+            && first.first().is_some_and(|byte| self.db.config.buckets.contains(byte))
+        {
+            let len = block::COMMON_PREFIX_LEN;
+            let run = rows[sparse..]
+                .iter()
+                .take(min_rows)
+                .take_while(|(key, _)| key.get(..len) == first.get(..len))
+                .count();
+            if run == min_rows {
+                break;
+            }
+            sparse += run;
+        }
+        match (sparse, block::count_packable(rows)) {
             (0, packable) => (packable.max(1), packable > 0),
             (sparse, _) => (sparse, false),
         }
@@ -360,12 +386,12 @@ impl Txn {
         handle: ParticipantHandle,
         part: &[Row],
         condition: Precondition,
-    ) -> Result<bool, TxnError> {
+    ) -> Result<usize, TxnError> {
         let conditions = self.intent_conditions(handle, &part[0].0, condition);
         let TxnParts { participant, ctx, locks, .. } = self.parts(handle);
-        let is_written = Box::pin(participant.write_blocks(&ctx, locks, part, conditions)).await?;
-        self.intent_spans(handle).is_written |= is_written;
-        Ok(is_written)
+        let written = Box::pin(participant.write_blocks(&ctx, locks, part, conditions)).await?;
+        self.intent_spans(handle).is_written |= written > 0;
+        Ok(written)
     }
 
     /// Registers that a participant is about to get intents from `first` to `last`.

@@ -24,7 +24,7 @@ const MIN_BULK_ROWS: usize = 128;
 /// While commands keep failing, the number of rows locked in between grows up to this.
 const MAX_LOCKED_RUN: usize = 4096;
 
-/// The result of one command.
+/// The result of one request.
 enum Outcome {
     /// This many leading rows were written, at least one.
     Written(usize),
@@ -71,10 +71,11 @@ impl Txn {
         self.write_bulk(writes, Precondition::AsObserved).await
     }
 
-    /// Sends one command for the leading rows.
+    /// Sends one request for the leading rows.
     async fn try_update(&mut self, rows: &[Row]) -> Result<Outcome, TxnError> {
         let (count, _) = self.next_bulk_run(rows);
-        let (handle, part) = self.route_next_batch(&rows[..count]).await?;
+        let offered = &rows[..self.count_pipelined(rows).max(count)];
+        let (handle, part) = self.route_next_batch(offered).await?;
         // A locked row is validated against the version seen under the lock, not the snapshot.
         let (read_ts, locks) = (self.snapshot.read_ts(), &self.participants[handle].locks);
         let was_seen_later = |(key, _): &Row| {
@@ -88,17 +89,17 @@ impl Txn {
         }
         self.writes.update_read_points();
         let timeout = self.options.lock_timeout.replace(Duration::ZERO);
-        let written = self.write_bulk_at_participant(handle, part, Precondition::Unchanged).await;
+        let written = self.write_bulk_at_participant(handle, part, 1, Precondition::Unchanged).await;
         self.options.lock_timeout = timeout;
         // A part that needs several commands may be partly written. Writing those rows again stores
         // the same values, because their intents have kept them unchanged.
         match written {
-            Ok(()) => Ok(Outcome::Written(part.len())),
+            Ok(count) => Ok(Outcome::Written(count)),
             Err(TxnError::Retry { reason: RetryReason::ConcurrentUpdate, key: Some(key), .. }) => {
                 Ok(Outcome::Obstacle(part.binary_search_by(|(own, _)| own.cmp(&key)).unwrap_or(0)))
             }
             // The error does not say which row is locked, so bisect.
-            Err(TxnError::LockTimeout) => Ok(Outcome::Obstacle(part.len() / 2)),
+            Err(TxnError::LockTimeout) => Ok(Outcome::Obstacle(part.len().min(count) / 2)),
             Err(error) => Err(error),
         }
     }
