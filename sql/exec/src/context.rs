@@ -293,8 +293,8 @@ impl MemoryAccount {
     pub fn optional_sort_limit(&self) -> usize {
         use cairn_sql_types::memory::{budget, used};
         /// Such a sort cannot be canceled.
-        const MAX_BYTES: usize = 256 << 20;
-        self.limit.min(MAX_BYTES).min(budget().saturating_sub(used()) / 16)
+        const MAX_OPTIONAL_SORT_BYTES: usize = 256 << 20;
+        self.limit.min(tunable!(MAX_OPTIONAL_SORT_BYTES)).min(budget().saturating_sub(used()) / 16)
     }
 
     /// Returns the size of each I/O buffer for a spilling operator that needs `count` buffers at

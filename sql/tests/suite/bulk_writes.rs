@@ -1,5 +1,7 @@
 //! Statements that write many scattered keys must use intent blocks, and keep their indexes right.
 
+use std::sync::Arc;
+
 use cairn_kv::mvcc::{self, Strength};
 use cairn_sql::SqlState;
 use cairn_sql::session::SqlNode;
@@ -9,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::nodes::{Client, config};
 
 /// Runs `test` with a table whose primary key is in another order than the index on `n`.
-fn with_table(faults: TestingKnobs, test: impl AsyncFnOnce(&SqlNode, &mut Client)) {
+fn with_table(faults: TestingKnobs, test: impl AsyncFnOnce(&Arc<SqlNode>, &mut Client)) {
     let config = DbConfig { resolve_lag_micros: 2_000_000, bulk_threshold_rows: 10, faults, ..config() };
     let cluster = Cluster::new(0, config);
     cluster.run(async {
@@ -28,14 +30,25 @@ fn insert(first: u32, last: u32) -> String {
     )
 }
 
+fn count_locks(node: &SqlNode, strength: Strength) -> usize {
+    let locks = mvcc::locks(&**node.env().db().store().engine(), b"", b"", usize::MAX).expect("reads");
+    locks.iter().filter(|lock| lock.strength == strength).count()
+}
+
 #[test]
 fn scattered_keys_are_written_in_blocks() {
+    write_scattered_keys("64MB");
+}
+
+#[test]
+#[ignore = "long"]
+fn scattered_keys_beyond_work_mem_are_written_in_blocks() {
+    write_scattered_keys("64kB");
+}
+
+fn write_scattered_keys(work_mem: &str) {
     with_table(TestingKnobs::default(), async |node, client| {
-        let singles = || {
-            let locks =
-                mvcc::locks(&**node.env().db().store().engine(), b"", b"", usize::MAX).expect("reads");
-            locks.iter().filter(|lock| lock.strength == Strength::Intent).count()
-        };
+        client.sql(&format!("SET work_mem = '{work_mem}'")).await;
         // Each statement finds the intents of the previous one unresolved.
         for (statement, expected) in [
             (&*insert(1, 2100), "2100|6300"),
@@ -44,12 +57,55 @@ fn scattered_keys_are_written_in_blocks() {
             ("DELETE FROM t WHERE n <= 2100", "700|2800"),
         ] {
             client.sql(statement).await;
-            assert!(singles() < 100, "{} individual intents after {statement}", singles());
+            assert!(count_locks(node, Strength::Intent) < 100, "individual intents after {statement}");
             for column in ["id", "v"] {
                 let query = format!("SELECT count(*), sum(v) FROM t WHERE {column} >= 0");
                 assert_eq!(client.sql(&query).await, [expected], "{query} after {statement}");
             }
         }
+    });
+}
+
+#[test]
+fn concurrent_loads_are_written_in_blocks() {
+    with_table(TestingKnobs::default(), async |node, client| {
+        let mut other = Client::new(node, 2);
+        client.sql("BEGIN").await;
+        client.sql(&insert(1, 100)).await;
+        other.sql(&insert(101, 200)).await;
+        assert!(count_locks(node, Strength::Intent) < 100);
+        other.sql("SET lock_timeout = '10ms'").await;
+        let statement = format!("{} UNION ALL SELECT 50 * 7919 % 10007, 0, 0, ''", insert(201, 300));
+        other.run(&statement).await.expect_err("the key is in an uncommitted block");
+        client.sql("COMMIT").await;
+        assert_eq!(client.sql("SELECT count(*), sum(n) FROM t").await, ["200|20100"]);
+    });
+}
+
+#[test]
+fn partitions_with_foreign_keys_are_changed_in_blocks() {
+    with_table(TestingKnobs::default(), async |node, client| {
+        for statement in [
+            "CREATE TABLE parent (id int PRIMARY KEY)",
+            "CREATE TABLE p (id int PRIMARY KEY, r int REFERENCES parent) PARTITION BY RANGE (id)",
+            "CREATE TABLE p1 PARTITION OF p FOR VALUES FROM (0) TO (50)",
+            "CREATE TABLE p2 PARTITION OF p DEFAULT",
+            "CREATE INDEX ON p2 (r)",
+            "INSERT INTO parent SELECT generate_series(0, 100)",
+            "INSERT INTO p SELECT g, g FROM generate_series(0, 99) g",
+            "SELECT pg_sleep(3)",
+            "UPDATE p SET r = r + 1",
+        ] {
+            client.sql(statement).await;
+        }
+        assert!(count_locks(node, Strength::Block) >= 3);
+        for statement in ["UPDATE p SET r = r + 1", "DELETE FROM parent"] {
+            let error = client.run(statement).await.expect_err("a parent is missing");
+            assert_eq!(error.state(), SqlState::FOREIGN_KEY_VIOLATION);
+        }
+        client.sql("UPDATE p SET id = id + id % 2 * 1000").await;
+        client.sql("DELETE FROM p WHERE id < 1000").await;
+        assert_eq!(client.sql("SELECT count(*), sum(r) FROM p2 WHERE r > 0").await, ["50|2550"]);
     });
 }
 

@@ -77,6 +77,9 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
     // Foreign keys and the vector index.
     &[("CHECK_BATCH_KEYS", &[1, 3]), ("EARLY_CHECK_THRESHOLD", &[2])],
     &[("MIN_PENDING", &[1, 4])],
+    // Bulk writes in several commands, and with spilled sorts.
+    &[("MAX_PACKED_BYTES", &[100, 400])],
+    &[("MAX_OPTIONAL_SORT_BYTES", &[0, 200]), ("SORTED_PART_BYTES", &[100, 1_000])],
 ];
 
 /// Returns a schedule for `ms` milliseconds. `generate` returns the events of a given duration at

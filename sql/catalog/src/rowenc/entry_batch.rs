@@ -125,6 +125,14 @@ impl EntryBatch {
         Ok(())
     }
 
+    /// Adds an encoded entry of the index at position `index`.
+    pub fn add_entry(&mut self, key: &[u8], value: &[u8], index: usize, tag: u64) -> Result<()> {
+        let start = self.arena.len();
+        self.arena.extend_from_slice(key);
+        self.arena.extend_from_slice(value);
+        self.push([start, start + key.len()], index, tag)
+    }
+
     /// Adds all entries of another batch.
     pub fn append(&mut self, other: &EntryBatch) -> Result<()> {
         let base = arena_offset(self.arena.len())?;

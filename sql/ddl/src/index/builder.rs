@@ -6,7 +6,7 @@
 //! Entries are encoded and sorted in *parts* on background tasks. The parts that fit in memory form
 //! a *run*, which is merged and written in *chunks* of one command each. The entries of
 //! inverted indexes are kept as posting lists until they are written. Unless an index is unique,
-//! several runs go through a temporary file and are merged once more ([`super::spilled_runs`]).
+//! several runs go through a temporary file and are merged once more ([`SpilledRuns`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use cairn_sql_exec::dml::load::{BulkLoader, CHUNK_BYTES, LoadReceiver, MAX_IN_FL
 use cairn_sql_exec::dml::writer::describe_key;
 use cairn_sql_exec::node::IndexBuildGuard;
 use cairn_sql_exec::spill::TempFile;
+use cairn_sql_exec::spill::entry_runs::{BLOCK_BYTES, SpilledRuns};
 use cairn_sql_exec::vector_index::SegmentBuilder;
 use cairn_sql_exec::{ExecEnv, MemoryAccount};
 use cairn_sql_expr::{EvalContext, SessionView};
@@ -32,7 +33,6 @@ use cairn_txn::{Txn, TxnError, UnavailableCause};
 use tokio::sync::oneshot;
 
 use super::begin_building;
-use super::spilled_runs::{BLOCK_BYTES, SpilledRuns};
 use crate::SchemaChanges;
 
 /// Row and byte limits of a part. A part is small enough to be sorted within the CPU cache.

@@ -19,7 +19,6 @@ pub mod builder;
 pub mod concurrent;
 pub(crate) mod conflicts;
 pub mod indexed_objects;
-mod spilled_runs;
 
 use std::sync::Arc;
 

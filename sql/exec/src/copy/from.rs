@@ -373,6 +373,16 @@ impl CopyIn {
         Ok(txn.finish_expected_locks().await?)
     }
 
+    /// Spills or writes the full buffers.
+    #[boxed]
+    async fn make_room(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn) -> Result<()> {
+        let has_missing = self.state.events.has_missing_references();
+        if !self.bulk.try_spill(txn, node, &self.memory, has_missing).await? {
+            self.write_bulk(txn).await?;
+        }
+        Ok(())
+    }
+
     async fn write_bulk(&mut self, txn: &mut Txn) -> Result<()> {
         let written = self.bulk.flush(txn, &self.writer, &self.eval.text).await;
         written.map_err(|(line, error)| match line {
@@ -422,7 +432,7 @@ impl CopyIn {
                     self.bulk.add_encoded(&entries, group.rows())?;
                     self.rows += group.rows();
                     if self.bulk.is_full(&self.memory) {
-                        self.write_bulk(txn).await?;
+                        self.make_room(node, txn).await?;
                     }
                 }
                 Some((group, None)) => {
@@ -475,7 +485,7 @@ impl CopyIn {
             }
             let is_full = self.bulk.is_full(&self.memory);
             if is_full {
-                Box::pin(self.write_bulk(txn)).await?;
+                self.make_room(node, txn).await?;
             }
             if is_full || self.rows.is_multiple_of(EVENT_CHECK_ROWS) && self.bulk.is_holding() {
                 Box::pin(self.writer.check_references_early(txn, &mut self.state)).await?;

@@ -7,7 +7,7 @@
 //!
 //! The intent blocks of a transaction cannot overlap, so a batch whose keys lie among those of an
 //! earlier one needs an intent for each key, which costs several times as much. Scattered keys are
-//! therefore held back and sorted together, as far as `work_mem` allows.
+//! therefore held back and sorted together, in a temporary file if they exceed `work_mem`.
 //!
 //! Under READ COMMITTED, a row that has changed is left out, with its index entries and its log
 //! record, and goes back to the operator for a [recheck](super::recheck).
@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::effects::BulkLoad;
 use cairn_kv::mvcc::block::Row;
 use cairn_kv::{boxed, tunable};
 use cairn_sql_catalog::activity::{RowChange, TableKey};
@@ -32,9 +33,11 @@ use super::expected_locks::ExpectedLocks;
 use super::load::{BulkLoader, CHUNK_BYTES};
 use super::pipeline::{RowModification, lock_and_write};
 use super::writer::{TableWriter, WriteState};
-use crate::Context;
 use crate::context::MemoryAccount;
 use crate::partitions::WriteTarget;
+use crate::spill::entry_runs::unpack;
+use crate::spill::optional_sort::{KeySorter, MAX_RUNS, OptionalRuns};
+use crate::{Context, ExecEnv};
 
 /// Limits on the entries and bytes in one batch. A batch takes one command per table and index, and
 /// one log sync.
@@ -52,7 +55,9 @@ const MAX_LOAD_BYTES: usize = CHUNK_BYTES - CHUNK_BYTES / 16;
 #[derive(Default)]
 pub struct InsertBuffer {
     entries: EntryBatch,
-    /// Number of rows in `entries`.
+    /// Earlier entries. Each value ends with the tag and the position of the index.
+    spilled: OptionalRuns,
+    /// Number of rows in `entries` and `spilled`.
     rows: u64,
     /// The bulk loader. Set if the table is private to this transaction.
     loader: Option<BulkLoader>,
@@ -93,7 +98,7 @@ impl InsertBuffer {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.entries.is_empty() && self.spilled.count() == 0
     }
 
     /// Returns true if the buffer should be flushed.
@@ -122,6 +127,46 @@ impl InsertBuffer {
         RowChange::Insert.count(txn, TableKey::of(&writer.table), std::mem::take(&mut self.rows));
         // A bulk load bypasses the write buffer, which holds the log.
         txn.flush_log().await.map_err(|error| (None, error.into()))?;
+        if self.spilled.count() > 0 {
+            self.spill().map_err(|error| (None, error))?;
+            let unspilled = std::mem::take(&mut self.entries);
+            while let Some(packed) = self.spilled.pop().map_err(|error| (None, error))? {
+                add_spilled(&mut self.entries, &packed, None).map_err(|error| (None, error))?;
+                self.write_entries(txn, writer, text).await?;
+            }
+            self.entries = unspilled;
+        }
+        self.spilled = OptionalRuns::default();
+        self.write_entries(txn, writer, text).await
+    }
+
+    /// Moves `entries` to `spilled`, and returns whether that was possible.
+    fn spill(&mut self) -> Result<bool> {
+        let (sorted, mut value) = (std::mem::take(&mut self.entries).sort(), Vec::<u8>::new());
+        let is_spilled = self.spilled.add(sorted.entries().len(), &mut |position, block| {
+            let entry = &sorted.entries()[position];
+            value.clear();
+            value.extend_from_slice(sorted.value(entry));
+            value.extend_from_slice(&entry.tag.to_le_bytes());
+            value.extend_from_slice(&(entry.index() as u32).to_le_bytes());
+            BulkLoad::pack(block, sorted.key(entry), &value);
+        });
+        if !is_spilled {
+            for entry in sorted.entries() {
+                self.entries.add_entry(sorted.key(entry), sorted.value(entry), entry.index(), entry.tag)?;
+            }
+        }
+        Ok(is_spilled)
+    }
+
+    /// Writes `entries`, which are either whole rows or a part of `spilled`.
+    #[boxed]
+    async fn write_entries(
+        &mut self,
+        txn: &mut Txn,
+        writer: &TableWriter,
+        text: &TextContext,
+    ) -> std::result::Result<(), (Option<u64>, SqlError)> {
         // A vector index may still have the same entry from a deleted row, which is no duplicate.
         for key in self.entries.take_vector_entries(&writer.layout) {
             Box::pin(txn.put(key, Bytes::new())).await.map_err(|error| (None, error.into()))?;
@@ -133,10 +178,9 @@ impl InsertBuffer {
                     || txn.should_buffer(self.entries.len(), self.entries.stored_bytes())
             }
         };
-        let sorted = self.entries.sort();
+        let (sorted, spilled) = (self.entries.sort(), &self.spilled);
         let violation = |entry: &BatchEntry| {
-            let row = sorted.row(&writer.layout, entry.tag);
-            let error = match row.expect("every index entry has a row entry in the same batch") {
+            let error = match find_row(writer, &sorted, spilled, entry.tag) {
                 Ok(values) => writer.unique_violation(entry.index(), &values, text),
                 Err(error) => error,
             };
@@ -160,6 +204,32 @@ impl InsertBuffer {
             Err(error) => Err((None, error.into())),
         }
     }
+}
+
+/// Adds the entries that [`InsertBuffer::spill`] has packed, or only those with the tag `only`.
+fn add_spilled(entries: &mut EntryBatch, packed: &[u8], only: Option<u64>) -> Result<()> {
+    for (key, value) in unpack(packed) {
+        let (value, index) = value.split_last_chunk::<4>().expect("a spilled entry has an index");
+        let (value, tag) = value.split_last_chunk::<8>().expect("a spilled entry has a tag");
+        let tag = u64::from_le_bytes(*tag);
+        if only.is_none_or(|only| only == tag) {
+            entries.add_entry(key, value, u32::from_le_bytes(*index) as usize, tag)?;
+        }
+    }
+    Ok(())
+}
+
+/// Decodes the row with this tag for an error message. Reads all of `spilled`.
+fn find_row(
+    writer: &TableWriter,
+    sorted: &SortedEntries,
+    spilled: &OptionalRuns,
+    tag: u64,
+) -> Result<Vec<Datum>> {
+    let mut entries = EntryBatch::default();
+    spilled.for_each_block(&mut |block| add_spilled(&mut entries, block, Some(tag)))?;
+    let row = entries.sort().row(&writer.layout, tag).or_else(|| sorted.row(&writer.layout, tag));
+    row.expect("every index entry has a row entry")
 }
 
 /// Calls [`Txn::insert_new`] with a bounded number of entries at a time.
@@ -285,6 +355,30 @@ impl InsertBuffers {
         self.held_limit.is_none_or(|limit| bytes + entries * size_of::<Row>() >= limit)
     }
 
+    /// Empties full buffers into temporary files. Returns false if they must be flushed instead.
+    #[boxed]
+    pub(crate) async fn try_spill(
+        &mut self,
+        txn: &mut Txn,
+        node: &ExecEnv,
+        memory: &MemoryAccount,
+        has_missing_references: bool,
+    ) -> Result<bool> {
+        let runs: usize = self.partitions.values().map(|part| part.spilled.count() + 1).sum();
+        // References to rows that are held back would pile up in memory.
+        if !self.is_holding() || has_missing_references || runs > MAX_RUNS {
+            return Ok(false);
+        }
+        txn.flush_log().await?;
+        for part in self.partitions.values_mut().chain([&mut self.root]) {
+            let is_empty = part.entries.is_empty() || part.spilled.reserve(node, memory) && part.spill()?;
+            if !is_empty {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Returns whether the buffers have grown beyond a batch, in order to sort more entries.
     pub(crate) fn is_holding(&self) -> bool {
         self.held_limit.is_some()
@@ -320,6 +414,8 @@ impl InsertBuffers {
 /// cannot make.
 #[derive(Default)]
 pub(crate) struct PendingChanges {
+    /// In an inheritance tree, the member that stores the rows. It has the root's layout.
+    pub member: Option<usize>,
     queued: VecDeque<(QueuedChange, InputRow)>,
     /// Size of the values in `queued`.
     bytes: usize,
@@ -328,7 +424,9 @@ pub(crate) struct PendingChanges {
     /// stored row and so cannot keep or delete its chunks.
     has_chunks: bool,
     bulk: ChangeBuffer,
-    held: HeldEntries,
+    /// The changes to non-unique index entries of rows that have been written, each with whether
+    /// the entry is added. The rows' intents keep other writers away from them.
+    held: KeySorter,
     /// Whether a stale row has interrupted the writing of `queued`.
     is_writing_queue: bool,
     /// Rows that a bulk write has left out.
@@ -337,43 +435,6 @@ pub(crate) struct PendingChanges {
     input_bytes: usize,
     /// Number of rows written since [`PendingChanges::take_written`].
     written: usize,
-}
-
-/// The changes to non-unique index entries of rows that have been written. The rows' intents keep
-/// other writers away from them.
-#[derive(Default)]
-struct HeldEntries {
-    /// The keys of all `entries`. Their values are empty.
-    keys: Vec<u8>,
-    /// The start and length of each key, and whether the entry is added.
-    entries: Vec<(usize, u32, bool)>,
-}
-
-impl HeldEntries {
-    fn push(&mut self, (key, value): &Row) {
-        assert!(value.as_ref().is_none_or(Bytes::is_empty), "only a unique entry has a value");
-        self.entries.push((self.keys.len(), key.len() as u32, value.is_some()));
-        self.keys.extend_from_slice(key);
-    }
-
-    fn bytes(&self) -> usize {
-        self.keys.len() + size_of_val(&self.entries[..])
-    }
-
-    #[boxed]
-    async fn write(&mut self, txn: &mut Txn) -> Result<()> {
-        let HeldEntries { keys, mut entries } = std::mem::take(self);
-        entries.sort_unstable_by_key(|(start, len, _)| &keys[*start..][..*len as usize]);
-        let keys = Bytes::from(keys);
-        for batch in entries.chunks(tunable!(MAX_ENTRIES)) {
-            let mut writes = Vec::with_capacity(batch.len());
-            for &(start, len, is_added) in batch {
-                writes.push((keys.slice(start..start + len as usize), is_added.then(Bytes::new)));
-            }
-            txn.write_dependent_keys(&writes).await?;
-        }
-        Ok(())
-    }
 }
 
 /// The input row from which a pending change was computed.
@@ -397,6 +458,26 @@ impl QueuedChange {
         QueuedChange { old, key, new, retained: retained.to_vec() }
     }
 
+    /// Queues the constraint checks for a change that a bulk write has made.
+    fn queue_checks(&self, writer: &TableWriter, state: &mut WriteState, eval: &EvalContext) -> Result<()> {
+        let Some(constraints) = &writer.key_constraints else { return Ok(()) };
+        if let Some(new) = &self.new {
+            let key = Bytes::copy_from_slice(&self.key);
+            let (old, new) = (Some((&key[..], &self.old[..])), (&key, &new[..]));
+            constraints.queue_reference_checks(&writer.table, &mut state.events, new, old, eval)?;
+            constraints.queue_key_checks(
+                &writer.layout,
+                &writer.table,
+                &mut state.events,
+                new,
+                old,
+                &eval.text,
+            )?;
+        }
+        constraints.queue_parent_change(&writer.table, &mut state.events, &self.old, self.new.as_deref());
+        Ok(())
+    }
+
     fn as_change(&self) -> RowModification<'_> {
         RowModification { old: &self.old, key: &self.key, new: self.new.as_deref(), retained: &self.retained }
     }
@@ -406,6 +487,10 @@ impl QueuedChange {
 pub(crate) const BULK_THRESHOLD_BYTES: usize = 1 << 20;
 
 impl PendingChanges {
+    pub(super) fn for_member(member: Option<usize>) -> PendingChanges {
+        PendingChanges { member, ..PendingChanges::default() }
+    }
+
     /// Accepts a change that nothing needs to observe before the statement ends.
     pub(super) fn push(
         &mut self,
@@ -421,7 +506,7 @@ impl PendingChanges {
                 None => self.bulk.delete(writer, old, key, &eval.text)?,
             };
         if is_added {
-            self.bulk.end_row(input, writer.log_topic.map(|_| Box::new(QueuedChange::new(change))));
+            self.bulk.end_row(input, needs_values(writer).then(|| Box::new(QueuedChange::new(change))));
         } else {
             let values = old.iter().chain(new.into_iter().flatten());
             self.bytes += values.map(|value| size_of::<Datum>() + value.heap_size()).sum::<usize>();
@@ -482,9 +567,9 @@ impl PendingChanges {
                 self.begin_writing_queue(cx, writer);
             } else if self.bulk.is_full() || is_final && !self.bulk.rows.is_empty() {
                 self.written += std::mem::take(&mut self.bulk)
-                    .write(cx.txn, writer, &mut self.stale, &mut self.held, &cx.eval.text)
+                    .write(cx.txn, writer, state, &mut self.stale, &mut self.held, cx.eval)
                     .await?;
-                if self.held.bytes() >= cx.memory.optional_sort_limit() {
+                if !self.held.make_room(cx) {
                     self.write_entries(cx.txn).await?;
                 }
             } else {
@@ -496,7 +581,11 @@ impl PendingChanges {
     /// Writes the index entries that [`PendingChanges::write`] has held back. The statement must
     /// call this before it ends.
     pub(super) async fn write_entries(&mut self, txn: &mut Txn) -> Result<()> {
-        if self.held.entries.is_empty() { Ok(()) } else { self.held.write(txn).await }
+        while !self.held.is_empty() {
+            let writes = self.held.pop()?;
+            Box::pin(txn.write_dependent_keys(&writes)).await?;
+        }
+        Ok(())
     }
 
     fn is_queue_full(&self, txn: &Txn) -> bool {
@@ -548,8 +637,8 @@ struct RowDetails {
     input: InputRow,
     /// The position in [`ChangeBuffer::entries`] after the row's last entry.
     entries_end: usize,
-    /// Set if the change must be logged once it is written.
-    logged: Option<Box<QueuedChange>>,
+    /// Set if the change must be logged or checked once it is written.
+    change: Option<Box<QueuedChange>>,
 }
 
 impl ChangeBuffer {
@@ -568,7 +657,10 @@ impl ChangeBuffer {
         let first_new = self.entries.len();
         let mut key = Vec::with_capacity(old_key.len());
         writer.layout.row_key(new, &mut key)?;
-        let mut keeps_keys = key == old_key;
+        // The entries of a deferrable unique constraint are not unique themselves.
+        let mut keeps_keys = key == old_key
+            && (writer.key_constraints.is_none()
+                || writer.change_lock_strength(old, Some(new)) != LockStrength::Exclusive);
         for index in writer.layout.indexes.iter().skip(1) {
             if !keeps_keys {
                 break;
@@ -641,7 +733,7 @@ impl ChangeBuffer {
         let (ColumnValues::Bytea(row_keys), None) = (row_keys.values(), row_keys.nulls()) else {
             return false;
         };
-        if writer.layout.indexes.len() > 1 || writer.log_topic.is_some() {
+        if writer.layout.indexes.len() > 1 || needs_values(writer) {
             return false;
         }
         // Store all keys in one allocation.
@@ -660,12 +752,12 @@ impl ChangeBuffer {
     }
 
     /// Completes the last of `rows`.
-    fn end_row(&mut self, input: InputRow, logged: Option<Box<QueuedChange>>) {
+    fn end_row(&mut self, input: InputRow, change: Option<Box<QueuedChange>>) {
         let entries = &self.entries[self.details.last().map_or(0, |last| last.entries_end)..];
         let bytes = |(key, value): &Row| key.len() + value.as_ref().map_or(0, Bytes::len);
         self.bytes +=
             entries.iter().map(|(entry, _)| entry).chain(self.rows.last()).map(bytes).sum::<usize>();
-        self.details.push(RowDetails { input, entries_end: self.entries.len(), logged });
+        self.details.push(RowDetails { input, entries_end: self.entries.len(), change });
     }
 
     fn is_full(&self) -> bool {
@@ -678,9 +770,10 @@ impl ChangeBuffer {
         self,
         txn: &mut Txn,
         writer: &TableWriter,
+        state: &mut WriteState,
         stale: &mut VecDeque<InputRow>,
-        held: &mut HeldEntries,
-        text: &TextContext,
+        held: &mut KeySorter,
+        eval: &EvalContext,
     ) -> Result<usize> {
         let ChangeBuffer { rows, details, entries, .. } = self;
         let kind = if rows[0].1.is_some() { RowChange::Update } else { RowChange::Delete };
@@ -695,7 +788,7 @@ impl ChangeBuffer {
         };
         let (written, key_column) = (details.len() - changed.len(), writer.table.columns.len());
         let (mut entries, mut start, mut kept) = (entries.into_iter(), 0, Vec::new());
-        for RowDetails { input, entries_end, logged } in details {
+        for RowDetails { input, entries_end, change } in details {
             let own = entries.by_ref().take(entries_end - std::mem::replace(&mut start, entries_end));
             let ColumnValues::Bytea(keys) = input.batch.columns[key_column].values() else {
                 unreachable!("encoded keys are bytea")
@@ -705,9 +798,17 @@ impl ChangeBuffer {
                 stale.push_back(input);
                 continue;
             }
-            own.for_each(|(entry, may_wait)| if may_wait { held.push(&entry) } else { kept.push(entry) });
-            if let Some(change) = logged {
-                writer.log_change(txn, Some(&change.old), change.new.as_deref(), text)?;
+            for ((key, value), may_wait) in own {
+                if may_wait {
+                    assert!(value.as_ref().is_none_or(Bytes::is_empty), "only a unique entry has a value");
+                    held.push(&key, value.is_some());
+                } else {
+                    kept.push((key, value));
+                }
+            }
+            if let Some(change) = change {
+                change.queue_checks(writer, state, eval)?;
+                writer.log_change(txn, Some(&change.old), change.new.as_deref(), &eval.text)?;
             }
         }
         txn.write_dependent_keys(&sorted(kept)).await?;
@@ -715,6 +816,11 @@ impl ChangeBuffer {
         kind.count(txn, TableKey::of(&writer.table), written as u64);
         Ok(written)
     }
+}
+
+/// Returns whether the old and new values of a row are still needed after its bulk write.
+fn needs_values(writer: &TableWriter) -> bool {
+    writer.log_topic.is_some() || writer.key_constraints.is_some()
 }
 
 fn sorted(mut writes: Vec<Row>) -> Vec<Row> {

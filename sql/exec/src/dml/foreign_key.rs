@@ -242,6 +242,11 @@ impl StatementEvents {
         self.trigger_events.spill_if_full(cx)
     }
 
+    /// Returns whether an early check has left references in the queue.
+    pub(crate) fn has_missing_references(&self) -> bool {
+        self.missing > 0
+    }
+
     /// Returns the estimated bytes of the events that cannot spill.
     pub fn memory(&self) -> usize {
         self.references.len() * 160

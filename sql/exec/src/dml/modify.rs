@@ -9,10 +9,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::rowenc::bucket::index_of;
 use cairn_sql_catalog::rowenc::row::xid_of;
 use cairn_sql_expr::{Program, SequenceRef};
 use cairn_sql_planner::plan::PolicyEvent;
-use cairn_sql_types::batch::{Batch, Column};
+use cairn_sql_types::batch::{Batch, Column, ColumnValues};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
 use cairn_txn::{LockStrength, Locking};
 
@@ -198,6 +199,8 @@ struct ChangeState {
     /// Further input rows for targets whose change may still be pending. One of them applies if a
     /// recheck rejects the first.
     repeats: Vec<InputRow>,
+    /// The number of input rows so far.
+    rows: u64,
 }
 
 struct ModifyTable {
@@ -250,7 +253,7 @@ impl Plan for Arc<InsertPlan> {
 impl Plan for Arc<ChangePlan> {
     fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
         let (pending, rechecker) = (PendingChanges::default(), self.recheck.open(exec_state));
-        let changes = Box::new(ChangeState { pending, rechecker, repeats: Vec::new() });
+        let changes = Box::new(ChangeState { pending, rechecker, repeats: Vec::new(), rows: 0 });
         ModifyTable::open(ModifyKind::Change(self.clone(), changes), &self.input, true, exec_state)
     }
 }
@@ -455,7 +458,10 @@ async fn insert(
             insert_state.bulk.add(target, state, &row, cx, insert_state.rows)?;
             output.push([]);
             if insert_state.bulk.is_full(cx.memory) {
-                insert_state.flush(plan, cx).await?;
+                let has_missing = state.events.has_missing_references();
+                if !insert_state.bulk.try_spill(cx.txn, cx.node, cx.memory, has_missing).await? {
+                    insert_state.flush(plan, cx).await?;
+                }
             }
         } else if let Some(target) = insert_row(cx, state, &plan.writer, &mut row, row_id).await? {
             output.push(target.root_row(&row).iter().chain([&Datum::Oid(target.writer.table.id)]));
@@ -646,11 +652,22 @@ impl ChangeState {
         let (writer, mut input) = (&plan.writer, Vec::new());
         let mut output =
             ReturningBuffer::new(plan.returning.as_ref().map(|_| returning_kinds(writer, &plan.input)));
-        let may_buffer = plan.returning.is_none()
-            && plan.foreign_keys.is_none()
-            && writer.members.is_none()
+        self.rows += batch.rows as u64;
+        // Until then, it is better to request the locks of all tables together.
+        let is_large = self.rows >= super::bulk::threshold_rows(cx.txn);
+        let mut may_buffer = plan.returning.is_none()
+            && (is_large || plan.foreign_keys.is_none() && writer.members.is_none())
             && !writer.table.is_view()
             && !has_observers(writer, state, cx);
+        if may_buffer && writer.members.is_some() {
+            let member = plan.bufferable_member(&batch)?;
+            if member != self.pending.member {
+                self.write_pending(plan, state, cx, true, &mut output).await?;
+                self.pending.write_entries(cx.txn).await?;
+                self.pending = PendingChanges::for_member(member);
+            }
+            may_buffer = member.is_some();
+        }
         if may_buffer {
             self.buffer_batch(plan, state, cx, &batch, &mut output).await?;
         } else {
@@ -678,7 +695,8 @@ impl ChangeState {
         batch: &Arc<Batch>,
         output: &mut ReturningBuffer,
     ) -> Result<()> {
-        if plan.assignments.is_some() || plan.may_repeat || !self.pending.delete_by_keys(&plan.writer, batch)
+        let target = WriteTarget::new(&plan.writer, self.pending.member)?;
+        if plan.assignments.is_some() || plan.may_repeat || !self.pending.delete_by_keys(target.writer, batch)
         {
             let mut input = Vec::new();
             for index in 0..batch.rows {
@@ -690,6 +708,12 @@ impl ChangeState {
                     continue;
                 }
                 let mut new = plan.new_row(cx, &input).await?;
+                if let Some(values) = &new
+                    && target.new_partition(values, cx.eval)?.is_some()
+                {
+                    self.lock_and_change(plan, state, cx, (&key, &mut input), new, output).await?;
+                    continue;
+                }
                 plan.write_row(
                     state,
                     cx,
@@ -720,9 +744,8 @@ impl ChangeState {
         is_final: bool,
         output: &mut ReturningBuffer,
     ) -> Result<()> {
-        while let Some(InputRow { batch, index }) =
-            self.pending.write(cx, &plan.writer, state, is_final).await?
-        {
+        let writer = WriteTarget::new(&plan.writer, self.pending.member)?.writer;
+        while let Some(InputRow { batch, index }) = self.pending.write(cx, writer, state, is_final).await? {
             self.recheck_row(plan, state, cx, &batch.row(index), output).await?;
         }
         output.rows += self.pending.take_written();
@@ -759,16 +782,25 @@ impl ChangeState {
             return Ok(());
         }
         let new = plan.new_row(cx, input).await?;
-        let found = cx
-            .txn
-            .get_locked(
-                &key,
-                Locking::rechecked(row_lock_strength(writer, &key, &input[..width], new.as_deref())?),
-            )
-            .await?;
+        self.lock_and_change(plan, state, cx, (&key, input), new, output).await
+    }
+
+    /// Continues [`ChangeState::change_row`] once the `new` row is known.
+    async fn lock_and_change(
+        &mut self,
+        plan: &ChangePlan,
+        state: &mut WriteState,
+        cx: &mut Context<'_>,
+        (key, input): (&[u8], &mut [Datum]),
+        new: Option<Vec<Datum>>,
+        output: &mut ReturningBuffer,
+    ) -> Result<()> {
+        let old = &input[..plan.writer.table.columns.len()];
+        let strength = row_lock_strength(&plan.writer, key, old, new.as_deref())?;
+        let found = cx.txn.get_locked(key, Locking::rechecked(strength)).await?;
         match found.changed_at {
             Some(_) => self.recheck_row(plan, state, cx, input, output).await,
-            None => plan.write_locked_row(state, cx, (&key, input), new, found.value, output).await,
+            None => plan.write_locked_row(state, cx, (key, input), new, found.value, output).await,
         }
     }
 
@@ -812,6 +844,24 @@ impl ChangePlan {
                 let mut unique = self.writer.table.indexes.iter().filter(|index| index.unique);
                 unique.all(|index| index.is_plain() && !index.positions().any(assigned_columns(assignments)))
             })
+    }
+
+    /// Returns the member of the inheritance tree that stores all rows of `batch`, provided that
+    /// the input has its rows exactly as it stores them.
+    fn bufferable_member(&self, batch: &Batch) -> Result<Option<usize>> {
+        let keys = &batch.columns[self.writer.table.columns.len()];
+        let (Some(members), ColumnValues::Bytea(keys), None) =
+            (&self.writer.members, keys.values(), keys.nulls())
+        else {
+            return Ok(None);
+        };
+        if batch.rows == 0 || (1..batch.rows).any(|row| index_of(keys.get(row)) != index_of(keys.get(0))) {
+            return Ok(None);
+        }
+        let member = members.member_for_key(keys.get(0))?;
+        let is_complete =
+            members.tree.members[member].has_root_layout() && members.writer(member)?.row_id_column.is_none();
+        Ok(is_complete.then_some(member))
     }
 
     /// Computes the new row for an input row. Returns `None` for DELETE.

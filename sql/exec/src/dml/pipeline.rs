@@ -49,7 +49,8 @@ pub struct OldRow<'a> {
 /// How the caller has read and locked an [`OldRow`].
 pub enum RowLock<'a> {
     /// The row comes from the statement's snapshot and is not locked yet. Nothing can observe the
-    /// change before the statement ends, so the write is buffered. Not for inheritance trees.
+    /// change before the statement ends, so the write is buffered. In an inheritance tree, the row
+    /// belongs to the buffer's member and stays there.
     Buffered(&'a mut PendingChanges, InputRow),
     /// The caller has locked the row and found the stored value `seen`. `verb` describes the change
     /// in the error for a row that a routine has modified since.
@@ -219,7 +220,9 @@ async fn locate<'w, 'r>(
         (_, RowLock::Newest { member, .. }) => return Ok(Some((WriteTarget::new(root, *member)?, old))),
         (None, _) => return Ok(Some((WriteTarget::table(root), old))),
         (Some(members), RowLock::Locked { seen, verb }) => (members, *seen, *verb),
-        (Some(_), RowLock::Buffered(..)) => unreachable!("changes of an inheritance tree are not buffered"),
+        (Some(_), RowLock::Buffered(pending, _)) => {
+            return Ok(Some((WriteTarget::new(root, pending.member)?, old)));
+        }
     };
     let Some(stored) = seen else { return Ok(None) };
     let target = WriteTarget::new(root, Some(members.member_for_key(old.key)?))?;

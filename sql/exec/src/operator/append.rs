@@ -32,6 +32,8 @@ struct PendingInputs {
     exec_state: ExecState,
     /// Runtime filters to pass to each input when it is opened.
     runtime_filters: Vec<RuntimeFilter>,
+    /// See [`Operator::prefer_key_order`].
+    prefers_key_order: bool,
 }
 
 struct Append {
@@ -55,6 +57,7 @@ impl Plan for AppendPlan {
             pruning: self.pruning.clone(),
             exec_state: exec_state.clone(),
             runtime_filters: Vec::new(),
+            prefers_key_order: false,
         };
         if self.order.is_empty() {
             return Box::new(Append { pending, current: None, demand: ALL_ROWS });
@@ -76,6 +79,9 @@ impl PendingInputs {
         let Some(input) = self.inputs.next() else { return Ok(None) };
         let mut input = input.open(&self.exec_state);
         self.runtime_filters.iter().for_each(|filter| input.push_runtime_filter(filter));
+        if self.prefers_key_order {
+            input.prefer_key_order();
+        }
         Ok(Some(input))
     }
 }
@@ -100,6 +106,10 @@ impl Operator for Append {
 
     fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
         self.pending.runtime_filters.push(filter.clone());
+    }
+
+    fn prefer_key_order(&mut self) {
+        self.pending.prefers_key_order = true;
     }
 
     fn set_demand(&mut self, rows: usize) {

@@ -45,6 +45,7 @@ use self::parallel::{KeySample, ParallelScan, ParallelScanStep, ScanPipeline};
 use self::prefilter::PrefilterPass;
 use self::runtime_filter::RuntimeFilter;
 use crate::pushdown::rows::{RowPushdown, RowPushdownPlan};
+use crate::spill::optional_sort::KeySorter;
 use crate::statistics::scans::ScanCounter;
 use crate::{Context, ExecState, Operator, Plan};
 
@@ -204,6 +205,8 @@ struct PendingLookups {
     step: usize,
     /// See [`Operator::prefer_key_order`].
     sorts: bool,
+    /// If `sorts` is set, the keys that follow `keys`.
+    sorter: KeySorter,
 }
 
 impl Operator for TableScan {
@@ -253,7 +256,7 @@ impl Operator for TableScan {
                 };
                 let mut batch = Batch::default();
                 if self.pending.is_empty() {
-                    if cursor.is_done() {
+                    if cursor.is_done() && self.pending.sorter.is_empty() {
                         return Ok(None);
                     }
                     if let ScanRole::Driving(slice) = &plan.role
@@ -474,7 +477,7 @@ impl PendingLookups {
     }
 
     /// Reads the next secondary index entries and collects their row keys. If the order is free, it
-    /// sorts as many as fit in memory, like PostgreSQL's bitmap scan.
+    /// sorts them, like PostgreSQL's bitmap scan.
     async fn scan(
         &mut self,
         cx: &mut Context<'_>,
@@ -487,15 +490,18 @@ impl PendingLookups {
         if !self.sorts {
             return self.add_keys(cx, cursor, plan, (wanted as usize).min(LOOKUP_ROWS)).await;
         }
-        let (mut bytes, max_bytes) = (0, cx.memory.optional_sort_limit());
-        while bytes <= max_bytes && !cursor.is_done() {
+        let is_collecting = self.sorter.is_empty();
+        while is_collecting && !cursor.is_done() && (self.sorter.is_empty() || self.sorter.make_room(cx)) {
             cx.check_cancel()?;
-            let before = self.keys.len();
-            self.add_keys(cx, cursor, plan, before + SCAN_ROWS).await?;
-            bytes += self.keys[before..].iter().map(|key| key.len() + size_of::<Bytes>()).sum::<usize>();
+            let wanted = self.keys.len() + tunable!(SCAN_ROWS);
+            self.add_keys(cx, cursor, plan, wanted).await?;
+            // A statement with few rows keeps the order of the index.
+            if !self.sorter.is_empty() || self.keys.len() as u64 >= cx.txn.db.bulk_threshold_rows() {
+                self.keys.drain(..).for_each(|key| self.sorter.push(&key, false));
+            }
         }
-        if self.keys.len() as u64 >= cx.txn.db.bulk_threshold_rows() {
-            self.keys.sort_unstable();
+        if !self.sorter.is_empty() {
+            self.keys.extend(self.sorter.pop()?.into_iter().map(|(key, _)| key));
         }
         Ok(())
     }

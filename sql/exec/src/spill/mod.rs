@@ -9,8 +9,10 @@
 //! of its previous process.
 
 mod buffer;
+pub mod entry_runs;
 mod file;
 mod format;
+pub(crate) mod optional_sort;
 mod partition;
 mod run;
 

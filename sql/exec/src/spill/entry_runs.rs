@@ -9,20 +9,23 @@ use std::collections::{BinaryHeap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_sql_exec::spill::TempFile;
 use cairn_sql_types::Result;
 
+use super::TempFile;
+
 /// Size of the blocks in which runs are written and read.
-pub(super) const BLOCK_BYTES: usize = 64 << 10;
+pub const BLOCK_BYTES: usize = 64 << 10;
 
 /// The lengths of the key and the value, as [`cairn_kv::effects::BulkLoad::pack`] writes them.
 const HEADER_BYTES: usize = 8;
 
-/// Sorted runs in a temporary file. No key occurs twice.
-pub(super) struct SpilledRuns {
+/// Sorted runs in a temporary file. Equal keys are merged in any order.
+pub struct SpilledRuns {
     file: Arc<TempFile>,
     /// The runs that have entries left, with the smallest key first.
     runs: BinaryHeap<Reverse<RunCursor>>,
+    /// The offsets and lengths of the blocks of all runs.
+    blocks: Vec<(u64, usize)>,
 }
 
 struct RunCursor {
@@ -35,7 +38,7 @@ struct RunCursor {
 
 impl SpilledRuns {
     pub fn new(file: Arc<TempFile>) -> SpilledRuns {
-        SpilledRuns { file, runs: BinaryHeap::new() }
+        SpilledRuns { file, runs: BinaryHeap::new(), blocks: Vec::new() }
     }
 
     /// Writes a run, given as blocks of packed entries.
@@ -43,10 +46,20 @@ impl SpilledRuns {
         let write = |block: Bytes| Ok((self.file.append(&block)?, block.len()));
         let remaining = blocks.map(|block| write(block?)).collect::<Result<_>>()?;
         let mut run = RunCursor { block: Vec::new(), offset: 0, remaining };
+        self.blocks.extend(run.remaining.iter().copied());
         if run.read_block(&self.file)? {
             self.runs.push(Reverse(run));
         }
         Ok(())
+    }
+
+    /// Reads all blocks again, including the entries that have been removed.
+    pub(crate) fn for_each_block(&self, visit: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
+        self.blocks.iter().try_for_each(|(offset, len)| {
+            let mut block = vec![0; *len];
+            self.file.read(*offset, &mut block)?;
+            visit(&block)
+        })
     }
 
     /// Returns the memory in use, in bytes.
@@ -72,6 +85,17 @@ impl SpilledRuns {
         }
         Ok((!packed.is_empty()).then(|| packed.into()))
     }
+}
+
+/// Returns the keys and values of packed entries.
+pub(crate) fn unpack(mut packed: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    std::iter::from_fn(move || {
+        let (&[a, b, c, d, e, f, g, h], rest) = packed.split_first_chunk::<HEADER_BYTES>()?;
+        let (key, rest) = rest.split_at(u32::from_le_bytes([a, b, c, d]) as usize);
+        let (value, rest) = rest.split_at(u32::from_le_bytes([e, f, g, h]) as usize);
+        packed = rest;
+        Some((key, value))
+    })
 }
 
 impl RunCursor {
