@@ -44,16 +44,16 @@ class Node:
     there is no HTTP. Without a path in `log`, the node writes warnings to standard error.
     """
 
-    def __init__(self, binary, store, options=(), port=None, log=None):
+    def __init__(self, binary, store, options=(), port=None, log=None, host="127.0.0.1"):
         self.binary, self.store, self.options, self.log = binary, pathlib.Path(store), list(options), log
-        self.name, self.port = self.store.name, port or free_port()
-        self.rpc = f"127.0.0.1:{port + 1 if port else free_port()}"
-        self.http = f"127.0.0.1:{port + 2}" if port else "none"
+        self.name, self.host, self.port = self.store.name, host, port or free_port()
+        self.rpc = f"{host}:{port + 1 if port else free_port()}"
+        self.http = f"{host}:{port + 2}" if port else "none"
         self.process = self.number = self.cache_mib = None
 
     def launch(self, join=(), options=(), **popen):
         """Starts the process without waiting for it. `join` has nodes; `popen` is for Popen."""
-        command = [self.binary, "start", "--store", self.store, "--sql-addr", f"127.0.0.1:{self.port}"]
+        command = [self.binary, "start", "--store", self.store, "--sql-addr", f"{self.host}:{self.port}"]
         command += ["--rpc-addr", self.rpc, "--http-addr", self.http, *self.options, *options]
         command += ["--join", ",".join(node.rpc for node in join)] if join else []
         command += ["--cache-size", f"{self.cache_mib}MiB"] if self.cache_mib else []

@@ -13,6 +13,7 @@ Cases (scaling/NAME.sql is the pgbench script; prepared statements, default isol
     insert         a bigserial key and a secondary index
     ledger         a transaction within one tenant and one table, which can be placed perfectly by hand
     tenant         the same over two tables and an index, with foreign keys and a shared lookup table
+    schema         the same with a schema per tenant and a serial key; every cluster has --schemas
   Any node serves any tenant, as behind a load balancer. With the suffix -affinity, all clients of a
   tenant use one node: the one that has its lease if placement is manual or declared.
     tpcc           tpcc.lua on small warehouses, each with one client, which has affinity likewise
@@ -21,7 +22,7 @@ Clusters
     3              the reference, which is always measured and must have exactly one shard
     9              automatic placement, after --warmup seconds of load if there are over 3 nodes
     9:manual       tables and indexes are split into one shard per node, and leases are moved by hand
-    9:declared     placed by create_distributed_table and create_reference_table
+    9:declared     placed by create_distributed_table and create_reference_table, or by distributed schemas
 
 Columns (medians of the runs, except that errors and moves are totals)
     done           completed transactions, as a share of those offered; distrust a row far below 100%
@@ -96,7 +97,7 @@ class Workload:
         """Returns the command for the clients of a node. They log to the files `client.*`."""
         name, _, affinity = case.partition("-")
         port, keys = cluster.ports[node], cluster.homes[node]
-        choice = f"\\set key random(1, {self.keys * cluster.size})\n"
+        choice = f"\\set key random(1, {sum(map(len, cluster.homes))})\n"
         if affinity:
             arms = " ".join(f"WHEN :pick = {n} THEN {key}" for n, key in enumerate(keys, 1))
             choice = f"\\set pick random(1, {len(keys)})\n\\set key CASE {arms} END\n"
@@ -107,6 +108,47 @@ class Workload:
 
     def is_consistent(self, cluster):
         return cluster.sql(self.check) == [(True,)]
+
+
+class Schemas(Workload):
+    """A schema per tenant. `keys` is their number in the whole cluster."""
+
+    LOGGED_VALUES = 32  # that a sequence logs at a time
+    PER_TRANSACTION = 25
+    SETTLE_SECONDS = 30  # until the allocator has forgotten the load of the schema changes
+
+    def load(self, cluster):
+        if cluster.placement == "manual":
+            sys.exit("schemas have no manual placement")
+        keys, is_declared = range(1, self.keys + 1), cluster.placement == "declared"
+        cluster.sql("CREATE TABLE products (id int PRIMARY KEY, price int)")
+        cluster.sql("INSERT INTO products SELECT p, p FROM generate_series(1, 1000) p")
+        self.in_each(cluster, f"SET citus.enable_schema_based_sharding = {is_declared}; {self.schema}")
+        cluster.sql("ANALYZE")
+        homes = [keys[n :: cluster.size] for n in range(cluster.size)]
+        if is_declared:
+            time.sleep(self.SETTLE_SECONDS)
+            cluster.sql("SELECT rebalance_table_shards()")
+            ports = dict(cluster.sql("SELECT table_name::text, nodeport FROM citus_shards"))
+            homes = [[key for key in keys if ports[f"tenant{key}.orders"] == port] for port in cluster.ports]
+            print(f"{cluster.name}: schemas by leaseholder:", *map(len, homes), flush=True)
+            if not all(homes):
+                sys.exit(f"{cluster.name}: a node has no lease after rebalance_table_shards()")
+        # A run uses each sequence only a few times. As after a long one, they are at all stages
+        # between two writes.
+        for port, own in zip(cluster.ports, homes):
+            calls = (f"SELECT nextval('tenant{key}.orders_id_seq');" * (1 + key % self.LOGGED_VALUES) for key in own)
+            cluster.sql("".join(calls), port)
+        return homes
+
+    def in_each(self, cluster, sql):
+        for first in range(1, self.keys + 1, self.PER_TRANSACTION):
+            keys = range(first, min(first + self.PER_TRANSACTION, self.keys + 1))
+            cluster.sql(";".join(f"SET search_path = tenant{key}, public; {sql.format(key=key)}" for key in keys))
+
+    def is_consistent(self, cluster):
+        with psycopg.connect(dsn(cluster.ports[0]), autocommit=True) as connection:
+            return all(connection.execute(self.check.format(key=n + 1)).fetchone()[0] for n in range(self.keys))
 
 
 class Tpcc(Workload):
@@ -197,6 +239,20 @@ WORKLOADS = {
         reference_tables=("products",),
         check="SELECT (SELECT sum(spent) FROM customers) = (SELECT sum(amount) FROM orders)",
     ),
+    "schema": Schemas(
+        rate=12,
+        keys=500,
+        schema="""CREATE SCHEMA tenant{key};
+            CREATE TABLE customers (id int PRIMARY KEY, spent int);
+            CREATE TABLE orders (id bigserial PRIMARY KEY, customer int REFERENCES customers,
+                product int REFERENCES products, amount int);
+            CREATE INDEX ON orders (customer);
+            INSERT INTO customers SELECT c, 1 FROM generate_series(1, 10) c;
+            INSERT INTO orders SELECT -id, id, 1, 1 FROM customers""",
+        split=[],
+        distributed={},
+        check="SELECT (SELECT sum(spent) FROM tenant{key}.customers) = (SELECT sum(amount) FROM tenant{key}.orders)",
+    ),
     "tpcc": Tpcc(
         rate=8,
         keys=CLIENTS_PER_NODE,
@@ -206,7 +262,7 @@ WORKLOADS = {
         reference_tables=("tpcc.item",),
     ),
 }
-CASES = ["read", "update", "insert", "ledger", "ledger-affinity", "tenant", "tenant-affinity", "tpcc"]
+CASES = ["read", "update", "insert", "ledger", "ledger-affinity", "tenant", "tenant-affinity", "schema", "schema-affinity", "tpcc"]
 
 
 class Cluster(launcher.Cluster):
@@ -465,6 +521,7 @@ def main():
     parser.add_argument("--cases", nargs="+", choices=CASES, default=CASES)
     parser.add_argument("--clusters", nargs="+", default=["3", "1", "9"], help="of up to 16 nodes")
     parser.add_argument("--load", type=float, default=1, help="scales the rates; automatic splits need 1")
+    parser.add_argument("--schemas", type=int, default=WORKLOADS["schema"].keys, help="in the case of that name")
     parser.add_argument("--warmup", type=int, default=180, help="seconds")
     parser.add_argument("--seconds", type=int, default=20, help="of one run")
     parser.add_argument("--runs", type=int, default=1, help="measurements on the same clusters")
@@ -475,6 +532,7 @@ def main():
     args = parser.parse_args()
     args.clusters = list(dict.fromkeys([REFERENCE, *args.clusters]))
     args.metadata = {"seconds": args.seconds, "load": args.load}
+    WORKLOADS["schema"].keys = args.schemas
     for workload in WORKLOADS.values():
         workload.rate *= args.load
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop the nodes

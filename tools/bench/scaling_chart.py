@@ -12,6 +12,8 @@ CASES = {
     "ledger-affinity": "Ledger, with affinity",
     "tenant": "Tenant",
     "tenant-affinity": "Tenant, with affinity",
+    "schema": "Schema per tenant",
+    "schema-affinity": "Schema, with affinity",
     "tpcc": "TPC-C (derived)",
 }
 # The clusters in the chart, and their colors. The detailed table has all clusters.

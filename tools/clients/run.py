@@ -8,7 +8,7 @@ With --cluster, each test gets a new cluster of three nodes, and connects to one
 Each test is a file in this directory that takes the node's port. .ci/clients installs the packages
 from PyPI and npm, and .ci/postgresql the server. The others come from Debian, and a missing one
 fails its test:
-apt install gdal-bin golang-github-jackc-pgx-v4-dev golang-github-jinzhu-gorm-dev golang-go
+apt install gdal-bin golang-github-jackc-pgx-v4-dev golang-github-jinzhu-gorm-dev golang-go haproxy
 libdbd-pg-perl libhibernate3-java libjavassist-java libpostgresql-jdbc-java libpq-dev libslf4j-java
 odbc-postgresql pgbouncer pgcopydb php-cli php-doctrine-dbal php-pgsql postgresql ruby-activerecord ruby-pg
 ruby-sequel sqitch
@@ -75,6 +75,7 @@ def main():
         packages = "vector" if name in VECTOR_CLIENTS else "tools" if name in TOOL_CLIENTS else "all"
         clients = install("clients", "streams" if name in STREAM_CLIENTS else "data" if name in DATA_CLIENTS else packages)
         environment = os.environ | {
+            "CAIRN_BINARY": binary,
             "CAIRN_CLIENTS": clients,
             "PG_BIN": install("postgresql", "install"),
             "NODE_PATH": f"{clients}/node/node_modules",
