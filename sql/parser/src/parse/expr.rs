@@ -481,7 +481,11 @@ impl Parser<'_> {
                 let text = self.string()?;
                 self.node(position, ExprKind::Literal(Literal::String(text)))
             }
-            TokenKind::BitString => self.literal(Literal::Bits(self.text().replace('\'', ""))),
+            TokenKind::BitString => {
+                let (base, digits) = self.text().split_at(1);
+                let bits = format!("{base}{}", lex::unquote(digits, '\''));
+                self.literal(Literal::Bits(bits))
+            }
             TokenKind::Param => {
                 let number = self.text()[1..].parse::<usize>().unwrap_or(usize::MAX);
                 if number > 65_535 {

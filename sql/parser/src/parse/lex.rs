@@ -221,11 +221,18 @@ fn quoted_end(sql: &str, start: usize, open: usize, quote: u8, escapes: bool) ->
 }
 
 /// Returns the offset of the quote that continues a string constant. It must follow whitespace that
-/// contains a newline.
-fn continuation(bytes: &[u8], pos: usize) -> Option<usize> {
-    let blank = count_while(&bytes[pos..], |b| matches!(b, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c));
-    let newline = bytes[pos..pos + blank].iter().any(|b| matches!(b, b'\n' | b'\r'));
-    (newline && bytes.get(pos + blank) == Some(&b'\'')).then_some(pos + blank)
+/// contains a newline, and that may have `--` comments.
+fn continuation(bytes: &[u8], mut pos: usize) -> Option<usize> {
+    let mut has_newline = false;
+    loop {
+        match &bytes[pos..] {
+            [b'\n' | b'\r', ..] => (pos, has_newline) = (pos + 1, true),
+            [b' ' | b'\t' | 0x0b | 0x0c, ..] => pos += 1,
+            [b'-', b'-', ..] => pos += count_while(&bytes[pos..], |b| b != b'\n' && b != b'\r'),
+            [b'\'', ..] if has_newline => return Some(pos),
+            _ => return None,
+        }
+    }
 }
 
 /// Returns the base that a leading `0x`, `0o` or `0b` selects.
@@ -369,7 +376,7 @@ fn truncate_identifier(mut name: String) -> String {
 }
 
 /// Removes the outer quotes, collapses doubled quotes, and joins continued string segments.
-fn unquote(text: &str, quote: char) -> Cow<'_, str> {
+pub(super) fn unquote(text: &str, quote: char) -> Cow<'_, str> {
     let inner = &text[1..text.len() - 1];
     if !inner.contains(quote) {
         return Cow::Borrowed(inner);
@@ -383,7 +390,8 @@ fn unquote(text: &str, quote: char) -> Cow<'_, str> {
             out.push(quote);
             rest = tail;
         } else {
-            let next_quote = after.find(quote).expect("continued string has an opening quote");
+            let next_quote =
+                continuation(after.as_bytes(), 0).expect("continued string has an opening quote");
             rest = &after[next_quote + 1..];
         }
     }
@@ -404,7 +412,7 @@ fn escape_value(sql: &str, token: Token) -> Result<String> {
                 i += 2;
             }
             b'\'' => {
-                let next_quote = bytes[i + 1..].iter().position(|&b| b == b'\'');
+                let next_quote = continuation(&bytes[i + 1..], 0);
                 i += 2 + next_quote.expect("continued string has an opening quote");
             }
             b'\\' => {
