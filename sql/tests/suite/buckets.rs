@@ -1,6 +1,9 @@
 //! What statements on distributed tables and schemas cost, in requests and log entries, and the
 //! declarations that lead to each layout.
 
+use std::sync::Arc;
+
+use cairn_kv::probe::{self, Event, Probe};
 use cairn_sql::session::SqlNode;
 use cairn_sql_catalog::rowenc::bucket::BUCKET_BYTES;
 use cairn_sql_catalog::system::NodeEntry;
@@ -104,6 +107,50 @@ fn a_search_of_all_buckets_takes_few_requests() {
             costly.extend((sent[1] > 8).then_some((sql, sent)));
         }
         assert!(costly.is_empty(), "{costly:?}");
+    });
+}
+
+/// Injects the bug that the safeguard of this name prevents.
+struct InjectedBug(&'static str);
+
+impl Probe for InjectedBug {
+    fn observe(&self, _: Event<'_>) {}
+
+    fn limit(&self, _: &'static str) -> Option<u64> {
+        None
+    }
+
+    fn is_disabled(&self, name: &'static str, _: bool) -> bool {
+        name == self.0
+    }
+
+    fn should_fail(&self, _: &'static str) -> bool {
+        false
+    }
+}
+
+#[test]
+fn injected_bugs_in_pruning_lose_rows() {
+    let schema = "CREATE TABLE t (org int, n int, PRIMARY KEY (org, n)) WITH (distribution_column = org);
+        CREATE INDEX ON t (n); CREATE TABLE u (org int) WITH (distribution_column = org);
+        INSERT INTO t SELECT g % 3, g FROM generate_series(1, 300) g; INSERT INTO u VALUES (0), (1), (2);
+        SET enable_seqscan = off; SET enable_sort = off";
+    with_gateway(schema, async |_, mut client| {
+        for (bug, query, rows) in [
+            ("prune_to_first_bucket", "SELECT * FROM u WHERE org IN (1, 2)", 2),
+            ("prune_range", "SELECT * FROM t WHERE org BETWEEN 1 AND 2", 200),
+            (
+                "truncate_short_span",
+                "SELECT n FROM u, LATERAL (SELECT n FROM t WHERE n > u.org ORDER BY n LIMIT 200) s",
+                600,
+            ),
+        ] {
+            probe::install(Some(Arc::new(InjectedBug(bug))));
+            let found = client.sql(query).await;
+            probe::install(None);
+            assert!(found.len() < rows, "{bug}");
+            assert_eq!(client.sql(query).await.len(), rows, "{query}");
+        }
     });
 }
 

@@ -127,7 +127,7 @@ impl AccessPlan {
         let search = interrupt::catch(|| Ok(TermSearch::new(&value, program.ty().kind, *strategy)))?;
         let index = &layout.indexes[self.index];
         let mut ranges = term_ranges(&key::index_prefix(index.id), *column, &search);
-        self.move_to_buckets(&mut ranges, index, eval, &[])?;
+        self.move_to_buckets(&mut ranges, index, eval, &[]);
         let spans = ranges.into_iter().map(|(start, end)| Span { start: start.into(), end: end.into() });
         Ok((search, spans.collect()))
     }
@@ -222,7 +222,7 @@ impl AccessPlan {
         {
             *end = key::rows_end(index.id).to_vec();
         }
-        self.move_to_buckets(&mut ranges, index, eval, row)?;
+        self.move_to_buckets(&mut ranges, index, eval, row);
         spans::join_adjacent(&mut ranges);
         Ok(ranges.into_iter().map(|(start, end)| Span { start: start.into(), end: end.into() }).collect())
     }
@@ -250,20 +250,22 @@ impl AccessPlan {
         index: &IndexLayout,
         eval: &EvalContext,
         row: &[Datum],
-    ) -> Result<()> {
+    ) {
         if !index.storage().is_bucketed {
-            return Ok(());
+            return;
         }
         let buckets = self.buckets(index, eval, row);
-        let otherwise = buckets.first_bytes().next().filter(|_| buckets.count() == 1).unwrap_or(DATA);
+        let has_several = cairn_kv::safeguard!(prune_to_first_bucket, buckets.count() > 1);
+        let otherwise = buckets.first_bytes().next().filter(|_| !has_several).unwrap_or(DATA);
         for (start, end) in ranges {
             let len = index.set_bucket(start);
             end[0] = start[0];
-            if len.is_none_or(|len| *end > encoding::prefix_end(&start[..len])) {
+            if len.is_none_or(|len| {
+                cairn_kv::safeguard!(prune_range, *end > encoding::prefix_end(&start[..len]))
+            }) {
                 (start[0], end[0]) = (otherwise, otherwise);
             }
         }
-        Ok(())
     }
 
     /// Like [`AccessPlan::spans`], for keys that consist of `prefix` followed by `columns`.

@@ -115,7 +115,7 @@ impl Leaseholder {
                 }
                 results[at] = Some(ScanResponse {
                     rows,
-                    resume: prefix.resume,
+                    resume: prefix.resume.filter(|_| cairn_kv::safeguard!(truncate_short_span, true)),
                     read_ts: read_ts.0,
                     applied: Vec::new(),
                 });
