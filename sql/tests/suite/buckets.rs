@@ -11,7 +11,7 @@ use cairn_txn::DbConfig;
 use cairn_txn::cluster_version::BUCKET_LAYOUTS;
 
 use crate::cluster::{Cluster, NODES, id};
-use crate::distribution::{cluster, connect, log_entries};
+use crate::distribution::{cluster, configured_cluster, connect, log_entries};
 use crate::nodes::{Client, config, with_node};
 use crate::world::World;
 
@@ -34,7 +34,10 @@ const BLOG: &str = "
 /// Runs `schema`, and then a test at node 0. Node 1 leads only the second bucket shard, and node 2
 /// all other shards.
 fn with_gateway(schema: &str, test: impl AsyncFnOnce(&Cluster, Client)) {
-    let cluster = cluster(0);
+    with_gateway_in(cluster(0), schema, test);
+}
+
+fn with_gateway_in(cluster: Cluster, schema: &str, test: impl AsyncFnOnce(&Cluster, Client)) {
     cluster.run(async {
         cluster.start_all().await;
         let mut client = connect(&cluster, 0, 1).await;
@@ -88,6 +91,23 @@ fn a_statement_for_one_tenant_uses_one_shard() {
         assert!(spread.is_empty(), "{spread:?}");
         let insert = "RESET ROLE; INSERT INTO post VALUES (0, 1, 0, 0, '{1,2}', '[1,1]')";
         assert_eq!(log_entries(cluster, &mut client, &[insert.to_owned()]).await, 1);
+    });
+}
+
+#[test]
+fn a_query_with_a_shared_table_is_shipped_to_its_tenant() {
+    let schema = "CREATE TABLE shared (id int PRIMARY KEY); INSERT INTO shared VALUES (1);
+        CREATE TABLE t (org int, n int, id int) PARTITION BY LIST (n) WITH (distribution_column = org);
+        CREATE TABLE t0 PARTITION OF t DEFAULT; CREATE TABLE t1 PARTITION OF t FOR VALUES IN (1);
+        CREATE TABLE t2 PARTITION OF t FOR VALUES IN (2); INSERT INTO t VALUES (1, 0, 1), (1, 1, 1), (1, 2, 1)";
+    let config = DbConfig { shipping: cairn_txn::ShippingMode::Auto, ..config() };
+    with_gateway_in(configured_cluster(0, config), schema, async |cluster, mut client| {
+        let query = "SELECT count(*) FROM shared JOIN t USING (id) WHERE id = 1 AND org = 1";
+        // A node accepts statements only while its SQL layer is open.
+        let _others = [connect(cluster, 1, 2).await, connect(cluster, 2, 3).await];
+        assert_eq!(client.sql(query).await, ["3"]);
+        let plan = client.sql(&format!("EXPLAIN ANALYZE {query}")).await.join("\n");
+        assert!(plan.contains(&format!("Executed On: node {} (leaseholder)", id(1))), "{plan}");
     });
 }
 

@@ -117,10 +117,14 @@ const STATEMENTS: &[&str] = &[
 ];
 
 pub fn cluster(seed: u64) -> Cluster {
+    configured_cluster(seed, config())
+}
+
+pub fn configured_cluster(seed: u64, base: DbConfig) -> Cluster {
     let user_data_start = Some(Bytes::copy_from_slice(&key::index_prefix(large_object::storage_index_id(0))));
     // Garbage collection would write log entries of its own.
     let (tombstone_lag_micros, marker_lag_micros) = (600_000_000, 600_000_000);
-    let (buckets, base) = (BUCKET_BYTES, config());
+    let buckets = BUCKET_BYTES;
     Cluster::new(seed, DbConfig { user_data_start, buckets, tombstone_lag_micros, marker_lag_micros, ..base })
 }
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use cairn_raft::{Ranges, ShardId};
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::inheritance_tree::{InheritanceTree, PartitionNode, Partitions};
-use cairn_sql_catalog::rowenc::bucket::BucketRule;
+use cairn_sql_catalog::rowenc::bucket::{BUCKET_BYTES, BucketRule};
 use cairn_sql_catalog::rowenc::key;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::func::{Comparison, Volatility};
@@ -51,6 +51,7 @@ pub struct FootprintPlan {
     /// writes. `None` if it may read anything.
     others: Option<Vec<Span>>,
     is_restartable: bool,
+    writes: bool,
     /// The accesses to partitions in tablespaces, of which the parameters select some.
     pruned: Vec<(PruningPlan, Vec<FootprintPlan>)>,
 }
@@ -81,6 +82,7 @@ impl FootprintPlan {
             appended: None,
             pruned: Vec::new(),
             others: (!reads_anything && !executable.may_leak()).then(Vec::new),
+            writes: executable.writes,
             is_restartable: !reads_anything
                 && !plan.reads_with_side_effects
                 && plan.root.cost <= MAX_RESTART_COST,
@@ -237,12 +239,14 @@ impl Footprint<'_> {
     pub fn routing_key(&self, db: &Db) -> Option<Bytes> {
         let ranges = &db.store().cached_ranges();
         let common_len = |(start, end): &Span| start.iter().zip(end).take_while(|(a, b)| a == b).count();
+        // A query runs best beside its tenant's rows, where nodes keep copies of shared tables.
+        let is_tenants = |(start, end): &Span| {
+            !self.plan.writes && BUCKET_BYTES.contains(&start[0]) && start.first() == end.first()
+        };
         // Of equally narrow spans, take the first.
-        let narrowest = self
-            .spans
-            .iter()
-            .rev()
-            .max_by_key(|span| (!db.has_read_lease(&span.0), !db.is_distant(&span.0), common_len(span)));
+        let narrowest = self.spans.iter().rev().max_by_key(|span| {
+            (!db.has_read_lease(&span.0), !db.is_distant(&span.0), is_tenants(span), common_len(span))
+        });
         let key = narrowest.or(self.probed.first()).map(|(start, _)| start);
         let Some(target) = &self.plan.appended else { return key.cloned() };
         let is_near_target =
