@@ -72,8 +72,7 @@ impl SpanReader {
     ) -> Result<SpanReader, TxnError> {
         let is_bulk = source.engine().is_bulk_span(&scan.start, &scan.end)?;
         let mode = if is_bulk { ScanMode::Bulk } else { ScanMode::Forward };
-        let pin = source.snapshot_registry().pin_at(read_ts);
-        let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?;
+        let pin = source.snapshot_registry().pin_at(read_ts)?;
         Ok(SpanReader { source, read_ts, mode, pin: Some(pin), cancel, client })
     }
 

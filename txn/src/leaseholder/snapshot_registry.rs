@@ -8,6 +8,8 @@ use std::time::Duration;
 use cairn_kv::Timestamp;
 use parking_lot::Mutex;
 
+use crate::TxnError;
+
 /// How long a leaseholder may be unaware of a snapshot used at another shard: twice the age at
 /// which a gateway reports it ([`crate::gateway::snapshots`]), plus a margin for clock offset and a
 /// resent heartbeat.
@@ -48,10 +50,14 @@ impl SnapshotRegistry {
         Some((inner.insert(ts), ts))
     }
 
-    /// Pins a past timestamp. If it is below the GC threshold, returns the threshold as the error.
-    pub fn pin_at(&self, ts: Timestamp) -> Result<SnapshotPin, Timestamp> {
+    /// Pins a past timestamp. Fails if it is below the GC threshold.
+    pub fn pin_at(&self, ts: Timestamp) -> Result<SnapshotPin, TxnError> {
         let mut inner = self.inner.lock();
-        if ts < inner.gc_threshold { Err(inner.gc_threshold) } else { Ok(inner.insert(ts)) }
+        if ts < inner.gc_threshold {
+            Err(TxnError::SnapshotTooOld { read_ts: ts, threshold: inner.gc_threshold })
+        } else {
+            Ok(inner.insert(ts))
+        }
     }
 
     pub fn timestamp_of(&self, pin: &SnapshotPin) -> Timestamp {
@@ -184,7 +190,10 @@ mod tests {
         assert_eq!(ts, Timestamp(10));
         let (_new, _) = registry.pin_new(|| Some(Timestamp(20))).expect("drawn");
         assert_eq!(registry.raise_gc_threshold(Timestamp(15)), Timestamp(10));
-        assert_eq!(registry.pin_at(Timestamp(9)), Err(Timestamp(10)));
+        assert!(matches!(
+            registry.pin_at(Timestamp(9)),
+            Err(TxnError::SnapshotTooOld { threshold: Timestamp(10), .. })
+        ));
         assert!(!registry.is_idle());
         registry.unpin(old);
         assert_eq!(registry.raise_gc_threshold(Timestamp(15)), Timestamp(15));

@@ -35,6 +35,9 @@ const MAX_CLAIM_BYTES: usize = 1 << 20;
 /// has made it fail. It must route again each time, and be repeatable after a failure for which
 /// `$may_repeat` holds. The same applies after a catalog change that leaves its plan valid.
 macro_rules! following_moves {
+    ($txn:ident, async { $($body:tt)* }) => {
+        $crate::txn::moves::following_moves!($txn, async { $($body)* }.await, true)
+    };
     ($txn:ident, $operation:expr) => {
         $crate::txn::moves::following_moves!($txn, $operation, true)
     };
@@ -42,7 +45,8 @@ macro_rules! following_moves {
         let mut attempts = $crate::txn::moves::Attempts::default();
         loop {
             let followed = $txn.moves.count;
-            match $operation {
+            let outcome: Result<_, $crate::TxnError> = $operation;
+            match outcome {
                 Err(error) if $crate::txn::moves::is_move(&error) && $may_repeat => {
                     if let Err(error) = $txn.follow_moves().await {
                         break Err(error);
@@ -271,9 +275,7 @@ impl Txn {
         let (Some(read_ts), state) = (pinned, &mut self.participants[handle]) else { return Ok(handle) };
         let registry = state.participant.snapshot_registry();
         if state.pin.as_ref().is_none_or(|pin| registry.timestamp_of(pin) > read_ts) {
-            let pin = registry
-                .pin_at(read_ts)
-                .map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?;
+            let pin = registry.pin_at(read_ts)?;
             state.pin.replace(pin).into_iter().for_each(|pin| registry.unpin(pin));
         }
         Ok(handle)

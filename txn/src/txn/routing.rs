@@ -90,9 +90,7 @@ impl Txn {
         if self.participants[handle].pin.is_none() && !self.snapshot.is_pending() && !self.options.is_unpinned
         {
             let read_ts = self.snapshot.read_ts();
-            let pin = self.snapshot_registry(handle).pin_at(read_ts);
-            self.participants[handle].pin =
-                Some(pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?);
+            self.participants[handle].pin = Some(self.snapshot_registry(handle).pin_at(read_ts)?);
         }
         Ok(handle)
     }

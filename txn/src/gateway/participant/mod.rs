@@ -209,6 +209,46 @@ pub(crate) struct PrepareInput {
     pub(crate) vote: Option<VoteRequest>,
 }
 
+/// Defines the requests that both kinds of participant implement with the same arguments.
+macro_rules! requests {
+    ($($(#[$doc:meta])* fn $name:ident($($arg:ident: $type:ty),*) -> $output:ty;)*) => {
+        impl Participant {$(
+            $(#[$doc])*
+            pub(crate) async fn $name(
+                &mut self, ctx: &RequestContext<'_>, locks: &mut HeldLocks, $($arg: $type),*
+            ) -> Result<$output, TxnError> {
+                match self {
+                    Participant::Local(local) => local.$name(ctx, locks, $($arg),*).await,
+                    Participant::Remote(remote) => remote.$name(ctx, locks, $($arg),*).await,
+                }
+            }
+        )*}
+    };
+}
+
+requests! {
+    /// Locks those of `keys` that no other transaction holds, and returns their positions.
+    fn lock_skip_locked(keys: &[Bytes], request: SkipLockedParams) -> Vec<u32>;
+
+    /// Releases or downgrades locks. Unless `read_ts` is zero, the versions observed under them are
+    /// added to `reads`.
+    fn release_locks(released: &[LockRelease], read_ts: Timestamp, reads: &mut ReadSet) -> ();
+
+    /// Writes a batch of intents, ascending by key, and releases the in-memory locks that they make
+    /// redundant.
+    fn write_intents(part: &[(Bytes, BufferEntry)], points: &ReadPoints, conditions: IntentConditions) -> ();
+
+    /// Commits writes that fit in one Raft command, and returns the commit timestamp.
+    fn commit(reads: &mut ReadSet, writes: CommitWrites) -> Timestamp;
+
+    /// Commits a transaction whose writes are all intents.
+    fn commit_intents(reads: &mut ReadSet, read_ts: Timestamp) -> Timestamp;
+
+    /// Runs the prepare step of a multi-shard commit, and returns the lowest timestamp at which
+    /// this shard can commit. Returns `None` if it is blocked or rejects the proposed timestamp.
+    fn prepare(reads: &mut ReadSet, input: PrepareInput) -> Option<Timestamp>;
+}
+
 impl Participant {
     /// Creates a participant for the first shard.
     #[inline]
@@ -219,18 +259,14 @@ impl Participant {
     /// Creates a participant for the leaseholder at `target`.
     pub(crate) fn at(target: Target, db: &Db, options: &TxnOptions, txn_id: u64) -> Participant {
         let txn = db.txn_key(txn_id);
-        match target {
+        let client = match target {
             Target::Local(leaseholder) if options.is_resumable && !db.store().is_alone() => {
-                let client = Arc::clone(&db.shard(leaseholder.shard_id).client);
-                Participant::Remote(Box::new(RemoteParticipant::new(client, options, txn)))
+                Arc::clone(&db.shard(leaseholder.shard_id).client)
             }
-            Target::Local(leaseholder) => {
-                Participant::Local(LocalParticipant::new(leaseholder, txn, options))
-            }
-            Target::Remote(client) => {
-                Participant::Remote(Box::new(RemoteParticipant::new(client, options, txn)))
-            }
-        }
+            Target::Local(local) => return Participant::Local(LocalParticipant::new(local, txn, options)),
+            Target::Remote(client) => client,
+        };
+        Participant::Remote(Box::new(RemoteParticipant::new(client, options, txn)))
     }
 
     #[inline]
@@ -271,10 +307,7 @@ impl Participant {
 
     /// Returns whether the participant accepts no further requests.
     pub(crate) fn has_ended(&self) -> bool {
-        match self {
-            Participant::Local(local) => local.leaseholder.check_lease().is_err(),
-            Participant::Remote(remote) => remote.handle.has_ended(),
-        }
+        self.is_lost() || matches!(self, Participant::Remote(remote) if remote.handle.has_ended())
     }
 
     /// Returns how a handover names this participant, and the last request that it must reflect.
@@ -502,20 +535,6 @@ impl Participant {
         }
     }
 
-    /// Locks those of `keys` that no other transaction holds, and returns their positions.
-    pub(crate) async fn lock_skip_locked(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        locks: &mut HeldLocks,
-        keys: &[Bytes],
-        request: SkipLockedParams,
-    ) -> Result<Vec<u32>, TxnError> {
-        match self {
-            Participant::Local(local) => local.lock_skip_locked(ctx, locks, keys, request).await,
-            Participant::Remote(remote) => Box::pin(remote.lock_skip_locked(ctx, locks, keys, request)).await,
-        }
-    }
-
     /// Locks objects until the transaction ends.
     pub(crate) async fn lock_objects(
         &mut self,
@@ -576,24 +595,6 @@ impl Participant {
         }
     }
 
-    /// Releases or downgrades locks. Unless `read_ts` is zero, the versions observed under them are
-    /// added to `reads`.
-    pub(crate) async fn release_locks(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        locks: &mut HeldLocks,
-        released: &[LockRelease],
-        read_ts: Timestamp,
-        reads: &mut ReadSet,
-    ) -> Result<(), TxnError> {
-        match self {
-            Participant::Local(local) => local.release_locks(ctx, locks, released, read_ts, reads).await,
-            Participant::Remote(remote) => {
-                Box::pin(remote.release_locks(ctx, locks, released, read_ts, reads)).await
-            }
-        }
-    }
-
     /// Checks that `reads`, made at the first timestamp, are unchanged at the second.
     pub(crate) async fn refresh<const N: usize>(
         &mut self,
@@ -616,24 +617,6 @@ impl Participant {
         Ok(())
     }
 
-    /// Writes a batch of intents, ascending by key, and releases the in-memory locks that they make
-    /// redundant.
-    pub(crate) async fn write_intents(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        locks: &mut HeldLocks,
-        part: &[(Bytes, BufferEntry)],
-        points: &ReadPoints,
-        conditions: IntentConditions,
-    ) -> Result<(), TxnError> {
-        match self {
-            Participant::Local(local) => local.write_intents(ctx, locks, part, points, conditions).await,
-            Participant::Remote(remote) => {
-                Box::pin(remote.write_intents(ctx, locks, part, points, conditions)).await
-            }
-        }
-    }
-
     /// Writes leading rows as intent blocks, and returns their number. Zero means that they need
     /// individual intents instead.
     pub(crate) async fn write_blocks(
@@ -646,49 +629,6 @@ impl Participant {
         match self {
             Participant::Local(local) => local.write_blocks(ctx, rows, conditions).await,
             Participant::Remote(remote) => Box::pin(remote.write_blocks(ctx, locks, rows, conditions)).await,
-        }
-    }
-
-    /// Commits writes that fit in one Raft command, and returns the commit timestamp.
-    pub(crate) async fn commit(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        locks: &mut HeldLocks,
-        reads: &mut ReadSet,
-        writes: CommitWrites,
-    ) -> Result<Timestamp, TxnError> {
-        match self {
-            Participant::Local(local) => local.commit(ctx, locks, reads, writes).await,
-            Participant::Remote(remote) => remote.commit(ctx, locks, reads, writes).await,
-        }
-    }
-
-    /// Commits a transaction whose writes are all intents.
-    pub(crate) async fn commit_intents(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        locks: &mut HeldLocks,
-        reads: &mut ReadSet,
-        read_ts: Timestamp,
-    ) -> Result<Timestamp, TxnError> {
-        match self {
-            Participant::Local(local) => local.commit_intents(ctx, locks, reads, read_ts).await,
-            Participant::Remote(remote) => Box::pin(remote.commit_intents(ctx, locks, reads, read_ts)).await,
-        }
-    }
-
-    /// Runs the prepare step of a multi-shard commit, and returns the lowest timestamp at which
-    /// this shard can commit. Returns `None` if it is blocked or rejects the proposed timestamp.
-    pub(crate) async fn prepare(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        locks: &mut HeldLocks,
-        reads: &mut ReadSet,
-        input: PrepareInput,
-    ) -> Result<Option<Timestamp>, TxnError> {
-        match self {
-            Participant::Local(local) => local.prepare(ctx, locks, reads, input).await,
-            Participant::Remote(remote) => remote.prepare(ctx, locks, reads, input).await,
         }
     }
 

@@ -550,6 +550,7 @@ impl RemoteParticipant {
         Ok(self.unconfirmed_locked(found, at, read_ts))
     }
 
+    #[boxed]
     pub(crate) async fn lock_skip_locked(
         &mut self,
         ctx: &RequestContext<'_>,
@@ -667,6 +668,7 @@ impl RemoteParticipant {
         Ok(Timestamp(found.read_ts))
     }
 
+    #[boxed]
     pub(crate) async fn release_locks(
         &mut self,
         ctx: &RequestContext<'_>,
@@ -778,6 +780,7 @@ impl RemoteParticipant {
         Ok(first)
     }
 
+    #[boxed]
     pub(crate) async fn write_intents(
         &mut self,
         ctx: &RequestContext<'_>,
@@ -890,6 +893,7 @@ impl RemoteParticipant {
         }
     }
 
+    #[boxed]
     pub(crate) async fn commit_intents(
         &mut self,
         ctx: &RequestContext<'_>,

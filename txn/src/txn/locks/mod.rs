@@ -118,12 +118,10 @@ impl Txn {
             return self.check_running();
         }
         let lock: Locking = lock.into();
-        following_moves!(self, self.lock_row_once(key, lock).await)
-    }
-
-    async fn lock_row_once(&mut self, key: &[u8], lock: Locking) -> Result<(), TxnError> {
-        self.check_running()?;
-        self.lock_hashed((key, KeyHash::of(key)), lock, LockKind::Row).await.map(drop)
+        following_moves!(self, async {
+            self.check_running()?;
+            self.lock_hashed((key, KeyHash::of(key)), lock, LockKind::Row).await.map(drop)
+        })
     }
 
     /// Like [`Txn::lock`], but returns false instead of waiting.
@@ -150,55 +148,52 @@ impl Txn {
         since: Option<Timestamp>,
     ) -> Result<Vec<usize>, TxnError> {
         assert!(since.is_none() || self.options.rechecks_rows(), "the other levels cannot use a changed row");
-        following_moves!(self, self.lock_skip_locked_once(keys, strength, limit, since).await)
-    }
-
-    async fn lock_skip_locked_once(
-        &mut self,
-        keys: &[Bytes],
-        strength: LockStrength,
-        limit: usize,
-        since: Option<Timestamp>,
-    ) -> Result<Vec<usize>, TxnError> {
-        /// Keys per request.
-        const BATCH_SIZE: usize = 256;
-        if keys.iter().all(|key| self.options.is_temporary(key)) {
-            return Ok((0..limit.min(keys.len())).collect());
-        }
-        self.check_writable()?;
-        // A row that this selects must not be released later as unused.
-        self.release_unused_locks().await?;
-        let seq = self.writes.seq();
-        let (mut found, mut at) = (Vec::new(), 0);
-        while at < keys.len() && limit > 0 {
-            self.check_running()?;
-            let handle = self.route_to_key(&keys[at])?;
-            let read_ts = self.snapshot(handle).await?.max(since.unwrap_or_default());
-            self.snapshot.note_read();
-            let handle = self.make_room_for_locks(handle).await?;
-            let keys = self.prefix_in_shard(&keys[at..keys.len().min(at + BATCH_SIZE)], handle.shard_id());
-            let remaining = u32::try_from(limit - found.len()).unwrap_or(u32::MAX);
-            let request = SkipLockedParams { strength, read_ts, limit: remaining, seq };
-            let TxnParts { participant, ctx, locks, .. } = self.parts(handle);
-            let mut some = participant.lock_skip_locked(&ctx, locks, keys, request).await?;
-            if strength == LockStrength::KEY_SHARE {
-                let chosen: Vec<Bytes> = some.iter().map(|at| keys[*at as usize].clone()).collect();
-                let exist = self.check_references(&chosen, Vec::new()).await?;
-                if since.is_none() {
-                    some =
-                        some.into_iter().zip(exist).filter_map(|(at, exists)| exists.then_some(at)).collect();
+        following_moves!(self, async {
+            /// Keys per request.
+            const BATCH_SIZE: usize = 256;
+            if keys.iter().all(|key| self.options.is_temporary(key)) {
+                return Ok((0..limit.min(keys.len())).collect());
+            }
+            self.check_writable()?;
+            // A row that this selects must not be released later as unused.
+            self.release_unused_locks().await?;
+            let seq = self.writes.seq();
+            let (mut found, mut at) = (Vec::new(), 0);
+            while at < keys.len() && limit > 0 {
+                self.check_running()?;
+                let handle = self.route_to_key(&keys[at])?;
+                let read_ts = self.snapshot(handle).await?.max(since.unwrap_or_default());
+                self.snapshot.note_read();
+                let handle = self.make_room_for_locks(handle).await?;
+                let keys =
+                    self.prefix_in_shard(&keys[at..keys.len().min(at + BATCH_SIZE)], handle.shard_id());
+                let remaining = u32::try_from(limit - found.len()).unwrap_or(u32::MAX);
+                let request = SkipLockedParams { strength, read_ts, limit: remaining, seq };
+                let TxnParts { participant, ctx, locks, .. } = self.parts(handle);
+                let mut some = participant.lock_skip_locked(&ctx, locks, keys, request).await?;
+                if strength == LockStrength::KEY_SHARE {
+                    let chosen: Vec<Bytes> = some.iter().map(|at| keys[*at as usize].clone()).collect();
+                    let exist = self.check_references(&chosen, Vec::new()).await?;
+                    if since.is_none() {
+                        some = some
+                            .into_iter()
+                            .zip(exist)
+                            .filter_map(|(at, exists)| exists.then_some(at))
+                            .collect();
+                    }
                 }
+                if since.is_some() && !some.iter().all(|at| self.is_observed_at_snapshot(&keys[*at as usize]))
+                {
+                    self.snapshot.note_later_read(read_ts);
+                }
+                found.extend(some.into_iter().map(|position| at + position as usize));
+                if found.len() >= limit {
+                    break;
+                }
+                at += keys.len();
             }
-            if since.is_some() && !some.iter().all(|at| self.is_observed_at_snapshot(&keys[*at as usize])) {
-                self.snapshot.note_later_read(read_ts);
-            }
-            found.extend(some.into_iter().map(|position| at + position as usize));
-            if found.len() >= limit {
-                break;
-            }
-            at += keys.len();
-        }
-        Ok(found)
+            Ok(found)
+        })
     }
 
     /// Reduces a lock to `retained` before the transaction ends. A row must not have been written
@@ -216,24 +211,17 @@ impl Txn {
         retained: StrengthSet,
         is_read: bool,
     ) -> Result<(), TxnError> {
-        following_moves!(self, self.release_lock_once(key, retained, is_read).await)
-    }
-
-    async fn release_lock_once(
-        &mut self,
-        key: &[u8],
-        retained: StrengthSet,
-        is_read: bool,
-    ) -> Result<(), TxnError> {
-        let (handle, hash) = (self.route_to_key(key)?, KeyHash::of(key));
-        let was_observed = match self.participants[handle].locks.find(key, hash) {
-            Some(lock) if lock.strengths() != retained => is_read && lock.observed.is_some(),
-            // A request that has failed may have been granted.
-            None if self.intents.is_none() && !self.options.is_temporary(key) => false,
-            _ => return Ok(()),
-        };
-        let key = Bytes::copy_from_slice(key);
-        self.release_locks(handle, &[LockRelease { key, hash, was_observed, retained }]).await
+        following_moves!(self, async {
+            let (handle, hash) = (self.route_to_key(key)?, KeyHash::of(key));
+            let was_observed = match self.participants[handle].locks.find(key, hash) {
+                Some(lock) if lock.strengths() != retained => is_read && lock.observed.is_some(),
+                // A request that has failed may have been granted.
+                None if self.intents.is_none() && !self.options.is_temporary(key) => false,
+                _ => return Ok(()),
+            };
+            let key = Bytes::copy_from_slice(key);
+            self.release_locks(handle, &[LockRelease { key, hash, was_observed, retained }]).await
+        })
     }
 
     /// Returns whether a leaseholder has lost this transaction's locks, for example through a lease
@@ -255,21 +243,19 @@ impl Txn {
     /// request to each remote leaseholder.
     #[boxed]
     pub async fn check_locks(&mut self, is_forced: bool) -> Result<(), TxnError> {
-        following_moves!(self, self.check_locks_once(is_forced).await)
-    }
-
-    async fn check_locks_once(&mut self, is_forced: bool) -> Result<(), TxnError> {
-        if self.has_lost_locks() {
-            return Err(leaseholder_changed());
-        }
-        let (ctx, participants) = self.all_participants();
-        for state in participants {
-            cairn_kv::safeguard!(
-                s45_check_locks_once,
-                state.participant.check_alive(&ctx, &mut state.locks, is_forced).await
-            )?;
-        }
-        Ok(())
+        following_moves!(self, async {
+            if self.has_lost_locks() {
+                return Err(leaseholder_changed());
+            }
+            let (ctx, participants) = self.all_participants();
+            for state in participants {
+                cairn_kv::safeguard!(
+                    s45_check_locks_once,
+                    state.participant.check_alive(&ctx, &mut state.locks, is_forced).await
+                )?;
+            }
+            Ok(())
+        })
     }
 
     /// Locks `key` at the shard that owns it, and returns that participant. If the caller needs the

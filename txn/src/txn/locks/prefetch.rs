@@ -140,30 +140,26 @@ impl Txn {
         &mut self,
         objects: Vec<(Bytes, LockStrength)>,
     ) -> Result<(), TxnError> {
-        following_moves!(self, self.prefetch_object_locks_once(objects.clone()).await)
-    }
-
-    async fn prefetch_object_locks_once(
-        &mut self,
-        objects: Vec<(Bytes, LockStrength)>,
-    ) -> Result<(), TxnError> {
-        let handle = self.last_used();
-        self.check_running()?;
-        let mut locks = Vec::new();
-        for (key, strength) in objects.into_iter().filter(|(key, _)| !self.options.is_temporary(key)) {
-            self.check_may_lock(strength, LockKind::Object)?;
-            if strength > LockStrength::RowExclusive
-                || self.shard_for_weak_lock(handle, &key, KeyHash::of(&key)) != handle.shard_id()
-            {
-                break;
+        following_moves!(self, async {
+            let objects = objects.clone();
+            let handle = self.last_used();
+            self.check_running()?;
+            let mut locks = Vec::new();
+            for (key, strength) in objects.into_iter().filter(|(key, _)| !self.options.is_temporary(key)) {
+                self.check_may_lock(strength, LockKind::Object)?;
+                if strength > LockStrength::RowExclusive
+                    || self.shard_for_weak_lock(handle, &key, KeyHash::of(&key)) != handle.shard_id()
+                {
+                    break;
+                }
+                locks.push((locks.len(), ExpectedLock { key, strength, kind: LockKind::Object }));
             }
-            locks.push((locks.len(), ExpectedLock { key, strength, kind: LockKind::Object }));
-        }
-        if locks.len() > 1 {
-            let (ctx, participants, _) = self.split(Some(handle), Read::PLAIN);
-            lock_batch(&mut participants[handle], &ctx, locks, ReadTime::New).await?;
-        }
-        Ok(())
+            if locks.len() > 1 {
+                let (ctx, participants, _) = self.split(Some(handle), Read::PLAIN);
+                lock_batch(&mut participants[handle], &ctx, locks, ReadTime::New).await?;
+            }
+            Ok(())
+        })
     }
 
     /// Takes those of the existence locks that need no waiting, at all their shards in parallel.

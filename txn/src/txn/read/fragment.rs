@@ -101,14 +101,12 @@ impl Txn {
     /// could move it, and so invalidate those that were sent before.
     #[boxed]
     pub async fn prepare_fragments(&mut self, keys: &[Bytes]) -> Result<(), TxnError> {
-        following_moves!(self, self.prepare_fragments_once(keys).await)
-    }
-
-    async fn prepare_fragments_once(&mut self, keys: &[Bytes]) -> Result<(), TxnError> {
-        let mut shard_ids: Vec<ShardId> = keys.iter().map(|key| self.shard_of(key)).collect();
-        shard_ids.sort_unstable();
-        shard_ids.dedup();
-        if shard_ids.len() > 1 { self.batch_read_time(&shard_ids).await.map(drop) } else { Ok(()) }
+        following_moves!(self, async {
+            let mut shard_ids: Vec<ShardId> = keys.iter().map(|key| self.shard_of(key)).collect();
+            shard_ids.sort_unstable();
+            shard_ids.dedup();
+            if shard_ids.len() > 1 { self.batch_read_time(&shard_ids).await.map(drop) } else { Ok(()) }
+        })
     }
 
     /// Lets fragments read `others` besides the spans that they are sent with, from whichever node

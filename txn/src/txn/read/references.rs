@@ -179,41 +179,35 @@ impl Txn {
         locks: Vec<(Bytes, LockStrength)>,
         read: Read,
     ) -> Result<Vec<bool>, TxnError> {
-        following_moves!(self, self.read_references_once(to_check, locks.clone(), read).await)
-    }
-
-    async fn read_references_once(
-        &mut self,
-        to_check: &[Bytes],
-        locks: Vec<(Bytes, LockStrength)>,
-        read: Read,
-    ) -> Result<Vec<bool>, TxnError> {
-        let mut found = vec![false; to_check.len()];
-        let are_locked = locks.len() == to_check.len();
-        let now = if self.db.is_multi_shard() {
-            self.lock_to_read_by_shard(locks, to_check).await?
-        } else {
-            let TxnParts { participant, ctx, locks: held, cache, .. } = self.parts(self.last_used());
-            participant.lock_to_read(&ctx, held, locks, (to_check, cache)).await?
-        };
-        for (number, key) in to_check.iter().enumerate() {
-            self.maybe_yield(1).await;
-            if self.writes.buffered(key, read.sees_all_writes).is_some() {
-                // The transaction itself has deleted the key.
-                continue;
+        following_moves!(self, async {
+            let locks = locks.clone();
+            let mut found = vec![false; to_check.len()];
+            let are_locked = locks.len() == to_check.len();
+            let now = if self.db.is_multi_shard() {
+                self.lock_to_read_by_shard(locks, to_check).await?
+            } else {
+                let TxnParts { participant, ctx, locks: held, cache, .. } = self.parts(self.last_used());
+                participant.lock_to_read(&ctx, held, locks, (to_check, cache)).await?
+            };
+            for (number, key) in to_check.iter().enumerate() {
+                self.maybe_yield(1).await;
+                if self.writes.buffered(key, read.sees_all_writes).is_some() {
+                    // The transaction itself has deleted the key.
+                    continue;
+                }
+                let mut target = ReadTarget::Key(key, &to_check[number..]);
+                let point = self.read_once(&mut target, read.with_purpose(Purpose::Reference(now))).await?;
+                if point.exists && (point.is_own || are_locked) {
+                    self.verified_keys.add(
+                        key.clone(),
+                        KeyHash::of(key),
+                        self.writes.visible_seq(read.sees_all_writes),
+                    );
+                }
+                found[number] = point.exists;
             }
-            let mut target = ReadTarget::Key(key, &to_check[number..]);
-            let point = self.read_once(&mut target, read.with_purpose(Purpose::Reference(now))).await?;
-            if point.exists && (point.is_own || are_locked) {
-                self.verified_keys.add(
-                    key.clone(),
-                    KeyHash::of(key),
-                    self.writes.visible_seq(read.sees_all_writes),
-                );
-            }
-            found[number] = point.exists;
-        }
-        Ok(found)
+            Ok(found)
+        })
     }
 
     /// Fails unless the referenced keys exist at the snapshot, which is where a transaction without

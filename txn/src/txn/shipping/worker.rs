@@ -132,9 +132,7 @@ impl ShippedStatement {
         } else {
             Timestamp(state.snapshot.read_ts)
         };
-        let pin = work.leaseholder.snapshots.pin_at(read_ts);
-        txn.participants[home].pin =
-            Some(pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?);
+        txn.participants[home].pin = Some(work.leaseholder.snapshots.pin_at(read_ts)?);
         txn.writes.inherit_marks(&state.writes);
         txn.import_state(shard_id, state)?;
         if !txn.snapshot.is_pending() {

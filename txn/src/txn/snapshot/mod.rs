@@ -213,9 +213,7 @@ impl Txn {
     pub fn import_snapshot(&mut self, ts: Timestamp) -> Result<(), TxnError> {
         let handle = self.last_used();
         self.db.store().hlc().observe(ts);
-        let pin = self.snapshot_registry(handle).pin_at(ts);
-        self.participants[handle].pin =
-            Some(pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts: ts, threshold })?);
+        self.participants[handle].pin = Some(self.snapshot_registry(handle).pin_at(ts)?);
         (self.snapshot.is_fixed, self.snapshot.is_imported) = (true, true);
         self.adopt_snapshot(handle, ts, true)
     }
@@ -225,19 +223,17 @@ impl Txn {
     /// or if the isolation level does not allow the snapshot to move.
     #[boxed]
     pub async fn refresh_to(&mut self, ts: Timestamp) -> Result<(), TxnError> {
-        following_moves!(self, self.refresh_to_once(ts).await)
-    }
-
-    async fn refresh_to_once(&mut self, ts: Timestamp) -> Result<(), TxnError> {
-        let handle = self.last_used();
-        if self.snapshot(handle).await? >= ts {
-            return Ok(());
-        }
-        if self.options.as_of.is_some() {
-            return Err(TxnError::ReadOnly);
-        }
-        self.db.store().hlc().observe(ts);
-        if self.try_advance(handle, None).await? { Ok(()) } else { Err(concurrent_update(b"")) }
+        following_moves!(self, async {
+            let handle = self.last_used();
+            if self.snapshot(handle).await? >= ts {
+                return Ok(());
+            }
+            if self.options.as_of.is_some() {
+                return Err(TxnError::ReadOnly);
+            }
+            self.db.store().hlc().observe(ts);
+            if self.try_advance(handle, None).await? { Ok(()) } else { Err(concurrent_update(b"")) }
+        })
     }
 
     /// Like [`Txn::advance_snapshot`] at any level. Returns false if that does not let the snapshot
@@ -284,9 +280,7 @@ impl Txn {
             }
             // This can run a second time after a cursor's first read ([`Txn::leave`]).
             if self.participants[handle].pin.is_none() && !self.options.is_unpinned {
-                let pin = self.snapshot_registry(handle).pin_at(as_of);
-                let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts: as_of, threshold })?;
-                self.participants[handle].pin = Some(pin);
+                self.participants[handle].pin = Some(self.snapshot_registry(handle).pin_at(as_of)?);
             }
             self.adopt_snapshot(handle, as_of, true)?;
         } else if self.db.is_multi_shard() {

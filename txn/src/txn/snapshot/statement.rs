@@ -226,25 +226,23 @@ impl Txn {
     /// the snapshot to it, because the transaction must not read anything newer than its snapshot.
     /// An imported snapshot stays, and the commit is ordered after the result instead.
     pub async fn latest_timestamp(&mut self) -> Result<Timestamp, TxnError> {
-        following_moves!(self, self.latest_timestamp_once().await)
-    }
-
-    async fn latest_timestamp_once(&mut self) -> Result<Timestamp, TxnError> {
-        let handle = self.last_used();
-        if self.has_advancing_snapshot() {
-            self.advance_snapshot(handle, None).await?;
-            return Ok(self.snapshot.read_ts);
-        }
-        self.snapshot(handle).await?;
-        let now = if self.db.is_multi_shard() {
-            self.get_shard_timestamp(handle, true).await?
-        } else {
-            self.db.now().await?
-        };
-        if self.options.tracks_reads() {
-            self.writes.commit_no_earlier_than(now);
-        }
-        Ok(now)
+        following_moves!(self, async {
+            let handle = self.last_used();
+            if self.has_advancing_snapshot() {
+                self.advance_snapshot(handle, None).await?;
+                return Ok(self.snapshot.read_ts);
+            }
+            self.snapshot(handle).await?;
+            let now = if self.db.is_multi_shard() {
+                self.get_shard_timestamp(handle, true).await?
+            } else {
+                self.db.now().await?
+            };
+            if self.options.tracks_reads() {
+                self.writes.commit_no_earlier_than(now);
+            }
+            Ok(now)
+        })
     }
 
     /// Returns whether no statement of the transaction can get a later snapshot.

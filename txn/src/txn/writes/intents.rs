@@ -82,17 +82,15 @@ impl Txn {
         if is_last {
             self.writes.read_points.0.clear();
         }
-        following_moves!(self, self.flush_buffer_once().await)
-    }
-
-    async fn flush_buffer_once(&mut self) -> Result<(), TxnError> {
-        let previous = self.last_used().shard_id();
-        let entries: Vec<(Bytes, BufferEntry)> = self.writes.buffer.take().into_iter().collect();
-        if let Err((done, error)) = self.flush_all(&entries).await {
-            self.writes.buffer.put_back(entries[done..].iter().cloned().collect());
-            return Err(error);
-        }
-        self.route_to_shard(previous).map(drop)
+        following_moves!(self, async {
+            let previous = self.last_used().shard_id();
+            let entries: Vec<(Bytes, BufferEntry)> = self.writes.buffer.take().into_iter().collect();
+            if let Err((done, error)) = self.flush_all(&entries).await {
+                self.writes.buffer.put_back(entries[done..].iter().cloned().collect());
+                return Err(error);
+            }
+            self.route_to_shard(previous).map(drop)
+        })
     }
 
     /// Writes entries as intents, shard by shard. An error includes the number of entries that were
