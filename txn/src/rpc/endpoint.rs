@@ -521,6 +521,7 @@ fn is_cheap(request: &Request) -> bool {
     match &request.body {
         Some(RequestBody::Commit(commit)) => are_points(&commit.reads),
         Some(RequestBody::Prepare(prepare)) => are_points(&prepare.commit.reads),
+        Some(RequestBody::Vote(vote)) => vote.is_cheap,
         // The statement itself runs on a thread of its own.
         Some(RequestBody::Execute(_) | RequestBody::PollStatement(_)) => true,
         Some(RequestBody::AddReads(stage)) => are_points(&stage.reads),

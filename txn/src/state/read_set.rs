@@ -214,6 +214,12 @@ impl ReadSet {
         self.referenced.points.is_empty() && self.checked_spans.is_empty()
     }
 
+    /// Returns the number of keys, or `None` if there are spans.
+    pub fn key_count(&self) -> Option<usize> {
+        (self.spans().is_empty() && self.checked_spans().is_empty())
+            .then(|| self.point_count() + self.referenced().count())
+    }
+
     pub fn point_count(&self) -> usize {
         self.points.points.len()
     }

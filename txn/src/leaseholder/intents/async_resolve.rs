@@ -133,7 +133,7 @@ impl Leaseholder {
         if is_first {
             let leaseholder = Arc::clone(self);
             let task = async move {
-                leaseholder.store.env().runtime.sleep(RESOLVE_BATCH_DELAY).await;
+                leaseholder.store.env().runtime.sleep(leaseholder.cleanup_delay(RESOLVE_BATCH_DELAY)).await;
                 let (leaseholder, requests) =
                     (&leaseholder, std::mem::take(&mut *leaseholder.resolve_queue.0.lock()));
                 // Send to all shards concurrently, so that the entries of shards led by one node

@@ -24,6 +24,12 @@ use crate::leaseholder::commit::intent_effects::{WRITE_FRAME, record_effects};
 /// How long cleanup work waits for an entry to join.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 
+/// A shard is *busy* after this many votes with less than [`BUSY_DELAY`] between them.
+const BUSY_VOTES: u32 = 16;
+
+/// How long cleanup work waits in a busy shard, where another vote is likely to follow.
+const BUSY_DELAY: Duration = Duration::from_millis(200);
+
 /// Cleanup work joins an entry only up to this total size, because a client may be waiting for it.
 const MAX_BATCH_BYTES: usize = 64 << 10;
 
@@ -34,9 +40,33 @@ pub(crate) struct CleanupBatch {
     /// keys are latched, so no two write the same one.
     queued: BTreeMap<u64, (Effects, oneshot::Sender<()>)>,
     last_number: u64,
+    /// The length of the current run of votes, and the monotonic time of the last one.
+    votes: u32,
+    last_vote_nanos: u64,
+}
+
+impl CleanupBatch {
+    fn has_recent_vote(&self, now_nanos: u64) -> bool {
+        now_nanos < self.last_vote_nanos + BUSY_DELAY.as_nanos() as u64
+    }
 }
 
 impl Leaseholder {
+    /// Counts a vote for [`Leaseholder::cleanup_delay`].
+    pub(crate) fn count_vote(&self) {
+        let (now_nanos, mut batch) = (self.store.env().clock.monotonic_nanos(), self.cleanup_batch.lock());
+        batch.votes = if batch.has_recent_vote(now_nanos) { batch.votes.saturating_add(1) } else { 1 };
+        batch.last_vote_nanos = now_nanos;
+    }
+
+    /// Returns how long to collect cleanup work: `usual`, unless the shard is busy.
+    pub(super) fn cleanup_delay(&self, usual: Duration) -> Duration {
+        let batch = self.cleanup_batch.lock();
+        let is_busy =
+            batch.votes >= BUSY_VOTES && batch.has_recent_vote(self.store.env().clock.monotonic_nanos());
+        if is_busy { BUSY_DELAY } else { usual }
+    }
+
     /// Applies per-key effects atomically and at most once. Stops waiting for other work when
     /// `urgent` completes. Returns false if they may not have been applied.
     pub(crate) async fn apply_batched(&self, effects: Effects, urgent: impl Future<Output = ()>) -> bool {
@@ -51,7 +81,7 @@ impl Leaseholder {
             biased;
             applied = &mut applied => return applied.is_ok(),
             () = urgent => {}
-            () = self.store.env().runtime.sleep(BATCH_DELAY) => {}
+            () = self.store.env().runtime.sleep(self.cleanup_delay(BATCH_DELAY)) => {}
         }
         let queued = self.cleanup_batch.lock().queued.remove(&number);
         match queued {

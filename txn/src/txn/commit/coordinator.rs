@@ -24,6 +24,7 @@ use crate::gateway::participant::{CommitWrites, PrepareInput, RequestContext};
 use crate::leaseholder::commit::propose::with_grace;
 use crate::leaseholder::commit::record::RecordSpan;
 use crate::leaseholder::commit::two_phase::Outcome;
+use crate::leaseholder::commit::two_phase::finish::MAX_INLINE_KEYS;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::rpc::VoteRequest;
 use crate::state::attempt::DeclineReason;
@@ -410,7 +411,10 @@ impl CommitCoordinator<'_> {
         commit_ts: Timestamp,
         is_proposed: bool,
     ) -> Result<bool, TxnError> {
+        let keys = part.state.earlier_reads.key_count().filter(|_| self.ctx.intents.is_none());
+        let keys = keys.map(|read| read + part.writes.len() + part.state.locks.iter().len());
         let vote = VoteRequest {
+            is_cheap: keys.is_some_and(|keys| keys <= MAX_INLINE_KEYS),
             commit_ts: commit_ts.0,
             refresh_from: (self.ctx.options.isolation == Isolation::Serializable).then_some(self.read_ts.0),
             record_key: part.record_key.clone(),

@@ -39,8 +39,8 @@ use crate::state::commit::TxnIdentity;
 use crate::state::key_hash::KeyHash;
 use crate::{CancelToken, TxnError};
 
-/// Resolving a commit of at most this many keys runs as an inline task.
-const MAX_INLINE_KEYS: usize = 64;
+/// A commit of at most this many keys votes and is resolved in inline tasks.
+pub(crate) const MAX_INLINE_KEYS: usize = 64;
 
 /// The intents that an earlier leaseholder left for a transaction whose outcome is unknown.
 pub(crate) enum InDoubtIntents {

@@ -174,7 +174,7 @@ impl Leaseholder {
         reads: &mut ReadSet,
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
-        let VoteRequest { commit_ts, refresh_from, record_key, participants, max_partial_change_at } =
+        let VoteRequest { commit_ts, refresh_from, record_key, participants, max_partial_change_at, .. } =
             request;
         let (PreparedTxn { identity, writes, .. }, commit_ts) = (&**prepared, Timestamp(commit_ts));
         self.lease()?;
@@ -224,6 +224,7 @@ impl Leaseholder {
             }
             (state.stage, state.is_voting, state.record) = (Stage::Voted, true, Some((record_key, record)));
         }
+        self.count_vote();
         if injected!(self.faults, push_prepared) {
             writes.raise(commit_ts.add_micros(50_000));
         }
