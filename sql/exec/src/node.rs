@@ -319,15 +319,15 @@ impl ExecEnv {
         }
     }
 
-    /// Like [`Self::refresh_catalog`], but first asks a leaseholder in this node's region. It can
+    /// Like [`Self::refresh_catalog`], but first asks a local or regional leaseholder. It can
     /// miss a change to a table that was made while that leaseholder was cut off. Changes to roles,
     /// databases, types and routines reach all leaseholders.
     #[boxed]
     pub async fn refresh_catalog_nearby(&self, cancel: &CancelToken) -> Result<()> {
-        if self.db.nearby_key().is_some() {
+        if let Some(shard_id) = self.db.nearby_shard() {
             self.await_publication(cancel).await?;
             let watch = self.watch();
-            if self.db.confirm_catalog_nearby(watch, cancel).await && watch == self.watch() {
+            if self.db.confirm_catalog_at(shard_id, watch, cancel).await && watch == self.watch() {
                 return Ok(());
             }
         }

@@ -237,6 +237,9 @@ impl SessionContext {
         let table = self.catalog.table(id).ok_or_else(|| {
             SqlError::new(SqlState::UNDEFINED_TABLE, format!("could not open relation with OID {id}"))
         })?;
+        if table.is_temporary() {
+            self.require_gateway()?;
+        }
         Ok((table, table.sequence.as_ref().ok_or_else(|| table.not_a_sequence())?))
     }
 

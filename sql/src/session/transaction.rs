@@ -934,7 +934,9 @@ impl Session {
                 && self.shipping.attempt.is_none();
         // Responses that arrive after this point are not compared with the plan below.
         txn.is_plan_checked = must_refresh || is_fresh || is_session_local;
-        if must_refresh {
+        if must_refresh && executable.only_calls_routines() {
+            node.refresh_catalog_nearby(&self.cancel).await?;
+        } else if must_refresh {
             node.refresh_catalog(&self.cancel).await?;
         } else {
             node.refresh_catalog_for(&txn.txn).await?;

@@ -88,7 +88,12 @@ pub(super) async fn run_utility(
     // A worker has checked the catalog at its own leaseholder.
     let needs_refresh = utility_of(&compiled).is_some_and(needs_catalog_refresh) && !session.is_worker();
     if needs_refresh && session.is_top_level_current(&compiled) {
-        session.node.refresh_catalog(&session.cancel).await?;
+        if matches!(utility_of(&compiled), Some(Utility::Do(_) | Utility::Call { .. })) {
+            // The nested statements check the tables that they use.
+            session.node.refresh_catalog_nearby(&session.cancel).await?;
+        } else {
+            session.node.refresh_catalog(&session.cancel).await?;
+        }
         if compiled.version != session.derived().version {
             let types = compiled.parameter_types().to_vec();
             compiled = session.compile_with_types(&work.statement, &types).await?;

@@ -92,7 +92,7 @@ impl Session {
         if txn.txn.participants.has_fresh_catalog_version() {
             self.node.refresh_catalog_for(&txn.txn).await?;
         } else {
-            self.node.refresh_catalog(&self.cancel).await?;
+            self.node.refresh_catalog_nearby(&self.cancel).await?;
         }
         if self.is_plan_valid(executable, planned_with, sees_new_rows)? {
             return Ok(());
@@ -238,6 +238,24 @@ impl SessionContext {
 }
 
 impl Executable {
+    /// Returns whether it uses tables only through routines, whose statements check their plans.
+    pub(crate) fn only_calls_routines(&self) -> bool {
+        self.calls_routines
+            && self.tables.is_empty()
+            && !self.reads_catalog
+            && !self.plan.needs_fresh_privileges
+    }
+
+    /// Returns false if it means the same without the session's temporary objects.
+    pub(crate) fn may_use_temporary(&self, catalog: &Catalog) -> bool {
+        let is_temporary = |id| catalog.get(id).is_some_and(|object| object.is_temporary());
+        self.calls_routines
+            || self.reads.get().is_none()
+            || self.plan.catalog_use != CatalogUse::Nothing
+            || self.may_use_any_object(catalog)
+            || self.used_objects(catalog).into_iter().any(is_temporary)
+    }
+
     /// Returns whether it may look up objects or roles that its plan does not name. No later check
     /// could show that a change is unrelated, so it starts only with a current catalog.
     pub(crate) fn may_use_any_object(&self, catalog: &Catalog) -> bool {

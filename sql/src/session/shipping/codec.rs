@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cairn_sql_catalog::rowenc::value::{decode_datum, put_datum};
 use cairn_sql_catalog::settings::Settings;
 use cairn_sql_catalog::{Catalog, Descriptor};
-use cairn_sql_ddl::SchemaChanges;
+use cairn_sql_ddl::{SchemaChanges, TempRelations};
 use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, Utility};
 use cairn_sql_types::error::{Conflict, ErrorFields};
 use cairn_sql_types::{Datum, Oid, TypeKind};
@@ -140,22 +140,25 @@ pub(super) fn decode_notice(item: OutputItem) -> Option<(Severity, SqlError)> {
     Some((*SEVERITIES.get(item.severity as usize)?, decode_error(*item.notice?)))
 }
 
-/// Returns `None` unless only a few permanent tables, views and routines have changed. Types and
-/// sequences have state outside their descriptors.
+/// Returns `None` unless only a few tables, views and routines have changed. Types and
+/// sequences have state outside their descriptors. Omits temporary objects.
 pub(super) fn encode_changes(changes: &SchemaChanges) -> Option<Vec<UncommittedObject>> {
     let has_other_changes = !changes.roles.is_empty()
         || changes.has_pending_writes()
-        || !changes.temporary.relations.is_empty()
         || !changes.indexes_after_snapshot.is_empty()
         || !changes.suspended_sequences.is_empty();
     if has_other_changes || changes.descriptors.iter().nth(MAX_UNCOMMITTED_OBJECTS).is_some() {
         return None;
     }
-    let objects = changes.descriptors.iter().map(|(id, object)| {
+    let shared = changes.descriptors.iter().filter(|(id, object)| match object {
+        Some(object) => !object.is_temporary(),
+        None => !changes.temporary.relations.contains_key(*id),
+    });
+    let objects = shared.map(|(id, object)| {
         let descriptor = match object {
             None => None,
             Some(Descriptor::Relation(table)) if table.sequence.is_some() => return None,
-            Some(object @ (Descriptor::Relation(_) | Descriptor::Routine(_))) if !object.is_temporary() => {
+            Some(object @ (Descriptor::Relation(_) | Descriptor::Routine(_))) => {
                 Some(Bytes::from(cairn_sql_catalog::codec::encode(object).ok()?))
             }
             Some(_) => return None,
@@ -165,7 +168,25 @@ pub(super) fn encode_changes(changes: &SchemaChanges) -> Option<Vec<UncommittedO
     objects.collect()
 }
 
-/// Adds the result of [`encode_changes`] to `changes`.
+/// Encodes the session's temporary objects, so that names resolve at the worker as they do here.
+/// Returns `None` if there are many, or types.
+pub(super) fn encode_temporary(changes: &SchemaChanges, catalog: &Catalog) -> Option<Vec<UncommittedObject>> {
+    let committed = &changes.temporary.relations;
+    let ids = committed.keys().chain(changes.descriptors.keys().filter(|id| !committed.contains_key(*id)));
+    let mut objects = Vec::new();
+    for object in ids.filter_map(|id| catalog.get(*id)).filter(|object| object.is_temporary()) {
+        if objects.len() == MAX_UNCOMMITTED_OBJECTS
+            || !matches!(object, Descriptor::Relation(_) | Descriptor::Routine(_))
+        {
+            return None;
+        }
+        let descriptor = Some(Bytes::from(cairn_sql_catalog::codec::encode(object).ok()?));
+        objects.push(UncommittedObject { id: object.id, descriptor });
+    }
+    Some(objects)
+}
+
+/// Adds the results of [`encode_changes`] and [`encode_temporary`] to `changes`.
 pub(super) fn decode_changes(
     objects: &[UncommittedObject],
     committed: &Catalog,
@@ -179,6 +200,9 @@ pub(super) fn decode_changes(
             // These are not stored.
             (table.header.changed_at, table.layout_changed_at) =
                 (before.changed_at, before.layout_changed_at);
+        }
+        if object.as_ref().is_some_and(|object| object.is_temporary()) {
+            changes.temporary = Arc::new(TempRelations { has_schema: true, ..TempRelations::default() });
         }
         changes.descriptors.insert(*id, object);
         changes.count += 1;

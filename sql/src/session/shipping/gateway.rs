@@ -277,7 +277,15 @@ impl Session {
 
     fn build_request(&mut self, candidate: &Candidate<'_>) -> Result<StatementRequest, DeclineReason> {
         let Candidate { compiled, text, prepared, params, fetch, .. } = *candidate;
-        let uncommitted = codec::encode_changes(self.local_changes()).ok_or(DeclineReason::LocalCatalog)?;
+        let mut uncommitted =
+            codec::encode_changes(self.local_changes()).ok_or(DeclineReason::LocalCatalog)?;
+        if self.temp_guard.is_some() {
+            let catalog = self.derived().view.catalog.clone();
+            if candidate.executable.is_none_or(|plan| plan.may_use_temporary(&catalog)) {
+                let temporary = codec::encode_temporary(self.local_changes(), &catalog);
+                uncommitted.extend(temporary.ok_or(DeclineReason::LocalCatalog)?);
+            }
+        }
         let catalog_bytes: usize = uncommitted.iter().map(Message::encoded_len).sum();
         if text.len() + catalog_bytes + params.iter().map(Datum::heap_size).sum::<usize>() > MAX_DATA_BYTES {
             return Err(DeclineReason::LargePlan);

@@ -109,9 +109,6 @@ impl Session {
         {
             return Err(DeclineReason::Unsupported);
         }
-        if self.temp_guard.is_some() {
-            return Err(DeclineReason::LocalCatalog);
-        }
         let has_state = txn.is_tied_to_node()
             || !self.cursors.entries().lock().is_empty()
             || effects.counters.seeded.is_some()
@@ -131,6 +128,10 @@ pub(super) fn check_plan_shippable(executable: &Executable) -> Result<(), Declin
     let plan = &executable.plan;
     if executable.reads_catalog || executable.reads_other_keys && has_system_scan(&plan.root) {
         return Err(DeclineReason::SessionState);
+    }
+    let members = plan.inheritance_trees.iter().flat_map(|tree| &tree.members).map(|member| &member.table);
+    if executable.tables.iter().chain(members).any(|table| table.is_temporary()) {
+        return Err(DeclineReason::LocalCatalog);
     }
     if plan.as_of.is_some() { Err(DeclineReason::Unsupported) } else { Ok(()) }
 }

@@ -128,6 +128,49 @@ fn a_tenant_transaction_uses_leased_copies_and_cached_sequence_values() {
 }
 
 #[test]
+fn a_session_ships_what_does_not_use_its_temporary_tables() {
+    with_fixture(async |fixture, mut client, mut other| {
+        client.sql("CREATE TEMP TABLE scratch (id serial); BEGIN; INSERT INTO scratch DEFAULT VALUES").await;
+        fixture.shipped(&mut client, "SELECT pay(1)").await;
+        client.sql("COMMIT").await;
+        fixture.shipped(&mut client, "UPDATE account SET balance = balance + 1 WHERE id = 1").await;
+        for nested in ["INSERT INTO scratch VALUES (7)", "PERFORM nextval('scratch_id_seq')"] {
+            client.sql(&format!("DO $$ BEGIN PERFORM pay(1); {nested}; END $$")).await;
+        }
+        assert_eq!(client.sql("SELECT sum(id) + nextval('scratch_id_seq') FROM scratch").await, ["11"]);
+        // A temporary table hides the permanent one, also inside a function.
+        let balance = "SELECT balance FROM account WHERE id = 1";
+        let before = other.sql(balance).await;
+        client.sql("CREATE TEMP TABLE account AS TABLE account").await;
+        assert!(fixture.run(&mut client, "SELECT pay(1)").await.1.is_some());
+        assert_eq!(other.sql(balance).await, before);
+        assert_ne!(client.sql(balance).await, before);
+    });
+}
+
+#[test]
+fn a_local_leaseholder_confirms_the_catalog_for_a_routine() {
+    with_fixture(async |fixture, mut client, _| {
+        fixture.split(&mut client).await;
+        let mut local = fixture.client(fixture.third, 9, "off").await;
+        for value in ["1", "2"] {
+            let body = format!("BEGIN RETURN {value}; END");
+            client
+                .sql(&format!("CREATE OR REPLACE FUNCTION f() RETURNS int LANGUAGE plpgsql AS '{body}'"))
+                .await;
+            assert_eq!(local.sql("SELECT f()").await, [value]);
+        }
+        let link = crate::cluster::delayed(10);
+        fixture.cluster.network.set_link(id(fixture.third), id(fixture.leaseholder), link);
+        let start_ms = fixture.cluster.now_ms();
+        local.sql("SELECT f()").await;
+        // PERFORM runs a query, which would ask all nodes for its snapshot.
+        local.sql("DO 'BEGIN ASSERT f() = 2; END'").await;
+        assert!(fixture.cluster.now_ms() - start_ms < 10);
+    });
+}
+
+#[test]
 fn a_function_goes_to_the_shard_of_its_first_row() {
     with_fixture(async |fixture, mut client, _| {
         fixture.split(&mut client).await;
