@@ -291,14 +291,17 @@ impl LeaseholderClient {
 
     /// On behalf of the local leaseholder of `lease`, asks the gateway of `node` for its open
     /// transactions. Returns `None` if it does not respond.
-    pub async fn request_open_txns(&self, node: NodeId, lease: u64) -> Option<Bytes> {
+    pub async fn request_open_txns(&self, node: NodeId, lease: u64, page: u64) -> Option<Bytes> {
         if node == self.node {
-            return Some(self.report_open_txns(node, lease, false, None));
+            return Some(self.report_open_txns(node, lease, None, false, None));
         }
         let (local, is_multi_shard) = (self.store.ranges(), self.store.cached_ranges().shard_ids().len() > 1);
         let shard = local.of_shard(self.shard_id).filter(|_| is_multi_shard);
         let ranges = shard.map(|range| (**range).clone()).collect();
-        let mut request = new_request(None, RequestBody::ListOpenTxns(ListOpenTxnsRequest { lease, ranges }));
+        let mut request = new_request(
+            None,
+            RequestBody::ListOpenTxns(ListOpenTxnsRequest { lease, ranges, page: Some(page) }),
+        );
         let encoded = self.encode(&mut request, self.gateway());
         self.rpc.call(node, encoded).await.ok()
     }
@@ -347,12 +350,17 @@ impl LeaseholderClient {
         &self,
         node: NodeId,
         lease: u64,
+        page: Option<u64>,
         include_uncertain: bool,
         handover: Option<Vec<HandedTxn>>,
     ) -> Bytes {
+        if let Some(number @ 1..) = page {
+            let txns = self.open_txns.lock().take_second_page(number);
+            return self.encode_report(OpenTxnsResponse { txns, ..OpenTxnsResponse::default() });
+        }
         let (is_predecessor, mut handover) = (handover.is_some(), handover.unwrap_or_default());
         let nanos = self.store.env().clock.monotonic_nanos();
-        let (gateway, txns, oldest_txn) = {
+        let (gateway, mut txns, oldest_txn) = {
             let mut open = self.open_txns.lock();
             if lease >= open.fence() {
                 self.leaseholder.store(node, Ordering::SeqCst);
@@ -371,7 +379,9 @@ impl LeaseholderClient {
         *self.last_heartbeat.lock() = (oldest_read, oldest_txn);
         let reported_bytes = txns.iter().map(Message::encoded_len).sum();
         truncate(&mut handover, tunable!(MAX_HANDOVER_BYTES).saturating_sub(reported_bytes));
-        let redirect = OpenTxnsResponse {
+        let remaining_bytes =
+            page.map_or(0, |_| self.open_txns.lock().divide_report(heartbeat_seq, &mut txns));
+        self.encode_report(OpenTxnsResponse {
             gateway,
             heartbeat_seq,
             oldest_read,
@@ -379,11 +389,15 @@ impl LeaseholderClient {
             txns,
             handover,
             is_predecessor,
-        };
+            remaining_bytes,
+        })
+    }
+
+    fn encode_report(&self, report: OpenTxnsResponse) -> Bytes {
         let response = Response {
             version: WIRE_VERSION,
             now: self.store.hlc().last().0,
-            body: Some(ResponseBody::OpenTxns(redirect)),
+            body: Some(ResponseBody::OpenTxns(report)),
             ..Response::default()
         };
         response.encode_to_vec().into()

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::tunable;
+use prost::Message;
 
 use crate::leaseholder::lease::lifecycle::GATEWAY_TIMEOUT;
 use crate::proto::TxnState;
@@ -32,6 +33,9 @@ const DEDUP_WINDOW: usize = 8;
 /// Maximum size of one report of all transactions.
 const MAX_REPORT_BYTES: usize = 4 << 20;
 
+/// Maximum size of the first page of a report, which must arrive within a fixed time.
+const FIRST_PAGE_BYTES: usize = 64 << 10;
+
 /// How long after its last successful request the gateway can be sure that it still has its locks.
 /// A leaseholder expires a gateway after [`GATEWAY_TIMEOUT`]; the margin allows for the time that
 /// the report takes.
@@ -47,6 +51,8 @@ pub struct OpenTxns {
     /// The newest lease under which a request was answered, and the monotonic time at which the
     /// last such request was sent.
     last_response: (u64, u64),
+    /// The number of the last report that was divided, and its second page.
+    second_page: (u64, Vec<OpenTxn>),
 }
 
 struct TrackedTxn {
@@ -204,7 +210,13 @@ pub fn can_track_locks(held: &HeldLocks) -> bool {
 
 impl Default for OpenTxns {
     fn default() -> OpenTxns {
-        OpenTxns { next_number: 1, open: BTreeMap::new(), fence: 0, last_response: (0, 0) }
+        OpenTxns {
+            next_number: 1,
+            open: BTreeMap::new(),
+            fence: 0,
+            last_response: (0, 0),
+            second_page: (0, Vec::new()),
+        }
     }
 }
 
@@ -412,6 +424,23 @@ impl OpenTxns {
     /// Returns the newest lease to which transactions were reported.
     pub fn fence(&self) -> u64 {
         self.fence
+    }
+
+    /// Reduces the report `number` to its first page, keeps the rest and returns its size.
+    pub(crate) fn divide_report(&mut self, number: u64, txns: &mut Vec<OpenTxn>) -> u64 {
+        let mut bytes = 0;
+        let end = txns.iter().position(|txn| {
+            bytes += txn.encoded_len();
+            bytes > tunable!(FIRST_PAGE_BYTES)
+        });
+        let Some(end) = end else { return 0 };
+        self.second_page = (number, txns.split_off(end));
+        self.second_page.1.iter().map(|txn| txn.encoded_len() as u64).sum()
+    }
+
+    /// Takes the rest of the report `number`. That of another report could repeat a transaction.
+    pub(crate) fn take_second_page(&mut self, number: u64) -> Vec<OpenTxn> {
+        if self.second_page.0 == number { std::mem::take(&mut self.second_page.1) } else { Vec::new() }
     }
 
     /// Reports the transactions of `gateway` that `lease` may resume: those that the immediately

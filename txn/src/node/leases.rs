@@ -200,9 +200,9 @@ async fn collect_txns(
     leaseholder: &Leaseholder,
 ) -> (Vec<ReportedTxn>, Vec<HandedTxn>) {
     let sequence = leaseholder.lease.sequence;
-    let ask = |node| -> BoxFuture<'static, _> {
+    let ask = |node, page| -> BoxFuture<'static, _> {
         let client = Arc::clone(&shard.client);
-        Box::pin(async move { client.request_open_txns(node, sequence).await })
+        Box::pin(async move { client.request_open_txns(node, sequence, page).await })
     };
     let nodes = shard.client.peers().into_iter().chain([db.node]).collect();
     let (mut reported, mut handed_over) = leaseholder.collect_open_txns(nodes, ask).await;

@@ -69,6 +69,7 @@ impl Db {
             return shard.client.report_open_txns(
                 gateway.node,
                 list.lease,
+                list.page,
                 injected!(self.config.faults, resume_with_lost_locks),
                 self.node_state.handover_of(shard_id, list.lease.saturating_sub(1)),
             );

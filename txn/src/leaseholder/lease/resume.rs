@@ -62,6 +62,7 @@ use cairn_kv::Timestamp;
 use cairn_kv::env::BoxFuture;
 use cairn_kv::mvcc::TxnId;
 use cairn_raft::injected;
+use futures_util::future::join_all;
 use prost::Message;
 use tokio::sync::mpsc;
 
@@ -89,16 +90,21 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_millis(200);
 /// the outage. But it may be the previous leaseholder, briefly paused or waiting for its disk.
 const UNRESPONSIVE_REPORT_TIMEOUT: Duration = Duration::from_millis(10);
 
+/// A gateway that has sent the first page gets this much more time per byte of the second, and this
+/// many round trips, in which its congestion window can grow.
+const PAGE_NANOS_PER_BYTE: u64 = 100;
+const PAGE_ROUND_TRIPS: u32 = 6;
+
 /// An open transaction and the gateway that reported it.
 pub type ReportedTxn = (GatewayId, OpenTxn);
 
 impl Leaseholder {
     /// Asks the gateways of `nodes` for their open transactions. `ask` returns the encoded response
-    /// of one, if any. Must run before any request is served.
+    /// for a page, if any. Must run before any request is served.
     pub async fn collect_open_txns(
         &self,
         nodes: BTreeSet<NodeId>,
-        ask: impl Fn(NodeId) -> BoxFuture<'static, Option<Bytes>>,
+        ask: impl Fn(NodeId, u64) -> BoxFuture<'static, Option<Bytes>>,
     ) -> (Vec<ReportedTxn>, Vec<HandedTxn>) {
         let descriptor = self.store.descriptor(self.shard_id).unwrap_or_default();
         // After a split or merge, the previous leaseholder is on this node.
@@ -107,7 +113,7 @@ impl Leaseholder {
         let runtime = &self.store.env().runtime;
         let (sender, mut responses) = mpsc::unbounded_channel();
         for node in nodes {
-            let (report, sender) = (ask(node), sender.clone());
+            let (report, sender) = (ask(node, 0), sender.clone());
             let timeout = runtime.sleep(match self.store.is_unreachable(node) {
                 true => UNRESPONSIVE_REPORT_TIMEOUT,
                 false => REPORT_TIMEOUT + self.store.round_trip(node) * 3 / 2,
@@ -130,18 +136,31 @@ impl Leaseholder {
                     }
                 };
                 // The receiver may have been dropped.
-                let _ = sender.send(response);
+                let _ = sender.send((node, response));
             };
             runtime.spawn("collect open transactions", Box::pin(request));
         }
         drop(sender);
         let (mut reported, mut handed_over) = (Vec::new(), None);
-        while let Some(response) = responses.recv().await {
-            reported.extend(
-                response.into_iter().flat_map(|response| self.accept_report(response, &mut handed_over)),
-            );
-            has_handover.fetch_or(handed_over.is_some(), Ordering::Relaxed);
+        let mut second_pages = Vec::new();
+        while let Some((node, response)) = responses.recv().await {
+            let Some(report) = response.and_then(|response| self.decode_report(response)) else { continue };
+            if self.accept_gateway(&report) {
+                reported.extend(report.txns.into_iter().map(|open| (report.gateway, open)));
+                if report.remaining_bytes > 0 {
+                    second_pages.push(self.await_page(
+                        report.gateway,
+                        report.remaining_bytes,
+                        ask(node, report.heartbeat_seq),
+                    ));
+                }
+            }
+            if report.is_predecessor {
+                handed_over = Some(report.handover);
+                has_handover.store(true, Ordering::Relaxed);
+            }
         }
+        reported.extend(join_all(second_pages).await.into_iter().flatten());
         if !has_handover.load(Ordering::Relaxed)
             && replicas.keys().any(|node| self.store.is_unresponsive(*node))
         {
@@ -150,18 +169,33 @@ impl Leaseholder {
         (reported, handed_over.unwrap_or_default())
     }
 
-    fn accept_report(&self, response: Bytes, handed_over: &mut Option<Vec<HandedTxn>>) -> Vec<ReportedTxn> {
-        let response = Response::decode(response).ok().filter(|response| response.version == WIRE_VERSION);
-        let Some(Response { now, body: Some(ResponseBody::OpenTxns(reported)), .. }) = response else {
-            return Vec::new();
+    /// Returns the transactions in the second page of a report, unless it takes too long.
+    async fn await_page(
+        &self,
+        gateway: GatewayId,
+        bytes: u64,
+        page: BoxFuture<'static, Option<Bytes>>,
+    ) -> Vec<ReportedTxn> {
+        let transfer = Duration::from_nanos(bytes.saturating_mul(PAGE_NANOS_PER_BYTE));
+        let timeout = REPORT_TIMEOUT + transfer + self.store.round_trip(gateway.node) * PAGE_ROUND_TRIPS;
+        let response = tokio::select! {
+            biased;
+            response = page => response,
+            () = self.store.env().runtime.sleep(timeout) => None,
         };
-        if !self.store.observe(Timestamp(now)) {
-            return Vec::new();
-        }
-        let OpenTxnsResponse { gateway, heartbeat_seq, oldest_read, oldest_txn, txns, .. } = reported;
-        if reported.is_predecessor {
-            *handed_over = Some(reported.handover);
-        }
+        let report = response.and_then(|response| self.decode_report(response)).unwrap_or_default();
+        report.txns.into_iter().map(|open| (gateway, open)).collect()
+    }
+
+    fn decode_report(&self, response: Bytes) -> Option<OpenTxnsResponse> {
+        let response = Response::decode(response).ok().filter(|response| response.version == WIRE_VERSION)?;
+        let Some(ResponseBody::OpenTxns(report)) = response.body else { return None };
+        self.store.observe(Timestamp(response.now)).then_some(report)
+    }
+
+    /// Treats a report as a heartbeat. Returns false if its transactions must not be resumed.
+    fn accept_gateway(&self, report: &OpenTxnsResponse) -> bool {
+        let OpenTxnsResponse { gateway, heartbeat_seq, oldest_read, oldest_txn, .. } = *report;
         let heartbeat = Request { gateway, heartbeat_seq, oldest_read, oldest_txn, ..Request::default() };
         let nanos = self.store.env().clock.monotonic_nanos();
         self.gateways.heartbeat(&heartbeat, &self.snapshots, nanos);
@@ -170,9 +204,9 @@ impl Leaseholder {
             // The gateway does not know that it is fenced. Force a new incarnation, or it would
             // lose its transactions with every lease. It has none here yet.
             drop(self.gateways.expire(gateway));
-            return Vec::new();
+            return false;
         }
-        txns.into_iter().map(|open| (gateway, open)).collect()
+        true
     }
 
     /// Returns whether all locks and intents of a reported transaction are in this shard.
