@@ -1486,7 +1486,7 @@ fn checked_span_must_not_change_before_the_commit() {
             other.delete(bytes("r")).await.expect("deleted");
             other.commit().await.expect("committed");
             // `r` was deleted after the snapshot.
-            let now = txn.latest_timestamp().await.expect("nothing that was read has changed");
+            let now = txn.latest_timestamp(None).await.expect("nothing that was read has changed");
             let left = txn.enter(View::Checked(now));
             assert_eq!(scan(&mut txn, "r", "s", false, 10).await, "");
             txn.leave(left);

@@ -548,7 +548,7 @@ fn snapshot_advanced_during_a_latest_read_does_not_move_back() {
             (cluster.wait_for_leaseholder(b"a", 0).await, cluster.wait_for_leaseholder(b"t", 0).await);
         let mut txn = cluster.db(reader).expect("node is running").begin(TxnOptions::default());
         txn.get(b"a").await.expect("readable");
-        let now = txn.latest_timestamp().await.expect("nothing has changed");
+        let now = txn.latest_timestamp(None).await.expect("nothing has changed");
         put_blindly(cluster.db(writer).expect("node is running"), &["t"]).await.expect("no conflict");
         let left = txn.enter(View::Checked(now));
         let latest_value = txn.get(b"t").await.expect("readable");

@@ -246,7 +246,7 @@ impl BackfillBatch<'_> {
         }
         // Refresh, to detect rows that have changed since the scan. The entries cannot show this
         // reliably: deleting an entry that did not exist yet leaves no lasting trace.
-        txn.latest_timestamp().await?;
+        txn.latest_timestamp(None).await?;
         Ok(next)
     }
 

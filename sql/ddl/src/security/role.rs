@@ -327,7 +327,7 @@ impl Ddl<'_> {
             let databases: Vec<Oid> = self.catalog().databases().map(|database| database.id).collect();
             let mut objects = Vec::new();
             // The snapshot lacks the objects of transactions that the lock has waited for.
-            let now = self.txn.latest_timestamp().await?;
+            let now = self.txn.latest_timestamp(None).await?;
             for database in databases {
                 let before = self.txn.enter(View::Latest(now));
                 let owned = self.large_objects_of(database, &[role.id]).await;

@@ -40,7 +40,7 @@ impl LatestRowScan {
     pub async fn new(table: &TableDesc, txn: &mut Txn) -> Result<LatestRowScan> {
         let layout = TableLayout::new(table);
         let remaining = Some(table.row_storage().scan_rows());
-        Ok(LatestRowScan { layout, remaining, read_ts: txn.latest_timestamp().await? })
+        Ok(LatestRowScan { layout, remaining, read_ts: txn.latest_timestamp(None).await? })
     }
 
     /// Returns whether the latest rows of a locked table differ from those in the transaction's

@@ -306,6 +306,8 @@ struct InboundForeignKey {
     /// full table scan is recorded only at SERIALIZABLE; the other levels rely on the existence
     /// lock.
     is_index_lookup: bool,
+    /// Whether `child_lookup` scans `child` itself, and nothing else.
+    is_one_scan: bool,
     on_update: Assignments,
     on_delete: Assignments,
     /// Writers for ON UPDATE and ON DELETE. Present only if `UPDATE OF` triggers must distinguish
@@ -761,9 +763,17 @@ impl InboundForeignKey {
             child_lookup: compile_omitting(&inbound.rows, &omitted)?,
             index_lookups: IndexLookup::find_in(&inbound.rows, true)?,
             is_index_lookup: is_index_lookup(&inbound.rows),
+            is_one_scan: is_one_scan(&inbound.rows, inbound.child.id),
             on_update: compiled(&inbound.on_update)?,
             on_delete: compiled(&inbound.on_delete)?,
         })
+    }
+}
+
+fn is_one_scan(node: &Node, id: Oid) -> bool {
+    match &node.op {
+        Op::TableScan { table, .. } => table.id == id,
+        _ => matches!(children(node)[..], [input] if is_one_scan(input, id)),
     }
 }
 
@@ -918,7 +928,8 @@ impl ForeignKeyChecks {
             return Ok(None);
         }
         let mut keys: Vec<Bytes> = removed.iter().map(|removed| removed.key.clone()).collect();
-        let now = lock_key_existence(cx, &keys).await?;
+        let spans = child_spans(cx, removed.iter().chain(&checked_later));
+        let now = lock_key_existence(cx, &keys, spans.as_deref()).await?;
         keys.sort_unstable();
         let locked = LockedKeys { keys, now };
         if !checked_later.is_empty() && checked_later.iter().all(|removed| locked.contains(removed)) {
@@ -971,7 +982,7 @@ impl ForeignKeyChecks {
             if !changed.is_empty() {
                 // These rows are locked now, so a second search sees their final versions.
                 cx.txn.participants.forget_latest_reads(now, command);
-                let later = cx.txn.latest_timestamp().await?;
+                let later = cx.txn.latest_timestamp(None).await?;
                 if !self.act_on_children(cx, removed, later, Some(&changed), events).await?.is_empty() {
                     return Err(concurrent_update_error());
                 }
@@ -1068,7 +1079,10 @@ impl ForeignKeyChecks {
         };
         let now = match locked.filter(is_locked) {
             Some(locked) => locked.now,
-            None => lock_key_existence(cx, &keys).await?,
+            None => {
+                let spans = child_spans(cx, left.iter().copied());
+                lock_key_existence(cx, &keys, spans.as_deref()).await?
+            }
         };
         let mut prefetched = PrefetchProgress::default();
         for (position, removed) in left.iter().enumerate() {
@@ -1165,7 +1179,7 @@ impl ForeignKeyChecks {
             // Another transaction that writes the same key waits for this lock, and then sees this
             // row.
             let keys: Vec<Bytes> = due.iter().map(|(key_check, ..)| key_check.key.clone()).collect();
-            let now = lock_key_existence(cx, &keys).await?;
+            let now = lock_key_existence(cx, &keys, None).await?;
             if keys.len() > 1 && cx.txn.should_prefetch() {
                 let scans: Vec<_> =
                     keys.iter().map(|key| (prefix_scan(key), CONFLICT_PREFETCH_ENTRIES)).collect();
@@ -1229,8 +1243,12 @@ impl RemovedKey<'_> {
 
 /// Takes the existence locks of `keys`, so that a transaction that wants to reference them must
 /// wait for this one. Returns a timestamp at which all earlier referencing transactions are
-/// visible.
-async fn lock_key_existence(cx: &mut Context<'_>, keys: &[Bytes]) -> Result<Timestamp> {
+/// visible, in `spans` if given.
+async fn lock_key_existence(
+    cx: &mut Context<'_>,
+    keys: &[Bytes],
+    spans: Option<&[(Bytes, Bytes)]>,
+) -> Result<Timestamp> {
     if keys.len() > 1 && cx.txn.should_prefetch() {
         let mut locks = ExpectedLocks::default();
         keys.iter().for_each(|key| locks.add_existence(key));
@@ -1239,7 +1257,23 @@ async fn lock_key_existence(cx: &mut Context<'_>, keys: &[Bytes]) -> Result<Time
     for key in keys {
         cx.txn.lock(&existence_lock(key), LockStrength::Exclusive).await?;
     }
-    Ok(cx.txn.latest_timestamp().await?)
+    Ok(cx.txn.latest_timestamp(spans).await?)
+}
+
+/// Returns the spans that are searched for the rows that reference `removed`, if they are few and
+/// there are several shards.
+fn child_spans<'a, 'l: 'a>(
+    cx: &Context<'_>,
+    removed: impl Iterator<Item = &'a RemovedKey<'l>>,
+) -> Option<Vec<(Bytes, Bytes)>> {
+    const MAX_SPANS: usize = 64;
+    let mut spans = cx.txn.db.is_multi_shard().then(Vec::new)?;
+    for removed in removed {
+        let InboundForeignKey { child, index_lookups, is_one_scan, .. } = removed.foreign_key;
+        let lookup = index_lookups.first().filter(|_| *is_one_scan && spans.len() < MAX_SPANS)?;
+        lookup.add_spans(child, &removed.lookup_context(cx.eval), &mut spans)?;
+    }
+    Some(spans)
 }
 
 fn prefix_scan(prefix: &Bytes) -> Scan {

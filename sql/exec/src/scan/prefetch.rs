@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::rowenc::bucket::BucketRule;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::{EvalContext, Program};
@@ -127,6 +129,27 @@ impl IndexLookup {
             }
         }
         Ok(found)
+    }
+
+    /// Adds the spans that the lookup reads to `out`. Returns `None` if they are not known.
+    pub(crate) fn add_spans(
+        &self,
+        table: &TableDesc,
+        eval: &EvalContext,
+        out: &mut Vec<(Bytes, Bytes)>,
+    ) -> Option<()> {
+        let spans = self.access.spans(&self.layout, eval, &[]).ok()?;
+        if spans.iter().any(|span| span.is_in_all_buckets(&self.layout.indexes[self.access.index])) {
+            return None;
+        }
+        out.extend(spans.iter().map(|span| (span.start.clone(), span.end.clone())));
+        // Otherwise the rows are in the bucket of their entries, and so at the same leaseholder.
+        if self.access.index != 0
+            && table.bucket_rule(table.indexes.get(self.access.index)?) != Some(BucketRule::Row)
+        {
+            out.push(table.storage_of(&table.indexes[0]).bounds());
+        }
+        Some(())
     }
 
     fn row_key(&self, entry_key: &[u8], value: &[u8]) -> Option<Bytes> {

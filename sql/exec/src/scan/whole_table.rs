@@ -61,7 +61,7 @@ impl FullTableReader {
         let sample = KeySample { first: start.clone(), last: start.clone(), rows: 0 };
         let span = Span { start: start.clone(), end: end.clone() };
         let eval = EvalContext::constant();
-        let read_ts = txn.latest_timestamp().await?;
+        let read_ts = txn.latest_timestamp(None).await?;
         let saved_view = txn.enter(View::Latest(read_ts));
         let parallel = match storage.is_bucketed && storage.tablespace == 0 {
             true => Ok(None),
@@ -90,7 +90,7 @@ impl FullTableReader {
             storage: table.row_storage(),
             parallel: None,
             order: Some(order),
-            read_ts: txn.latest_timestamp().await?,
+            read_ts: txn.latest_timestamp(None).await?,
         })
     }
 

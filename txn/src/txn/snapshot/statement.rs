@@ -4,6 +4,7 @@
 //! does not see its own writes (invariant `write-sequence-numbers`). Nested statements, views and
 //! latest reads change the read position temporarily and then restore it.
 
+use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
@@ -225,7 +226,11 @@ impl Txn {
     /// Returns a current timestamp for [`View::Latest`]. Under SERIALIZABLE this advances
     /// the snapshot to it, because the transaction must not read anything newer than its snapshot.
     /// An imported snapshot stays, and the commit is ordered after the result instead.
-    pub async fn latest_timestamp(&mut self) -> Result<Timestamp, TxnError> {
+    /// With `spans`, the result may precede acknowledged commits of other keys.
+    pub async fn latest_timestamp(
+        &mut self,
+        spans: Option<&[(Bytes, Bytes)]>,
+    ) -> Result<Timestamp, TxnError> {
         following_moves!(self, async {
             let handle = self.last_used();
             if self.has_advancing_snapshot() {
@@ -234,10 +239,13 @@ impl Txn {
             }
             self.snapshot(handle).await?;
             let now = if self.db.is_multi_shard() {
-                self.get_shard_timestamp(handle, true).await?
+                self.get_fixed_timestamp(handle, spans).await?
             } else {
                 self.db.now().await?
             };
+            if spans.is_some() {
+                self.snapshot.note_later_read(now);
+            }
             if self.options.tracks_reads() {
                 self.writes.commit_no_earlier_than(now);
             }

@@ -127,7 +127,7 @@ impl TableWriter {
     async fn is_excluded_by(&self, cx: &mut Context<'_>, position: usize, row: &[Datum]) -> Result<bool> {
         let index = self.key_index(position);
         let Some(prefix) = index.entries().conflict_prefix(row, &cx.eval.text)? else { return Ok(false) };
-        let now = lock_key_existence(cx, std::slice::from_ref(&prefix)).await?;
+        let now = lock_key_existence(cx, std::slice::from_ref(&prefix), None).await?;
         let others = index.row_keys_at(cx.txn, &prefix, now).await?;
         let Some((key, other)) = self.first_conflict(cx, position, row, others, now).await? else {
             return Ok(false);
@@ -159,7 +159,7 @@ impl TableWriter {
             // A transaction that is about to remove the conflicting entry holds the row lock. Wait
             // for it and check again.
             cx.txn.lock_row(&key, LockStrength::Exclusive).await?;
-            let latest = cx.txn.latest_timestamp().await?;
+            let latest = cx.txn.latest_timestamp(None).await?;
             let Some(other) = index.row_at(cx.txn, &key, latest).await? else { continue };
             let prefix = |row: &[Datum]| index.entries().conflict_prefix(row, &cx.eval.text);
             if prefix(&other)? == prefix(row)? && self.rows_conflict(position, row, &other, cx.eval)? {

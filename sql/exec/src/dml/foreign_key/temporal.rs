@@ -141,7 +141,7 @@ impl Periods {
     ) -> Result<(Periods, Timestamp)> {
         // An insertion locks the prefix itself, and need not wait for references.
         txn.lock(&existence_lock(&[&prefix[..], &[0]].concat()), strength).await?;
-        let now = txn.latest_timestamp().await?;
+        let now = txn.latest_timestamp(None).await?;
         let saved = txn.enter(View::Latest(now));
         let periods = Periods::read(txn, index, prefix).await;
         txn.leave(saved);
