@@ -19,6 +19,10 @@
 //! passes the fence once per lease of the first shard, by locking it exclusively, before a session
 //! uses an advisory lock from that lease. Each earlier commit has then either ended, or lost its
 //! lock on the fence and so cannot succeed.
+//!
+//! That lock matters only under a later lease. A transaction that has other locks at a remote first
+//! shard therefore just adds it to what its gateway would report to a new leaseholder. If it is
+//! handed over instead, the commit fails, and is repeated with a real lock and a new confirmation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +35,7 @@ use cairn_sql_expr::func::AsyncOp;
 use cairn_sql_types::Datum;
 use cairn_txn::cluster_version::COMBINED_LOCK_REQUESTS;
 use cairn_txn::strength::StrengthSet;
-use cairn_txn::{LockStrength, Txn};
+use cairn_txn::{LockStrength, Txn, TxnError};
 
 use super::Session;
 use crate::proto::AdvisoryLock;
@@ -364,8 +368,8 @@ impl Session {
     /// Fails if the session has lost its advisory locks. See [`AdvisoryLocks::check_not_lost`].
     ///
     /// Session-level locks are confirmed before each statement, and before a commit that depends on
-    /// data. Transaction-level locks need that only at such a commit, and only with several shards.
-    /// With one, the responses to the transaction itself reveal a new lease or an expired gateway.
+    /// data. Transaction-level locks need that only at such a commit, and only if it may bypass the
+    /// first shard, whose responses reveal a new lease or an expired gateway. A fenced one cannot.
     pub(super) async fn check_advisory(&mut self) -> Result<()> {
         self.check_temporary_outcome()?;
         if !self.has_advisory {
@@ -376,19 +380,33 @@ impl Session {
         let is_forced =
             self.txn.as_deref().filter(|txn| txn.is_committing).map_or(has_session_locks, |txn| {
                 let uses_data = txn.txn.has_writes() || txn.txn.snapshot.was_acquired();
-                uses_data && (has_session_locks || txn.txn.db.is_multi_shard())
+                uses_data && (has_session_locks || txn.txn.db.is_multi_shard() && !txn.txn.has_writes())
             });
         Box::pin(advisory.verify(is_forced)).await
     }
 
-    /// Makes the commit depend on the fence. Call this before the locks are confirmed.
+    /// Makes the commit depend on the fence. Call this before the locks are confirmed. If it
+    /// returns true, a commit that meets a move needs [`Session::repeat_fenced_commit`].
     #[boxed]
-    pub(super) async fn fence_commit(&mut self) -> Result<()> {
+    pub(super) async fn fence_commit(&mut self) -> Result<bool> {
         let holds_any = self.advisory.lock().await.holds_any();
-        let Some(txn) = self.txn.as_deref_mut().map(|txn| &mut txn.txn) else { return Ok(()) };
+        let has_ddl = self.local_changes().has_shared_changes();
+        let Some(txn) = self.txn.as_deref_mut().map(|txn| &mut txn.txn) else { return Ok(false) };
         if cairn_kv::safeguard!(advisory_fence, holds_any && txn.has_writes() && !txn.db.store().is_alone()) {
+            if !has_ddl && txn.lock_under_later_leases(&FENCE) {
+                return Ok(true);
+            }
             txn.lock(&FENCE, LockStrength::Share).await?;
         }
+        Ok(false)
+    }
+
+    /// Locks the fence, confirms the advisory locks and commits again, after the failure `moved`.
+    #[boxed]
+    pub(super) async fn repeat_fenced_commit(&mut self, txn: &mut Txn, moved: TxnError) -> Result<()> {
+        txn.lock(&FENCE, LockStrength::Share).await.map_err(|_| moved)?;
+        self.advisory.lock().await.verify(true).await?;
+        self.post_commit = txn.try_commit(false).await?;
         Ok(())
     }
 

@@ -458,9 +458,7 @@ impl Session {
             self.hold_temporary_roles().await?;
         }
         let allocated_at = self.finish_sequences().await;
-        if self.has_advisory {
-            self.fence_commit().await?;
-        }
+        let is_fence_deferred = self.has_advisory && self.fence_commit().await?;
         self.check_advisory().await?;
         let Some(mut txn) = self.txn.take() else { return Ok(()) };
         txn.txn.writes.commit_no_earlier_than(allocated_at);
@@ -468,12 +466,19 @@ impl Session {
         let has_temporary_ddl = self.temp_guard.is_some() && txn.changes.count != self.session_changes.count;
         let has_temporary_writes = self.temp_space.tables().is_some_and(|store| store.writer().is_some());
         let is_quiet = !self.has_advisory && !self.notifications.is_committing();
-        let outcome = if !txn.changes.has_shared_changes() {
-            let committed = txn.txn.try_commit(early_ack && is_quiet).await;
-            committed.map(|post_commit| self.post_commit = post_commit).map_err(SqlError::from)
-        } else {
-            Box::pin(self.node.commit_changes(&mut txn.txn, &txn.changes)).await.map(|_| ())
-        };
+        let outcome =
+            if !txn.changes.has_shared_changes() {
+                match txn.txn.try_commit(early_ack && is_quiet).await {
+                    Err(
+                        moved @ TxnError::Retry { reason: cairn_txn::RetryReason::LeaseholderChanged, .. },
+                    ) if is_fence_deferred => self.repeat_fenced_commit(&mut txn.txn, moved).await,
+                    committed => {
+                        committed.map(|post_commit| self.post_commit = post_commit).map_err(SqlError::from)
+                    }
+                }
+            } else {
+                Box::pin(self.node.commit_changes(&mut txn.txn, &txn.changes)).await.map(|_| ())
+            };
         if outcome.as_ref().is_err_and(|error| error.fields().retryable) {
             self.txn = Some(txn);
             return outcome;

@@ -1088,6 +1088,16 @@ impl RemoteTxnHandle {
         self.is_open() && (is_expired || client.open_txns.lock().lease(self.txn.number) < newest)
     }
 
+    /// Makes a later leaseholder resume the transaction only with a shared lock on `key`. Returns
+    /// false if it is too late for that.
+    pub(crate) fn add_to_report(&self, key: &'static [u8]) -> bool {
+        let strength = crate::LockStrength::Share.to_wire();
+        let lock = crate::rpc::OpenLock { key: Bytes::from_static(key), strength, observed_ts: None };
+        self.is_open()
+            && !self.may_be_lost()
+            && self.client.open_txns.lock().add_to_report(self.txn.number, lock)
+    }
+
     /// Returns whether no further sequenced request is possible.
     pub fn has_ended(&self) -> bool {
         self.is_ended || self.is_lost

@@ -400,6 +400,16 @@ impl OpenTxns {
         open.map(|open| open.replace_locks(state)).is_some()
     }
 
+    /// Adds a lock to a transaction's future reports. Returns false if it has been reported since
+    /// its last response, or cannot be resumed.
+    pub(crate) fn add_to_report(&mut self, number: u64, lock: OpenLock) -> bool {
+        let open = self.open.get_mut(&number).filter(|open| open.lease >= self.fence.max(1));
+        let Some(open) = open.filter(|open| !open.is_lease_bound) else { return false };
+        open.bytes += lock.key.len() + OVERHEAD;
+        open.locks.push(lock);
+        true
+    }
+
     /// An injected bug: forgets the locks of a transaction that stays resumable.
     pub fn forget_locks(&mut self, number: u64) {
         if let Some(open) = self.open.get_mut(&number) {

@@ -174,7 +174,7 @@ impl Txn {
         self.report(|| TxnEvent::Reroute);
         let home = start_of(&self.moves.ranges, self.last_used().shard_id());
         let mut attempts = Attempts::default();
-        while !self.moves.is_lost {
+        while !self.moves.is_lost && !self.locks.forbids_moves {
             let count = self.moves.count;
             self.detach_moved()?;
             match self.claim_all().await {

@@ -4,6 +4,7 @@
 //! entries. It shows that the protocol's rules are sufficient within small bounds. Its broken
 //! variants, each of which drops one rule, show that the rules are needed and that the check works.
 
+mod commit_fence;
 mod cross_shard_commit;
 mod handover;
 mod partial_change;

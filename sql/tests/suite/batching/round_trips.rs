@@ -92,8 +92,7 @@ fn an_advisory_lock_costs_one_trip_to_take_and_one_to_release() {
         assert_eq!(trips(cluster, &mut client, &[lock]).await, [2]);
         let without = trips(cluster, &mut client, &["BEGIN", update, "COMMIT"]).await;
         let with = trips(cluster, &mut client, &["BEGIN", lock, update, "COMMIT"]).await;
-        // A commit that writes also locks the fence.
-        assert_eq!(with, [0, 1, without[1], without[2] + 2]);
+        assert_eq!(with, [0, 1, without[1], without[2] + 1]);
         assert_eq!(other.sql("SELECT pg_try_advisory_xact_lock(1)::int").await, ["1"]);
         // Each statement under a session-level lock confirms it first.
         let session = ["SELECT pg_advisory_lock(1)", "SELECT pg_advisory_unlock(1)"];

@@ -310,6 +310,10 @@ impl Participant {
         self.is_lost() || matches!(self, Participant::Remote(remote) if remote.handle.has_ended())
     }
 
+    pub(crate) fn add_to_report(&self, key: &'static [u8]) -> bool {
+        matches!(self, Participant::Remote(remote) if remote.handle.add_to_report(key))
+    }
+
     /// Returns how a handover names this participant, and the last request that it must reflect.
     pub(crate) fn origin(&self) -> (Origin, u64) {
         match self {

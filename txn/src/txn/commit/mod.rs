@@ -69,6 +69,7 @@ impl Txn {
             self.attempt_commit(may_move).await,
             may_move && self.intents.as_ref().is_none_or(|intents| !intents.has_voted)
         );
+        self.locks.forbids_moves = false;
         match &result {
             Ok(ts) => {
                 self.serial_position = Some(SerialPosition { ts: *ts, is_read_only });

@@ -42,6 +42,8 @@ pub struct PendingLocks {
     /// See [`PendingLocks::lock_before_reads`].
     precede_reads: bool,
     timed_out_lock: Option<(Bytes, LockStrength)>,
+    /// See [`Txn::lock_under_later_leases`].
+    pub(super) forbids_moves: bool,
 }
 
 impl PendingLocks {
@@ -122,6 +124,16 @@ impl Txn {
             self.check_running()?;
             self.lock_hashed((key, KeyHash::of(key)), lock, LockKind::Row).await.map(drop)
         })
+    }
+
+    /// Tries to ensure, without a request, that the next [`Txn::try_commit`] holds a shared lock on
+    /// `key` if that key's lease changes. It then fails with [`TxnError::Retry`] instead of
+    /// following a move, and may be repeated.
+    pub fn lock_under_later_leases(&mut self, key: &'static [u8]) -> bool {
+        let state = self.participants.iter().find(|state| state.shard_id == self.shard_of(key));
+        let state = state.filter(|state| state.has_locks() && self.intents.is_none());
+        self.locks.forbids_moves = state.is_some_and(|state| state.participant.add_to_report(key));
+        self.locks.forbids_moves
     }
 
     /// Like [`Txn::lock`], but returns false instead of waiting.
