@@ -96,3 +96,31 @@ fn next_advisory_lock_holder_misses_no_commit_of_the_former_one() {
         });
     }
 }
+
+#[test]
+fn a_commit_under_an_advisory_lock_survives_a_move() {
+    for splits in [false, true] {
+        ScaleCluster::run(1, Topology { rebalances_leases: false, ..Topology::local(3) }, async |cluster| {
+            // All reported transactions are in the second page.
+            probe::install(Some(Arc::new(LowLimit { limit: ("FIRST_PAGE_BYTES", 0), disabled: None })));
+            cluster.create_tables(1, 1).await;
+            cluster.sleep(500).await;
+            let mut session = cluster.connect(2);
+            session
+                .query("BEGIN; SELECT pg_advisory_xact_lock(1); INSERT INTO t VALUES (42, 7)")
+                .await
+                .unwrap();
+            let slow = Link { delay_nanos: (20_000_000, 20_000_000), ..Link::default() };
+            cluster.network.set_link(cluster.id(2), cluster.id(0), slow);
+            let change = async {
+                if splits {
+                    cluster.sql(0, "ALTER TABLE t SPLIT AT VALUES (40) WITH NEW SHARD").await;
+                } else {
+                    cluster.transfer_lease(FIRST_SHARD, 1);
+                }
+            };
+            join(session.query("COMMIT"), change).await.0.unwrap();
+            assert_eq!(cluster.sql(1, "SELECT n FROM t WHERE id = 42").await.len(), 1);
+        });
+    }
+}

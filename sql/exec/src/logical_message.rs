@@ -25,7 +25,7 @@ use crate::Context;
 pub(crate) async fn emit_message(cx: &mut Context<'_>, args: &[Datum]) -> Result<Datum> {
     // The log is exempt from the check of each write, so that TRUNCATE and DROP can free space.
     cx.node.db().check_shard_space(&cairn_sql_catalog::change_log::DEFAULT_ANCHOR)?;
-    cx.txn.check_log_space()?;
+    cx.txn.writes.check_log_space(&cx.txn.db)?;
     cx.txn.release_unused_locks().await?;
     if args[0].as_bool() != Some(true) {
         return cx.eval.session.wait(AsyncOp::EmitMessage, args).await;

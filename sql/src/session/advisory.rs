@@ -404,7 +404,10 @@ impl Session {
     /// Locks the fence, confirms the advisory locks and commits again, after the failure `moved`.
     #[boxed]
     pub(super) async fn repeat_fenced_commit(&mut self, txn: &mut Txn, moved: TxnError) -> Result<()> {
-        txn.lock(&FENCE, LockStrength::Share).await.map_err(|_| moved)?;
+        // A commit that has written intents ends the transaction when it fails.
+        if !txn.has_writes() || txn.lock(&FENCE, LockStrength::Share).await.is_err() {
+            return Err(moved.into());
+        }
         self.advisory.lock().await.verify(true).await?;
         self.post_commit = txn.try_commit(false).await?;
         Ok(())

@@ -118,7 +118,7 @@ impl Ddl<'_> {
         if new.is_temporary() {
             self.add_temporary(new.id, Some(new))?;
         }
-        let has_fixed_snapshot = self.txn.keeps_snapshot();
+        let has_fixed_snapshot = self.txn.snapshot.is_kept(&self.txn.options);
         // Under SERIALIZABLE, reading a changed table at the snapshot would make the commit fail.
         let assumes_changes = self.isolation == Isolation::Serializable && !positions.contains(&0);
         // A rewrite with new values makes the latest rows visible, as it does in PostgreSQL. Any

@@ -908,7 +908,7 @@ impl TableWriter {
             self.layout.row_key(new.or(old).expect("a change has a row"), &mut key)?;
             txn.writes.set_log_anchor(&key);
         }
-        Ok(txn.check_log_space()?)
+        Ok(txn.writes.check_log_space(&txn.db)?)
     }
 
     /// Queues the constraint checks for a row that is inserted in bulk.

@@ -17,7 +17,7 @@ use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_planner::plan::access::AccessPlan;
-use cairn_sql_planner::plan::physical::{Node, Op, children};
+use cairn_sql_planner::plan::physical::{AccessPath, Node, Op, children};
 use cairn_sql_types::Result;
 use cairn_sql_types::batch::Batch;
 use cairn_txn::{Purpose, Read, Scan, Txn};
@@ -62,6 +62,8 @@ pub(crate) struct IndexLookup {
     max_entries: u32,
     /// Whether to fetch the table rows too.
     fetches_rows: bool,
+    /// The buckets of those rows, if they are known and [`IndexLookup::find_in`] needs rows.
+    row_buckets: Option<AccessPlan>,
 }
 
 /// The lookups of consecutive outer rows.
@@ -110,6 +112,12 @@ impl IndexLookup {
                 Op::TableScan { table, access, columns, limit, .. }
                     if access.is_keyed() && access.nearest_to().is_none() =>
                 {
+                    let is_with_rows = needs_rows
+                        && access.buckets.is_some()
+                        && table.bucket_rule(&table.indexes[access.index]) == Some(BucketRule::Row);
+                    let rows =
+                        || AccessPath { buckets: access.buckets.clone(), ..AccessPath::whole_index(0) };
+                    let row_buckets = is_with_rows.then(|| AccessPlan::new(&rows())).transpose()?;
                     let (access, layout) = (AccessPlan::new(access)?, Arc::new(TableLayout::new(table)));
                     if access.search().is_none() {
                         let is_covering =
@@ -120,6 +128,7 @@ impl IndexLookup {
                             layout,
                             max_entries,
                             fetches_rows: needs_rows || !is_covering,
+                            row_buckets,
                         });
                     }
                 }
@@ -138,15 +147,14 @@ impl IndexLookup {
         eval: &EvalContext,
         out: &mut Vec<(Bytes, Bytes)>,
     ) -> Option<()> {
-        let spans = self.access.spans(&self.layout, eval, &[]).ok()?;
-        if spans.iter().any(|span| span.is_in_all_buckets(&self.layout.indexes[self.access.index])) {
-            return None;
+        for access in [&self.access].into_iter().chain(&self.row_buckets) {
+            let spans = access.spans(&self.layout, eval, &[]).ok()?;
+            if spans.iter().any(|span| span.is_in_all_buckets(&self.layout.indexes[access.index])) {
+                return None;
+            }
+            out.extend(spans.iter().map(|span| (span.start.clone(), span.end.clone())));
         }
-        out.extend(spans.iter().map(|span| (span.start.clone(), span.end.clone())));
-        // Otherwise the rows are in the bucket of their entries, and so at the same leaseholder.
-        if self.access.index != 0
-            && table.bucket_rule(table.indexes.get(self.access.index)?) != Some(BucketRule::Row)
-        {
+        if self.access.index != 0 && self.row_buckets.is_none() {
             out.push(table.storage_of(&table.indexes[0]).bounds());
         }
         Some(())

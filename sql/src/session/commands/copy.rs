@@ -106,7 +106,7 @@ async fn try_copy(
             // the garbage list, which changes after its snapshot.
             if !copy.has_deferred_checks()
                 && !copy.calls_routines()
-                && !txn.txn.keeps_snapshot()
+                && !txn.txn.snapshot.is_kept(&txn.txn.options)
                 && session.portals.is_empty()
                 && session.cursors.read_points().next().is_none()
                 && can_bulk_load(session.node.db(), table, copy.has_unique_keys())

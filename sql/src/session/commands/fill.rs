@@ -73,7 +73,7 @@ pub(crate) async fn fill_table(
     let txn = session.txn.as_deref_mut().expect("the caller opened one");
     txn.txn.begin_substatement();
     if no_open_portals
-        && !txn.txn.keeps_snapshot()
+        && !txn.txn.snapshot.is_kept(&txn.txn.options)
         && can_bulk_load(session.node.db(), table, writer.has_unique_keys())
         && txn.has_created_storage(table, &session.node.catalog())
     {

@@ -27,13 +27,14 @@ use cairn_raft::{Ranges, ShardId};
 use super::deadlock::with_deadlock_detection;
 use super::intents::Intents;
 use super::read::ReadTime;
+use crate::client::RemoteTxnHandle;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commands::lock::{SkipLockedParams, WaitPolicy};
 use crate::leaseholder::commands::read::{RowCallback, ScanChunk, merge, overlay_write};
 use crate::leaseholder::commands::read_batch::PointBatch;
 use crate::leaseholder::commit::two_phase::Outcome;
 use crate::leaseholder::snapshot_registry::SnapshotRegistry;
-use crate::rpc::{GetResult, Origin, VoteRequest};
+use crate::rpc::{GetResult, Origin, RequestBody, VoteRequest};
 use crate::shards::router::Target;
 use crate::state::buffer::{BufferEntry, ReadPoints, WriteBuffer};
 use crate::state::commit::{KeyWrite, TxnIdentity};
@@ -266,7 +267,8 @@ impl Participant {
             Target::Local(local) => return Participant::Local(LocalParticipant::new(local, txn, options)),
             Target::Remote(client) => client,
         };
-        Participant::Remote(Box::new(RemoteParticipant::new(client, options, txn)))
+        let handle = RemoteTxnHandle::new(client, txn, options.session, options.lock_timeout);
+        Participant::Remote(Box::new(RemoteParticipant::new(handle)))
     }
 
     #[inline]
@@ -647,7 +649,9 @@ impl Participant {
     ) -> Result<(), TxnError> {
         match self {
             Participant::Local(local) => local.vote(ctx, locks, reads, vote).await,
-            Participant::Remote(remote) => remote.vote(ctx, locks, vote).await,
+            Participant::Remote(remote) => {
+                remote.send_sequenced(ctx, locks, RequestBody::Vote(vote)).await.map(drop)
+            }
         }
     }
 

@@ -42,7 +42,7 @@ use crate::rpc::{
     GetResponse, GetResult, LockRequest, LockResponse, LockSkipLockedRequest, LockSkipLockedResponse,
     LockedKey, ObjectLock, ObjectLocks, OwnIntentView, PrepareRequest, ReadLocked, Reads, RefreshRequest,
     ReleaseRequest, ReleasedLock, RequestBody, ResponseBody, ScanRequest, ScanResponse, SlotVersions, Span,
-    TxnKey, VoteRequest, WireCatalogVersion, WireIsolation, Write, WriteIntentsRequest,
+    WireCatalogVersion, WireIsolation, Write, WriteIntentsRequest,
 };
 use crate::state::attempt::DeclineReason;
 use crate::state::buffer::{BufferEntry, ReadPoints as SeenPoints};
@@ -50,7 +50,7 @@ use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::{HeldLocks, LockRelease, ObservedVersion};
 use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
-use crate::{Db, LockStrength, Scan, TxnError, TxnOptions};
+use crate::{Db, LockStrength, Scan, TxnError};
 use batch::Prefetched;
 
 /// Maximum number of keys or object locks per request.
@@ -117,19 +117,6 @@ impl PendingObjectLocks {
 }
 
 impl RemoteParticipant {
-    pub(crate) fn new(
-        client: Arc<LeaseholderClient>,
-        options: &TxnOptions,
-        txn: TxnKey,
-    ) -> RemoteParticipant {
-        RemoteParticipant::with_handle(RemoteTxnHandle::new(
-            client,
-            txn,
-            options.session,
-            options.lock_timeout,
-        ))
-    }
-
     /// Creates the participant for a local transaction that becomes resumable
     /// ([`super::resumable`]). `response` came from `leaseholder`.
     pub(crate) fn from_local(
@@ -145,11 +132,11 @@ impl RemoteParticipant {
             flushes: u64::from(has_intents),
             max_intent_seq: if has_intents { SeqNum::MAX } else { 0 },
             former_local: Arc::downgrade(leaseholder),
-            ..RemoteParticipant::with_handle(handle)
+            ..RemoteParticipant::new(handle)
         }
     }
 
-    fn with_handle(handle: RemoteTxnHandle) -> RemoteParticipant {
+    pub(super) fn new(handle: RemoteTxnHandle) -> RemoteParticipant {
         RemoteParticipant {
             handle,
             slot_version_lease: Some(0),
@@ -206,10 +193,6 @@ impl RemoteParticipant {
         };
     }
 
-    fn read_set_lease(&self) -> u64 {
-        self.slot_version_lease.unwrap_or(0)
-    }
-
     /// Discards prefetched data and the permission to scan local replicas.
     pub(crate) fn discard_prefetched(&mut self) {
         self.local_scan = None;
@@ -241,7 +224,7 @@ impl RemoteParticipant {
     }
 
     /// Sends a sequenced request, together with any deferred object locks.
-    async fn send_sequenced(
+    pub(super) async fn send_sequenced(
         &mut self,
         ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
@@ -756,7 +739,7 @@ impl RemoteParticipant {
             let own = parts.into_iter().filter(|part| part.0 == shard_id);
             own.map(|(_, start, end)| Span { start, end }).collect()
         };
-        encode_reads(reads, own_parts, self.read_set_lease(), tunable!(MAX_BATCH_BYTES))
+        encode_reads(reads, own_parts, self.slot_version_lease.unwrap_or(0), tunable!(MAX_BATCH_BYTES))
     }
 
     /// Sends the part of the read set that does not fit in the commit request, and returns the part
@@ -937,15 +920,6 @@ impl RemoteParticipant {
         let ResponseBody::Prepared(ts) = response.body else { return Err(malformed()) };
         self.has_prepared = ts != 0;
         Ok(self.has_prepared.then_some(Timestamp(ts)))
-    }
-
-    pub(crate) async fn vote(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        locks: &mut HeldLocks,
-        vote: VoteRequest,
-    ) -> Result<(), TxnError> {
-        self.send_sequenced(ctx, locks, RequestBody::Vote(vote)).await.map(|_| ())
     }
 
     pub(crate) async fn end_prepared(

@@ -403,8 +403,8 @@ impl ParticipantState {
         self.unpin();
         self.cache = ReadCache::default();
         let client = Arc::clone(&db.shard(self.shard_id).client);
-        let fresh = RemoteParticipant::new(client, options, db.txn_key(txn_id));
-        std::mem::replace(&mut self.participant, Participant::Remote(Box::new(fresh)))
+        let fresh = Participant::at(crate::shards::router::Target::Remote(client), db, options, txn_id);
+        std::mem::replace(&mut self.participant, fresh)
     }
 
     /// Releases the pin, if there is one.

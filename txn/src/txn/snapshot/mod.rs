@@ -168,6 +168,11 @@ impl Snapshot {
         self.has_read = true;
     }
 
+    /// Returns whether no statement of the transaction can get a later snapshot.
+    pub fn is_kept(&self, options: &crate::TxnOptions) -> bool {
+        options.isolation == Isolation::RepeatableRead || self.is_imported
+    }
+
     pub(crate) fn note_later_read(&mut self, ts: Timestamp) {
         self.max_other_read_ts = self.max_other_read_ts.max(ts);
     }
@@ -486,7 +491,7 @@ impl Txn {
         }
         let upto = match min_ts {
             _ if self.snapshot.expected_catalog.is_some() && self.db.is_multi_shard() => {
-                self.get_shard_timestamp(handle, false).await?
+                self.get_shard_timestamp(handle).await?
             }
             Some(min_ts) if self.has_read() => min_ts,
             _ => self.db.now().await?,

@@ -90,32 +90,23 @@ impl Txn {
         let may_move =
             !self.snapshot.is_pending && !self.is_snapshot_global() && self.options.as_of.is_none();
         if may_move && self.db.is_multi_shard() {
-            following_moves!(self, self.advance_to_global().await)?;
+            following_moves!(self, async {
+                let ts = self.get_fixed_timestamp(self.last_used(), None).await?;
+                self.refresh_all_participants(ts).await
+            })?;
         }
         self.snapshot.is_fixed = true;
         Ok(())
     }
 
-    async fn advance_to_global(&mut self) -> Result<(), TxnError> {
-        let ts = self.get_shard_timestamp(self.last_used(), true).await?;
-        self.refresh_all_participants(ts).await
-    }
-
-    /// Returns a timestamp above the clock of the given participant, or of all leaseholders if
-    /// `is_global`.
+    /// Returns a timestamp above the clock of the given participant.
     #[boxed]
-    pub(crate) async fn get_shard_timestamp(
-        &self,
-        handle: ParticipantHandle,
-        is_global: bool,
-    ) -> Result<Timestamp, TxnError> {
-        if is_global {
-            return self.get_fixed_timestamp(handle, None).await;
-        }
+    pub(crate) async fn get_shard_timestamp(&self, handle: ParticipantHandle) -> Result<Timestamp, TxnError> {
         self.get_max_timestamp(|_| Some(vec![(handle.shard_id(), Vec::new())])).await
     }
 
     /// Returns a timestamp above the clocks of the leaseholders of `spans`, or of all keys.
+    #[boxed]
     pub(super) async fn get_fixed_timestamp(
         &self,
         handle: ParticipantHandle,
@@ -131,7 +122,7 @@ impl Txn {
             },
             () = &mut offset => self.db.shard_per_node.lock().clear(),
         }
-        self.get_max_timestamp(|_| Some(vec![(handle.shard_id(), Vec::new())])).await
+        self.get_shard_timestamp(handle).await
     }
 
     /// Returns a timestamp above the clocks of the leaseholders of `keys`, which must not be empty.

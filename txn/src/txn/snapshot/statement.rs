@@ -253,11 +253,6 @@ impl Txn {
         })
     }
 
-    /// Returns whether no statement of the transaction can get a later snapshot.
-    pub fn keeps_snapshot(&self) -> bool {
-        self.options.isolation == Isolation::RepeatableRead || self.snapshot.is_imported
-    }
-
     /// Returns whether the snapshot advances in order to see later commits.
     #[inline]
     pub(crate) fn has_advancing_snapshot(&self) -> bool {

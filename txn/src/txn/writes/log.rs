@@ -101,6 +101,13 @@ pub fn take_log_record(stream: &mut BytesMut) -> Option<Bytes> {
 }
 
 impl Writes {
+    /// Fails if the shard that stores the log is short of disk space. Appending does not check this,
+    /// because some records are needed to free space.
+    pub fn check_log_space(&self, db: &crate::Db) -> Result<(), TxnError> {
+        let Some(log) = &self.log else { return Ok(()) };
+        db.check_shard_space(log.anchor.as_ref().map_or(&log.default_anchor[..], |(_, key)| &key[..]))
+    }
+
     /// Returns whether the log has records but no anchor.
     pub fn needs_log_anchor(&self) -> bool {
         self.log.as_ref().is_some_and(|log| log.anchor.is_none())
@@ -186,13 +193,6 @@ impl Txn {
             _ => log.segments.push(Segment { seq, end, record_count: 1 }),
         }
         Ok(())
-    }
-
-    /// Fails if the shard that stores the log is short of disk space. Appending does not check this,
-    /// because some records are needed to free space.
-    pub fn check_log_space(&self) -> Result<(), TxnError> {
-        let Some(log) = &self.writes.log else { return Ok(()) };
-        self.db.check_shard_space(log.anchor.as_ref().map_or(&log.default_anchor[..], |(_, key)| &key[..]))
     }
 
     /// Writes the buffer as intents if the log has filled it.
