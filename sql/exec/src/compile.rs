@@ -461,14 +461,10 @@ impl Compiler<'_> {
                     .collect(),
             }),
             Op::TableScan { table, access, columns, filter, limit } if access.nearest_to().is_some() => {
-                let follows_session = self.follows_session(filter) && !filter.iter().any(Scalar::is_volatile);
-                let is_pure = Effects::of(filter).is_empty() && !follows_session;
+                let is_pure = Effects::of(filter).is_empty();
                 let scan =
                     VectorScanPlan::new(table, access, columns, filter.as_ref().filter(|_| is_pure), *limit)?;
                 let scan: Arc<dyn Plan> = Arc::new(Arc::new(scan));
-                if follows_session {
-                    return Ok(Arc::new(OnDemandPlan { input: scan, filter: compile_shared(filter)? }));
-                }
                 if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
             }
             Op::TableScan { table, access, columns, filter, limit } => {
