@@ -242,6 +242,28 @@ fn an_upsert_does_not_hold_a_unique_entry_while_it_waits_for_the_row() {
 }
 
 #[test]
+fn writers_that_move_one_row_back_and_forth_do_not_deadlock() {
+    let schema =
+        "CREATE TABLE t (id int PRIMARY KEY, org int, u int UNIQUE, n int) WITH (distribution_column = org);
+        INSERT INTO t VALUES (1, 1, 1, 0)";
+    with_gateway(schema, async |cluster, mut client| {
+        let writers = (0..5).map(|number: usize| async move {
+            let mut writer = connect(cluster, number % NODES, 2 + number as u32).await;
+            writer.sql("SET cairn.retry_conflicts = off").await;
+            for round in number..number + 4 {
+                let head = match ["id", "u"].get(round % 4) {
+                    Some(key) => format!("INSERT INTO t VALUES (1, 1, 1) ON CONFLICT ({key}) DO UPDATE"),
+                    None => "UPDATE t".to_owned(),
+                };
+                writer.script(&format!("BEGIN ISOLATION LEVEL READ COMMITTED\n{head} SET org = 1 - t.org, n = t.n + 1\nCOMMIT")).await;
+            }
+        });
+        futures_util::future::join_all(writers).await;
+        client.script("SELECT n FROM t => 20").await;
+    });
+}
+
+#[test]
 fn a_search_does_not_evaluate_an_operand_that_another_condition_guards() {
     with_node(0, |_, node| async move {
         let mut client = Client::new(&node, 1);

@@ -101,9 +101,7 @@ impl Txn {
             }
             found => found?.value,
         };
-        let is_own = self.intents.is_some()
-            || self.options.is_temporary(key)
-            || self.writes.buffer().get(key, SeqNum::MAX).is_some();
+        let is_own = self.may_have_written(key);
         // Keep a lock that was already held, possibly from an earlier attempt of this statement.
         let should_unlock = !is_own && !was_held;
         if found.is_some() && should_unlock && !is_shared && self.unlock_existing_later(key) {
@@ -160,12 +158,16 @@ impl Txn {
         })
     }
 
-    /// Returns whether the transaction has certainly neither locked nor written `key`.
-    fn may_release_new_lock(&mut self, key: &[u8]) -> Result<bool, TxnError> {
-        if self.intents.is_some()
+    /// Returns false if the transaction has certainly not written `key`.
+    pub(crate) fn may_have_written(&self, key: &[u8]) -> bool {
+        self.intents.is_some()
             || self.options.is_temporary(key)
             || self.writes.buffer().get(key, SeqNum::MAX).is_some()
-        {
+    }
+
+    /// Returns whether the transaction has certainly neither locked nor written `key`.
+    fn may_release_new_lock(&mut self, key: &[u8]) -> Result<bool, TxnError> {
+        if self.may_have_written(key) {
             return Ok(false);
         }
         let handle = self.route_to_key(key)?;

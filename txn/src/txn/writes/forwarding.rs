@@ -25,6 +25,7 @@ use crate::error::concurrent_update;
 use crate::state::buffer::BufferedValue;
 use crate::state::forwarding::entry_prefix;
 use crate::state::key_hash::KeyHash;
+use crate::strength::StrengthSet;
 use crate::{LockStrength, LockedVersion, Locking, OnNewer, ReadView, Txn, TxnError, Value, Writes};
 
 /// The topic and the record count.
@@ -83,7 +84,8 @@ impl Txn {
 
     /// Locks and returns the newest version of the row that had `key` at `read_ts`, under READ
     /// COMMITTED. Returns `None` if it was deleted, or has moved to a key that `is_in_table`
-    /// rejects. The keys on the way stay locked. `lock` must have [`OnNewer::Recheck`].
+    /// rejects. The keys on the way stay locked unless they are vacant. `lock` must have
+    /// [`OnNewer::Recheck`].
     ///
     /// Fails with [`TxnError::Retry`] while the cluster may have gateways that write no entries.
     #[boxed]
@@ -106,7 +108,13 @@ impl Txn {
             let entries = self.read_forwardings(&key, read_ts.max(position.0.prev()), upto).await?;
             match entries.into_iter().filter(|(at, new_key)| *at > position && *new_key != key).min() {
                 Some((_, new_key)) if new_key.is_empty() => break,
-                Some(next) => (position, key) = next,
+                Some(next) => {
+                    // The holder of the next key may be about to move the row back.
+                    if value.is_none() && !self.may_have_written(&key) {
+                        self.release_lock(&key, StrengthSet::NONE, false).await?;
+                    }
+                    (position, key) = next;
+                }
                 None => return Ok(value.map(|value| RowVersion { key, value })),
             }
         }
