@@ -278,6 +278,7 @@ fn a_search_does_not_evaluate_an_operand_that_another_condition_guards() {
                 "CREATE TABLE t {layout}; INSERT INTO t VALUES (4); SET plan_cache_mode = force_generic_plan
                  PREPARE guarded (int) AS SELECT count(*) FROM t WHERE $1 <> 0 AND org = 8 / $1
                  EXECUTE guarded (0); EXECUTE guarded (2) => 0,1
+                 PREPARE joined (int) AS SELECT count(*) FROM t, t u WHERE u.org = 8 / $1 AND $1 <> 0; EXECUTE joined (0) => 0
                  PREPARE bare (int) AS SELECT FROM t WHERE org = 8 / $1; EXECUTE bare (0) => 22012
                  DEALLOCATE ALL; DROP TABLE t"
             ))

@@ -372,27 +372,6 @@ fn comparable(value: &Scalar, to: TypeKind) -> Option<Scalar> {
     is_compatible.then(|| value.clone())
 }
 
-impl AccessPath {
-    /// Makes each operand that can fail NULL unless the `predicates` that read no column hold.
-    /// PostgreSQL tests those first, as a one-time filter, so `$1 <> 0 AND a = 8 / $1` is safe.
-    pub(crate) fn guard_operands(&mut self, predicates: &[Scalar]) {
-        let is_one_time = |test: &&Scalar| super::is_scan_constant(test) && !test.calls_routines();
-        let Some(test) = super::conjunction(predicates.iter().filter(is_one_time).cloned().collect()) else {
-            return;
-        };
-        let guard = |value: &mut Scalar| {
-            let mut can_fail =
-                |part: &Scalar| matches!(part, Scalar::Call { function, .. } if !function.is_infallible);
-            if value.is_row_independent() && value.any(&mut can_fail) {
-                let whens = vec![(test.clone(), value.clone())];
-                *value = Scalar::Case { whens, otherwise: None, ty: value.ty() };
-            }
-        };
-        self.conditions.iter_mut().for_each(|condition| condition.change_operands(&guard));
-        self.prefix.iter_mut().for_each(guard);
-    }
-}
-
 impl KeyCondition {
     /// Returns the first and last index column that the condition refers to.
     pub fn column_range(&self) -> (usize, usize) {
@@ -422,21 +401,6 @@ impl KeyCondition {
             KeyCondition::OneOfArray { array, .. } => test(array),
             KeyCondition::Null { .. } => true,
             KeyCondition::All(items) | KeyCondition::Any(items) => items.iter().all(|i| i.all_operands(test)),
-        }
-    }
-
-    fn change_operands(&mut self, change: &dyn Fn(&mut Scalar)) {
-        match self {
-            KeyCondition::Compare { value, .. }
-            | KeyCondition::Matches { value, .. }
-            | KeyCondition::Nearest { value, .. }
-            | KeyCondition::OneOfArray { array: value, .. }
-            | KeyCondition::Terms { value, .. } => change(value),
-            KeyCondition::OneOf { values, .. } => values.iter_mut().for_each(change),
-            KeyCondition::Null { .. } => {}
-            KeyCondition::All(items) | KeyCondition::Any(items) => {
-                items.iter_mut().for_each(|item| item.change_operands(change));
-            }
         }
     }
 

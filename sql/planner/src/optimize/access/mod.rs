@@ -168,7 +168,6 @@ pub fn match_index(
         }
         m.access.buckets = Some(found.condition);
     }
-    m.access.guard_operands(predicates);
     Some(m)
 }
 

@@ -43,8 +43,7 @@ fn partition_key_conditions(
         .filter_map(|position| quals[position].take())
         .map(|quals| quals.condition)
         .collect();
-    let mut access = AccessPath { conditions, may_widen: true, ..AccessPath::whole_index(0) };
-    access.guard_operands(&predicates.iter().filter(|test| is_bound(test)).cloned().collect::<Vec<_>>());
+    let access = AccessPath { conditions, may_widen: true, ..AccessPath::whole_index(0) };
     out.push(access.is_keyed().then_some(access));
     for part in &partitions.parts {
         if let PartitionNode::Partitions(subpartitions) = part {

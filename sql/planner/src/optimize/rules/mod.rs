@@ -11,6 +11,7 @@ pub(crate) mod late_columns;
 pub(crate) mod late_projection;
 pub(crate) mod min_max;
 pub(crate) mod nearest_neighbors;
+pub(crate) mod one_time_conditions;
 pub(crate) mod or_factoring;
 pub(crate) mod outer_join_reduction;
 pub(crate) mod parameterized_join;

@@ -7,7 +7,8 @@
 use cairn_sql_expr::Scalar;
 
 use super::{
-    ctid_equality, decorrelation, init_plan, or_factoring, outer_join_reduction, prune, semijoin, simplify,
+    ctid_equality, decorrelation, init_plan, one_time_conditions, or_factoring, outer_join_reduction, prune,
+    semijoin, simplify,
 };
 use crate::optimize::columns::{ColumnId, Context, IdPlan, reads_any, reads_only, substitute};
 use crate::optimize::leakproof::{is_leakproof, may_cross_barrier};
@@ -27,6 +28,7 @@ pub fn push_down(cx: &Context<'_>, mut plan: IdPlan, mut predicates: Vec<Scalar>
         Op::Filter { input, predicates: own } => {
             let mut all = normalize(cx, std::mem::take(own));
             all.append(&mut predicates);
+            one_time_conditions::guard_operands(&mut all);
             return push_down(cx, input.take(), all);
         }
         Op::Join { .. } => return push_into_join(cx, plan, predicates),
@@ -135,7 +137,9 @@ fn push_into_join(cx: &Context<'_>, mut plan: IdPlan, mut predicates: Vec<Scalar
     }
     let filters_left = matches!(kind, JoinKind::Inner | JoinKind::Semi);
     let filters_right = kind != JoinKind::Full;
-    for p in normalize(cx, on) {
+    let mut on = normalize(cx, on);
+    one_time_conditions::guard_operands(&mut on);
+    for p in on {
         match p.is_volatile() {
             false if filters_left && reads_only(&p, &left.schema) => for_left.push(p),
             false if filters_right && reads_only(&p, &right.schema) => for_right.push(p),
