@@ -108,6 +108,15 @@ pub struct SessionEffects {
     pub isolates_triggers: bool,
 }
 
+cairn_txn::shipped_fields! {
+    SessionEffects;
+    copied: counters, sequences, uses_advisory, notices, notifications, volatile_log,
+        min_clock_micros, last_clock_nanos;
+    refused: setvals, settings, has_temporary_slots, effect_log, temporary_activity, timing,
+        objects, ctids, is_restricted, isolates_triggers;
+    unobserved: trigger_depth, before_transaction, before_statement, missing_sequences, event_data;
+}
+
 /// Session state that a rollback does not undo, but that a retry must restore.
 #[derive(Clone, Debug, Default)]
 pub struct SessionCounters {

@@ -301,6 +301,17 @@ pub struct Session {
     post_commit: Option<PostCommit>,
 }
 
+cairn_txn::shipped_fields! {
+    Session;
+    copied: id, login, database, settings, cancel, txn, statement_time, batch, derived, effects,
+        advisory, has_advisory, routines;
+    refused: statements, cursors, walsender, session_changes, definer, is_unattended, call_mode,
+        stored_call_owner, apply_settings, historical_rows, temp_guard, notifications;
+    unobserved: node, settings_version, monitoring, portals, last_portal, journal, recent_writes,
+        copy, reported, private_plans, scratch, temp_space, saved_roles, defers_post_commit,
+        shipping, sync_follows, last_commit, post_commit;
+}
+
 /// State computed from the settings and the catalog. Cached until either changes.
 pub(crate) struct DerivedState {
     generation: u64,

@@ -101,6 +101,16 @@ pub struct Transaction {
     pub(super) deadline_nanos: Option<u64>,
 }
 
+cairn_txn::shipped_fields! {
+    Transaction;
+    copied: txn, options, modes, explicit, shared, locked, changes, start;
+    refused: has_called_setval, is_watched, newer_tables, historical_catalog, is_recent_history,
+        pending_detach;
+    unobserved: first_modes, failed, is_committing, fatal_conflict, statements, is_new_in_procedure,
+        has_explicit_locks, has_reported_error, unlocked, is_plan_checked, unvalidated, savepoints,
+        saved, deadline_nanos;
+}
+
 impl Transaction {
     /// Builds the execution context for a plan. A plan that calls user-defined routines also needs
     /// the session; see [`Session::next_batch_with_routines`].

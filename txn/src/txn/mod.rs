@@ -96,6 +96,15 @@ pub struct Txn {
     serial_position: Option<SerialPosition>,
 }
 
+crate::txn::shipping::shipped_fields! {
+    Txn;
+    copied: options, snapshot, writes, participants, partial, existence_requests, intents,
+        serial_position;
+    refused: locks, moves, leased;
+    unobserved: db, id, finished, strong_lock_activity, commit_resolver, verified_keys,
+        write_candidates, rows_since_yield, scratch, early_conflict_checks;
+}
+
 impl Db {
     /// Begins a transaction. Its read timestamp is chosen by the first operation, not here.
     pub fn begin(self: &Arc<Db>, options: TxnOptions) -> Txn {

@@ -18,8 +18,8 @@ use cairn_sql_exec::spill::RowBuffer;
 use cairn_sql_exec::{ALL_ROWS, ExecState};
 use cairn_sql_parser::ast::{self, CursorDirection, Statement};
 use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, QueryPlan};
-use cairn_sql_types::batch::Batch;
 use cairn_sql_types::TypeKind;
+use cairn_sql_types::batch::Batch;
 use cairn_txn::View;
 use parking_lot::Mutex;
 

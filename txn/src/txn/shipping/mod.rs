@@ -15,6 +15,20 @@ use crate::{Db, ShippingMode};
 pub use gateway::{Outgoing, Shipped, home_shard, ship};
 pub use worker::{Ending, ShippedStatement};
 
+/// Destructures a struct exhaustively, so that a new field does not compile until it is listed as
+/// one of these:
+///
+/// - `copied`: it travels with a shipped statement, or is rebuilt from what does.
+/// - `refused`: the statement is not shipped, or is declined, if the field could matter.
+/// - `unobserved`: the result of a statement does not depend on its value at the other node.
+#[macro_export]
+macro_rules! shipped_fields {
+    ($name:ident; copied: $($a:ident),*; refused: $($b:ident),*; unobserved: $($c:ident),*;) => {
+        const _: fn(&$name) = |$name { $($a: _,)* $($b: _,)* $($c: _,)* }| ();
+    };
+}
+pub(crate) use shipped_fields;
+
 impl Db {
     /// Returns whether another node may hold a lease.
     #[inline]

@@ -69,6 +69,13 @@ pub struct Snapshot {
     validates_scans: bool,
 }
 
+crate::txn::shipping::shipped_fields! {
+    Snapshot;
+    copied: read_ts, start_ts, max_other_read_ts, is_pending, scope, is_fixed, has_read;
+    refused: is_imported, expected_catalog, keys_after_snapshot, nesting;
+    unobserved: has_view, may_restart, has_exceeded_scope, validates_scans;
+}
+
 impl Snapshot {
     pub(super) fn new() -> Snapshot {
         Snapshot { is_pending: true, ..Snapshot::default() }

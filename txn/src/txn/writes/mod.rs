@@ -75,6 +75,14 @@ pub struct Writes {
     increments: Vec<Increment>,
 }
 
+crate::txn::shipping::shipped_fields! {
+    Writes;
+    copied: buffer, seq, read_seq, start_seq, last_written_seq, marks, inherited_seq, read_points,
+        has_undone_writes, started_at, min_commit_ts, log, forwarded_rows, deleted_keys, increments;
+    refused: own_forwardings, deferred_items, outer_read_seqs;
+    unobserved: prune_marks_at;
+}
+
 impl Writes {
     pub(super) fn new() -> Writes {
         Writes { seq: 1, prune_marks_at: tunable!(PRUNE_MARKS_THRESHOLD), ..Writes::default() }
