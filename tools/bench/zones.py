@@ -54,6 +54,15 @@ def start_servers(args, cleanup):
     return {"postgres": [postgres] + proxies[:1] * (args.nodes - 1), "cairn": cairn.nodes}
 
 
+def check_leases(args, nodes):
+    """Ends the run if the leases are not where the comparison assumes."""
+    table = "events" if args.workload == "everyday" else "helpdesk.tickets"
+    holders = list({row["shard_id"]: row["lease_holder"] for row in nodes[0].ranges(table)}.values())
+    counts = [holders.count(str(node.number)) for node in nodes]
+    if max(counts) - min(counts) > 1 if args.distribute else counts[0] < len(holders):
+        sys.exit(f"the run is void: the nodes hold {counts} leases of {table}")
+
+
 def measure(args, servers):
     """Returns seconds by measurement and database."""
     if args.workload == "everyday":
@@ -88,7 +97,9 @@ def main():
     args = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     with contextlib.ExitStack() as cleanup:
-        seconds = measure(args, {name: zones[ZONES[args.zone]] for name, zones in start_servers(args, cleanup).items()})
+        servers = start_servers(args, cleanup)
+        seconds = measure(args, {name: zones[ZONES[args.zone]] for name, zones in servers.items()})
+        check_leases(args, servers["cairn"])
     ratios = [row["postgres"] / row["cairn"] for row in seconds.values()]
     print("| Measurement | PostgreSQL, ms | Cairn, ms | Ratio |\n|---|--:|--:|--:|")
     for (name, row), ratio in zip(seconds.items(), ratios):
