@@ -79,12 +79,18 @@ impl fmt::Display for FaultPointStats {
     }
 }
 
+/// The arguments of [`FaultPoints::slow_down`], and when the point next delays a task.
+struct SlowPoint {
+    ratio: u64,
+    max_ms: u64,
+    next_at_ms: u64,
+}
+
 /// The fault points of all nodes.
 #[derive(Default)]
 pub struct FaultPoints {
     armed: Mutex<BTreeMap<FaultPoint, (PointFault, FaultEvent)>>,
-    /// For each slow point, 1 in how many tasks it delays, and by at most how many milliseconds.
-    slow: Mutex<BTreeMap<FaultPoint, (u64, u64)>>,
+    slow: Mutex<BTreeMap<FaultPoint, SlowPoint>>,
     /// Faults that an armed point has asked the nemesis to inject.
     pub(super) requested: Mutex<Vec<FaultEvent>>,
     stats: Mutex<FaultPointStats>,
@@ -96,9 +102,10 @@ impl FaultPoints {
         self.armed.lock().insert(point, (fault, event));
     }
 
-    /// Delays 1 in `ratio` tasks that reach `point` by up to `max_ms`.
+    /// Delays tasks that reach `point` by up to `max_ms`, for at most 1 / `ratio` of the time. A
+    /// rare step is thus always slow, and a frequent one does not stop the workload.
     pub fn slow_down(&self, point: FaultPoint, ratio: u64, max_ms: u64) {
-        self.slow.lock().insert(point, (ratio, max_ms));
+        self.slow.lock().insert(point, SlowPoint { ratio, max_ms, next_at_ms: 0 });
     }
 
     pub fn disarm(&self) {
@@ -129,9 +136,11 @@ pub(super) fn attach(world: &Arc<SimCluster>, node: usize, store: &Store) {
         let armed = world.fault_points.armed.lock().remove(&point);
         world.fault_points.count(point, armed.is_some());
         let Some((fault, event)) = armed else {
-            let (ratio, max_ms) = *world.fault_points.slow.lock().get(&point)?;
-            let delay = Duration::from_micros(world.rng.below(max_ms * 1_000));
-            return world.rng.one_in(ratio).then(|| world.machines[node].env.executor.runtime().sleep(delay));
+            let mut slow_points = world.fault_points.slow.lock();
+            let slow = slow_points.get_mut(&point).filter(|slow| slow.next_at_ms <= world.now_ms())?;
+            let delay_ms = world.rng.between(1, slow.max_ms);
+            slow.next_at_ms = world.now_ms() + delay_ms * slow.ratio;
+            return Some(world.machines[node].env.executor.runtime().sleep(Duration::from_millis(delay_ms)));
         };
         world
             .harness

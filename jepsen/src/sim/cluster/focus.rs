@@ -55,7 +55,7 @@ impl FaultFocus {
         let rng = SimRng::stream(seed, "schedule of the focus");
         let points = match self {
             FaultFocus::Replicas => REPLICA_STEPS.to_vec(),
-            _ => (0..6).map(|_| *rng.choose(FaultPoint::ALL)).collect(),
+            _ => (0..8).map(|_| *rng.choose(FaultPoint::ALL)).collect(),
         };
         let mut events = Vec::new();
         // Adds faults with one of the mean intervals, each with a duration within the bounds.
@@ -78,21 +78,21 @@ impl FaultFocus {
         let take_lease = || TakeLease(rng.below(64));
         match self {
             FaultFocus::Shards => {
-                add(&[50, 150], (0, 0), &split);
-                add(&[50, 150], (0, 0), &|| MergeShard(rng.below(64)));
+                add(&[80, 200], (0, 0), &split);
+                add(&[100, 400], (0, 0), &|| MergeShard(rng.below(64)));
                 add(&[50, 200], (0, 0), &take_lease);
-                add(&[30, 100], (5, 60), &|| {
+                add(&[30, 100], (3, 25), &|| {
                     at_point(&[PointFault::MergeShard, PointFault::MergeShard, PointFault::SplitShard])
                 });
-                add(&[100, 300, u64::MAX], (20, 200), &|| {
+                add(&[200, 400, u64::MAX], (20, 120), &|| {
                     Stall(*rng.choose(&[Channel::Raft, Channel::Raft, Channel::Request]))
                 });
             }
             FaultFocus::Leases => {
                 add(&[500, u64::MAX], (0, 0), &split);
                 add(&[50, 200], (0, 0), &take_lease);
-                add(&[15, 50], (2, 40), &|| at_point(&[PointFault::LoseLease]));
-                add(&[100, u64::MAX], (2, 40), &|| at_point(&[PointFault::Cancel]));
+                add(&[15, 50], (1, 10), &|| at_point(&[PointFault::LoseLease]));
+                add(&[100, u64::MAX, u64::MAX], (1, 10), &|| at_point(&[PointFault::Cancel]));
                 add(&[200, u64::MAX], (10, 100), &|| Stall(*rng.choose(&Channel::ALL)));
             }
             FaultFocus::Outages => {
@@ -110,7 +110,7 @@ impl FaultFocus {
                 add(&[30], (0, 0), &|| SwapVoter(rng.below(64)));
                 add(&[200], (600, 900), &outage_at_point);
             }
-            FaultFocus::Delays => add(&[50], (10, 100), &|| at_point(&[PointFault::Pause])),
+            FaultFocus::Delays => add(&[50], (5, 40), &|| at_point(&[PointFault::Pause])),
         }
         events
     }
@@ -123,13 +123,13 @@ pub(super) fn generate_delays(seed: u64, ms: u64) -> Vec<FaultEvent> {
     let mut add = |fault, duration_ms| events.push(FaultEvent { at_ms: 0, node: 0, fault, duration_ms });
     for &point in FaultPoint::ALL {
         if RESOLUTION_STEPS.contains(&point) && rng.one_in(2) {
-            add(ClusterFault::SlowPoint(point, *rng.choose(&[1, 3])), *rng.choose(&[10, 40, 150]));
-        } else if rng.one_in(6) {
-            add(ClusterFault::SlowPoint(point, *rng.choose(&[2, 10])), *rng.choose(&[5, 30]));
+            add(ClusterFault::SlowPoint(point, *rng.choose(&[2, 5])), *rng.choose(&[15, 60]));
+        } else if rng.one_in(3) {
+            add(ClusterFault::SlowPoint(point, *rng.choose(&[10, 40])), *rng.choose(&[5, 20]));
         }
     }
-    if rng.one_in(3) {
-        let (per_mille, delay_ms) = (*rng.choose(&[50, 300]), *rng.choose(&[20, 100, 500]));
+    if rng.one_in(2) {
+        let (per_mille, delay_ms) = (*rng.choose(&[50, 300]), *rng.choose(&[30, 100, 300]));
         // All copies arrive before the end of fault injection.
         add(ClusterFault::LateCopies { per_mille, delay_ms }, ms.saturating_sub(delay_ms));
     }

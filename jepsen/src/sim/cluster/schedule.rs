@@ -110,7 +110,8 @@ pub enum ClusterFault {
     Targeted(TargetedFault, FaultPoint),
     /// Arms a fault for the next task, on any node, that reaches this fault point.
     AtPoint(FaultPoint, PointFault),
-    /// From now on, delays 1 in this many tasks at a fault point by up to the event's duration.
+    /// From now on, delays tasks at a fault point by up to the event's duration, for at most the
+    /// reciprocal of this number as a share of the time.
     SlowPoint(FaultPoint, u64),
     /// Flushes the engine.
     Flush,

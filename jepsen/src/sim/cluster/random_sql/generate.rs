@@ -302,16 +302,12 @@ impl<'s> Generator<'s> {
 
     /// Returns the settings of a session.
     pub fn settings(&self) -> String {
-        let settings = [
-            "enable_seqscan = off",
-            "enable_hashjoin = off",
-            "cairn.retry_conflicts = off",
-            "lock_timeout = 300",
-        ];
+        let settings = ["enable_seqscan = off", "enable_hashjoin = off", "cairn.retry_conflicts = off"];
+        let timeout_ms = self.scenario.lock_timeout_ms * (1 + self.scenario.rtt_micros / 2_000);
         settings
             .iter()
             .filter(|_| self.rng.one_in(3))
-            .fold(String::new(), |sql, setting| sql + "SET " + setting + ";")
+            .fold(format!("SET lock_timeout = {timeout_ms};"), |sql, setting| sql + "SET " + setting + ";")
     }
 
     /// Sometimes returns a command that runs outside a transaction, and that the replay omits.
@@ -336,6 +332,10 @@ impl<'s> Generator<'s> {
         let count = if is_block { rng.between(1, scenario.max_statements) } else { 1 };
         let catches_errors = is_block && scenario.has(Feature::Savepoints) && !rng.one_in(4);
         let mut statements: Vec<String> = (0..count).map(|_| self.statement()).collect();
+        if is_block && scenario.has_hot_table && rng.one_in(4) {
+            // Whichever templates the seed uses, some transactions return to their own rows.
+            statements.push(self.one_of(&["SELECT id, v FROM <t> WHERE id >= <k> <lock>"]));
+        }
         if is_block && scenario.has(Feature::Cursors) && rng.one_in(3) {
             let declare =
                 self.one_of(&["DECLARE c CURSOR FOR SELECT id, v FROM <t> ORDER BY id; FETCH 1 FROM c"]);

@@ -29,6 +29,9 @@ pub struct Scenario {
     pub has_hot_table: bool,
     /// 1 in this many successful statements is rolled back, if it has a savepoint.
     pub rollback_ratio: u64,
+    /// The `lock_timeout` on a fast network, or zero. Without one, all sessions often queue behind
+    /// one delayed transaction, and the next faults meet no work.
+    pub lock_timeout_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -88,7 +91,7 @@ impl Scenario {
         let concurrency = match rng.below(12) {
             0 => Concurrency::Single,
             1..4 => Concurrency::AnyLevel(rng.between(3, 6)),
-            _ => Concurrency::Serializable(rng.between(2, 8)),
+            _ => Concurrency::Serializable(rng.between(3, 8)),
         };
         let all = [
             ForeignKeys,
@@ -130,9 +133,10 @@ impl Scenario {
             seed,
             focus,
             has_hot_table: !rng.one_in(3),
+            lock_timeout_ms: *rng.choose(&[0, 20, 20, 60, 60, 300]),
             rollback_ratio: *rng.choose(&[2, 6]),
             rtt_micros,
-            max_pause_micros: *rng.choose(&[3_000, 3_000, 20_000]) + 4 * rtt_micros,
+            max_pause_micros: *rng.choose(&[3_000, 3_000, 12_000]) + 4 * rtt_micros,
             concurrency,
             keys: *rng.choose(&[4, 8, 8, 20, 50]),
             initial_splits: *rng.choose(&[0, 1, 3, 3]),
