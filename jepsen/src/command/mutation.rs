@@ -74,10 +74,10 @@ impl Mutant {
     }
 
     /// Returns whether to try it with a seed that triggers it `count` times. After `n` seeds, that
-    /// must be among the highest `2 √n` counts.
+    /// must be among the highest `4 + n / 4` counts.
     fn is_worth_trying(&self, count: u64) -> bool {
         let higher = self.triggers.iter().filter(|other| **other > count).count();
-        self.detected_by.is_none() && higher * higher < 4 * self.triggers.len()
+        self.detected_by.is_none() && higher < 4 + self.triggers.len() / 4
     }
 }
 

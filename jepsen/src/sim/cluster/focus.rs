@@ -96,11 +96,20 @@ impl FaultFocus {
                 add(&[200, u64::MAX], (10, 100), &|| Stall(*rng.choose(&Channel::ALL)));
             }
             FaultFocus::Outages => {
-                use ClusterFault::{Crash, Deafen, Isolate, Mute, Suspend};
+                use ClusterFault::{Crash, Deafen, Isolate, Lag, Mute, Suspend};
                 add(&[300, 1_000], (0, 0), &split);
                 add(&[150], (0, 0), &take_lease);
-                add(&[500, 1_000], (500, 1_400), &|| {
-                    *rng.choose(&[Crash, Suspend, Isolate, Deafen, Mute, Stall(Channel::Liveness)])
+                add(&[600, 1_100, 1_700], (600, 1_400), &|| {
+                    *rng.choose(&[
+                        Crash,
+                        Suspend,
+                        Suspend,
+                        Lag(700),
+                        Isolate,
+                        Deafen,
+                        Mute,
+                        Stall(Channel::Liveness),
+                    ])
                 });
                 add(&[1_000, u64::MAX], (500, 1_000), &outage_at_point);
             }

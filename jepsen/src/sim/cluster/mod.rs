@@ -278,7 +278,7 @@ impl ClusterConfig {
     /// only the last faults of a run can leave some for the final checks.
     pub fn mixed(seed: u64) -> ClusterConfig {
         let rng = SimRng::stream(seed, "general search");
-        let base = if rng.one_in(8) {
+        let mut base = if rng.one_in(8) {
             let all = <Workload as clap::ValueEnum>::value_variants();
             let clients = [*rng.choose(all), *rng.choose(all)].repeat(3);
             ClusterConfig { swarm: true, fault_ms: 2_000, clients, ..ClusterConfig::multi_shard(seed, 3) }
@@ -290,6 +290,11 @@ impl ClusterConfig {
         let focus = FaultFocus::draw(seed);
         // Few transactions run during an outage, so these seeds can afford more time.
         let has_outages = matches!(focus, Some(FaultFocus::Outages | FaultFocus::Replicas));
+        if has_outages
+            && let Some(scenario) = base.random_sql.as_mut().filter(|scenario| scenario.sessions() > 1)
+        {
+            scenario.features.push(Feature::Readers);
+        }
         let multi_shard = !rng.one_in(5)
             || focus == Some(FaultFocus::Shards)
             || base.random_sql.as_ref().is_some_and(|scenario| scenario.has(Feature::Distribution));

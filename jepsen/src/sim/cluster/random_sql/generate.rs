@@ -398,8 +398,10 @@ impl<'s> Generator<'s> {
                 format!("{INSERT_TICKETS}{rows} RETURNING id, v")
             }
             1..4 if has(Feature::ForeignKeys) => self.one_of(FOREIGN_KEYS),
-            // Keeps the tables populated, whichever templates the seed uses.
+            // These keep the tables populated and their keys changing, whichever templates the seed uses.
             4 => self.one_of(&["INSERT INTO <t> (id, v) VALUES <pairs> ON CONFLICT DO NOTHING"]),
+            9 => self.one_of(&["INSERT INTO <t> (id, v) VALUES (<k>, <k>) ON CONFLICT DO NOTHING \
+                 | DELETE FROM <t> WHERE id = <k>"]),
             5 | 6 if has(Feature::BulkWrites) => self.one_of(BULK_WRITES),
             7 if has(Feature::Documents) => self.one_of(DOCUMENTS),
             8 if self.rng.one_in(2) => self.one_of(ANALYTICS),

@@ -325,10 +325,12 @@ impl Transaction<'_> {
             self.insert_receipt().await?;
         }
         let mut has_written = self.receipt.is_some();
+        // Some transactions undo all their statements, and commit only what they have learned.
+        let rollback_ratio = *self.rng.choose(&[1, 6, 6, 6]);
         for sql in statements {
             let writes = !is_query(&sql);
             let is_kept = if catches_errors {
-                self.step_in_savepoint(sql).await?
+                self.step_in_savepoint(sql, rollback_ratio).await?
             } else {
                 self.step(sql).await.map(|()| true)?
             };
@@ -358,7 +360,7 @@ impl Transaction<'_> {
 
     /// Runs a statement, and rolls it back if it fails and sometimes if it succeeds. Returns
     /// whether its effects remain.
-    async fn step_in_savepoint(&mut self, sql: String) -> Result<bool, Unacknowledged> {
+    async fn step_in_savepoint(&mut self, sql: String, rollback_ratio: u64) -> Result<bool, Unacknowledged> {
         self.step("SAVEPOINT s".into()).await?;
         let response = self.execute(&sql).await;
         // As in PostgreSQL, names are resolved in the latest catalog and not at the snapshot, so an
@@ -366,7 +368,7 @@ impl Transaction<'_> {
         if response.as_ref().is_err_and(|error| is_transient(error) || has_state(error, &["42"])) {
             return Err(Unacknowledged::Aborted);
         }
-        let is_kept = response.is_ok() && !self.rng.one_in(self.run.scenario.rollback_ratio);
+        let is_kept = response.is_ok() && !self.rng.one_in(rollback_ratio);
         self.steps.push((sql, response));
         if !is_kept {
             self.step("ROLLBACK TO s".into()).await?;
@@ -388,7 +390,9 @@ impl Transaction<'_> {
 
     async fn execute(&mut self, sql: &str) -> TextResponse {
         if self.rng.one_in(3) {
-            let pause = Duration::from_micros(self.rng.below(self.run.scenario.max_pause_micros));
+            // Readers block few others, so they can stay open across several faults.
+            let factor = if self.session >= FIRST_READER { 8 } else { 1 };
+            let pause = Duration::from_micros(self.rng.below(factor * self.run.scenario.max_pause_micros));
             self.run.world.harness.executor.runtime().sleep(pause).await;
         }
         self.run.execute(self.connection, self.session, sql).await

@@ -27,8 +27,6 @@ pub struct Scenario {
     pub focus: Option<Feature>,
     /// Most statements use one table, so that they conflict.
     pub has_hot_table: bool,
-    /// 1 in this many successful statements is rolled back, if it has a savepoint.
-    pub rollback_ratio: u64,
     /// The `lock_timeout` on a fast network, or zero. Without one, all sessions often queue behind
     /// one delayed transaction, and the next faults meet no work.
     pub lock_timeout_ms: u64,
@@ -134,7 +132,6 @@ impl Scenario {
             focus,
             has_hot_table: !rng.one_in(3),
             lock_timeout_ms: *rng.choose(&[0, 20, 20, 60, 60, 300]),
-            rollback_ratio: *rng.choose(&[2, 6]),
             rtt_micros,
             max_pause_micros: *rng.choose(&[3_000, 3_000, 12_000]) + 4 * rtt_micros,
             concurrency,
