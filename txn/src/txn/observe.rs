@@ -16,6 +16,9 @@ impl Txn {
     /// Reports a read. `rows` receives its timestamp.
     #[inline]
     pub(crate) fn report_read(&self, read: Read, rows: impl FnOnce(Timestamp) -> ObservedRead) {
+        if probe::is_active() {
+            self.report_weak_table_locks();
+        }
         self.report(|| {
             let seq = self.writes.visible_seq(read.sees_all_writes);
             if let Purpose::Reference(ts) = read.purpose {
@@ -39,6 +42,19 @@ impl Txn {
             let usage = if is_partial { ReadUse::Candidates } else { ReadUse::Rows };
             TxnEvent::Read(ObservedRead { freshness, usage, ..rows(self.snapshot.read_ts()) }, seq)
         });
+    }
+
+    /// Reports the weak table locks that are held. Most are granted as part of another request.
+    fn report_weak_table_locks(&self) {
+        let config = &self.db.config;
+        let held = self.participants.iter().flat_map(|state| state.locks.iter());
+        for lock in held.filter(|lock| config.is_catalog_lock(&lock.key)) {
+            for strength in
+                lock.strengths().iter().filter(|strength| !config.is_strong_lock(&lock.key, *strength))
+            {
+                self.report(|| TxnEvent::Lock(&lock.key, Some(strength.to_wire())));
+            }
+        }
     }
 
     /// Reports a bulk write, once before it is sent and once, as certain, after it has succeeded.
