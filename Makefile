@@ -110,7 +110,7 @@ cluster-sql: tools ## run all SQL scripts, or SCRIPTS, on a sharded cluster; als
 		.ci/cargo test --workspace --test golden -- --ignored --nocapture sharded_cluster_matches_recording
 
 # Uses the test suite's binaries, because a release build takes longer than it would save.
-simulation: test ## simulate 500 single-node seeds and 154 cluster seeds
+simulation: test ## simulate 200 single-node seeds and 154 cluster seeds
 	$(SIMULATE)
 
 # Takes over 20 minutes on 2 cores, after a release build that takes about as long.

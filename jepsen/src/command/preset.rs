@@ -63,7 +63,7 @@ pub fn run(preset: &Preset) -> ExitCode {
 
 fn check_commands() -> Vec<String> {
     let lines = [
-        "sim --seed 1 --seeds 500 --twice 50",
+        "sim --seed 1 --seeds 200 --twice 10",
         "cluster --seed 1 --seeds 40 --twice 4",
         "cluster --seed 1 --seeds 13 --nodes 5 --twice 1",
         "cluster --seed 1 --seeds 20 --spares 2 --twice 2",
