@@ -165,7 +165,9 @@ impl Session {
         let mode = self.shipping_mode();
         self.check_candidate(candidate, mode)?;
         let (key, is_auto) = (History::key(candidate.text), mode == ShippingMode::Auto);
-        let mut row_ids = if is_auto && self.node.shipping_history.admit(key)? { FIRST_ROW_IDS } else { 0 };
+        let needs_row_ids = is_auto && self.node.shipping_history.admit(key)?
+            || candidate.executable.is_some_and(policy::inserts_row_ids);
+        let mut row_ids = if needs_row_ids { FIRST_ROW_IDS } else { 0 };
         let home = self.choose_home(candidate, is_auto)?;
         let mut request = self.build_request(candidate)?;
         let mut rounds = 0;

@@ -161,6 +161,19 @@ pub(super) fn check_benefit(executable: &Executable, is_whole_txn: bool) -> Resu
     }
 }
 
+/// Returns whether the plan itself inserts rows that may need identifiers.
+pub(super) fn inserts_row_ids(executable: &Executable) -> bool {
+    fn inserts(node: &Node) -> bool {
+        match &node.op {
+            Op::Insert { table, .. } => {
+                table.is_partitioned() || table.columns.iter().any(|column| column.hidden)
+            }
+            _ => children(node).into_iter().any(inserts),
+        }
+    }
+    executable.plan.changes_rows && inserts(&executable.plan.root)
+}
+
 /// Estimates the number of requests that a plan sends one after another.
 fn dependent_reads(node: &Node) -> usize {
     let own = match &node.op {
