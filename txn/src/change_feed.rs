@@ -50,11 +50,16 @@ impl Db {
         let db = Arc::clone(self);
         Box::pin(async move {
             db.buffer_local_changes();
-            let client = &db.first_shard.client;
-            let peers = client.peers().into_iter().filter(|node| !db.store().is_unreachable(*node));
-            let request = |node| client.call_node(node, RequestBody::BufferChanges(EmptyRequest {}));
-            join_all(peers.map(request).collect::<Vec<_>>()).await;
+            db.notify_reachable_nodes(RequestBody::BufferChanges).await;
         })
+    }
+
+    /// Makes all reachable nodes note the keys that change from now on. A query for
+    /// [spans](ChangeQuery::selects_spans) is correct without it, but returns all keys. Both need
+    /// [`CHANGE_SUMMARIES`](crate::cluster_version::CHANGE_SUMMARIES).
+    pub fn summarize_changes(&self) -> BoxFuture<'_, ()> {
+        self.summarize_local_changes();
+        Box::pin(self.notify_reachable_nodes(RequestBody::SummarizeChanges))
     }
 
     /// Returns the timestamp up to which a consumer should read next, and keeps the buffers
@@ -71,6 +76,18 @@ impl Db {
             remaining: (query.after < query.upto).then_some(query),
             needed: None,
         }
+    }
+
+    async fn notify_reachable_nodes(&self, body: fn(EmptyRequest) -> RequestBody) {
+        let client = &self.first_shard.client;
+        let peers = client.peers().into_iter().filter(|node| !self.store().is_unreachable(*node));
+        let request = |node| client.call_node(node, body(EmptyRequest {}));
+        join_all(peers.map(request).collect::<Vec<_>>()).await;
+    }
+
+    pub(crate) fn summarize_local_changes(&self) {
+        let store = self.store();
+        store.change_buffer().summary.start_generation(store.hlc(), self.config.change_buffer_bytes);
     }
 
     pub(crate) fn buffer_local_changes(&self) {
@@ -129,6 +146,7 @@ impl ChangeReader {
             upto: query.upto.0,
             resume_ts: query.resume_ts.0,
             selects_logs: query.selects_logs,
+            selects_spans: query.selects_spans,
         };
         let response = match self.db.shard(shard_id).target() {
             Target::Local(leaseholder) => leaseholder.read_changes(request).await?,

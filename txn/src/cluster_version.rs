@@ -39,6 +39,10 @@ pub const LOG_SCOPES: ClusterVersion = 4;
 /// From this version on, every node passes on RPC frames for others.
 pub const RELAYED_FRAMES: ClusterVersion = 4;
 
+/// From this version on, nodes summarize their changes for incremental backups, and a segment of a
+/// backup may lack its digest.
+pub const CHANGE_SUMMARIES: ClusterVersion = 4;
+
 /// From this version on, a key can have `WITHOUT OVERLAPS`, and a foreign key `PERIOD`.
 pub const TEMPORAL_KEYS: ClusterVersion = 4;
 

@@ -304,6 +304,8 @@ pub struct TestingKnobs {
     pub handover_without_locks: bool,
     /// Writes a span without recalling its read leases.
     pub no_read_lease_recall: bool,
+    /// Omits deleted keys when an incremental backup patches a segment.
+    pub patch_without_deletions: bool,
 }
 
 /// Returns whether the keys from `first` to `last` overlap `span`, if there is one. An empty end

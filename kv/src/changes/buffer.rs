@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Change, ChangeQuery, PageWriter};
+use super::{Change, ChangeQuery, ChangeSummary, PageWriter};
 use crate::hlc::Hlc;
 use crate::mvcc::block::COMMON_PREFIX_LEN;
 use crate::version::in_span;
@@ -49,6 +49,8 @@ pub struct ChangeBuffer {
     is_recording: AtomicBool,
     recording: Mutex<Option<Recording>>,
     catch_up_pages: AtomicU64,
+    /// Receives the same changes and gaps, whether or not the buffer is recording.
+    pub summary: ChangeSummary,
 }
 
 #[derive(Default)]
@@ -104,6 +106,7 @@ impl ChangeBuffer {
     /// Declares that the engine has received versions in `[start, end)`, at or below `upto`, that
     /// did not pass through apply. An empty `end` means no upper bound.
     pub fn add_gap(&self, start: Bytes, end: Bytes, upto: Timestamp) {
+        self.summary.add_span(&start, &end, upto);
         if let Some(recording) = &mut *self.recording.lock() {
             recording.add_gap(Gap { start, end, upto });
         }
@@ -121,6 +124,16 @@ impl ChangeBuffer {
 
     #[inline]
     pub(crate) fn record<'a>(&self, changes: impl Iterator<Item = Change<'a>>, is_log: bool) {
+        if is_log || !self.summary.is_started() {
+            return self.copy(changes, is_log);
+        }
+        let changes: Vec<Change<'a>> = changes.collect();
+        self.summary.add_changes(&changes);
+        self.copy(changes.into_iter(), is_log);
+    }
+
+    #[inline]
+    fn copy<'a>(&self, changes: impl Iterator<Item = Change<'a>>, is_log: bool) {
         if !self.is_recording.load(Ordering::SeqCst) {
             return;
         }

@@ -7,6 +7,7 @@
 
 mod buffer;
 mod catch_up;
+mod summary;
 
 use bytes::Bytes;
 
@@ -15,6 +16,7 @@ use crate::version::in_span;
 use crate::{Error, Result, Timestamp};
 
 pub use buffer::ChangeBuffer;
+pub use summary::ChangeSummary;
 
 /// A page accepts no more changes once it has this size.
 const MAX_PAGE_BYTES: usize = 1 << 20;
@@ -49,6 +51,10 @@ pub struct ChangeQuery {
     pub resume_ts: Timestamp,
     /// Selects the entries of change logs ([`crate::version`]) instead of versions.
     pub selects_logs: bool,
+    /// Selects spans that cover the changed keys, and possibly others, from the [`ChangeSummary`].
+    /// This needs no history. A result has the start as its key and the end as its value, or no
+    /// value if it is a single key. Results may overlap.
+    pub selects_spans: bool,
 }
 
 /// The first part of the result of a [`ChangeQuery`].
@@ -65,6 +71,9 @@ pub struct ChangePage {
 /// The caller must ensure beforehand that all commits up to `query.upto` are applied, and check
 /// afterwards that the GC threshold has not passed `query.after`.
 pub fn read_page(engine: &dyn Engine, buffer: &ChangeBuffer, query: &ChangeQuery) -> Result<ChangePage> {
+    if query.selects_spans {
+        return Ok(buffer.summary.read_page(query));
+    }
     let mut writer = PageWriter::default();
     let (end, buffered) = buffer.first_part(query);
     let part = ChangeQuery { end, ..query.clone() };

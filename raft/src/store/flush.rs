@@ -166,6 +166,12 @@ impl StoreInner {
         self.flush.engine_bytes.store(0, Ordering::Relaxed);
         self.flush.memory_checked_at.store(0, Ordering::Relaxed);
 
+        if self.change_buffer.summary.should_compact() {
+            let (store, runtime) = (Arc::clone(self), self.env.runtime.clone());
+            let work = move || store.change_buffer.summary.compact();
+            let task = async move { runtime.blocking("change summary", Box::new(work)).await };
+            self.env.runtime.spawn("change summary", Box::pin(task));
+        }
         let mut filter = filter_thresholds(&*self.engine)?;
         if injected!(faults, truncate_before_flush) {
             self.truncate(read_applied(&*self.engine, false)?, Vec::new()).await?;

@@ -57,6 +57,17 @@ pub fn apply(base: &[u8], delta: &[u8]) -> Result<Vec<u8>> {
     Ok(entries)
 }
 
+/// Returns one delta with the effect of `first` and then `second`.
+pub fn combine(first: &[u8], second: &[u8]) -> Result<Vec<u8>> {
+    let mut delta = Vec::with_capacity(first.len() + second.len());
+    join(first, second, |old, new| {
+        if let Some((key, value)) = new.or(old) {
+            push(&mut delta, key, value);
+        }
+    })?;
+    Ok(delta)
+}
+
 /// Performs a full outer merge join on the key.
 fn join<'a>(
     mut left: &'a [u8],

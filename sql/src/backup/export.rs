@@ -1,21 +1,23 @@
 //! The backup job: exports a snapshot as segments, and writes the manifest last (invariant
 //! `manifest-last`).
 //!
-//! An incremental backup cuts its segments where the previous backup did. It refers to the old
-//! objects of a segment whose digest is unchanged, and otherwise writes a delta against the
-//! segment's base, or a new base if the delta would be large. It compares contents and not
-//! timestamps, so it needs no history since the previous backup.
+//! An incremental backup cuts its segments where the previous backup did. It skips or patches those
+//! whose changes the cluster can list ([`super::incremental`]), and reads the others. It refers to
+//! the old objects of such a segment if its digest is unchanged, and otherwise writes a delta
+//! against the segment's base, or a new base if the delta would be large.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
-use cairn_kv::{Timestamp, boxed};
+use cairn_kv::{Timestamp, boxed, tunable};
 use cairn_sql_catalog::counter::{self, counters};
 use cairn_sql_catalog::rowenc::{ids, size};
 use cairn_sql_types::Oid;
+use cairn_txn::cluster_version::CHANGE_SUMMARIES;
 use prost::Message;
 
+use super::incremental::ChangedKeys;
 use super::manifest::{DATA, data_directory, entries_digest};
 use super::pipeline::{Pipeline, compute};
 use super::repository::{Repository, is_damage};
@@ -32,6 +34,9 @@ use crate::proto::{
 
 /// Size of a new segment before compression. An existing one is divided at twice this size.
 pub(super) const SEGMENT_BYTES: usize = 1_500_000;
+
+/// A segment gets a new base once its delta exceeds its size divided by this.
+pub(super) const DELTA_RATIO: usize = 3;
 
 pub struct BackupJob;
 
@@ -58,6 +63,9 @@ async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
     let mut checkpoint: BackupCheckpoint = store::decode(&job.checkpoint)?;
     let mut progress = job.progress;
     if checkpoint.timestamp == 0 {
+        if node.db().cluster_version() >= CHANGE_SUMMARIES {
+            node.db().summarize_changes().await;
+        }
         // The snapshot contains the job's pin, which therefore protects it.
         checkpoint.timestamp = Snapshot::acquire_timestamp(node).await?;
         progress.backup_time = Timestamp(checkpoint.timestamp).micros();
@@ -123,8 +131,12 @@ async fn delete_partial_backup(claim: &Claim, job: &JobRecord) -> Result<()> {
     repository.delete(written.into_iter().collect()).await
 }
 
-/// The reusable segments of the previous backup, by index and start key.
-type PreviousSegments = BTreeMap<(Oid, Bytes), Segment>;
+#[derive(Default)]
+struct PreviousBackup {
+    /// The reusable segments, by index and start key.
+    segments: BTreeMap<(Oid, Bytes), Segment>,
+    changed: Option<ChangedKeys>,
+}
 
 /// One attempt to write the objects of a backup.
 struct Export<'a> {
@@ -143,7 +155,7 @@ impl Export<'_> {
         let previous = match self.read_previous(payload).await {
             Err(error) if is_damage(&error) => {
                 tracing::warn!(job = self.claim.job, %error, "the previous backup is unreadable; taking a full one");
-                PreviousSegments::new()
+                PreviousBackup::default()
             }
             previous => previous?,
         };
@@ -183,7 +195,7 @@ impl Export<'_> {
     async fn export_segments(
         &mut self,
         pipeline: &mut Pipeline<Segment>,
-        previous: &PreviousSegments,
+        PreviousBackup { segments: previous, changed }: &PreviousBackup,
         segments: &mut Vec<Segment>,
     ) -> Result<()> {
         let (mut saved, mut next) = (segments.len(), self.snapshot.position_after(segments.last()));
@@ -195,12 +207,20 @@ impl Export<'_> {
             {
                 self.claim.check()?;
                 let old = previous.get(&position).cloned();
+                if let (Some(old), Some(changed)) = (&old, changed)
+                    && let Some(patch) = changed.read_patch(&self.snapshot, old).await?
+                {
+                    throttle.wait(patch.changes.len()).await?;
+                    next = self.snapshot.position_after(Some(&patch.segment));
+                    pipeline.start(patch.write(self.repository.clone(), self.new_object_name()));
+                    continue;
+                }
                 // Stop where the next old segment starts, so that it can be reused.
                 let following = previous.range(&position..).map(|(key, _)| key).find(|key| **key > position);
                 let end = following.filter(|(index, _)| *index == position.0).map(|(_, start)| start.clone());
                 let (index, start) = position;
                 let wanted = Segment { index, start, end: end.unwrap_or_default(), ..Segment::default() };
-                let max_bytes = if old.is_some() { 2 * SEGMENT_BYTES } else { SEGMENT_BYTES };
+                let max_bytes = tunable!(SEGMENT_BYTES) * if old.is_some() { 2 } else { 1 };
                 let (segment, entries) = self.snapshot.read_segment(&wanted, max_bytes).await?;
                 throttle.wait(entries.len()).await?;
                 next = self.snapshot.position_after(Some(&segment));
@@ -263,21 +283,19 @@ impl Export<'_> {
         Ok(lists.into_iter().rev().flatten().collect())
     }
 
-    async fn read_previous(&self, payload: &BackupPayload) -> Result<PreviousSegments> {
+    async fn read_previous(&self, payload: &BackupPayload) -> Result<PreviousBackup> {
         if payload.is_full {
-            return Ok(PreviousSegments::new());
+            return Ok(PreviousBackup::default());
         }
         let has_same_scope = |backup: &BackupManifest| backup.database == payload.database;
         let found = self.repository.find_backup(self.progress.backup_time, &has_same_scope).await?;
-        let Some(manifest) = found else { return Ok(PreviousSegments::new()) };
+        let Some(manifest) = found else { return Ok(PreviousBackup::default()) };
         let mut contents: BackupContents = self.repository.read_message(&manifest.contents).await?;
         let present = self.repository.list(DATA).await?;
         contents.segments.retain(|segment| segment.objects().all(|object| present.contains(&object.name)));
-        Ok(contents
-            .segments
-            .into_iter()
-            .map(|segment| ((segment.index, segment.start.clone()), segment))
-            .collect())
+        let changed = ChangedKeys::read(&self.snapshot, manifest.timestamp, &self.claim.stop).await?;
+        let by_start = |segment: Segment| ((segment.index, segment.start.clone()), segment);
+        Ok(PreviousBackup { segments: contents.segments.into_iter().map(by_start).collect(), changed })
     }
 
     /// Returns a name that no other attempt uses, so that a late write cannot replace an object.
@@ -312,7 +330,7 @@ pub(super) async fn write_segment(
                 let delta: Vec<u8>;
                 (delta, entries) = compute(&*repository.runtime, compare).await?;
                 // Every later backup that changes the segment writes this delta again.
-                if delta.len() <= entries.len() / 3 {
+                if delta.len() <= entries.len() / DELTA_RATIO {
                     let delta = Some(repository.write(name, delta).await?);
                     return Ok(Segment { base: Some(base), delta, ..segment });
                 }

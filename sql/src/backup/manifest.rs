@@ -130,7 +130,11 @@ impl Repository {
         let (delta, expected) = (self.read(delta).await?, segment.digest.clone());
         compute(&*self.runtime, move || {
             let entries = entries::apply(&base, &delta)?;
-            if entries_digest(&entries) == expected { Ok(entries) } else { Err(mismatch) }
+            if expected.is_empty() || entries_digest(&entries) == expected {
+                Ok(entries)
+            } else {
+                Err(mismatch)
+            }
         })
         .await
     }

@@ -8,6 +8,7 @@ pub(crate) mod archive;
 mod choose;
 mod entries;
 pub(crate) mod export;
+mod incremental;
 mod manifest;
 mod pipeline;
 mod repository;

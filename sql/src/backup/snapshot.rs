@@ -28,9 +28,12 @@ use crate::jobs::store::retry_conflicts;
 use crate::proto::{BackupContents, Segment, SequencePosition};
 use crate::session::SqlNode;
 
+/// A segment is read again once 1 in this many of its entries have been patched.
+const PATCH_RATIO: u64 = 8;
+
 /// A cluster or one database at a timestamp.
 pub struct Snapshot {
-    node: Arc<SqlNode>,
+    pub node: Arc<SqlNode>,
     pub timestamp: u64,
     objects: Vec<Descriptor>,
     roles: Vec<Bytes>,
@@ -47,6 +50,15 @@ pub struct ExportedIndex {
 }
 
 impl ExportedIndex {
+    /// Returns the spans of stored keys that a segment of this index covers, in ascending order.
+    pub fn spans_of(self, segment: &Segment) -> Vec<(Bytes, Bytes)> {
+        let (from, upto) = (self.stored_key(&segment.start), self.stored_key(&segment.end));
+        let clip = |(start, end): (Bytes, Bytes)| {
+            (start.max(from.clone()), if segment.end.is_empty() { end } else { end.min(upto.clone()) })
+        };
+        self.storage.spans().map(clip).filter(|(start, end)| start < end).collect()
+    }
+
     /// Returns the stored key for a key of a [`Segment`], or the index's first key if it is empty.
     pub fn stored_key(self, key: &[u8]) -> Bytes {
         let mut prefix = index_prefix(self.storage.id);
@@ -160,12 +172,10 @@ impl Snapshot {
 
     async fn try_read_segment(&self, mut segment: Segment, max_bytes: usize) -> Result<(Segment, Vec<u8>)> {
         let index = self.indexes[&segment.index];
-        let (from, upto) = (index.stored_key(&segment.start), index.stored_key(&segment.end));
         let mut txn = self.begin().await?;
         let (mut encoded, mut count, mut first_omitted) = (Vec::new(), 0, None);
-        for (start, end) in index.storage.spans() {
-            let end = if segment.end.is_empty() { end } else { end.min(upto.clone()) };
-            let mut next = Some(start.max(from.clone())).filter(|start| *start < end);
+        for (start, end) in index.spans_of(&segment) {
+            let mut next = Some(start);
             while let Some(start) = next.filter(|_| first_omitted.is_none()) {
                 let mut on_entry = |key: &[u8], value: &[u8]| {
                     if encoded.len() >= max_bytes {
@@ -181,6 +191,7 @@ impl Snapshot {
         }
         segment.end = first_omitted.unwrap_or(segment.end);
         segment.rows = if index.has_rows { count } else { 0 };
+        segment.patch_budget = count / cairn_kv::tunable!(PATCH_RATIO);
         Ok((segment, encoded))
     }
 

@@ -46,6 +46,10 @@ impl Db {
             Some(Request { body: Some(RequestBody::RecallReadLease(start)), .. }) => {
                 return response(Some(ResponseBody::ReadLeaseReturned(self.return_read_lease(start).await)));
             }
+            Some(Request { body: Some(RequestBody::SummarizeChanges(_)), .. }) => {
+                self.summarize_local_changes();
+                return response(None);
+            }
             Some(Request { body: Some(RequestBody::BufferChanges(_)), .. }) => {
                 self.buffer_local_changes();
                 return response(None);

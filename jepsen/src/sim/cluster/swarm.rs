@@ -80,6 +80,9 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
     // Bulk writes in several commands, and with spilled sorts.
     &[("MAX_PACKED_BYTES", &[100, 400])],
     &[("MAX_OPTIONAL_SORT_BYTES", &[0, 200]), ("SORTED_PART_BYTES", &[100, 1_000])],
+    &[("MAX_SEGMENT_ROWS", &[4, 8])],
+    // Incremental backups.
+    &[("SEGMENT_BYTES", &[100, 300]), ("PATCH_RATIO", &[1])],
 ];
 
 /// Returns a schedule for `ms` milliseconds. `generate` returns the events of a given duration at

@@ -1,9 +1,10 @@
 //! Incremental backups, schedules, expiry, privileges and secrets.
 
 use cairn_sql::redact;
+use cairn_txn::{DbConfig, TestingKnobs};
 
 use super::storage::MemoryStorage;
-use super::{column, connect, sleep_ms, with_cluster};
+use super::{column, config, connect, sleep_ms, with_cluster, with_configured_cluster};
 
 #[test]
 fn incremental_backups_restore_each_state() {
@@ -58,6 +59,48 @@ fn incremental_backups_restore_each_state() {
             .await;
         assert_eq!(column(&admin.sql("SHOW BACKUPS IN 'b'").await.pop().unwrap(), 2), "full");
     });
+}
+
+/// Changes rows in all segments but the last, and collects the tombstones before each backup.
+fn back_up_scattered_changes(faults: TestingKnobs) {
+    let config = DbConfig { faults, gc_ttl_micros: 0, ..config() };
+    with_configured_cluster(1, config, &MemoryStorage::default(), async |node, mut admin, _| {
+        admin
+            .script(
+                "CREATE TABLE t (id int PRIMARY KEY, v text)
+             INSERT INTO t SELECT 2 * g, repeat(md5(g::text), 200) FROM generate_series(1, 600) g
+             BACKUP INTO 'b'",
+            )
+            .await;
+        let seconds = || node.db().store().env().clock.monotonic_nanos() / 1_000_000_000;
+        let summary = "SELECT count(*), sum(hashtext(id || left(v, 40))) FROM";
+        for change in [
+            "UPDATE t SET v = 'x' WHERE id IN (2, 600); DELETE FROM t WHERE id IN (4, 602)",
+            "INSERT INTO t VALUES (4, 'again'), (5, 'new'); DELETE FROM t WHERE id = 600",
+        ] {
+            admin.sql(change).await;
+            // At this rate, reading one segment takes more than 2 minutes.
+            admin.script("VACUUM (PURGE_HISTORY)\nALTER SYSTEM SET max_backup_rate = '10kB'").await;
+            let start = seconds();
+            admin.sql("BACKUP INTO 'b'").await;
+            assert!(seconds() - start < 3, "the backup has read unchanged rows");
+            admin.sql("ALTER SYSTEM RESET max_backup_rate").await;
+            admin.sql("RESTORE TABLE t FROM 'b' WITH (new_name = 'r')").await;
+            let restored = admin.sql(&format!("{summary} r; DROP TABLE r")).await;
+            assert_eq!(restored, admin.sql(&format!("{summary} t")).await, "the restored table differs");
+        }
+    });
+}
+
+#[test]
+fn an_incremental_backup_reads_only_the_changes() {
+    back_up_scattered_changes(TestingKnobs::default());
+}
+
+#[test]
+#[should_panic(expected = "differs")]
+fn a_patch_without_deletions_is_detected() {
+    back_up_scattered_changes(TestingKnobs { patch_without_deletions: true, ..TestingKnobs::default() });
 }
 
 #[test]

@@ -21,15 +21,15 @@ impl Leaseholder {
         &self,
         request: ReadChangesRequest,
     ) -> Result<ReadChangesResponse, TxnError> {
-        let ReadChangesRequest { start, end, after, upto, resume_ts, selects_logs } = request;
+        let ReadChangesRequest { start, end, after, upto, resume_ts, selects_logs, selects_spans } = request;
         let [after, upto, resume_ts] = [after, upto, resume_ts].map(Timestamp);
         // The clock must be above a closed timestamp, or the next commit would fall below it.
         if after.is_zero() || upto > self.get_timestamp().await? {
             return Err(malformed());
         }
         self.check_span(&start, &end)?;
-        let query = ChangeQuery { start, end, after, upto, resume_ts, selects_logs };
-        let page = if let Some(key) = forwarded_key(&query.start, &query.end) {
+        let query = ChangeQuery { start, end, after, upto, resume_ts, selects_logs, selects_spans };
+        let page = if let Some(key) = forwarded_key(&query.start, &query.end).filter(|_| !selects_spans) {
             // A statement is waiting, and a few seeks answer it. Other keys do not matter.
             let interval = (upto, Timestamp::ZERO);
             while let Err(blocker) = self.admit_span(&query.start, &query.end, interval, OwnWrites::default())
@@ -47,7 +47,9 @@ impl Leaseholder {
             let read = move || read_page(&**store.engine(), store.change_buffer(), &query);
             env::blocking(&*self.store.env().runtime, "change feed", read).await?
         };
-        self.check_not_collected(after)?;
+        if !selects_spans {
+            self.check_not_collected(after)?;
+        }
         cairn_kv::safeguard!(s17_read_changes, self.confirm_read(upto, &CancelToken::default()).await)?;
         let (resume_key, resume_ts) = page.resume.unzip();
         Ok(ReadChangesResponse {

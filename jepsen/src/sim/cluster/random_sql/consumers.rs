@@ -76,11 +76,21 @@ impl<'a> Consumers<'a> {
         Ok(consumers)
     }
 
-    /// Records the subscribed rows periodically.
+    /// Records the subscribed rows periodically. If the seed has made segments small, also takes
+    /// incremental backups, from one of which the restore then starts.
     pub async fn sample_periodically(&self) -> Infallible {
+        let world = &self.sql.world;
+        let takes_backups = cairn_kv::probe::limit("SEGMENT_BYTES", 0_u64) > 0;
         loop {
-            self.sql.world.sleep(SAMPLE_INTERVAL_MS).await;
+            world.sleep(SAMPLE_INTERVAL_MS).await;
             self.sample(0).await;
+            if takes_backups
+                && let Some(node) = world.choose_serving()
+                && let Some(mut connection) = SimConnection::open_database(world, node, "postgres")
+            {
+                // A fault or an unfinished backup can make it fail.
+                let _ = connection.query_text("BACKUP DATABASE postgres INTO 'archive'").await;
+            }
         }
     }
 
