@@ -134,6 +134,8 @@ pub struct ExecEnv {
     /// Activity counters and automatic statistics of tables.
     pub statistics: StatisticsCache,
     pub(crate) vector_segments: SegmentCache,
+    /// The number of centroids and postings that vector searches have compared with their queries.
+    pub vector_comparisons: AtomicU64,
     /// Indexes being built. They are on the garbage list in case the node dies, but must not be
     /// removed yet.
     building: Mutex<BTreeSet<Oid>>,
@@ -208,6 +210,7 @@ impl ExecEnv {
             workers,
             statistics: StatisticsCache::default(),
             vector_segments: SegmentCache::default(),
+            vector_comparisons: AtomicU64::new(0),
             building: Mutex::default(),
             garbage_notify: Arc::new(tokio::sync::Notify::new()),
             locks: Mutex::new(Arc::new([])),

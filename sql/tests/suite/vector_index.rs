@@ -1,5 +1,9 @@
 //! Vector indexes on two nodes, in simulated time. Sequential scans give the expected results.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use cairn_kv::probe::{self, Event, Probe};
 use cairn_sql::SqlState;
 use cairn_sql::session::SqlNode;
 use cairn_sql_exec::vector_index::worker;
@@ -25,6 +29,25 @@ fn with_index<F: Future<Output = ()> + Send + 'static>(test: fn(Client, Client) 
         remote.sql("SET enable_seqscan = off").await;
         test(local, remote).await;
     });
+}
+
+/// Limits the rows of a segment.
+struct SmallSegments(u64);
+
+impl Probe for SmallSegments {
+    fn observe(&self, _: Event<'_>) {}
+
+    fn limit(&self, name: &'static str) -> Option<u64> {
+        (name == "MAX_SEGMENT_ROWS").then_some(self.0)
+    }
+
+    fn is_disabled(&self, _: &'static str, _: bool) -> bool {
+        false
+    }
+
+    fn should_fail(&self, _: &'static str) -> bool {
+        false
+    }
 }
 
 async fn insert(client: &mut Client, first: u32, last: u32) {
@@ -124,6 +147,49 @@ fn rows_stay_covered_while_merges_race_with_writers() {
             local.sql("VACUUM t").await;
         }
     });
+}
+
+#[test]
+#[ignore = "long"]
+fn a_table_16_times_as_large_takes_at_most_5_times_the_comparisons() {
+    probe::install(Some(Arc::new(SmallSegments(1000))));
+    with_nodes(1, |_world, nodes| async move {
+        let (mut client, mut counts) = (Client::new(&nodes[0], 1), Vec::new());
+        client.sql(SCHEMA).await;
+        client.sql("SET enable_seqscan = off; SET hnsw.ef_search = 12").await;
+        for (first, last, build) in
+            [(1, 1000, "VACUUM t"), (1001, 16_000, "VACUUM t"), (0, 0, "REINDEX TABLE t")]
+        {
+            insert(&mut client, first, last).await;
+            client.sql(build).await;
+            for query in 1..=5 {
+                check(&mut client, &format!("SELECT id FROM t ORDER BY v <-> at(-{query}) LIMIT 10")).await;
+            }
+            counts.push(nodes[0].env().vector_comparisons.swap(0, Ordering::Relaxed));
+        }
+        assert!(counts[1..].iter().all(|count| (counts[0]..5 * counts[0]).contains(count)), "{counts:?}");
+    });
+    probe::install(None);
+}
+
+#[test]
+fn runs_cover_all_rows() {
+    probe::install(Some(Arc::new(SmallSegments(40))));
+    with_index(|mut local, mut remote| async move {
+        insert(&mut local, 1, 200).await;
+        for change in [
+            "INSERT INTO t SELECT -i, CASE WHEN i % 2 = 0 THEN at(1) END FROM generate_series(1, 120) i",
+            "UPDATE t SET v = at(id + 1000) WHERE id % 5 = 0",
+            "DELETE FROM t WHERE v <-> at(0) < 1.4",
+            "REINDEX TABLE t",
+        ] {
+            tokio::join!(remote.sql("VACUUM t"), local.sql(change));
+            check_coverage(&mut remote).await;
+            local.sql("VACUUM t").await;
+            check_coverage(&mut local).await;
+        }
+    });
+    probe::install(None);
 }
 
 #[test]

@@ -217,7 +217,7 @@ impl<'a> IndexBuilder<'a> {
 
     /// Adds a batch of rows.
     pub async fn add(&mut self, txn: &mut Txn, batch: Batch) -> Result<()> {
-        self.add_vectors(txn, &batch).await?;
+        self.add_vectors(&batch)?;
         if self.encoder.positions.is_empty() && self.encoder.inverted.is_empty() {
             return Ok(());
         }
@@ -252,7 +252,7 @@ impl<'a> IndexBuilder<'a> {
     #[boxed]
     pub async fn finish(mut self, txn: &mut Txn) -> Result<()> {
         for index in 0..self.vector_indexes.len() {
-            self.write_segment(txn, index).await?;
+            self.write_segments(txn, index).await?;
         }
         self.write_run(txn).await?;
         self.write_spilled(txn).await?;
@@ -371,39 +371,38 @@ impl<'a> IndexBuilder<'a> {
         Ok(())
     }
 
-    async fn add_vectors(&mut self, txn: &mut Txn, batch: &Batch) -> Result<()> {
-        for index in 0..self.vector_indexes.len() {
+    fn add_vectors(&mut self, batch: &Batch) -> Result<()> {
+        let layout = &self.encoder.layout;
+        for (position, segments) in &mut self.vector_indexes {
             let (mut row, mut primary_key) = (vec![Datum::Null; self.table.columns.len()], Vec::new());
             for number in 0..batch.rows {
-                let ((position, segment), layout) = (&mut self.vector_indexes[index], &self.encoder.layout);
                 self.encoder.read(batch, number, &mut row);
                 let Some(value) = layout.indexes[*position].indexed_vector(&row, &self.text)? else {
                     continue;
                 };
                 primary_key.clear();
                 layout.row.encode_key(&row, &mut primary_key)?;
-                segment.add(&primary_key, &value);
-                if segment.is_full() {
-                    self.write_segment(txn, index).await?;
-                }
+                segments.add(self.node, self.account, &primary_key, &value)?;
             }
         }
         Ok(())
     }
 
-    /// Builds a segment from the rows that `vector_indexes[index]` holds, and starts writing it.
-    async fn write_segment(&mut self, txn: &mut Txn, index: usize) -> Result<()> {
-        let built = self.vector_indexes[index].1.finish(self.node.db().store().env());
-        let cancel = txn.options.cancel.clone();
-        let mut entries = cairn_txn::unless_canceled(&cancel, built).await??.into_iter().peekable();
-        let (run, mut chunk) = (Arc::new(SortedRun { parts: Vec::new(), rows: None }), Vec::new());
-        while let Some((key, value)) = entries.next() {
-            BulkLoad::pack(&mut chunk, &key, &value);
-            if entries.peek().is_none_or(|(_, next)| chunk.len() + next.len() > CHUNK_BYTES) {
-                self.write_chunk(txn, std::mem::take(&mut chunk).into(), false, &run).await?;
+    /// Builds the segments of `vector_indexes[index]`, and starts writing them.
+    async fn write_segments(&mut self, txn: &mut Txn, index: usize) -> Result<()> {
+        let (run, cancel) =
+            (Arc::new(SortedRun { parts: Vec::new(), rows: None }), txn.options.cancel.clone());
+        loop {
+            let step = self.vector_indexes[index].1.step(self.node, self.account);
+            let Some(entries) = cairn_txn::unless_canceled(&cancel, step).await?? else { return Ok(()) };
+            let (mut entries, mut chunk) = (entries.into_iter().peekable(), Vec::new());
+            while let Some((key, value)) = entries.next() {
+                BulkLoad::pack(&mut chunk, &key, &value);
+                if entries.peek().is_none_or(|(_, next)| chunk.len() + next.len() > CHUNK_BYTES) {
+                    self.write_chunk(txn, std::mem::take(&mut chunk).into(), false, &run).await?;
+                }
             }
         }
-        Ok(())
     }
 
     async fn wait_for_all(&mut self) -> Result<()> {

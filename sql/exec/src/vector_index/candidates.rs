@@ -1,18 +1,20 @@
 //! Chooses the postings that a search examines, and orders them by the lower bound of their score.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use cairn_sql_types::Result;
 
 use super::quantize::Estimator;
-use super::segment::Segment;
+use super::segment::{Segment, share_run};
 use crate::Context;
 
 pub(super) struct Candidates {
     estimator: Estimator,
-    segments: Vec<SegmentProgress>,
+    segments: Vec<Arc<Segment>>,
+    runs: Vec<RunProgress>,
     /// For each probed block: the number of postings probed before it, its segment and its number.
     probed: Vec<(u32, usize, u32)>,
     postings: u32,
@@ -20,46 +22,62 @@ pub(super) struct Candidates {
     queue: BinaryHeap<Reverse<u64>>,
 }
 
-struct SegmentProgress {
-    segment: Arc<Segment>,
-    /// The centroid score and number of each block that has not been probed, from [`pack`].
-    blocks: BinaryHeap<Reverse<u64>>,
+/// The search of a run, or of a segment that belongs to none.
+#[derive(Default)]
+struct RunProgress {
+    /// The position of each block's segment, and the block's number.
+    blocks: Vec<(usize, u32)>,
+    /// The centroid score and position of each block that has not been probed, from [`pack`].
+    remaining: BinaryHeap<Reverse<u64>>,
+    rows: usize,
     probed_rows: usize,
 }
 
 impl Candidates {
-    pub fn new(estimator: Estimator, segments: Vec<Arc<Segment>>) -> Candidates {
-        let start = |segment: Arc<Segment>| {
-            let score = |block| {
-                segment.centroid(block).map_or(f32::INFINITY, |centroid| estimator.centroid_score(centroid))
-            };
-            let blocks = (0..segment.header.blocks).map(|block| pack(score(block), block)).collect();
-            SegmentProgress { segment, blocks, probed_rows: 0 }
-        };
-        let segments = segments.into_iter().map(start).collect();
-        Candidates { estimator, segments, probed: Vec::new(), postings: 0, queue: BinaryHeap::new() }
+    pub fn new(estimator: Estimator, mut segments: Vec<Arc<Segment>>) -> Candidates {
+        segments.sort_by_key(|segment| segment.header.run);
+        let (mut runs, mut position) = (Vec::new(), 0);
+        for members in segments.chunk_by(|a, b| share_run(a.header, b.header)) {
+            let (mut run, mut scores) = (RunProgress::default(), Vec::new());
+            for segment in members {
+                for block in 0..segment.header.blocks {
+                    let score = segment.centroid(block).map(|centroid| estimator.centroid_score(centroid));
+                    scores.push(pack(score.unwrap_or(f32::INFINITY), run.blocks.len() as u32));
+                    run.blocks.push((position, block));
+                }
+                run.rows += segment.header.rows as usize;
+                position += 1;
+            }
+            runs.push(RunProgress { remaining: scores.into(), ..run });
+        }
+        Candidates { estimator, segments, runs, probed: Vec::new(), postings: 0, queue: BinaryHeap::new() }
     }
 
-    /// Probes the nearest blocks of each segment until they hold `effort` × √n of its n postings.
+    /// Probes the nearest blocks of each run until they hold `effort` × √n of its n postings.
     /// Probes more if that leaves no candidate with a point.
     pub async fn probe(&mut self, cx: &mut Context<'_>, mut effort: usize) -> Result<()> {
         loop {
-            for position in 0..self.segments.len() {
-                cx.check_cancel()?;
-                let progress = &mut self.segments[position];
-                let target = effort.saturating_mul(progress.segment.header.rows.isqrt().max(1) as usize);
-                let mut blocks = Vec::new();
-                while progress.probed_rows < target
-                    && let Some(Reverse(packed)) = progress.blocks.pop()
+            let (mut chosen, mut compared) = (BTreeMap::<usize, Vec<u32>>::new(), 0);
+            for run in &mut self.runs {
+                compared += if run.probed_rows == 0 { run.blocks.len() } else { 0 };
+                let target = effort.saturating_mul(run.rows.isqrt().max(1));
+                while run.probed_rows < target
+                    && let Some(Reverse(packed)) = run.remaining.pop()
                 {
-                    blocks.push(packed as u32);
-                    progress.probed_rows += progress.segment.block_rows(packed as u32);
+                    let (position, block) = run.blocks[packed as u32 as usize];
+                    let rows = self.segments[position].block_rows(block);
+                    chosen.entry(position).or_default().push(block);
+                    run.probed_rows += rows;
+                    compared += rows;
                 }
-                progress.segment.load(cx.txn, &blocks).await?;
+            }
+            cx.node.vector_comparisons.fetch_add(compared as u64, Ordering::Relaxed);
+            for (position, blocks) in chosen {
+                cx.check_cancel()?;
+                self.segments[position].load(cx.txn, &blocks).await?;
                 blocks.into_iter().for_each(|block| self.add_block(position, block));
             }
-            if self.may_beat(f32::INFINITY) || self.segments.iter().all(|progress| progress.blocks.is_empty())
-            {
+            if self.may_beat(f32::INFINITY) || self.runs.iter().all(|run| run.remaining.is_empty()) {
                 return Ok(());
             }
             effort *= 2;
@@ -80,11 +98,11 @@ impl Candidates {
         let ordinal = self.queue.pop()?.0 as u32;
         let (first, segment, block) =
             self.probed[self.probed.partition_point(|probed| probed.0 <= ordinal) - 1];
-        Some(self.segments[segment].segment.block(block).primary_key((ordinal - first) as usize))
+        Some(self.segments[segment].block(block).primary_key((ordinal - first) as usize))
     }
 
     fn add_block(&mut self, position: usize, block: u32) {
-        let segment = &self.segments[position].segment;
+        let segment = &self.segments[position];
         let ordinals = self.postings..self.postings + segment.block_rows(block) as u32;
         self.probed.push((ordinals.start, position, block));
         self.postings = ordinals.end;

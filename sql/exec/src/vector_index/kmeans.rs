@@ -11,20 +11,28 @@ const SAMPLE_ITERATIONS: usize = 6;
 /// Number of points in one matrix multiplication.
 const CHUNK_POINTS: usize = 512;
 
-/// Groups n points into at most 2√n clusters. Returns their centroids, and the row numbers of their
-/// members. No cluster is empty.
-pub(super) fn cluster(points: &[f32], width: usize) -> (Vec<f32>, Vec<Vec<usize>>) {
+/// Groups points into at most `count` clusters. Returns their centroids, and the row numbers of
+/// their members. No cluster is empty.
+pub(super) fn cluster(points: &[f32], width: usize, count: usize) -> (Vec<f32>, Vec<Vec<usize>>) {
     let points = Points { values: points, width };
     let mut rows: Vec<usize> = (0..points.values.len() / width).collect();
     rows.sort_by_cached_key(|row| split_mix(*row as u64));
-    let count = (2 * rows.len().isqrt()).min(rows.len().div_ceil(32));
+    let count = count.min(rows.len());
     let mut clusters: Vec<Vec<usize>> = rows[..count].iter().map(|row| vec![*row]).collect();
     let sample = &rows[..rows.len().min(count * SAMPLE_PER_CLUSTER)];
     let origin = points.mean(sample);
     for rows in std::iter::repeat_n(sample, SAMPLE_ITERATIONS).chain([&rows[..]]) {
         clusters = points.assign(rows, points.centroids(&clusters), &origin);
+        clusters.retain(|members| !members.is_empty());
     }
     (points.centroids(&clusters), clusters)
+}
+
+/// Returns for each centroid the row numbers of the points that are nearest to it. There must be a
+/// centroid.
+pub(super) fn assign(points: &[f32], width: usize, centroids: &[f32]) -> Vec<Vec<usize>> {
+    let rows: Vec<usize> = (0..points.len() / width).collect();
+    Points { values: points, width }.assign(&rows, centroids.to_vec(), &centroids[..width])
 }
 
 struct Points<'a> {
@@ -70,7 +78,6 @@ impl Points<'_> {
                 clusters[nearest.0].push(*row);
             }
         }
-        clusters.retain(|members| !members.is_empty());
         clusters
     }
 }

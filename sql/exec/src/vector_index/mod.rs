@@ -10,6 +10,7 @@ mod build;
 mod candidates;
 mod kmeans;
 pub mod maintenance;
+mod partition;
 mod quantize;
 mod reader;
 pub(crate) mod scan;

@@ -24,7 +24,7 @@ const BUDGET_DIVISOR: usize = 8;
 pub(super) struct Segment {
     index: Oid,
     part: IndexPrefix,
-    id: u64,
+    pub id: u64,
     width: usize,
     pub header: SegmentHeader,
     directory: SegmentDirectory,
@@ -135,12 +135,6 @@ impl Segment {
         if is_valid { Ok(()) } else { Err(corrupt(self.index)) }
     }
 
-    /// Returns the keys of the header, the blocks and the directory.
-    pub fn keys(&self) -> Vec<Bytes> {
-        let header = VectorKey::Header { segment: self.id }.encode(self.part);
-        std::iter::once(header).chain((0..=self.header.blocks).map(|block| self.block_key(block))).collect()
-    }
-
     fn block_key(&self, number: u32) -> Bytes {
         VectorKey::Block { segment: self.id, number }.encode(self.part)
     }
@@ -160,6 +154,17 @@ impl PostingBlock {
         let start = posting.checked_sub(1).map_or(0, |previous| self.key_ends[previous]);
         &self.keys[start as usize..self.key_ends[posting] as usize]
     }
+}
+
+/// Returns the keys of a segment's header, blocks and directory.
+pub(super) fn keys_of(part: IndexPrefix, segment: u64, header: SegmentHeader) -> impl Iterator<Item = Bytes> {
+    let blocks = (0..=header.blocks).map(move |number| VectorKey::Block { segment, number }.encode(part));
+    std::iter::once(VectorKey::Header { segment }.encode(part)).chain(blocks)
+}
+
+/// Returns whether two different segments belong to one run.
+pub(super) fn share_run(a: SegmentHeader, b: SegmentHeader) -> bool {
+    a.run != 0 && a.run == b.run
 }
 
 pub(super) fn corrupt(index: Oid) -> SqlError {
