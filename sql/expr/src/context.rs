@@ -16,6 +16,7 @@ use cairn_txn_types::TxnError;
 use crate::func::table::RowSink;
 use crate::func::{AsyncOp, EventTriggerData};
 use crate::memo::EvalMemo;
+use crate::progress::Progress;
 
 /// The session services that builtins use. Methods with a default implementation are optional.
 pub trait SessionView: Send + Sync {
@@ -56,6 +57,8 @@ pub trait SessionView: Send + Sync {
     fn warn(&self, message: String) {
         let _ = message;
     }
+    /// Shows the progress of the running command to other sessions, or removes it.
+    fn report_progress(&self, _progress: Option<&Progress>) {}
     /// Returns the effective role.
     fn current_user(&self) -> String;
     /// Returns the session user.

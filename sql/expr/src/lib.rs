@@ -10,6 +10,7 @@ pub mod func;
 mod integer;
 pub mod memo;
 pub mod program;
+pub mod progress;
 pub mod readable;
 mod rewrite;
 pub mod routine;

@@ -395,6 +395,7 @@ impl CatalogSource for SessionCatalogSource {
                 xact_start: time(s.xact_start),
                 query_start: time(s.query_start),
                 state_change: time(s.state_change),
+                progress: s.progress.clone(),
                 wait_event: s.waits_for.as_ref().map(|awaited| awaited.wait_event()),
             })
             .collect()

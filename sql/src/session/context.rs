@@ -28,6 +28,7 @@ use cairn_sql_exec::logical_message::commit_message;
 use cairn_sql_exec::spill::TempSpace;
 use cairn_sql_expr::func::table::RowSink;
 use cairn_sql_expr::func::{AsyncOp, EventTriggerData};
+use cairn_sql_expr::progress::Progress;
 use cairn_sql_expr::{ConnectionInfo, ServiceRequest, SessionView};
 use cairn_sql_planner::plan::privileges::missing_privilege;
 use cairn_sql_types::context::ObjectNames;
@@ -574,6 +575,10 @@ impl SessionView for SessionContext {
 
     fn database(&self) -> String {
         self.database.clone()
+    }
+
+    fn report_progress(&self, progress: Option<&Progress>) {
+        self.node.update_session(self.id, |entry| entry.progress = progress.cloned());
     }
 
     fn backend_pid(&self) -> i32 {

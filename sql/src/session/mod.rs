@@ -404,6 +404,7 @@ impl Session {
                 state_change: now,
                 writes_since: None,
                 waits_for: None,
+                progress: None,
                 leader: None,
             },
         );

@@ -23,7 +23,6 @@ empty! { PG_REPLICATION_ORIGIN_STATUS PG_CATALOG "pg_replication_origin_status" 
 empty! { PG_STAT_REPLICATION_SLOTS PG_CATALOG "pg_stat_replication_slots" 12262 { "slot_name" Text, "spill_txns" Int8, "spill_count" Int8, "spill_bytes" Int8, "stream_txns" Int8, "stream_count" Int8, "stream_bytes" Int8, "total_txns" Int8, "total_bytes" Int8, "stats_reset" TimestampTz } }
 empty! { PG_STAT_WAL_RECEIVER PG_CATALOG "pg_stat_wal_receiver" 12236 { "pid" Int4, "status" Text, "receive_start_lsn" PgLsn, "receive_start_tli" Int4, "written_lsn" PgLsn, "flushed_lsn" PgLsn, "received_tli" Int4, "last_msg_send_time" TimestampTz, "last_msg_receipt_time" TimestampTz, "latest_end_lsn" PgLsn, "latest_end_time" TimestampTz, "slot_name" Text, "sender_host" Text, "sender_port" Int4, "conninfo" Text } }
 empty! { PG_STAT_PROGRESS_BASEBACKUP PG_CATALOG "pg_stat_progress_basebackup" 12317 { "pid" Int4, "phase" Text, "backup_total" Int8, "backup_streamed" Int8, "tablespaces_total" Int8, "tablespaces_streamed" Int8 } }
-empty! { PG_STAT_PROGRESS_CLUSTER PG_CATALOG "pg_stat_progress_cluster" 12307 { "pid" Int4, "datid" Oid, "datname" Name, "relid" Oid, "command" Text, "phase" Text, "cluster_index_relid" Oid, "heap_tuples_scanned" Int8, "heap_tuples_written" Int8, "heap_blks_total" Int8, "heap_blks_scanned" Int8, "index_rebuild_count" Int8 } }
 empty! { PG_STAT_USER_FUNCTIONS PG_CATALOG "pg_stat_user_functions" 12275 { "funcid" Oid, "schemaname" Name, "funcname" Name, "calls" Int8, "total_time" Float8, "self_time" Float8 } }
 empty! { PG_STAT_XACT_USER_FUNCTIONS PG_CATALOG "pg_stat_xact_user_functions" 12280 { "funcid" Oid, "schemaname" Name, "funcname" Name, "calls" Int8, "total_time" Float8, "self_time" Float8 } }
 empty! { PG_USER_MAPPINGS PG_CATALOG "pg_user_mappings" 12327 { "umid" Oid, "srvid" Oid, "srvname" Name, "umuser" Oid, "usename" Name, "umoptions" TextArray } }
@@ -34,10 +33,6 @@ empty! { PG_STATIO_SYS_TABLES PG_CATALOG "pg_statio_sys_tables" 12175 { "relid" 
 empty! { PG_STAT_IO PG_CATALOG "pg_stat_io" 12403 { "backend_type" Text, "object" Text, "context" Text, "reads" Int8, "read_bytes" Numeric, "read_time" Float8, "writes" Int8, "write_bytes" Numeric, "write_time" Float8, "writebacks" Int8, "writeback_time" Float8, "extends" Int8, "extend_bytes" Numeric, "extend_time" Float8, "hits" Int8, "evictions" Int8, "reuses" Int8, "fsyncs" Int8, "fsync_time" Float8, "stats_reset" TimestampTz } }
 empty! { PG_AIOS PG_CATALOG "pg_aios" 12404 { "pid" Int4, "io_id" Int4, "io_generation" Int8, "state" Text, "operation" Text, "off" Int8, "length" Int8, "target" Text, "handle_data_len" Int2, "raw_result" Int4, "result" Text, "target_desc" Text, "f_sync" Bool, "f_localmem" Bool, "f_buffered" Bool } }
 empty! { PG_STAT_GSSAPI PG_CATALOG "pg_stat_gssapi" 12253 { "pid" Int4, "gss_authenticated" Bool, "principal" Text, "encrypted" Bool, "credentials_delegated" Bool } }
-empty! { PG_STAT_PROGRESS_ANALYZE PG_CATALOG "pg_stat_progress_analyze" 12297 { "pid" Int4, "datid" Oid, "datname" Name, "relid" Oid, "phase" Text, "sample_blks_total" Int8, "sample_blks_scanned" Int8, "ext_stats_total" Int8, "ext_stats_computed" Int8, "child_tables_total" Int8, "child_tables_done" Int8, "current_child_table_relid" Oid, "delay_time" Float8 } }
-empty! { PG_STAT_PROGRESS_COPY PG_CATALOG "pg_stat_progress_copy" 12322 { "pid" Int4, "datid" Oid, "datname" Name, "relid" Oid, "command" Text, "type" Text, "bytes_processed" Int8, "bytes_total" Int8, "tuples_processed" Int8, "tuples_excluded" Int8, "tuples_skipped" Int8 } }
-empty! { PG_STAT_PROGRESS_CREATE_INDEX PG_CATALOG "pg_stat_progress_create_index" 12312 { "pid" Int4, "datid" Oid, "datname" Name, "relid" Oid, "index_relid" Oid, "command" Text, "phase" Text, "lockers_total" Int8, "lockers_done" Int8, "current_locker_pid" Int8, "blocks_total" Int8, "blocks_done" Int8, "tuples_total" Int8, "tuples_done" Int8, "partitions_total" Int8, "partitions_done" Int8 } }
-empty! { PG_STAT_PROGRESS_VACUUM PG_CATALOG "pg_stat_progress_vacuum" 12302 { "pid" Int4, "datid" Oid, "datname" Name, "relid" Oid, "phase" Text, "heap_blks_total" Int8, "heap_blks_scanned" Int8, "heap_blks_vacuumed" Int8, "index_vacuum_count" Int8, "max_dead_tuple_bytes" Int8, "dead_tuple_bytes" Int8, "num_dead_item_ids" Int8, "indexes_total" Int8, "indexes_processed" Int8, "delay_time" Float8 } }
 empty! { PG_STAT_SYS_INDEXES PG_CATALOG "pg_stat_sys_indexes" 12188 { "relid" Oid, "indexrelid" Oid, "schemaname" Name, "relname" Name, "indexrelname" Name, "idx_scan" Int8, "last_idx_scan" TimestampTz, "idx_tup_read" Int8, "idx_tup_fetch" Int8 } }
 empty! { PG_STAT_SYS_TABLES PG_CATALOG "pg_stat_sys_tables" 12152 { "relid" Oid, "schemaname" Name, "relname" Name, "seq_scan" Int8, "last_seq_scan" TimestampTz, "seq_tup_read" Int8, "idx_scan" Int8, "last_idx_scan" TimestampTz, "idx_tup_fetch" Int8, "n_tup_ins" Int8, "n_tup_upd" Int8, "n_tup_del" Int8, "n_tup_hot_upd" Int8, "n_tup_newpage_upd" Int8, "n_live_tup" Int8, "n_dead_tup" Int8, "n_mod_since_analyze" Int8, "n_ins_since_vacuum" Int8, "last_vacuum" TimestampTz, "last_autovacuum" TimestampTz, "last_analyze" TimestampTz, "last_autoanalyze" TimestampTz, "vacuum_count" Int8, "autovacuum_count" Int8, "analyze_count" Int8, "autoanalyze_count" Int8, "total_vacuum_time" Float8, "total_autovacuum_time" Float8, "total_analyze_time" Float8, "total_autoanalyze_time" Float8 } }
 empty! { PG_STAT_XACT_ALL_TABLES PG_CATALOG "pg_stat_xact_all_tables" 12147 { "relid" Oid, "schemaname" Name, "relname" Name, "seq_scan" Int8, "seq_tup_read" Int8, "idx_scan" Int8, "idx_tup_fetch" Int8, "n_tup_ins" Int8, "n_tup_upd" Int8, "n_tup_del" Int8, "n_tup_hot_upd" Int8, "n_tup_newpage_upd" Int8 } }
@@ -78,7 +73,6 @@ pub(crate) static VIEWS: &[&SystemView] = &[
     &PG_STAT_REPLICATION_SLOTS,
     &PG_STAT_WAL_RECEIVER,
     &PG_STAT_PROGRESS_BASEBACKUP,
-    &PG_STAT_PROGRESS_CLUSTER,
     &PG_STAT_USER_FUNCTIONS,
     &PG_STAT_XACT_USER_FUNCTIONS,
     &PG_USER_MAPPINGS,
@@ -89,10 +83,6 @@ pub(crate) static VIEWS: &[&SystemView] = &[
     &PG_STAT_IO,
     &PG_AIOS,
     &PG_STAT_GSSAPI,
-    &PG_STAT_PROGRESS_ANALYZE,
-    &PG_STAT_PROGRESS_COPY,
-    &PG_STAT_PROGRESS_CREATE_INDEX,
-    &PG_STAT_PROGRESS_VACUUM,
     &PG_STAT_SYS_INDEXES,
     &PG_STAT_SYS_TABLES,
     &PG_STAT_XACT_ALL_TABLES,

@@ -699,3 +699,20 @@ fn vacuum_follows_the_history_and_vacuum_full_finds_all_tombstones() {
         assert!(!has_tombstones_after(&["DELETE FROM t WHERE k > 5500", "VACUUM t"]).await);
     });
 }
+
+#[test]
+fn other_nodes_see_the_progress_of_a_copy() {
+    with_nodes(1, |_, nodes| async move {
+        nodes[1].db().set_peers(vec![1]);
+        let (mut loader, mut observer) = (Client::new(&nodes[0], 1), Client::new(&nodes[1], 2));
+        loader.sql("CREATE TABLE t (a int); CREATE ROLE plain").await;
+        loader.sql("COPY t FROM STDIN").await;
+        loader.0.copy_data(b"1\n2\n").await.unwrap();
+        let query = "SELECT concat_ws(' ', pid, relid::regclass, command, bytes_processed) FROM pg_stat_progress_copy";
+        assert_eq!(observer.sql(query).await, ["1 t COPY FROM 4"]);
+        observer.sql("SET ROLE plain").await;
+        assert_eq!(observer.sql(query).await, ["1"]);
+        loader.0.copy_fail("canceled").await;
+        assert!(observer.sql(query).await.is_empty());
+    });
+}

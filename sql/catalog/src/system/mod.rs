@@ -13,6 +13,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 use cairn_kv::env::BoxFuture;
 use cairn_sql_expr::ConnectionInfo;
+use cairn_sql_expr::progress::Progress;
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, Oid, Result, TextContext, TypeKind};
 use cairn_txn::LockEntry;
@@ -233,6 +234,7 @@ pub struct SessionEntry {
     pub state_change: Option<i64>,
     /// The wait event type and name, for waits other than those in the lock tables.
     pub wait_event: Option<(&'static str, &'static str)>,
+    pub progress: Option<Progress>,
 }
 
 /// A member of the cluster.

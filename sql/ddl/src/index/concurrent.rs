@@ -28,6 +28,7 @@ use cairn_sql_catalog::{IndexDesc, TableDesc};
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_exec::dml::writer::describe_key;
 use cairn_sql_exec::vector_index::maintenance::{MergeOptions, maintain};
+use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::check::bind_expressions;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState, TextContext};
 use cairn_txn::{CancelToken, LockStrength, Scan, Txn, TxnError, TxnOptions};
@@ -133,14 +134,14 @@ impl PendingBackfill {
     }
 
     /// Writes the entries for up to `max_rows` rows. Returns the key at which the next batch
-    /// starts, or `None` at the end.
+    /// starts, or `None` at the end, and the number of rows.
     async fn write_batch(
         &self,
         (node, database): (&Arc<ExecEnv>, Oid),
         txn: &mut Txn,
         (scan, max_rows): (&Scan, usize),
         text: &TextContext,
-    ) -> Result<Option<Bytes>> {
+    ) -> Result<(Option<Bytes>, u64)> {
         txn.begin_statement().await?;
         // Take the same lock as any writer, so that the columns and indexes cannot change during
         // the batch.
@@ -161,8 +162,12 @@ pub async fn backfill(
     (node, database): (&Arc<ExecEnv>, Oid),
     pending: &PendingBackfill,
     cancel: &CancelToken,
-    text: &TextContext,
+    eval: &EvalContext,
 ) -> Result<()> {
+    let command =
+        if pending.replaces.is_some() { "REINDEX CONCURRENTLY" } else { "CREATE INDEX CONCURRENTLY" };
+    let (mut reporter, text) = (super::report_scan(node, eval, command, &pending.table), &*eval.text);
+    reporter.update(|progress| progress.index = pending.index);
     let (runtime, mut rest) = (&node.db().store().env().runtime, pending.table.row_storage().scan_rows());
     let mut rows = BATCH_ROWS;
     loop {
@@ -170,7 +175,10 @@ pub async fn backfill(
             TxnOptions { cancel: cancel.clone(), lock_timeout: Some(LOCK_TIMEOUT), ..TxnOptions::default() };
         let mut txn = node.db().begin(options);
         let written = match pending.write_batch((node, database), &mut txn, (&rest, rows), text).await {
-            Ok(next) => txn.commit().await.map(|_| next).map_err(SqlError::from),
+            Ok((next, count)) => txn.commit().await.map_err(SqlError::from).map(|_| {
+                reporter.update(|progress| progress.rows += count);
+                next
+            }),
             Err(error) => {
                 txn.rollback().await;
                 Err(error)
@@ -211,8 +219,8 @@ struct BackfillBatch<'a> {
 
 impl BackfillBatch<'_> {
     /// Writes the entries for up to `max_rows` rows. Returns the key at which the next batch
-    /// starts, or `None` at the end.
-    async fn write(&self, txn: &mut Txn, scan: &Scan, max_rows: usize) -> Result<Option<Bytes>> {
+    /// starts, or `None` at the end, and the number of rows.
+    async fn write(&self, txn: &mut Txn, scan: &Scan, max_rows: usize) -> Result<(Option<Bytes>, u64)> {
         let index = &self.layout.indexes[self.position];
         let (mut rows, mut bytes) = (Vec::new(), 0);
         let mut collect = |key: &[u8], value: &[u8]| {
@@ -223,11 +231,13 @@ impl BackfillBatch<'_> {
         let mut next = txn.scan(scan, &mut collect).await?;
         let is_indexed = |column: usize| self.table.indexes[self.position].uses(self.table, column);
         let (mut entries, mut bytes, mut row) = (BTreeMap::new(), 0, Vec::new());
+        let mut count = 0;
         for (key, value) in rows {
             if bytes >= BATCH_BYTES {
                 next = Some(key);
                 break;
             }
+            count += 1;
             decode_columns(txn, &self.layout.row, (&key[..], &value[..]), &mut row, is_indexed).await?;
             for (entry, value) in index.entries(&row, &key[PREFIX_LEN..], self.text)? {
                 bytes += entry.len() + value.len();
@@ -247,7 +257,7 @@ impl BackfillBatch<'_> {
         // Refresh, to detect rows that have changed since the scan. The entries cannot show this
         // reliably: deleting an entry that did not exist yet leaves no lasting trace.
         txn.latest_timestamp(None).await?;
-        Ok(next)
+        Ok((next, count))
     }
 
     /// Returns the unique violation error for the row with this primary key.

@@ -30,6 +30,7 @@ use cairn_sql_catalog::{ColumnDesc, IndexDesc, TableDesc};
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_exec::node::IndexBuildGuard;
 use cairn_sql_exec::scan::whole_table::FullTableReader;
+use cairn_sql_expr::progress::ProgressReporter;
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_parser::ast::{CreateIndex, Drop, ObjectName, Reindex, ReindexTarget};
 use cairn_sql_types::batch::{Batch, Column, ColumnValues};
@@ -161,6 +162,7 @@ impl Ddl<'_> {
         let targets = (positions, &needed[..]);
         let mut builder =
             IndexBuilder::new(self.node, new, targets, destination, self.memory, self.account, self.eval);
+        let mut reporter = report_scan(self.node, self.eval, self.command, old);
         let mut rows = match values.order {
             Some(index) => FullTableReader::open_in_index_order(self.txn, old, &read, index).await?,
             None => FullTableReader::open(self.txn, self.node, old, &read).await?,
@@ -201,8 +203,10 @@ impl Ddl<'_> {
                     Arc::new(Column::from_values(new.columns[hidden].ty.kind, ids, None));
             }
             check_nulls(new, &needed, &new_batch, self.eval)?;
+            reporter.update(|progress| progress.rows += batch.rows as u64);
             builder.add(self.txn, new_batch).await?;
         }
+        reporter.update(|progress| progress.phase = "building index: loading tuples in tree".into());
         builder.finish(self.txn).await?;
         let is_deferred = |position: &usize| {
             new.indexes[*position].deferred_key.is_some() && !new.indexes[*position].unique
@@ -470,4 +474,17 @@ fn check_nulls(table: &TableDesc, columns: &[usize], rows: &Batch, eval: &EvalCo
     fields.table = Some(table.name.clone());
     fields.column = Some(column.name.clone());
     Err(error)
+}
+
+/// Starts reporting the progress of a command that reads a table to build indexes.
+fn report_scan(
+    node: &ExecEnv,
+    eval: &EvalContext,
+    command: &'static str,
+    table: &TableDesc,
+) -> ProgressReporter {
+    let phase = "building index: scanning table";
+    let mut reporter = ProgressReporter::start(eval.session.clone(), command, table.id, phase);
+    reporter.update(|progress| progress.total_rows = node.statistics.activity(table).live.max(0) as u64);
+    reporter
 }

@@ -12,6 +12,7 @@ use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_kv::tunable;
 use cairn_sql_catalog::TableDesc;
+use cairn_sql_expr::progress::ProgressReporter;
 use cairn_sql_expr::{EvalContext, Program, Scalar, SequenceRef, collect_sequences};
 use cairn_sql_parser::ast::CopyVerbosity;
 use cairn_sql_planner::plan::WriteConstraints;
@@ -107,6 +108,9 @@ pub struct CopyIn {
     cancel: CancelToken,
     rows: u64,
     expects_header: bool,
+    /// The size of the data received so far.
+    bytes: u64,
+    progress: ProgressReporter,
     /// Whether COPY is the last statement of its query string.
     pub is_last_statement: bool,
 }
@@ -123,6 +127,7 @@ impl CopyIn {
         options: ResolvedCopyOptions,
         (eval, memory, isolation, cancel): (EvalContext, MemoryAccount, Isolation, CancelToken),
     ) -> Result<CopyIn> {
+        let progress = ProgressReporter::start(eval.session.clone(), "COPY FROM", table.id, "");
         let mut sequences = Vec::new();
         for scalar in defaults.iter().map(|(_, value)| value).chain(filter) {
             collect_sequences(scalar, &mut sequences);
@@ -178,6 +183,8 @@ impl CopyIn {
             queued_bytes: 0,
             row_ids: 0..0,
             row_id: 0,
+            bytes: 0,
+            progress,
             eval,
             memory,
             isolation,
@@ -185,6 +192,18 @@ impl CopyIn {
             rows: 0,
             is_last_statement: false,
         })
+    }
+
+    /// Reports that a chunk of `len` bytes has been processed.
+    pub fn report_progress(&mut self, len: usize) {
+        /// Some clients send each row as a chunk of its own.
+        const INTERVAL_BYTES: u64 = 16 << 10;
+        let before = self.bytes;
+        self.bytes += len as u64;
+        if before.div_ceil(INTERVAL_BYTES) < self.bytes.div_ceil(INTERVAL_BYTES) {
+            let counts = (self.rows, self.skipped, self.bytes);
+            self.progress.update(|progress| (progress.rows, progress.skipped_rows, progress.bytes) = counts);
+        }
     }
 
     /// Returns true if foreign key or deferrable constraint checks run at the end.

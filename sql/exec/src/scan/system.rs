@@ -181,7 +181,9 @@ impl SystemScan {
                 cx.eval.session.warn(warning);
             }
         }
-        if matches!(view.name, "pg_stat_activity" | "pg_stat_ssl" | "pg_stat_database") {
+        if matches!(view.name, "pg_stat_activity" | "pg_stat_ssl" | "pg_stat_database")
+            || view.name.starts_with("pg_stat_progress_")
+        {
             // Include the sessions on other nodes.
             source.fetch_remote_sessions().await;
         }

@@ -98,8 +98,8 @@ pub(crate) async fn run_concurrent_ddl(
     let unfilled = session.txn.as_deref().map_or_else(Vec::new, |txn| txn.changes.pending_backfills.clone());
     for index in &unfilled {
         session.commit().await?;
-        let text = session.derived().text.clone();
-        concurrent::backfill((session.node.env(), session.database.id), index, &session.cancel, &text)
+        let eval = session.eval_context(std::sync::Arc::new([]), 0);
+        concurrent::backfill((session.node.env(), session.database.id), index, &session.cancel, &eval)
             .await?;
         run_concurrent_step(session, ConcurrentStep::CompleteIndex(index), sink).await?;
     }

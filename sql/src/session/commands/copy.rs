@@ -9,6 +9,7 @@ use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_ddl::index::builder::begin_filling;
 use cairn_sql_exec::ExecState;
 use cairn_sql_exec::copy::{CopyChunkOperator, CopyIn, CopyWriter, ResolvedCopyOptions};
+use cairn_sql_expr::progress::ProgressReporter;
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_planner::plan::{CopyTarget, Utility};
 use cairn_txn::{Isolation, LockStrength};
@@ -179,7 +180,8 @@ async fn copy_out(
         sink.copy_data(&line);
         line.clear();
     }
-    let mut rows = 0;
+    let (mut rows, mut bytes) = (0_u64, 0_u64);
+    let mut reporter = ProgressReporter::start(eval.session.clone(), "COPY TO", 0, "");
     while let Some(batch) = session.next_batch(executable, &mut *operator, &mut eval, &memory).await? {
         for i in 0..batch.len() {
             let index = batch.physical(i);
@@ -187,9 +189,11 @@ async fn copy_out(
             row.extend(batch.columns.iter().map(|c| c.get(index)));
             writer.row(&row, &plan.columns, &text, &mut line)?;
             sink.copy_data(&line);
+            bytes += line.len() as u64;
             line.clear();
             rows += 1;
         }
+        reporter.update(|progress| (progress.rows, progress.bytes) = (rows, bytes));
         if sink.is_full() {
             sink.flush().await?;
         }
@@ -212,6 +216,7 @@ pub(crate) async fn copy_chunk(session: &mut Session, data: &[u8]) -> Result<()>
         return Err(SqlError::new(SqlState::PROTOCOL_VIOLATION, "COPY data without COPY"));
     };
     let outcome = copy.push(session.node.env(), &mut txn.txn, data).await;
+    copy.report_progress(data.len());
     queue_notices(session);
     outcome
 }
@@ -237,6 +242,7 @@ async fn copy_with_routines(session: &mut Session, data: Option<&[u8]>) -> Resul
         session.txn.as_ref().is_some_and(|txn| txn.options.isolation == Isolation::ReadCommitted);
     let done = session.next_batch_with_routines(&mut step, &mut eval, &memory).await;
     session.routines.retries_nested = false;
+    copy.report_progress(data.map_or(0, <[u8]>::len));
     session.copy = Some(copy);
     queue_notices(session);
     done.map(|_| ())

@@ -13,6 +13,7 @@ use cairn_sql_catalog::settings::parse_kilobytes;
 use cairn_sql_catalog::{CatalogReader, TableDesc};
 use cairn_sql_ddl::garbage;
 use cairn_sql_exec::vector_index::maintenance::{MergeOptions, maintain};
+use cairn_sql_expr::progress::ProgressReporter;
 use cairn_sql_parser::ast::{Analyze, Ident, Vacuum, VacuumRelation};
 use cairn_txn::{LockStrength, Txn, TxnError, unless_canceled};
 
@@ -121,10 +122,12 @@ async fn try_vacuum(cx: &mut CommandContext<'_>, vacuum: &Vacuum, sink: &mut dyn
     cx.rollback().await;
     for target in &tables {
         let options = MergeOptions { waits: !vacuum.skip_locked, ..MergeOptions::FOREGROUND };
+        let _progress = report_progress(cx, "VACUUM", target.table.id, "vacuuming indexes");
         maintain(cx.node().env(), target.table.id, options, cx.cancel()).await?;
     }
     // Compacting the whole store includes other roles' tables and other databases.
     if vacuum.tables.is_empty() && cx.view().acting.current.is_superuser {
+        let _progress = report_progress(cx, "VACUUM", 0, "vacuuming heap");
         tables
             .iter()
             .filter(|_| vacuum.verbose)
@@ -200,6 +203,7 @@ async fn vacuum_table(
         report_verbose(cx, "vacuuming", &table, sink);
     }
     let spans: Vec<_> = table.index_storage().flat_map(|index| index.spans()).collect();
+    let _progress = report_progress(cx, "VACUUM", table.id, "vacuuming heap");
     cx.node().db().vacuum(&spans, is_full, cx.cancel()).await?;
     // Dropped indexes are not part of the table, but may be due for removal now.
     cx.node().wake_collector();
@@ -258,9 +262,19 @@ async fn analyze_tables(
         if opts.verbose {
             report_verbose(cx, "analyzing", &table, sink);
         }
+        let _progress = report_progress(cx, "ANALYZE", table.id, "acquiring sample rows");
         analyze_table(cx, &table, &target.columns).await?;
     }
     Ok(())
+}
+
+fn report_progress(
+    cx: &mut CommandContext<'_>,
+    command: &'static str,
+    table: cairn_sql_types::Oid,
+    phase: &'static str,
+) -> ProgressReporter {
+    ProgressReporter::start(cx.view().clone(), command, table, phase)
 }
 
 /// Returns the named tables and their partitions, or all tables if none is named. Skips tables

@@ -15,6 +15,7 @@ use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::oids;
 use cairn_sql_catalog::role::check_signal;
 use cairn_sql_ddl::SessionRegistry;
+use cairn_sql_expr::progress::Progress;
 use cairn_sql_expr::{ConnectionInfo, SessionView, TlsInfo};
 use cairn_sql_types::Oid;
 use cairn_sql_types::network::Inet;
@@ -23,7 +24,8 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use crate::proto::{
-    AddressProto, LastWriteRequest, SessionProto, SessionsRequest, SessionsResponse, TlsInfoProto,
+    AddressProto, LastWriteRequest, ProgressProto, SessionProto, SessionsRequest, SessionsResponse,
+    TlsInfoProto,
 };
 pub use crate::proto::{LastWriteResponse, SessionSignal};
 use crate::session::context::SessionContext;
@@ -75,6 +77,38 @@ impl From<AddressProto> for (Inet, u16) {
     }
 }
 
+impl From<Progress> for ProgressProto {
+    fn from(progress: Progress) -> ProgressProto {
+        let Progress { command, phase, table, index, rows, total_rows, skipped_rows, bytes } = progress;
+        ProgressProto {
+            command: command.into(),
+            phase: phase.into(),
+            table,
+            index,
+            rows,
+            total_rows,
+            skipped_rows,
+            bytes,
+        }
+    }
+}
+
+impl From<ProgressProto> for Progress {
+    fn from(progress: ProgressProto) -> Progress {
+        let ProgressProto { command, phase, table, index, rows, total_rows, skipped_rows, bytes } = progress;
+        Progress {
+            command: command.into(),
+            phase: phase.into(),
+            table,
+            index,
+            rows,
+            total_rows,
+            skipped_rows,
+            bytes,
+        }
+    }
+}
+
 impl SessionProto {
     fn new(id: u32, session: &SessionEntry) -> SessionProto {
         let connection = session.connection.as_deref();
@@ -92,6 +126,7 @@ impl SessionProto {
             xact_start: session.xact_start,
             query_start: session.query_start,
             state_change: session.state_change,
+            progress: session.progress.clone().map(ProgressProto::from),
             client: connection.map(|connection| connection.client.into()),
             server: connection.map(|connection| connection.server.into()),
             encryption: encryption.map(|encryption| TlsInfoProto {
@@ -135,6 +170,7 @@ impl SessionProto {
             query_start: self.query_start,
             state_change: self.state_change,
             writes_since: None,
+            progress: self.progress.map(Progress::from),
             waits_for: (!self.awaited_sessions.is_empty())
                 .then(|| Arc::new(AwaitedTxns::Sessions(self.awaited_sessions))),
         }

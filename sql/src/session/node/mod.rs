@@ -25,6 +25,7 @@ use cairn_sql_catalog::{Catalog, store};
 use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_expr::ConnectionInfo;
+use cairn_sql_expr::progress::Progress;
 use cairn_txn::{CancelToken, Db, Txn};
 use cluster_sessions::ClusterSessions;
 use listeners::{Listeners, run_delivery_task};
@@ -110,6 +111,7 @@ pub struct SessionEntry {
     pub query_start: u64,
     /// Time of the last change of `state`.
     pub state_change: u64,
+    pub progress: Option<Progress>,
     /// Start of the open transaction, if it is SERIALIZABLE, has read, and may write.
     pub(super) writes_since: Option<i64>,
     /// The transactions that the session is waiting for outside the lock tables.

@@ -52,6 +52,7 @@ pub(crate) mod pg_stat_activity;
 pub(crate) mod pg_stat_archiver;
 pub(crate) mod pg_stat_bgwriter;
 pub(crate) mod pg_stat_database;
+pub(crate) mod pg_stat_progress;
 pub(crate) mod pg_stat_relations;
 pub(crate) mod pg_stat_ssl;
 pub(crate) mod pg_stat_statements;
