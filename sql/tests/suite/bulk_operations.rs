@@ -134,6 +134,10 @@ fn index_larger_than_its_memory_is_merged_from_a_temporary_file() {
             assert_eq!(client.sql(digest).await, expected, "{level}");
             client.sql("DROP INDEX i").await;
         }
+        // The two rows are in different runs.
+        let error =
+            client.run("CREATE UNIQUE INDEX i ON t ((g % 27000), s) WHERE g < 27002").await.unwrap_err();
+        assert!(format!("{error:?}").contains(")=(1, c4ca"), "{error:?}");
     });
 }
 

@@ -5,8 +5,8 @@
 //!
 //! Entries are encoded and sorted in *parts* on background tasks. The parts that fit in memory form
 //! a *run*, which is merged and written in *chunks* of one command each. The entries of
-//! inverted indexes are kept as posting lists until they are written. Unless an index is unique,
-//! several runs go through a temporary file and are merged once more ([`SpilledRuns`]).
+//! inverted indexes are kept as posting lists until they are written. Unless the rows are
+//! rewritten, runs go through a temporary file and are merged once more ([`SpilledRuns`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,8 +22,9 @@ use cairn_sql_catalog::rowenc::posting_lists::{PostingBatch, PostingMerge, Sorte
 use cairn_sql_exec::dml::load::{BulkLoader, CHUNK_BYTES, LoadReceiver, MAX_IN_FLIGHT, spawn_load};
 use cairn_sql_exec::dml::writer::describe_key;
 use cairn_sql_exec::node::IndexBuildGuard;
+use cairn_sql_exec::scan::whole_table::FullTableReader;
 use cairn_sql_exec::spill::TempFile;
-use cairn_sql_exec::spill::entry_runs::{BLOCK_BYTES, SpilledRuns};
+use cairn_sql_exec::spill::entry_runs::{BLOCK_BYTES, SpilledRuns, unpack};
 use cairn_sql_exec::vector_index::SegmentBuilder;
 use cairn_sql_exec::{ExecEnv, MemoryAccount};
 use cairn_sql_expr::{EvalContext, SessionView};
@@ -235,12 +236,15 @@ impl<'a> IndexBuilder<'a> {
                 self.take_part().await?;
             }
             if self.bytes >= self.memory {
-                // A duplicate key is reported with its row, which only its run has.
-                if !self.unique && !self.encoder.positions.is_empty() && self.spilled.is_none() {
+                // A duplicate key is reported with its row. During a rewrite, only its run has that.
+                let may_spill = !self.unique || self.rows.is_some();
+                if may_spill && !self.encoder.positions.is_empty() && self.spilled.is_none() {
                     self.spilled = Some(SpilledRuns::new(TempFile::create_for(self.node, self.account)?));
                 }
                 self.write_run(txn).await?;
-                if self.spilled.as_ref().is_some_and(|runs| runs.memory() >= self.memory / 4) {
+                // Only a single merge finds all duplicates.
+                if !self.unique && self.spilled.as_ref().is_some_and(|runs| runs.memory() >= self.memory / 4)
+                {
                     self.write_spilled(txn).await?;
                 }
             }
@@ -341,11 +345,33 @@ impl<'a> IndexBuilder<'a> {
     async fn write_spilled(&mut self, txn: &mut Txn) -> Result<()> {
         let Some(mut spilled) = self.spilled.take() else { return Ok(()) };
         let run = Arc::new(SortedRun { parts: Vec::new(), rows: None });
+        let mut last_key = Vec::new();
         while let Some(entries) = spilled.pack(CHUNK_BYTES)? {
+            if self.unique && has_duplicate(&entries, &mut last_key) {
+                return Err(self.find_duplicate(txn, &last_key).await?);
+            }
             self.session.check_cancel()?;
             self.write_chunk(txn, entries, false, &run).await?;
         }
         Ok(())
+    }
+
+    /// Reads the table again to return the error for a key that two spilled runs have.
+    #[boxed]
+    async fn find_duplicate(&mut self, txn: &mut Txn, key: &[u8]) -> Result<SqlError> {
+        let mut reader = FullTableReader::open(txn, self.node, self.table, &self.encoder.columns).await?;
+        while let Some(batch) = reader.next(txn).await? {
+            self.session.check_cancel()?;
+            let rows = vec![batch];
+            let entries = interrupt::catch(|| self.encoder.sort(&rows, 0))?.0;
+            let run = SortedRun { parts: vec![entries], rows: Some(rows) };
+            if let Some(entry) = run.parts[0].find(key) {
+                return Ok(self.duplicate_key_error(entry, &run));
+            }
+        }
+        // A function that is wrongly declared immutable need not return the key again.
+        let message = format!("could not create a unique index on table \"{}\"", self.table.name);
+        Ok(SqlError::new(SqlState::UNIQUE_VIOLATION, message))
     }
 
     async fn write_chunk(
@@ -508,6 +534,17 @@ impl EntryEncoder {
         }
         Ok((entries.sort(), postings.sort()))
     }
+}
+
+/// Advances `last_key` through sorted packed entries. Returns true at the first key that repeats.
+fn has_duplicate(entries: &[u8], last_key: &mut Vec<u8>) -> bool {
+    for (key, _) in unpack(entries) {
+        if key == last_key.as_slice() {
+            return true;
+        }
+        key.clone_into(last_key);
+    }
+    false
 }
 
 fn node_stopping_error() -> SqlError {

@@ -88,7 +88,7 @@ impl SpilledRuns {
 }
 
 /// Returns the keys and values of packed entries.
-pub(crate) fn unpack(mut packed: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+pub fn unpack(mut packed: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     std::iter::from_fn(move || {
         let (&[a, b, c, d, e, f, g, h], rest) = packed.split_first_chunk::<HEADER_BYTES>()?;
         let (key, rest) = rest.split_at(u32::from_le_bytes([a, b, c, d]) as usize);
