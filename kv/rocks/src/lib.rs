@@ -151,8 +151,7 @@ pub struct RocksEngine {
     overwritten_skipped: AtomicU64,
     /// Number of calls of [`RocksEngine::should_cache_blocks`] with a full cache.
     bulk_reads: AtomicU64,
-    /// SST files that bulk loads have added since their last compaction.
-    loaded: Mutex<BTreeMap<Cf, IngestedFiles>>,
+    loaded: Mutex<IngestedFiles>,
     /// SST files of prepared bulk loads, by name.
     prepared: Mutex<BTreeMap<Vec<u8>, BulkLoadSst>>,
     small_ssts: SmallSstBatches,
@@ -179,29 +178,22 @@ struct BulkLoadSst {
 /// Upper bound on the per-operation overhead in a RocksDB write batch.
 const OP_OVERHEAD_BYTES: usize = 16;
 
-/// Count and key bounds of the SST files added by bulk loads.
+/// The small SST files that bulk loads have added.
 #[derive(Default)]
 struct IngestedFiles {
-    tables: usize,
-    /// The smallest and largest key.
-    bounds: Option<(Vec<u8>, Vec<u8>)>,
-}
-
-impl IngestedFiles {
-    /// Records one more file with the given smallest and largest key.
-    fn add(&mut self, first: Vec<u8>, last: Vec<u8>) {
-        self.tables += 1;
-        self.bounds = Some(match self.bounds.take() {
-            None => (first, last),
-            Some((low, high)) => (low.min(first), high.max(last)),
-        });
-    }
+    /// The number of files since the last search for `fragmented` spans.
+    count: usize,
+    /// See [`Engine::take_fragmented_span`].
+    fragmented: Vec<(Cf, Vec<u8>, Vec<u8>)>,
 }
 
 /// Number of bulk-loaded files at which they are compacted. Each file uses a file descriptor and
 /// about 20 KiB of memory. The limit is high because compaction costs as much as the load, and
 /// loaded data is often replaced soon, for example by adding a primary key or rebuilding an index.
 const MAX_INGESTED_FILES: usize = 1024;
+
+/// Fewer adjacent small files are left until more have joined them.
+const MIN_FRAGMENTED_FILES: usize = 16;
 
 /// Files below this size probably came from a bulk load, because compactions write larger ones.
 const INGESTED_FILE_SIZE_HINT: usize = 8 << 20;
@@ -261,11 +253,30 @@ impl RocksEngine {
     /// descriptors.
     fn count_ingested_files(&self) -> Result<()> {
         let files = self.db.live_files().map_err(|error| write_error("list tables", error))?;
+        self.add_ingested_files(files.iter().filter(|file| file.size < INGESTED_FILE_SIZE_HINT).count())
+    }
+
+    /// Counts new small files, and from time to time looks for the spans that have many.
+    ///
+    /// A span ends at each large file. One that covered all small files would include the old data
+    /// between two growing indexes, and the cost of a load would be quadratic in its size.
+    fn add_ingested_files(&self, count: usize) -> Result<()> {
         let mut loaded = self.loaded.lock();
-        for file in files.into_iter().filter(|file| file.size < INGESTED_FILE_SIZE_HINT) {
-            let cf = [Cf::Data, Cf::History].into_iter().find(|cf| file.column_family_name == cf.name());
-            if let (Some(cf), Some(first), Some(last)) = (cf, file.start_key, file.end_key) {
-                loaded.entry(cf).or_default().add(first, last);
+        loaded.count += count;
+        if loaded.count < MAX_INGESTED_FILES {
+            return Ok(());
+        }
+        *loaded = IngestedFiles::default();
+        let mut files = self.db.live_files().map_err(|error| write_error("list tables", error))?;
+        files.sort_unstable_by(|a, b| a.start_key.cmp(&b.start_key));
+        for cf in [Cf::Data, Cf::History] {
+            let own: Vec<_> = files.iter().filter(|file| file.column_family_name == cf.name()).collect();
+            for run in own.split(|file| file.size >= INGESTED_FILE_SIZE_HINT) {
+                if run.len() >= MIN_FRAGMENTED_FILES
+                    && let (Some(first), Some(last)) = (&run[0].start_key, &run[run.len() - 1].start_key)
+                {
+                    loaded.fragmented.push((cf, first.clone(), [&last[..], &[0]].concat()));
+                }
             }
         }
         Ok(())
@@ -606,8 +617,7 @@ impl RocksEngine {
         self.db
             .ingest_external_file_cf_opts(self.handle(*cf), &options, vec![&stage.unfinished])
             .map_err(|error| self.damage.observe(write_error("load", error)))?;
-        self.loaded.lock().entry(*cf).or_default().add(first.clone(), last.clone());
-        Ok(())
+        self.add_ingested_files(1)
     }
 
     /// Returns the size of the block cache's contents in bytes.
@@ -939,11 +949,7 @@ impl Engine for RocksEngine {
     }
 
     fn take_fragmented_span(&self) -> Option<(Cf, Vec<u8>, Vec<u8>)> {
-        let mut loaded = self.loaded.lock();
-        let cf = *loaded.iter().find(|(_, loaded)| loaded.tables >= MAX_INGESTED_FILES)?.0;
-        let (low, mut high) = loaded.remove(&cf)?.bounds?;
-        high.push(0);
-        Some((cf, low, high))
+        self.loaded.lock().fragmented.pop()
     }
 
     fn cache_budget(&self) -> CacheBudget {

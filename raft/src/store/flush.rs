@@ -85,15 +85,16 @@ impl StoreInner {
             self.flush_in_background();
         }
         if let Some(span) = self.engine.take_fragmented_span() {
-            self.compact_in_background(span);
+            let others = std::iter::from_fn(|| self.engine.take_fragmented_span());
+            self.compact_in_background(std::iter::once(span).chain(others).collect());
         }
     }
 
-    /// Compacts a span that has many small SST files.
-    fn compact_in_background(&self, (cf, start, end): (Cf, Vec<u8>, Vec<u8>)) {
+    /// Compacts spans that have many small SST files, one after another.
+    fn compact_in_background(&self, spans: Vec<(Cf, Vec<u8>, Vec<u8>)>) {
         let (runtime, engine) = (self.env.runtime.clone(), self.engine.clone());
         let compaction = async move {
-            let work = move || engine.compact(cf, &start, &end);
+            let work = move || spans.iter().try_for_each(|(cf, start, end)| engine.compact(*cf, start, end));
             if let Err(error) = env::blocking(&*runtime, "bulk load compaction", work).await {
                 tracing::warn!(%error, "failed to compact bulk-loaded files");
             }
