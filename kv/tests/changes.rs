@@ -102,6 +102,28 @@ impl Store {
         self.buffer.catch_up_pages() - scans
     }
 
+    /// Returns the spans that may have changed, and checks that they cover the changes.
+    fn changed_spans(&self, after: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let (mut query, mut spans) = (ChangeQuery { selects_spans: true, ..self.since(after) }, Vec::new());
+        loop {
+            let page = read_page(&self.engine, &self.buffer, &query).unwrap();
+            let mut rest = &page.changes[..];
+            while let Some(Change { key, value, .. }) = Change::take(&mut rest).unwrap() {
+                spans.push((key.to_vec(), value.map_or_else(|| [key, &[0]].concat(), <[u8]>::to_vec)));
+            }
+            let Some((start, _)) = page.resume else { break };
+            query.start = start;
+        }
+        for (key, _) in self.model.keys().filter(|(_, Reverse(ts))| ts.0 > after) {
+            let before = &spans[..spans.partition_point(|span| span.0[..] <= key[..])];
+            assert!(
+                before.iter().rev().any(|(start, end)| in_span(key, start, end)),
+                "{key:?} after {after}"
+            );
+        }
+        spans
+    }
+
     fn since(&self, after: u64) -> ChangeQuery {
         ChangeQuery { after: Timestamp(after), upto: self.hlc.last(), ..ChangeQuery::default() }
     }
@@ -139,6 +161,40 @@ fn random_queries_match_the_writes() {
             store.check(ChangeQuery { start, end, upto, selects_logs: rng.one_in(2), ..store.since(after) });
         }
     }
+}
+
+#[test]
+fn a_bounded_summary_covers_every_change() {
+    for seed in 0..8_u64 {
+        let (rng, mut store) = (SimRng::stream(seed, "summary"), Store::new());
+        for step in 0..400 {
+            if rng.one_in(4 << (seed % 4)) {
+                store.buffer.summary.start_generation(&store.hlc, 4096);
+            }
+            let (index, row) = (rng.below(3), rng.below(500));
+            let written = Bytes::from(key(index, row).repeat(1 + 6 * index as usize));
+            store.commit([(written, rng.one_in(2).then(Bytes::new))]);
+            if step % (1 + 5 * seed) == 0 {
+                assert!(store.changed_spans(rng.between(1, store.hlc.last().0)).len() <= 48);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_load_blurs_neither_other_indexes_nor_later_generations() {
+    let mut store = Store::new();
+    store.buffer.summary.start_generation(&store.hlc, 2 << 20);
+    store.commit([(key(1, 0), None), (key(1, 2), None)]);
+    store.commit((0..20_000).map(|row| (key(2, row), None)));
+    let spans = store.changed_spans(1);
+    assert!(spans.len() < 8192 && spans[1].0[..] == key(1, 2)[..]);
+    store.buffer.summary.start_generation(&store.hlc, 2 << 20);
+    store.commit((0..5000).map(|row| (key(2, 2 * row), None)));
+    assert_eq!(store.changed_spans(3).len(), 5000);
+    // A Raft snapshot brings changes that apply has not seen.
+    store.buffer.add_gap(key(3, 0), key(4, 0), store.hlc.last());
+    assert_eq!(store.changed_spans(3).pop(), Some((key(3, 0).to_vec(), key(4, 0).to_vec())));
 }
 
 #[test]
