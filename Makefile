@@ -171,6 +171,13 @@ regions: setup $(if $(CAIRN),,release) ## check tablespaces on nine nodes in thr
 bench-zones: setup postgresql $(if $(CAIRN),,release) ## compare with PostgreSQL under network delay; for ARGS see tools/bench/zones.py --help
 	clients=$$(.ci/clients suite) && $$clients/py/bin/python tools/bench/zones.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(ARGS)
 
+.PHONY: bench-large bench-vectors
+bench-large: setup postgresql $(if $(CAIRN),,release) ## load, index, back up and restore 12 GB under traffic; for ARGS see tools/bench/large.py --help
+	clients=$$(.ci/clients suite) && $$clients/py/bin/python tools/bench/large.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(ARGS)
+
+bench-vectors: setup postgresql $(if $(CAIRN),,release) ## compare with pgvector on a million vectors; for ARGS see tools/bench/vectors.py --help
+	clients=$$(.ci/clients benchmarks) && $$clients/py/bin/python tools/bench/vectors.py --clustered --rows 1000000 --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(ARGS)
+
 bench-smoke: setup postgresql test
 	python3 tools/bench/cliffs.py --cairn $(BUILT)/cairn --smoke
 	python3 tools/bench/bench.py --cairn $(BUILT)/cairn --smoke

@@ -3,6 +3,8 @@
 
 Needs the packages in .ci/clients-benchmarks.txt. Each server runs prepared queries from one client,
 at its lowest hnsw.ef_search that reaches the recall.
+
+With --clustered the vectors are synthetic, and Cairn also searches a sixteenth of them.
 """
 
 import argparse
@@ -16,7 +18,6 @@ import numpy as np
 import psycopg
 from pgvector.psycopg import register_vector
 
-import embeddings
 from peers import Cairn, Postgres, progress
 
 MIN_RECALL = 0.95
@@ -30,7 +31,7 @@ class Table:
     def __init__(self, peer, name):
         self.name, self.label = name, f"{peer.name} {name}"
         self.db = psycopg.connect(host="127.0.0.1", port=peer.port, user="postgres", autocommit=True)
-        self.db.execute("CREATE EXTENSION IF NOT EXISTS vector; SET maintenance_work_mem = '1GB'")
+        self.db.execute("CREATE EXTENSION IF NOT EXISTS vector; SET maintenance_work_mem = '3GB'")
         self.db.execute(f"CREATE TABLE {name} (id int PRIMARY KEY, embedding vector(384))")
         register_vector(self.db)
 
@@ -55,21 +56,38 @@ class Table:
         found = [[row[0] for row in cursor.execute(sql, [query], prepare=True)] for query in queries]
         return len(queries) / (time.monotonic() - begin), found
 
-    def tune(self, queries, is_neighbor):
+    def tune(self, queries, neighbors):
         """Sets the lowest sufficient effort, and describes it."""
         for effort in EFFORTS:
             self.db.execute(f"SET hnsw.ef_search = {effort}")
             rate, found = self.search(queries)
-            recall = np.mean([is_neighbor[n, ids].sum() / 10 for n, ids in enumerate(found)])
+            recall = np.mean([len(neighbors[n].intersection(ids)) / 10 for n, ids in enumerate(found)])
             progress(f"{self.label}: ef_search {effort}, recall {recall:.3f}, {rate:.0f} queries/s")
             if recall >= MIN_RECALL:
                 return f"ef_search {effort}, recall {recall:.3f}"
         sys.exit(f"{self.label} does not reach a recall of {MIN_RECALL}")
 
 
-def compare(postgres, cairn, rows, queries):
-    similarity = queries @ rows.T
-    is_neighbor = similarity >= np.partition(similarity, -10)[:, [-10]]
+def clustered(count):
+    """Returns unit vectors from 256 clusters, each spread over 24 directions of its own, with noise."""
+    rng = np.random.default_rng(0)
+    data, labels = np.empty((count, 384), np.float32), rng.integers(256, size=count)
+    for label in range(256):
+        members = np.flatnonzero(labels == label)
+        spread = rng.normal(size=(len(members), 24)) @ rng.normal(size=(24, 384)) / np.sqrt(24)
+        points = rng.normal(size=384) + spread + 0.2 * rng.normal(size=spread.shape)
+        data[members] = points / np.linalg.norm(points, axis=1, keepdims=True)
+    return data
+
+
+def true_neighbors(rows, queries):
+    """Returns for each query the set of its 10 nearest rows, with ties."""
+    similarities = (row for first in range(0, len(queries), 50) for row in queries[first : first + 50] @ rows.T)
+    return [set(np.flatnonzero(row >= np.partition(row, -10)[-10])) for row in similarities]
+
+
+def compare(postgres, cairn, rows, queries, measures_growth):
+    neighbors = true_neighbors(rows, queries)
     tables, builds = [Table(postgres, "built"), Table(cairn, "built")], []
     for table in tables:
         table.load(rows, len(rows))
@@ -80,8 +98,16 @@ def compare(postgres, cairn, rows, queries):
     grown.load(rows, 100)
     # The background merge runs by itself; no VACUUM helps it.
     time.sleep(5)
+    while grown.db.execute("SELECT FROM pg_stat_activity WHERE backend_type = 'autovacuum worker'").rowcount:
+        time.sleep(1)
     tables.append(grown)
-    settings = [table.tune(queries, is_neighbor) for table in tables]
+    settings = [table.tune(queries, neighbors) for table in tables]
+    if measures_growth:
+        small, few = Table(cairn, "small"), rows[: len(rows) // 16]
+        small.load(few, len(few))
+        small.build()
+        tables.append(small)
+        settings.append(small.tune(queries, true_neighbors(few, queries)))
     rounds = [[table.search(queries)[0] for table in tables] for _ in range(ROUNDS)]
     rates = [statistics.median(rates) for rates in zip(*rounds)]
     cells = [f"{rate:.0f} ({setting})" for rate, setting in zip(rates, settings)]
@@ -92,6 +118,8 @@ def compare(postgres, cairn, rows, queries):
         ("Queries/s, Cairn's index created before the rows", cells[0], cells[2], rates[2] / rates[0]),
     ]:
         print(f"| {name} | {theirs} | {ours} | {ratio:.2f} |")
+    if measures_growth:
+        print(f"\nOn a sixteenth of the rows, Cairn runs {cells[3]} queries/s, {rates[3] / rates[1]:.2f} times as many.")
     for table in tables:
         table.db.close()
 
@@ -101,15 +129,22 @@ def main():
     parser.add_argument("--cairn", required=True)
     parser.add_argument("--rows", type=int, default=50_000)
     parser.add_argument("--queries", type=int, default=500)
+    parser.add_argument("--clustered", action="store_true", help="use synthetic vectors, of which there can be any number")
     args = parser.parse_args()
-    data = embeddings.load(args.rows + args.queries)
+    if args.clustered:
+        data = clustered(args.rows + args.queries)
+    else:
+        # It needs an inference runtime.
+        import embeddings
+
+        data = embeddings.load(args.rows + args.queries)
     with tempfile.TemporaryDirectory() as root:
         os.chmod(root, 0o755)
         peers = Postgres(root), Cairn(root, args.cairn)
         try:
             for peer in peers:
                 peer.start()
-            compare(*peers, data[: -args.queries], data[-args.queries :])
+            compare(*peers, data[: -args.queries], data[-args.queries :], args.clustered)
         finally:
             for peer in peers:
                 peer.stop()
