@@ -55,7 +55,11 @@ impl FaultFocus {
         let rng = SimRng::stream(seed, "schedule of the focus");
         let points = match self {
             FaultFocus::Replicas => REPLICA_STEPS.to_vec(),
-            _ => (0..8).map(|_| *rng.choose(FaultPoint::ALL)).collect(),
+            _ => {
+                // Mostly the steps of transactions, which come last.
+                let first = FaultPoint::ALL.partition_point(|point| *point < FaultPoint::RequestAccepted);
+                (0..8).map(|n| *rng.choose(&FaultPoint::ALL[if n < 2 { 0 } else { first }..])).collect()
+            }
         };
         let mut events = Vec::new();
         // Adds faults with one of the mean intervals, each with a duration within the bounds.
@@ -89,7 +93,7 @@ impl FaultFocus {
                 });
             }
             FaultFocus::Leases => {
-                add(&[500, u64::MAX], (0, 0), &split);
+                add(&[150, 500], (0, 0), &split);
                 add(&[50, 200], (0, 0), &take_lease);
                 add(&[15, 50], (1, 10), &|| at_point(&[PointFault::LoseLease]));
                 add(&[100, u64::MAX, u64::MAX], (1, 10), &|| at_point(&[PointFault::Cancel]));

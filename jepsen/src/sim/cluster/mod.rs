@@ -307,7 +307,7 @@ impl ClusterConfig {
             spares: if rng.one_in(12) || focus == Some(FaultFocus::Replicas) { 2 } else { 0 },
             resizes: rng.one_in(8),
             stragglers: rng.one_in(2),
-            loses_handovers: rng.one_in(3),
+            loses_handovers: rng.one_in(if focus == Some(FaultFocus::Leases) { 2 } else { 4 }),
             operations: SimRng::stream(seed, "operations").one_in(if focus.is_some() { 12 } else { 2 }),
             ..base
         }

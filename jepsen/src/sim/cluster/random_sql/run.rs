@@ -80,6 +80,8 @@ struct Transaction<'a> {
     steps: Vec<Step>,
     /// The key of its receipt, once that is inserted.
     receipt: Option<String>,
+    /// It has run a statement, and has kept no writes.
+    has_only_read: bool,
 }
 
 /// The reason why a transaction has no acknowledged commit.
@@ -228,7 +230,15 @@ impl RandomSql {
     ) -> bool {
         // No node's clock is behind this one, so the transaction commits later.
         let started_at = Timestamp::from_micros(self.world.harness.clock.wall_micros());
-        let mut txn = Transaction { run: self, connection, session, rng, steps: Vec::new(), receipt: None };
+        let mut txn = Transaction {
+            run: self,
+            connection,
+            session,
+            rng,
+            steps: Vec::new(),
+            receipt: None,
+            has_only_read: false,
+        };
         let outcome = txn.run(script).await;
         let Transaction { steps, receipt, .. } = txn;
         match outcome {
@@ -335,6 +345,7 @@ impl Transaction<'_> {
                 self.step(sql).await.map(|()| true)?
             };
             has_written |= writes && is_kept;
+            self.has_only_read = !has_written;
         }
         if needs_receipt && has_written && self.receipt.is_none() {
             self.insert_receipt().await?;
@@ -391,7 +402,7 @@ impl Transaction<'_> {
     async fn execute(&mut self, sql: &str) -> TextResponse {
         if self.rng.one_in(3) {
             // Readers block few others, so they can stay open across several faults.
-            let factor = if self.session >= FIRST_READER { 8 } else { 1 };
+            let factor = if self.has_only_read { 8 } else { 1 };
             let pause = Duration::from_micros(self.rng.below(factor * self.run.scenario.max_pause_micros));
             self.run.world.harness.executor.runtime().sleep(pause).await;
         }
