@@ -444,7 +444,7 @@ impl OpenTxns {
             bytes > tunable!(FIRST_PAGE_BYTES)
         });
         let Some(end) = end else { return 0 };
-        self.second_page = (number, txns.split_off(end));
+        self.second_page = (number, txns.drain(end..).collect());
         self.second_page.1.iter().map(|txn| txn.encoded_len() as u64).sum()
     }
 
