@@ -355,7 +355,9 @@ impl Transaction {
             let ObservedRead { start: key, ts, rows, usage, .. } = &read.result;
             let is_needed = commit.is_serializable || !commit.is_read_only && read.step > self.last_undo;
             if *usage == ReadUse::Existence && is_needed && !rows.is_empty() && read.own_keys.is_empty() {
-                let exists = value_before(key).is_some() || versions.is_undefined(key, read.step);
+                let exists = value_before(key).is_some()
+                    || versions.is_undefined(key, read.step)
+                    || self.has_rejected(read);
                 violations.require(exists, "a referenced key exists at the commit", || describe(key));
                 let is_later = commit.is_read_only || commit.ts >= *ts;
                 violations.require(is_later, "a commit follows the checks that it relies on", || {
@@ -370,6 +372,16 @@ impl Transaction {
                 });
             }
         }
+    }
+
+    /// Returns whether a key that `check` found was then missing in the snapshot, and a rollback has
+    /// followed. A strict transaction reports such a key as missing, and does not rely on it.
+    fn has_rejected(&self, check: &Read) -> bool {
+        self.reads.iter().any(|Read { result, step, .. }| {
+            (check.step..self.last_undo).contains(step)
+                && result.start == check.result.start
+                && result.rows.is_empty()
+        })
     }
 
     fn describe(&self, read: &Read, key: &Bytes, versions: &Versions) -> String {
