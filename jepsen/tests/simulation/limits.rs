@@ -124,3 +124,26 @@ fn a_commit_under_an_advisory_lock_survives_a_move() {
         });
     }
 }
+
+/// The transaction would see the trigger, but not the update that was committed before it.
+#[test]
+fn serializable_writer_cannot_use_a_trigger_from_after_its_snapshot() {
+    for disabled in [None, Some("writer_follows_triggers")] {
+        ScaleCluster::run(1, Topology { rebalances_leases: false, ..Topology::local(3) }, async |cluster| {
+            cluster.create_tables(1, 1).await;
+            probe::install(Some(Arc::new(LowLimit { limit: ("", 0), disabled })));
+            cluster
+                .sql(0, "CREATE FUNCTION omit() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'")
+                .await;
+            let mut session = cluster.connect(0);
+            session.query("BEGIN ISOLATION LEVEL SERIALIZABLE").await.unwrap();
+            session.query("SELECT n FROM t WHERE id = 0").await.unwrap();
+            cluster.sql(0, "UPDATE t SET n = 1 WHERE id = 0").await;
+            cluster
+                .sql(0, "CREATE TRIGGER omit BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION omit()")
+                .await;
+            let outcome = session.query("INSERT INTO t (id) VALUES (0); COMMIT").await;
+            assert_eq!(outcome.is_ok(), disabled.is_some(), "{outcome:?}");
+        });
+    }
+}

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_kv::{Timestamp, boxed};
+use cairn_kv::{Timestamp, boxed, safeguard};
 use cairn_sql_catalog::rowenc::bucket::index_of;
 use cairn_sql_catalog::{Catalog, Descriptor, TableDesc, codec};
 use cairn_sql_types::Oid;
@@ -25,6 +25,22 @@ use crate::Result;
 pub(super) type NewerTables = BTreeMap<(Oid, u64, Timestamp), Vec<Oid>>;
 
 impl Transaction {
+    /// Returns the timestamp that the snapshot must reach for a plan that locks `table` with
+    /// `strength`.
+    ///
+    /// A writer also depends on triggers and constraints. If they leave it without writes, a
+    /// SERIALIZABLE transaction takes effect at its snapshot, where they must exist already.
+    pub(super) fn required_snapshot(&self, table: &TableDesc, strength: LockStrength) -> Timestamp {
+        if self.options.isolation == Isolation::Serializable
+            && strength == LockStrength::RowExclusive
+            && safeguard!(writer_follows_triggers, table.changed_at > table.layout_changed_at)
+        {
+            table.changed_at
+        } else {
+            table.layout_changed_at
+        }
+    }
+
     /// Prepares to run a plan on `table`, which it locks with `strength`, and whose layout may have
     /// changed after the snapshot. Returns false if the statement must be planned again. Fails with
     /// 40001 if the snapshot must move and cannot.
@@ -38,7 +54,8 @@ impl Transaction {
         if let Some(attempt) = &self.txn.options.attempt {
             return Err(attempt.decline(cairn_txn::shipping::DeclineReason::Failed).into());
         }
-        let conflict = match self.txn.refresh_to(table.layout_changed_at).await {
+        let required = self.required_snapshot(table, strength);
+        let conflict = match self.txn.refresh_to(required).await {
             Err(conflict @ TxnError::Retry { .. }) => conflict,
             outcome => return Ok(outcome.map(|()| true)?),
         };

@@ -980,8 +980,9 @@ impl Session {
             return Ok(true);
         }
         for (table, (_, strength)) in executable.tables.iter().zip(executable.locks(false)) {
-            if !table.layout_changed_at.is_zero()
-                && table.layout_changed_at > txn.txn.read_ts().await?
+            let required = txn.required_snapshot(table, strength);
+            if !required.is_zero()
+                && required > txn.txn.read_ts().await?
                 && !txn.use_newer_table(&node, table, strength).await?
             {
                 return Ok(false);
@@ -1009,7 +1010,11 @@ impl Session {
         // allow. A snapshot that is not acquired yet will be later than all known changes.
         if let Some(read_ts) = txn.txn.snapshot.current()
             && (txn.options.isolation == Isolation::RepeatableRead
-                || executable.tables.iter().any(|table| table.layout_changed_at > read_ts))
+                || executable
+                    .tables
+                    .iter()
+                    .zip(executable.locks(false))
+                    .any(|(table, (_, strength))| txn.required_snapshot(table, strength) > read_ts))
         {
             return false;
         }

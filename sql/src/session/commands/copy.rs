@@ -150,7 +150,8 @@ async fn lock_for_copy(session: &mut Session, table: &Arc<TableDesc>) -> Result<
     if catalog.table(table.id).is_none_or(|now| now.version != table.version) {
         return Ok(false);
     }
-    if !table.is_temporary() && table.layout_changed_at > txn.txn.read_ts().await? {
+    let required = txn.required_snapshot(table, LockStrength::RowExclusive);
+    if !table.is_temporary() && required > txn.txn.read_ts().await? {
         return txn.use_newer_table(&node, table, LockStrength::RowExclusive).await;
     }
     Ok(true)
