@@ -127,8 +127,8 @@ async fn run_clients(nodes: &[Node], args: &DemoArgs, network: Option<&regions::
     let first = &nodes[0];
     let mut text = format!("Cairn {}: a cluster of {}, until Ctrl-C\n", crate::VERSION, nodes.len());
     for (node, number) in nodes.iter().zip(1..) {
-        let region = if args.regions { format!("{}  ", regions::region(number)) } else { String::new() };
-        text += &format!("  node {number}  {region}{}\n", psql_command(node.sql_addr()));
+        let region = if args.regions { format!("  # {}", regions::region(number)) } else { String::new() };
+        text += &format!("  node {number}  {}{region}\n", psql_command(node.sql_addr()));
     }
     text += &format!("  status  cairn node status --host {}\n", first.rpc_address());
     text.extend(first.http_addr().map(|http| format!("  console http://{http}/\n")));
