@@ -8,10 +8,13 @@ their load, are neither delayed nor cut. Needs psycopg.
 """
 
 import argparse
-import asyncio
+import collections
 import contextlib
 import pathlib
+import resource
+import selectors
 import signal
+import socket
 import statistics
 import sys
 import tempfile
@@ -44,36 +47,60 @@ WORK = {
 }
 
 
-class Network:
+class Network(threading.Thread):
     """The proxies. `isolated` is the region that is cut off, if any."""
 
     def __init__(self):
-        self.delay, self.isolated, self.loop = 0, None, asyncio.new_event_loop()
-        threading.Thread(target=self.loop.run_forever, daemon=True).start()
+        super().__init__(daemon=True)
+        self.delay, self.isolated, self.selector = 0, None, selectors.DefaultSelector()
+        self.in_flight, self.held = collections.deque(), []
 
     def add(self, node):
-        port = free_port()
-        server = asyncio.start_server(lambda *client: self.serve(node, *client), "127.0.0.1", port)
-        asyncio.run_coroutine_threadsafe(server, self.loop).result()
-        node.options += ["--advertise-addr", f"127.0.0.1:{port}"]
+        listener = socket.create_server(("127.0.0.1", free_port()))
+        self.selector.register(listener, selectors.EVENT_READ, (self.accept, node))
+        node.options += ["--advertise-addr", f"127.0.0.1:{listener.getsockname()[1]}"]
 
-    async def serve(self, node, reader, writer):
-        with contextlib.closing(writer), contextlib.suppress(OSError):
-            hello, regions = await reader.read(65536), {node.region}
-            if hello.startswith(b"\xcairn"):
-                # The sender's id is field 2 of the hello, after the 16 bytes of the cluster id.
-                regions.add(REGIONS[(hello[hello.index(b"\x0a\x10") + 19] - 1) % 3])
-            responses, target = await asyncio.open_connection(*node.rpc.split(":"))
-            target.write(hello)
-            await asyncio.gather(self.copy(reader, target, regions), self.copy(responses, writer, regions))
+    def run(self):
+        while True:
+            for key, _ in self.selector.select(max(0, self.in_flight[0][0] - time.monotonic()) if self.in_flight else 0.1):
+                key.data[0](key.fileobj, *key.data[1:])
+            if self.held and not self.isolated:
+                self.in_flight.extendleft(reversed(self.held))
+                self.held.clear()
+            while self.in_flight and self.in_flight[0][0] <= time.monotonic():
+                _, target, data, regions = packet = self.in_flight.popleft()
+                if self.isolated in regions or self.held and not self.isolated:
+                    self.held.append(packet)
+                else:
+                    self.deliver(target, data)
 
-    async def copy(self, reader, writer, regions):
-        with contextlib.closing(writer), contextlib.suppress(OSError):
-            while data := await reader.read(65536):
-                while len(regions) > 1 and self.isolated in regions:
-                    await asyncio.sleep(0.1)
-                delay = self.delay if len(regions) > 1 else 0
-                self.loop.call_later(delay, lambda data=data: writer.is_closing() or writer.write(data))
+    def accept(self, listener, node):
+        with contextlib.suppress(OSError):
+            ends, regions = (listener.accept()[0], socket.create_connection(tuple(node.rpc.split(":")))), {node.region}
+            for source, target in ends, ends[::-1]:
+                source.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                self.selector.register(source, selectors.EVENT_READ, (self.forward, target, regions))
+
+    def forward(self, source, target, regions):
+        try:
+            data = source.recv(16384)
+        except OSError:
+            data = b""
+        if not data:
+            self.selector.unregister(source)
+        elif data.startswith(b"\xcairn"):
+            # The sender's id is field 2 of the hello, after the 16 bytes of the cluster id.
+            regions.add(REGIONS[(data[data.index(b"\x0a\x10") + 19] - 1) % 3])
+        if len(regions) > 1:
+            self.in_flight.append((time.monotonic() + self.delay, target, data, regions))
+        else:
+            self.deliver(target, data)
+
+    def deliver(self, target, data):
+        try:
+            target.sendall(data) if data else target.shutdown(socket.SHUT_RDWR)
+        except OSError:
+            pass
 
 
 class Writer(threading.Thread):
@@ -175,6 +202,8 @@ def main():
     parser.add_argument("--rtt", type=float, default=70, help="round trip between regions, in ms")
     parser.add_argument("--logs", type=pathlib.Path, help="an existing directory in which to keep the logs")
     args = parser.parse_args()
+    # The proxies have two sockets for each of about 400 streams.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (4096, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     with tempfile.TemporaryDirectory() as root, contextlib.ExitStack() as cleanup:
         network, cluster = Network(), Cluster([Node(args.cairn, f"{root}/node-{n + 1}") for n in range(9)])
@@ -183,6 +212,7 @@ def main():
             node.options.append(f"--locality=region={node.region},zone={n // 3 + 1}")
             network.add(node)
         cleanup.callback(cluster.kill)
+        network.start()
         cluster.start()
         slow = run(cluster, network, args.rtt)
     return f"too many trips: {', '.join(slow)}" if slow else 0
