@@ -28,6 +28,7 @@ pub mod gc;
 pub mod hlc;
 pub mod local_keys;
 pub mod mvcc;
+mod outlined;
 pub mod probe;
 mod proto;
 pub mod sim;
@@ -38,4 +39,5 @@ pub mod version;
 
 pub use cairn_kv_macros::boxed;
 pub use error::{Error, Result};
+pub use outlined::{Outlined, outlined};
 pub use timestamp::Timestamp;

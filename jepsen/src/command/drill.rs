@@ -38,7 +38,15 @@ pub async fn run(args: &DrillArgs) -> ExitCode {
             println!("skipped {name}: {reason}");
             continue;
         }
-        match drill::run(*runbook, &args.out.join(name), args.seed, max_think_time, &args.releases).await {
+        match cairn_kv::outlined(drill::run(
+            *runbook,
+            &args.out.join(name),
+            args.seed,
+            max_think_time,
+            &args.releases,
+        ))
+        .await
+        {
             Ok(summary) => println!("ok      {name}: {summary}"),
             Err(error) => {
                 println!("FAILED  {name}: {error}");

@@ -85,7 +85,7 @@ pub fn run(args: &RealArgs) -> ExitCode {
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let result = match runtime {
-        Ok(runtime) => runtime.block_on(run::run(&plan)),
+        Ok(runtime) => runtime.block_on(cairn_kv::outlined(run::run(&plan))),
         Err(error) => Err(format!("cannot start threads: {error}")),
     };
     match result {

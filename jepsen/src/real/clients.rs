@@ -148,8 +148,10 @@ async fn run_client(
             },
         };
         let step = match role {
-            ClientRole::Workload => workload::step(workload, client, &context).await,
-            ClientRole::ReadCommitted => workload::step(Workload::Committed, client, &context).await,
+            ClientRole::Workload => cairn_kv::outlined(workload::step(workload, client, &context)).await,
+            ClientRole::ReadCommitted => {
+                cairn_kv::outlined(workload::step(Workload::Committed, client, &context)).await
+            }
             ClientRole::RegisterReader => register::read_step(client, &context).await,
         };
         let step = step.map_err(|error| match error {

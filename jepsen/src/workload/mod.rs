@@ -233,7 +233,7 @@ pub async fn run<C: Client>(
     context: &ClientContext,
 ) -> Result<(), OpError> {
     while !context.is_stopped() {
-        match step(workload, client, context).await {
+        match cairn_kv::outlined(step(workload, client, context)).await {
             Ok(()) => {}
             Err(OpError::Retry(_)) => {
                 context.recorder.count_conflict();
@@ -298,11 +298,11 @@ pub async fn check<C: Client>(
 ) -> Result<(), String> {
     for workload in Workload::STANDARD {
         if workload != Workload::Committed {
-            check_state(workload, client, recorder).await?;
+            cairn_kv::outlined(check_state(workload, client, recorder)).await?;
         }
     }
     for workload in non_standard(workloads) {
-        check_state(workload, client, recorder).await?;
+        cairn_kv::outlined(check_state(workload, client, recorder)).await?;
     }
     check_histories(recorder)
 }
@@ -313,7 +313,7 @@ pub async fn check_one<C: Client>(
     client: &mut C,
     recorder: &Recorder,
 ) -> Result<(), String> {
-    check_state(workload, client, recorder).await?;
+    cairn_kv::outlined(check_state(workload, client, recorder)).await?;
     check_histories(recorder)
 }
 

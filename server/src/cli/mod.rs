@@ -739,7 +739,7 @@ pub fn run_node(node: impl Future<Output = Result<()>>) -> Result<()> {
     let runtime = build_runtime()?;
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     crate::node::huge_pages::request_for_program();
-    let Err(error) = runtime.block_on(node) else {
+    let Err(error) = runtime.block_on(cairn_kv::outlined(node)) else {
         let started = std::time::Instant::now();
         runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);
         log::flush();
@@ -774,7 +774,7 @@ fn run_admin_command<F: Future<Output = Result<()>>>(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime
         .map_err(|error| Error::new(format!("cannot start the runtime: {}", describe_io_error(&error))))?;
-    runtime.block_on(command(NodeConnector(certificates.map(Arc::new))))
+    runtime.block_on(cairn_kv::outlined(command(NodeConnector(certificates.map(Arc::new)))))
 }
 
 /// Sends log events and panic messages to standard error.
@@ -847,7 +847,12 @@ fn run_debug(command: DebugCommand) -> Result<()> {
         DebugCommand::Open { store, sql_addr, insecure, salvage } => {
             let on_damage = if *salvage { OnLogDamage::Salvage } else { OnLogDamage::Fail };
             log_to_stderr(LogLevel::Warn);
-            build_runtime()?.block_on(open_stopped(store.clone(), sql_addr, *insecure, on_damage))
+            build_runtime()?.block_on(cairn_kv::outlined(open_stopped(
+                store.clone(),
+                sql_addr,
+                *insecure,
+                on_damage,
+            )))
         }
     };
     // Flush first, so that the output appears before any error message.

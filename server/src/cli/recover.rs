@@ -54,7 +54,7 @@ pub fn run(command: RecoverCommand) -> Result<()> {
     let plan = RecoveryPlan::new(&survivors.stores, options)?;
     print_stdout(&plan.to_string());
     let RecoverCommand::Apply { into, sequence_gap, .. } = command else { return plan.check() };
-    let report = build_runtime()?.block_on(plan.apply(&into, sequence_gap))?;
+    let report = build_runtime()?.block_on(cairn_kv::outlined(plan.apply(&into, sequence_gap)))?;
     print_stdout(&format!("\nWrote {} keys to {}.\n", report.keys, into.display()));
     if report.discarded > 0 {
         let file = into.join(DISCARDED_FILE);

@@ -87,7 +87,7 @@ impl ConnectionThreads {
         let (stop, stopped) = oneshot::channel::<()>();
         let (done, ended) = oneshot::channel::<()>();
         // Box the future so that it is not copied around on the stack.
-        let connection = Box::pin(connection);
+        let connection = Box::pin(cairn_kv::outlined(connection));
         let run = move || {
             TURN.set(Some(slot));
             MEMORY.with(|cell| drop(cell.set(Arc::clone(&memory))));

@@ -488,7 +488,7 @@ impl Session {
                 *compiled = replanned;
             }
             let executable = compiled.query.as_ref().expect("a query");
-            self.lock_tables(executable, compiled.version, false).await?;
+            cairn_kv::outlined(self.lock_tables(executable, compiled.version, false)).await?;
             None
         } else {
             // After two replans, accept the plan as long as its own tables are unchanged. Otherwise
@@ -511,7 +511,7 @@ impl Session {
                 {
                     break footprint;
                 }
-                if self.lock_tables(executable, compiled.version, plans > 1).await? {
+                if cairn_kv::outlined(self.lock_tables(executable, compiled.version, plans > 1)).await? {
                     self.schedule_revalidation(executable);
                     break footprint;
                 }
@@ -529,7 +529,9 @@ impl Session {
         // A query that is fetched in parts reads on after its first rows were sent.
         let runs_to_end = fetch.max_rows == 0 || executable.plan.changes_rows || executable.direct.is_some();
         let scope = (footprint, attempt.may_restart && runs_to_end && !fetch.open_only);
-        let outcome = self.execute_query((&compiled, &*prepared.text), scope, params, fetch, sink).await;
+        let outcome =
+            cairn_kv::outlined(self.execute_query((&compiled, &*prepared.text), scope, params, fetch, sink))
+                .await;
         if let Some(planned_with) = self.take_revalidation(outcome.as_ref().err())
             && let Err(error) = self.revalidate(executable, &planned_with).await
         {

@@ -816,7 +816,7 @@ impl ClusterRun<'_> {
                     context.pause(Duration::from_millis(40)).await;
                     continue;
                 };
-                let step = workload::step(workload, client, &context).await;
+                let step = cairn_kv::outlined(workload::step(workload, client, &context)).await;
                 if let Err(failure) = workload::handle_step_result(step, client, &context.recorder).await {
                     context.recorder.report_violation(format!("{workload:?}: {failure}"));
                     break;

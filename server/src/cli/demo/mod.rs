@@ -95,7 +95,7 @@ impl Demo {
 /// Runs the demo until a shutdown signal arrives or a node fails.
 pub(super) fn run(args: &DemoArgs) -> Result<()> {
     log_to_stderr(args.log_level);
-    build_runtime()?.block_on(serve(args))
+    build_runtime()?.block_on(cairn_kv::outlined(serve(args)))
 }
 
 async fn serve(args: &DemoArgs) -> Result<()> {

@@ -201,7 +201,8 @@ pub(super) async fn lock_and_write(
         .get_locked(change.key, Locking::rechecked(writer.change_lock_strength(change.old, change.new)))
         .await?;
     if found.changed_at.is_none() {
-        write_change(cx, state, WriteTarget::table(writer), change, found.value.as_ref()).await?;
+        cairn_kv::outlined(write_change(cx, state, WriteTarget::table(writer), change, found.value.as_ref()))
+            .await?;
     }
     Ok(found.changed_at.is_none())
 }
@@ -336,7 +337,7 @@ async fn apply_change(
         }
         RowLock::Newest { stored, .. } => Some(stored),
     };
-    write_change(cx, state, target, change, stored).await
+    cairn_kv::outlined(write_change(cx, state, target, change, stored)).await
 }
 
 /// Runs steps 8 and 9 for an update or deletion. `stored` is the encoded row, read under its lock.

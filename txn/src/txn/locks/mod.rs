@@ -92,7 +92,7 @@ impl Txn {
         {
             self.record_existence_request(Bytes::copy_from_slice(referenced), Some(lock.strength));
         }
-        following_moves!(self, self.lock_once(key, lock).await)
+        following_moves!(self, cairn_kv::outlined(self.lock_once(key, lock)).await)
     }
 
     async fn lock_once(&mut self, key: &[u8], lock: Locking) -> Result<(), TxnError> {

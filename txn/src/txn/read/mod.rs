@@ -253,7 +253,7 @@ impl Txn {
         let is_span = matches!(target, ReadTarget::Span(..));
         following_moves!(
             self,
-            self.read_once(&mut target, read).await,
+            cairn_kv::outlined(self.read_once(&mut target, read)).await,
             !(is_span && self.participants[self.last_used()].participant.has_unconfirmed_rows())
         )
     }

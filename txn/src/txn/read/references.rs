@@ -196,7 +196,10 @@ impl Txn {
                     continue;
                 }
                 let mut target = ReadTarget::Key(key, &to_check[number..]);
-                let point = self.read_once(&mut target, read.with_purpose(Purpose::Reference(now))).await?;
+                let point = cairn_kv::outlined(
+                    self.read_once(&mut target, read.with_purpose(Purpose::Reference(now))),
+                )
+                .await?;
                 if point.exists && (point.is_own || are_locked) {
                     self.verified_keys.add(
                         key.clone(),

@@ -210,7 +210,7 @@ impl Txn {
     /// Buffers a write. The key should be locked (by [`Txn::get_for_update`]) unless no other
     /// transaction can write it. A full buffer is flushed as intents first, which may wait.
     pub async fn put(&mut self, key: Bytes, value: Bytes) -> Result<(), TxnError> {
-        self.write(key, BufferedValue::Value(value), false).await
+        cairn_kv::outlined(self.write(key, BufferedValue::Value(value), false)).await
     }
 
     /// Like [`Txn::put`], for a key that has no value unless this transaction has deleted it. The
@@ -219,13 +219,13 @@ impl Txn {
     /// The caller's locks must keep that true until the commit, as the lock on a new row does for
     /// its index entries. Otherwise older snapshots lose the previous value.
     pub async fn put_new(&mut self, key: Bytes, value: Bytes) -> Result<(), TxnError> {
-        self.write(key, BufferedValue::Value(value), true).await
+        cairn_kv::outlined(self.write(key, BufferedValue::Value(value), true)).await
     }
 
     /// Buffers a deletion.
     pub async fn delete(&mut self, key: Bytes) -> Result<(), TxnError> {
         self.verified_keys.delete(&key, self.writes.seq);
-        self.write(key, BufferedValue::Deleted, false).await
+        cairn_kv::outlined(self.write(key, BufferedValue::Deleted, false)).await
     }
 
     pub(crate) async fn write(
