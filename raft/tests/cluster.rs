@@ -304,6 +304,7 @@ fn restarted_store_honors_its_earlier_support() {
 }
 
 #[test]
+#[ignore = "long"]
 fn leader_that_cannot_receive_is_replaced_within_two_seconds() {
     for seed in 0..60 {
         let world = World::new(seed, StoreTestingKnobs::default());

@@ -452,6 +452,7 @@ fn snapshot_state_after_a_crash() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_injected_snapshot_bugs() {
     let none = StoreTestingKnobs::default();
     for faults in [

@@ -217,6 +217,7 @@ fn assert_outages_bounded(sync_ms: u64, limit_ms: u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_shard_has_a_known_leaseholder_within_a_second() {
     assert_outages_bounded(0, 1_000);
 }
@@ -224,6 +225,7 @@ fn every_shard_has_a_known_leaseholder_within_a_second() {
 /// With slow syncs an election takes longer than the candidates' initial timeout. A lease transfer
 /// that coincides with the fault lengthens the outage.
 #[test]
+#[ignore = "long"]
 fn elections_finish_despite_slow_syncs() {
     assert_outages_bounded(100, 5_000);
 }

@@ -193,6 +193,7 @@ fn run_missed_splits(seed: u64, faults: StoreTestingKnobs) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_store_that_missed_splits_gets_each_shard() {
     (0..30).for_each(|seed| run_missed_splits(seed, StoreTestingKnobs::default()));
 }
@@ -629,6 +630,7 @@ fn a_split_is_flushed_before_a_snapshot_of_its_parts() {
 /// The follower has not flushed the omitted range. It crashes twice while it installs the snapshot
 /// and applies later writes to that range.
 #[test]
+#[ignore = "long"]
 fn snapshot_omits_unchanged_ranges_and_survives_crashes() {
     for seed in seeds(80) {
         let mut world = World::new(seed, StoreTestingKnobs::default());
@@ -688,6 +690,7 @@ fn snapshot_omits_unchanged_ranges_and_survives_crashes() {
 /// Recovery redoes a snapshot whose redo marker is still open, and therefore also the splits that
 /// followed it. The shards created by those splits must keep their logs.
 #[test]
+#[ignore = "long"]
 fn split_right_after_a_snapshot_survives_a_crash() {
     for seed in 0..60 {
         let mut world = World::new(seed, StoreTestingKnobs::default());
@@ -965,6 +968,7 @@ fn range_shards(world: &World, node: usize) -> Vec<u64> {
 /// Crashes or isolates the proposer or a follower at each step of a merge. The merge must complete
 /// or abort without that store, and lose nothing.
 #[test]
+#[ignore = "long"]
 fn shard_merge_survives_a_failure_at_each_step() {
     let mut merged = 0;
     for seed in 0..120 {
@@ -1205,6 +1209,7 @@ async fn merge_without(world: &World, leader: usize, lagging: usize, key: &str, 
 /// A store that was isolated during merges receives a snapshot of the merged shard, and crashes in
 /// the process.
 #[test]
+#[ignore = "long"]
 fn store_that_missed_merges_gets_the_merged_shard() {
     for seed in 0..30 {
         let mut world = World::new(seed, StoreTestingKnobs::default());

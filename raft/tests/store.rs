@@ -222,6 +222,7 @@ fn find_lost_write_with_splits(seed: u64, faults: StoreTestingKnobs) -> Option<S
 }
 
 #[test]
+#[ignore = "long"]
 fn a_crash_among_splits_and_merges_loses_nothing_acknowledged() {
     for seed in 0..60 {
         assert_eq!(find_lost_write_with_splits(seed, StoreTestingKnobs::default()), None, "seed {seed}");

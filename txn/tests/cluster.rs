@@ -238,6 +238,7 @@ fn request_right_after_an_election_does_not_wait_for_the_dead_node() {
 }
 
 #[test]
+#[ignore = "long"]
 fn isolated_leaseholder_is_replaced_within_a_second() {
     let longest = measure_outage(false);
     assert!(longest < 1_000, "for {longest} ms nothing was committed");

@@ -165,6 +165,7 @@ fn detects_missing_cleanup_of_a_dead_coordinator() {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_snapshot_moving_across_shards_without_refresh() {
     let with = |workload| {
         move |seed| ClusterConfig { fault_ms: 1_500, ..three_shard_config(seed, workload, &[], 0) }

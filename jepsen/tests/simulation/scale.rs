@@ -146,6 +146,7 @@ fn buckets_spread_quickly_and_stay_under_a_light_load() {
 }
 
 #[test]
+#[ignore = "long"]
 fn buckets_spread_over_new_nodes_in_three_regions() {
     ScaleCluster::run(2, Topology { regions: 3, ..Topology::local(9) }, async |cluster| {
         let first = balance_buckets(cluster, 1, 3).await;

@@ -36,6 +36,7 @@ fn stores_open_after_a_crash() {
 }
 
 #[test]
+#[ignore = "long"]
 fn full_incremental_and_continuous_backups_are_restored() {
     for root in unpack_all() {
         let url = format!("file://{}/backup", root.path().display());

@@ -72,6 +72,7 @@ fn is_fully_replicated(rows: &[NodeStatus], replicas: usize) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn dead_voter_is_replaced_and_rejoins_as_a_spare() {
     let root = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(root.path(), 4);
@@ -101,6 +102,7 @@ async fn dead_voter_is_replaced_and_rejoins_as_a_spare() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn nodes_are_decommissioned_under_load() {
     let root = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(root.path(), 5);

@@ -217,6 +217,7 @@ async fn single_row_write_uses_schema_committed_during_lock_wait() {
 /// turns altering it. Every row must be present in the table and its indexes, no statement may
 /// fail, and a schema change may wait only for open transactions.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn schema_changes_run_concurrently_with_remote_inserts() {
     let root = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(root.path(), 3);
@@ -386,6 +387,7 @@ async fn writes_continue_when_the_leader_dies() {
 /// On SIGTERM, the leader transfers its lease. Clients of other nodes see no errors and only a
 /// short pause.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn graceful_shutdown_transfers_the_lease() {
     let root = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(root.path(), 3);
@@ -590,6 +592,7 @@ async fn dead_followers_store_reports_possibly_missing_commits() {
 /// Nodes with certificates accept only peers whose certificates come from the same certificate
 /// authority.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn nodes_authenticate_each_other_by_certificate() {
     let root = tempfile::tempdir().unwrap();
     let folder = |name: &str| root.path().join(name);

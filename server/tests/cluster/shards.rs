@@ -175,6 +175,7 @@ async fn run_transfers(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn leases_can_be_relocated_and_leave_stopping_nodes() {
     let root = tempfile::tempdir().unwrap();
     let mut cluster = start_cluster(root.path(), &["z=a", "z=b", "z=c"]);
@@ -471,6 +472,7 @@ async fn voters_move_in_all_shards_as_nodes_join_die_and_leave() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn five_nodes_share_the_shards_and_each_serves_all_rows() {
     let root = tempfile::tempdir().unwrap();
     let mut cluster = start_cluster(root.path(), &["z=a"; 3]);

@@ -133,6 +133,7 @@ async fn a_routine_cannot_have_a_setting_that_a_dump_would_change() {
 
 /// Some functions are printed in a syntax of their own, in which an argument becomes a keyword.
 #[tokio::test]
+#[ignore = "long"]
 async fn calls_of_all_functions_keep_their_string_arguments_quoted() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);

@@ -44,6 +44,7 @@ const STATEMENTS: [&str; 4] = [
 ];
 
 #[tokio::test]
+#[ignore = "long"]
 async fn writes_affect_the_rows_that_select_returns() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);

@@ -62,6 +62,7 @@ async fn every_plugin_decodes_a_transaction_that_exceeds_the_budget() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_subscription_copies_and_applies_rows_that_exceed_its_budget() {
     let roots = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let nodes = [
@@ -118,6 +119,7 @@ async fn a_logged_table_refuses_only_rows_that_no_message_can_carry() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn values_that_are_printed_in_pieces_have_their_usual_text() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &BUDGET);

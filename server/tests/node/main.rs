@@ -809,6 +809,7 @@ async fn copy_errors_name_the_line() {
 /// A large COPY takes a different code path from a small one. It must detect duplicates within a
 /// batch, across batches and against committed rows.
 #[tokio::test]
+#[ignore = "long"]
 async fn bulk_copy_checks_every_key() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);

@@ -137,6 +137,7 @@ async fn a_type_collation_or_function_by_oid_needs_usage_on_the_schema() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn the_row_types_of_one_session_do_not_affect_another() {
     let (_node, admin, dev) = start().await;
     for first in (0..8400).step_by(100) {

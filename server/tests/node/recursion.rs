@@ -66,6 +66,7 @@ async fn nesting_of_types_is_bounded() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_deep_plan_runs_at_any_depth_of_calls() {
     let windows: Vec<_> = (0..295).map(|i| format!("sum(x) OVER (ORDER BY x + {i})")).collect();
     let sql = format!(

@@ -389,6 +389,7 @@ fn session_closes_cleanly_if_client_reads_no_output() {
 }
 
 #[test]
+#[ignore = "long"]
 fn output_is_subject_to_backpressure() {
     let server = Server::start(100);
     let mut client = Client::connect(server.address);

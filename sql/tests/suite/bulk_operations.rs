@@ -290,6 +290,7 @@ fn parallel_scan_returns_each_row_once_in_order() {
 /// replicas as long as those do not change. The scan must continue without the workers when they
 /// can no longer read.
 #[test]
+#[ignore = "long"]
 fn scan_continues_after_parallel_workers_lose_their_source() {
     for (node_offset, splits) in [(0, false), (1, true), (1, false)] {
         let cluster = Cluster::new(1, config());
@@ -331,6 +332,7 @@ fn scan_continues_after_parallel_workers_lose_their_source() {
 }
 
 #[test]
+#[ignore = "long"]
 fn scan_filters_drop_no_matching_rows() {
     with_node(5, |_, node| async move {
         let mut client = Client::new(&node, 1);

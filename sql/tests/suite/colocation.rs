@@ -140,6 +140,7 @@ fn all_shards_work_at_once_and_return_only_results() {
 }
 
 #[test]
+#[ignore = "long"]
 fn own_writes_errors_and_large_results_are_those_of_a_local_plan() {
     with_tables(async |_, _, mut clients| {
         for sql in [

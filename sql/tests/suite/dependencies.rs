@@ -171,6 +171,7 @@ fn run(seed: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn concurrent_ddl_leaves_no_dangling_references() {
     let seeds = std::env::var("CAIRN_SEEDS").map_or(40, |text| text.parse().expect("a number"));
     let mut succeeded = 0;

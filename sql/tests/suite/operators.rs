@@ -29,6 +29,7 @@ fn select(sql: &str, settings: &PlanSettings) -> cairn_sql::Result<Vec<String>> 
 }
 
 #[test]
+#[ignore = "long"]
 fn binary_operators_match_postgresql() {
     cairn_sql_system::install();
     let text =

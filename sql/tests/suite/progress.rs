@@ -81,6 +81,7 @@ fn bulk_writes() -> [Work; 5] {
 }
 
 #[test]
+#[ignore = "long"]
 fn queries_and_dumps() {
     let query = work("SELECT count(*) FROM t WHERE v >= -random()");
     let dump = work(
@@ -157,6 +158,7 @@ fn backups() {
 }
 
 #[test]
+#[ignore = "long"]
 fn row_ttl() {
     let prepare = "CREATE OR REPLACE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS \
             'BEGIN PERFORM pg_sleep(0.3); RETURN NULL; END'

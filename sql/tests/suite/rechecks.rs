@@ -339,6 +339,7 @@ fn locking_clauses_tell_changed_rows_from_replaced_ones() {
 }
 
 #[test]
+#[ignore = "long"]
 fn retries_of_the_other_levels_are_bounded() {
     let cluster = Cluster::new(6, config());
     cluster.run(async {

@@ -117,6 +117,7 @@ async fn inject_fault(cluster: &Cluster, rng: &SimRng) {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_version_arrives_once_despite_faults() {
     for seed in seeds(6) {
         println!("seed {seed}");

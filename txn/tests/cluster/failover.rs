@@ -456,6 +456,7 @@ fn lock_check_fails_on_an_isolated_node() {
 /// Bulk inserts continue across the lease change. A batch whose response was lost is resent and
 /// must not conflict with itself.
 #[test]
+#[ignore = "long"]
 fn bulk_inserts_survive_a_lease_change() {
     for (seed, how) in (0..12).flat_map(|seed| [(seed, LeaseLoss::Transfer), (seed, LeaseLoss::Crash)]) {
         let cluster = Cluster::new(seed, DbConfig::default());

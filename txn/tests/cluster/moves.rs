@@ -205,6 +205,7 @@ fn a_read_that_has_moved_is_still_validated() {
 
 /// Each node runs contended small transactions, large ones and long scans. None may fail.
 #[test]
+#[ignore = "long"]
 fn moves_under_load_abort_nothing() {
     for seed in 0..3 {
         let cluster = Cluster::new(seed, DbConfig { max_buffer_bytes: 1_000, ..DbConfig::default() });

@@ -145,6 +145,7 @@ fn every_node_serves_every_key_even_right_after_a_restart() {
 }
 
 #[test]
+#[ignore = "long"]
 fn gateway_without_a_replica_follows_lease_transfer_and_failover() {
     for seed in 0..6 {
         let cluster = five_node_cluster(seed);

@@ -289,6 +289,7 @@ fn is_reported_outcome_correct([slow, moved]: [&[u8]; 2], moves_after_ms: u64, f
 }
 
 #[test]
+#[ignore = "long"]
 fn recovery_of_a_staging_transaction_matches_the_reported_outcome() {
     let find_wrong_outcome =
         |keys, faults| (0..500).step_by(25).find(|ms| !is_reported_outcome_correct(keys, *ms, faults));

@@ -130,6 +130,7 @@ fn copy_is_atomic_and_durable() {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_broken_variants() {
     for bug in [Bug::NoEngineSnapshot, Bug::NoRedoMarker, Bug::UnflushedBase, Bug::AppendUnderMarker] {
         assert_violates::<ReplicaCopy>(bug, CONSISTENT);

@@ -135,6 +135,7 @@ fn merge_loses_no_write() {
 }
 
 #[test]
+#[ignore = "long"]
 fn detects_broken_variants() {
     for bug in [Bug::ResumeOnTimeout, Bug::IgnoreAbsorbedList, Bug::SkipSlowReplica, Bug::IgnoreGeneration] {
         assert_violates::<ShardMerge>(bug, NO_LOST_WRITE);

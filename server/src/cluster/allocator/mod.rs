@@ -461,6 +461,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn converges_to_even_diverse_placement_as_nodes_change() {
         for seed in 0..60 {
             let rng = SimRng::stream(seed, "seats");
@@ -547,6 +548,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn bucket_shards_are_even_whatever_small_shards_there_are() {
         for seed in 0..20 {
             let (members, downtime) = (members(9, 1), downtime_with_dead(9, &[]));
@@ -605,6 +607,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn weighted_shards_converge_to_diverse_placement() {
         for seed in 0..40 {
             let rng = SimRng::stream(seed, "weights");

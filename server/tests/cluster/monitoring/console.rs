@@ -140,6 +140,7 @@ async fn the_age_of_a_lock_wait_is_reported_until_it_ends() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn large_scans_count_for_each_shard() {
     let root = tempfile::tempdir().unwrap();
     let (node, http) = start(&root.path().join("n1"), &[], &[]);

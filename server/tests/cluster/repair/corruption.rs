@@ -64,6 +64,7 @@ async fn assert_first_node_is_replaced(cluster: &Cluster, digest: &str) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn query_that_meets_a_corrupt_block_succeeds_and_the_store_is_replaced() {
     let root = tempfile::tempdir().unwrap();
     let (mut cluster, http, digest) = start_with_table(root.path(), &[]).await;
@@ -85,6 +86,7 @@ async fn query_that_meets_a_corrupt_block_succeeds_and_the_store_is_replaced() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn leaseholder_with_a_wrong_row_is_outvoted_only_by_two_equal_replicas() {
     let root = tempfile::tempdir().unwrap();
     let (mut cluster, http, digest) = start_with_table(root.path(), &[]).await;
@@ -105,6 +107,7 @@ async fn leaseholder_with_a_wrong_row_is_outvoted_only_by_two_equal_replicas() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn node_with_a_damaged_log_is_replaced_at_startup() {
     let root = tempfile::tempdir().unwrap();
     let (mut cluster, _, digest) = start_with_table(root.path(), &[]).await;

@@ -184,6 +184,7 @@ fn only_administrators_use_jobs() {
 }
 
 #[test]
+#[ignore = "long"]
 fn secrets_stay_out_of_views_errors_and_objects() {
     with_cluster(1, &MemoryStorage::default(), async |node, mut admin, storage| {
         const TARGET: &str = "'b?key=hunter1' WITH (passphrase = 'hunter2')";

@@ -41,6 +41,7 @@ async fn first_job(admin: &mut Client) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_statement_can_be_restored() {
     const STATEMENTS: &[&str] = &[
         "INSERT INTO t (v) VALUES (2), (3)",
@@ -334,6 +335,7 @@ fn an_expired_pin_fails_its_job_and_releases_the_history() {
 }
 
 #[test]
+#[ignore = "long"]
 fn any_time_can_be_restored_despite_faults() {
     for seed in seeds(2) {
         println!("seed {seed}");

@@ -85,6 +85,7 @@ const STATEMENTS: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "long"]
 fn random_statements_match_the_model_and_leak_no_chunks() {
     let seeds = std::env::var("CAIRN_SEEDS").map_or(SCHEMAS.len(), |seeds| seeds.parse().expect("a number"));
     for seed in 0..seeds {

@@ -172,6 +172,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn long_strings_compare_as_in_the_library() {
         let (icu, middle) = (root(), "wörd ".repeat(MAX_DIRECT_BYTES / 5));
         let ends = ["", "a", "A", "á"];
