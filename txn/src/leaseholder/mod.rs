@@ -152,10 +152,8 @@ pub struct Leaseholder {
     gc_threshold: AtomicU64,
     /// Highest commit timestamp so far, except for those in `last_background_commit`.
     last_foreground_commit: AtomicU64,
-    /// Highest timestamp of a large commit, or of one without a session such as a job's heartbeat.
+    /// Highest timestamp of a one-phase commit without a session, such as a job's heartbeat.
     last_background_commit: AtomicU64,
-    /// The monotonic time until which intent resolution that nobody waits for should pause.
-    resolution_paused_until_nanos: AtomicU64,
     pub compactions: Mutex<CompactionTracker>,
     /// Remote gateways and their transactions.
     pub gateways: GatewayRegistry,
@@ -245,7 +243,6 @@ impl Leaseholder {
             // Writes from before this lease may still need garbage collection.
             last_foreground_commit: AtomicU64::new(floor.0),
             last_background_commit: AtomicU64::new(0),
-            resolution_paused_until_nanos: AtomicU64::new(0),
             compactions: Mutex::default(),
             gateways: GatewayRegistry::default(),
             sequences: Sequences::new(store.env().clock.monotonic_nanos()),

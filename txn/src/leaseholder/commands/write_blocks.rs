@@ -19,9 +19,9 @@
 //! to a resent request of which an earlier leaseholder has written some blocks. Those keys then
 //! have the same value twice, under one sequence number.
 //!
-//! A request may need several commands. Each is checked while the earlier ones are replicated. Their
-//! spans are disjoint, so they may be applied in any order, but they are latched in key order and
-//! none follows one that fails a check.
+//! A request may need several commands. Each is checked while the earlier ones are replicated.
+//! Their spans are disjoint, so they may be applied in any order, but they are latched in key order
+//! and none follows one that fails a check.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ use crate::{Isolation, TxnError, unless_canceled};
 /// Limit on the commands of one request, which may all be in flight at once.
 pub(crate) const MAX_PIPELINED_COMMANDS: usize = 8;
 
-/// The same limit while small transactions commit, because they queue behind those commands.
+/// The same limit while other transactions commit, because they queue behind those commands.
 const MAX_PIPELINED_BESIDE_WRITERS: usize = 2;
 
 /// Number of attempts to latch the span.

@@ -8,11 +8,9 @@
 //! ([`super::unresolved`]). While other transactions are active, it leaves them most of the time.
 //! While they are committing, it also keeps its commands small, urgent or not, because their
 //! commits queue behind them. Background commits do not count: any running job makes one each
-//! second, and a continuous backup would thus delay the resolution that it waits for. Nor do large
-//! commits, because a series of them is only as fast as its resolution.
+//! second, and a continuous backup would thus delay the resolution that it waits for.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,13 +27,6 @@ use crate::{CancelToken, TxnError};
 
 /// Maximum pause between two commands.
 const MAX_PAUSE: Duration = Duration::from_millis(50);
-
-/// Maximum pause that one transaction's command imposes on the resolution of all others.
-const MAX_SHARED_PAUSE_NANOS: u64 = 200_000_000;
-
-/// With more transactions with intents, each pauses only after its own commands. Resolution then
-/// gets more time as the backlog grows.
-const MAX_SHARING_HOLDERS: usize = 16;
 
 /// How resolution shares the log and the CPUs with other work.
 struct Pace {
@@ -81,20 +72,9 @@ impl Leaseholder {
         let (env, untracked) = (self.store.env(), Mutex::<UnresolvedSpans>::default());
         let unresolved = holder.map_or(&untracked, |holder| &holder.unresolved);
         unresolved.lock().begin(spans);
-        let mut waits = 0;
         loop {
             let pace = self.pace(holder, commit_ts);
-            if let Some(holder) = holder.filter(|_| pace.pause > 0 && spans.len() > 1)
-                && self.wait_for_shared_pause(holder).await
-            {
-                continue;
-            }
-            // A statement that keeps waiting for scattered keys will probably need all pieces.
-            waits += usize::from(unresolved.lock().has_waiters());
-            let min_pieces = if pace.pause == 0 { waits / 2 } else { 1 };
-            let Some(((start, end), is_last)) = unresolved.lock().next(min_pieces, pace.pieces) else {
-                break;
-            };
+            let Some(((start, end), is_last)) = unresolved.lock().next(pace.pieces) else { break };
             if let Some(holder) = holder
                 && self.wait_for_earlier(holder, &start, &end, commit_ts).await?
             {
@@ -124,18 +104,9 @@ impl Leaseholder {
                 Some(holder) => holder.mark_resolved(&start, &end),
                 None => untracked.lock().remove(&start, &end),
             }
-            let now = env.clock.monotonic_nanos();
-            let took = Duration::from_nanos(now.saturating_sub(began));
-            if spans.len() > 1 {
-                let pause = ((took * Pace::WITH_READERS.pause).as_nanos() as u64).min(MAX_SHARED_PAUSE_NANOS);
-                self.resolution_paused_until_nanos.fetch_max(now + pause, Ordering::Relaxed);
-            }
-            if is_last {
-                env.runtime.yield_without_admission().await;
-                break;
-            }
-            match holder.filter(|_| pace.pause > 0) {
+            match holder.filter(|_| !is_last && pace.pause > 0) {
                 Some(holder) => {
+                    let took = Duration::from_nanos(env.clock.monotonic_nanos().saturating_sub(began));
                     tokio::select! {
                         biased;
                         () = holder.resolution_wanted.notified() => {}
@@ -152,26 +123,6 @@ impl Leaseholder {
             self.propose_until_done(effects).await?;
         }
         Ok(())
-    }
-
-    /// Waits for the pause after any transaction's last command, so that several together take no
-    /// more time than one. Returns false if there is no need to wait.
-    async fn wait_for_shared_pause(&self, holder: &IntentHolder) -> bool {
-        let (env, until) = (self.store.env(), self.resolution_paused_until_nanos.load(Ordering::Relaxed));
-        let left = Duration::from_nanos(until.saturating_sub(env.clock.monotonic_nanos()));
-        // Timers are not more precise than this.
-        if left < Duration::from_millis(1)
-            || holder.is_awaited()
-            || self.intent_holders.count() > MAX_SHARING_HOLDERS
-        {
-            return false;
-        }
-        tokio::select! {
-            biased;
-            () = holder.resolution_wanted.notified() => {}
-            () = env.runtime.sleep(left) => {}
-        }
-        true
     }
 
     /// Waits for a transaction whose intents in the span must be resolved before those of `holder`,
@@ -217,7 +168,7 @@ impl Leaseholder {
             if !injected!(self.faults, forget_writes) {
                 self.last_writes.record_span(start, end, commit_ts);
             }
-            self.record_background_commit(commit_ts);
+            self.record_commit(commit_ts);
         }
     }
 

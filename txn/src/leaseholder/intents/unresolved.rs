@@ -50,14 +50,12 @@ impl UnresolvedSpans {
     }
 
     /// Returns the next span to resolve, of at most `max_pieces` pieces, and whether it is the
-    /// last. An awaited span is extended to `min_pieces` if possible.
-    pub fn next(&mut self, min_pieces: usize, max_pieces: usize) -> Option<((Bytes, Bytes), bool)> {
+    /// last.
+    pub fn next(&mut self, max_pieces: usize) -> Option<((Bytes, Bytes), bool)> {
         let pieces = self.pieces.as_ref()?;
         let (start, end) = self.awaited.back().cloned().unwrap_or_default();
         self.awaited.rotate_right(self.awaited.len().min(1));
-        let count =
-            overlapping(pieces, &start, &end).take(max_pieces).count().max(min_pieces).min(max_pieces);
-        let mut found = overlapping(pieces, &start, &[]).take(count).enumerate();
+        let mut found = overlapping(pieces, &start, &end).take(max_pieces).enumerate();
         let (_, (start, first)) = found.next()?;
         let consecutive = found.take_while(|(at, (_, piece))| piece.number == first.number + at);
         let (at, last) = consecutive.last().map_or((0, first), |(at, (_, piece))| (at, piece));
@@ -113,13 +111,10 @@ mod tests {
         for (at, (max_pieces, expected)) in order.into_iter().enumerate() {
             assert_eq!(unresolved.has_waiters(), at < 3);
             let (start, end) = span(expected);
-            assert_eq!(unresolved.next(1, max_pieces), Some((span(expected), at == 4)));
+            assert_eq!(unresolved.next(max_pieces), Some((span(expected), at == 4)));
             unresolved.remove(&start, &end);
             assert!(!unresolved.overlaps(&start, &end));
         }
-        assert_eq!(unresolved.next(1, 1), None);
-        unresolved.begin(&["a-c", "c-e", "e-g", "g-h"].map(span));
-        unresolved.prioritize(&"d".into(), &"da".into());
-        assert_eq!(unresolved.next(2, 9), Some((span("c-g"), false)));
+        assert_eq!(unresolved.next(1), None);
     }
 }
