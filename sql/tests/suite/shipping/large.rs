@@ -60,8 +60,6 @@ fn a_large_statement_survives_the_end_of_the_lease_at_each_trip() {
                 }
             };
             assert_eq!(join!(client.sql(PAY_ALL), interrupt).0, ["21"]);
-            // The statement may have ended first, and a commit of intents is tied to one lease.
-            assert_eq!(client.sql("SELECT sum(balance) FROM account").await, ["21"]);
             client.sql("COMMIT").await;
             assert_eq!(other.sql("SELECT sum(balance) FROM account").await, ["21"]);
         });

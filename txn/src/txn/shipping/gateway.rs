@@ -123,7 +123,7 @@ pub async fn ship(
             let start = txn.writes.statement_start();
             txn.rollback_to(start).await?;
         } else if txn.has_overfull_buffer() {
-            txn.flush_buffer(false).await?;
+            txn.flush_all_but_last().await?;
         }
     } else if declined == Some(DeclineReason::Moved) {
         unless_canceled(&txn.options.cancel, txn.db.refresh_range_cache()).await?;
@@ -266,6 +266,20 @@ impl Txn {
             return Err(malformed());
         }
         Ok(())
+    }
+
+    /// Flushes the buffer except for one key, as if this node had run the statement. The commit
+    /// then begins with a write, which can resume the transaction after a failover. The commit
+    /// request itself cannot.
+    async fn flush_all_but_last(&mut self) -> Result<(), TxnError> {
+        let mut entries = self.writes.take_buffer();
+        let last = entries.pop_last();
+        self.writes.restore_buffer(entries);
+        let flushed = self.flush_buffer(false).await;
+        let mut rest = self.writes.take_buffer();
+        rest.extend(last);
+        self.writes.restore_buffer(rest);
+        flushed
     }
 
     /// Makes the checks that the worker has left to the gateway.
