@@ -224,7 +224,7 @@ impl Session {
             footprint.declare_scope(&mut txn.txn, self.node.db(), true);
         }
         let columns = fields(&plan.columns);
-        if let Some(direct) = executable.direct.as_ref().filter(|_| !is_cursor) {
+        if let Some(direct) = executable.direct.as_ref().filter(|_| !is_cursor && !plan.is_cursor) {
             let (memory, mut found) = (MemoryAccount::new(usize::MAX), VecDeque::new());
             let mut cx = txn.context(&self.node, &mut eval, &memory, &self.cancel);
             let mut output = |row: &[Datum]| found.push_back(row.to_vec());
