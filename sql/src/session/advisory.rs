@@ -380,7 +380,10 @@ impl Session {
         let is_forced =
             self.txn.as_deref().filter(|txn| txn.is_committing).map_or(has_session_locks, |txn| {
                 let uses_data = txn.txn.has_writes() || txn.txn.snapshot.was_acquired();
-                uses_data && (has_session_locks || txn.txn.db.is_multi_shard() && !txn.txn.has_writes())
+                // A commit of only temporary rows need not reach the fence.
+                let is_fenced = txn.txn.has_writes()
+                    && txn.options.temporary.as_ref().is_none_or(|store| store.writer().is_none());
+                uses_data && (has_session_locks || txn.txn.db.is_multi_shard() && !is_fenced)
             });
         Box::pin(advisory.verify(is_forced)).await
     }
