@@ -648,7 +648,10 @@ impl Session {
             }
             None => {}
         }
-        if txn.explicit && txn.txn.options.has_strict_snapshot() {
+        // Temporary rows need no snapshot, but later statements must see the data as of this one.
+        let needs_snapshot = txn.options.isolation == Isolation::RepeatableRead
+            && executable.tables.iter().any(|table| table.is_temporary());
+        if txn.explicit && (needs_snapshot || txn.txn.options.has_strict_snapshot()) {
             // As in PostgreSQL, take the snapshot before waiting for any row, even if no row is
             // read. It must not move when a later statement reaches another shard.
             txn.txn.snapshot.fix_first_snapshot();

@@ -177,6 +177,16 @@ fn temporary_rows_cost_no_trips() {
 }
 
 #[test]
+fn a_temporary_table_fixes_a_repeatable_read_snapshot() {
+    with_clients(&[], async |_, mut client, mut other| {
+        client.sql("CREATE TEMP TABLE own (v int)").await;
+        client.sql("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE own").await;
+        other.sql("UPDATE a SET v = 1").await;
+        assert_eq!(client.sql("SELECT v FROM a WHERE id = 1").await, ["0"]);
+    });
+}
+
+#[test]
 fn an_unknown_outcome_ends_a_session_that_wrote_temporary_rows() {
     with_clients(&[], async |cluster, mut client, _| {
         client.sql("CREATE TEMP TABLE own (v int)").await;
