@@ -13,7 +13,7 @@ use cairn_kv::boxed;
 use cairn_sql_expr::func::{BuiltinRoutine, lookup_function};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState, StoredDefinition, TypeKind};
 use cairn_txn::sequence::{Block, MOVED, Operation, Sequence, Version};
-use cairn_txn::{Db, Read, Txn, TxnOptions};
+use cairn_txn::{Db, Isolation, LockStrength, Locking, OnNewer, Read, Txn, TxnOptions};
 use parking_lot::Mutex;
 
 use crate::counter::retry_after;
@@ -87,7 +87,11 @@ impl Sequences {
         desc: &SequenceDesc,
     ) -> Result<(SequenceState, Arc<SuspensionGuard>)> {
         let sequence = desc.counter();
-        let stored = sequence.decode(txn.get_for_update(&sequence.key).await?.as_deref())?;
+        // The state is not transactional. Even this statement can have set it after its snapshot.
+        let is_serializable = txn.options.isolation == Isolation::Serializable;
+        let on_newer = if is_serializable { OnNewer::Advance } else { OnNewer::Return };
+        let lock = Locking { on_newer, ..Locking::from(LockStrength::Exclusive) };
+        let stored = sequence.decode(txn.get_locked(&sequence.key, lock).await?.value.as_deref())?;
         txn.put(sequence.key.clone(), Bytes::from_static(MOVED)).await?;
         let guard = Arc::new(SuspensionGuard { state_id: desc.state_id });
         let response = db.sequence(&sequence, Operation::Suspend(()), &txn.options.cancel).await?;

@@ -89,3 +89,22 @@ fn a_restore_matches_tablespaces_by_name_and_creates_missing_ones() {
         restored.script(placed).await;
     });
 }
+
+#[test]
+fn a_sequence_is_moved_and_changed_under_one_snapshot() {
+    with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
+        admin.script(CREATE).await;
+        for level in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
+            let script = format!(
+                "CREATE SEQUENCE q
+                 SELECT nextval('q') => 1
+                 BEGIN ISOLATION LEVEL {level}
+                 ALTER SEQUENCE q OWNED BY t.name INCREMENT 5
+                 COMMIT
+                 SELECT nextval('q') => 6
+                 DROP SEQUENCE q"
+            );
+            admin.script(&script).await;
+        }
+    });
+}
