@@ -502,3 +502,18 @@ fn a_log_is_found_beside_a_table_that_is_no_longer_published() {
         });
     }
 }
+
+#[test]
+fn a_stream_follows_a_table_through_a_tablespace() {
+    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
+        let script = format!(
+            "CREATE TABLESPACE eu WITH (regions = 'eu')\n{TABLE}\n{CREATE_SLOT}
+             ALTER TABLE t SET TABLESPACE eu
+             INSERT INTO t VALUES (1, 1)
+             ALTER TABLE t SET TABLESPACE pg_default"
+        );
+        admin.script(&script).await;
+        let mut consumer = Consumer::start(&node, "p", Lsn(0)).await.unwrap();
+        assert_eq!(consumer.catch_up(&mut admin).await, "insert t 1|1");
+    });
+}
