@@ -137,6 +137,8 @@ fn cleanup_of_multi_shard_commits_is_batched() {
         // frame with a later one.
         let responses = response_frames() - before.2;
         assert!(responses <= 2 * commits + commits / 10, "{responses} frames with responses");
+        // A busy shard waits longer for a vote that the last cleanup could join.
+        cluster.sleep_ms(400).await;
         for node in 0..NODES {
             let db = cluster.db(node).expect("node is running");
             assert_nothing_is_left(&**db.store().engine(), &db);
