@@ -35,6 +35,10 @@ fn tables_follow_their_clause_parent_setting_or_database() {
              CREATE TEMP TABLE x () TABLESPACE eu => 0A000
              ALTER TABLE t SET TABLESPACE world; ALTER TABLE t ALTER id TYPE bigint
              SELECT tablespace FROM pg_indexes WHERE tablename = 't' => world,world,world
+             CREATE TABLE i (id int GENERATED ALWAYS AS IDENTITY)
+             INSERT INTO i DEFAULT VALUES
+             ALTER TABLE i ALTER id TYPE bigint, ADD n serial, SET TABLESPACE eu
+             INSERT INTO i DEFAULT VALUES RETURNING id > 1 AND n > 1 => t
              CREATE TABLE p (k int) PARTITION BY LIST (k) TABLESPACE eu; SET default_tablespace = world
              CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1); CREATE TABLE p3 AS SELECT 3 AS k
              CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2) TABLESPACE pg_default
