@@ -83,15 +83,18 @@ impl Ddl<'_> {
         let of_database = catalog.database_tablespace();
         let of_parent =
             table.partition_of().and_then(|parent| catalog.table(parent)).map(|parent| parent.tablespace);
-        let setting = self.eval.session.setting("default_tablespace").filter(|name| !name.is_empty());
-        let number = match (declared, of_parent.filter(|number| *number != of_database), setting.as_deref()) {
-            (Some(name), ..) | (None, None, Some(name)) => {
-                return self.use_tablespace(name, of_database).await;
-            }
-            (None, inherited, _) => inherited.unwrap_or(of_database),
-        };
-        self.lock_tablespace(number).await?;
-        Ok(number)
+        let inherited = of_parent
+            .filter(|number| *number != of_database)
+            .and_then(|number| catalog.tablespace_numbered(number));
+        // As in PostgreSQL, the setting has no effect once its tablespace has been dropped.
+        let setting = self.eval.session.setting("default_tablespace");
+        let setting =
+            setting.as_deref().filter(|name| *name == "pg_global" || catalog.tablespace_named(name).is_ok());
+        let name = declared.or(inherited.as_ref().map(|found| found.name.as_str())).or(setting);
+        match name {
+            Some(name) => self.use_tablespace(name, of_database).await,
+            None => self.lock_tablespace(of_database).await.map(|()| of_database),
+        }
     }
 
     /// Executes SET TABLESPACE on a locked table. The partitions of a table stay where they are.

@@ -51,12 +51,20 @@ fn tables_follow_their_clause_parent_setting_or_database() {
         let mut copy = connect(&node, "postgres", "copy");
         copy.script(CHECK).await;
         copy.script("SELECT tablename FROM pg_tables WHERE tablespace IS NOT NULL => p3").await;
+        admin.script(
+            "CREATE TABLE given (k int) PARTITION BY LIST (k) TABLESPACE world; ALTER TABLE given OWNER TO ann
+             CREATE TABLESPACE gone
+             SET default_tablespace = gone
+             DROP TABLESPACE gone
+             CREATE TABLE unplaced ()",
+        ).await;
         connect(&node, "ann", "postgres")
             .script(
                 "CREATE TABLESPACE x => 42501
              ALTER TABLESPACE eu SET (regions = 'us') => 42501
              ALTER TABLESPACE pg_default SET (regions = 'us') => 42501
              DROP TABLESPACE world => 42501
+             CREATE TABLE x PARTITION OF given DEFAULT => 42501
              CREATE TABLE own () TABLESPACE eu
              ALTER TABLE own SET TABLESPACE world => 42501
              SET default_tablespace = world; CREATE TABLE x () => 42501",
