@@ -6,7 +6,9 @@ use cairn_sql_catalog::tree::{Definition, Expr, Function};
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_expr::func::first_cluster_version;
 use cairn_sql_types::{Result, SqlError, TypeKind};
-use cairn_txn::cluster_version::{BINARY_VERSIONS, CSTRING_CASTS, ClusterVersion, TEMPORAL_KEYS};
+use cairn_txn::cluster_version::{
+    BINARY_VERSIONS, CSTRING_CASTS, ClusterVersion, TABLESPACES, TEMPORAL_KEYS,
+};
 
 /// Fails with 0A000, naming `feature`, unless the cluster has reached `version`.
 pub(crate) fn require_version(node: &ExecEnv, version: ClusterVersion, feature: &str) -> Result<()> {
@@ -41,6 +43,9 @@ pub(crate) fn check_object(node: &ExecEnv, object: &Descriptor) -> Result<()> {
 
 fn first_version(expr: &Expr) -> ClusterVersion {
     match expr.form.call().map(|call| call.function) {
+        // `pg_tablespace_size(name)` and `has_tablespace_privilege` with a role. The registry has
+        // one version for each name, and their other overloads are older.
+        Some(Function::BuiltIn(2323 | 2390..=2393)) => TABLESPACES,
         Some(Function::BuiltIn(oid)) => first_cluster_version(oid),
         _ if matches!(expr.ty.kind, TypeKind::Cstring | TypeKind::CstringArray) => CSTRING_CASTS,
         _ => 0,

@@ -393,6 +393,10 @@ fn new_definitions_wait_for_the_cluster_version() {
             "CREATE TABLE b (id uuid DEFAULT uuid_in(md5('x')::cstring))",
             "CREATE VIEW c AS SELECT * FROM pg_control_system()",
             "CREATE FUNCTION d(oid) RETURNS bytea RETURN oidsend($1)",
+            "CREATE VIEW e AS SELECT has_tablespace_privilege(current_user, oid, 'create') FROM pg_tablespace",
+            "CREATE VIEW f AS SELECT cairn_region()",
+            "CREATE TABLESPACE g",
+            "ALTER TABLESPACE pg_default SET (regions = 'eu')",
         ];
         for statement in statements {
             client.script(&format!("{statement} => 0A000")).await;
