@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::event_trigger::is_supported_tag;
 use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind, ObjectHeader, oids};
-use cairn_sql_parser::ast::CommandEvent;
+use cairn_sql_parser::ast::{CommandEvent, CommentTarget, ObjectKind};
 use cairn_sql_planner::plan::Utility;
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{Datum, Oid, Type, TypeKind, format_type};
@@ -157,7 +157,18 @@ pub(crate) fn catalog_for_event_triggers(session: &mut Session, utility: &Utilit
     let catalog = session.derived().view.catalog.clone();
     let database = catalog.database_by_id(session.database.id)?;
     let has_triggers = !database.event_triggers.is_empty() && is_supported_tag(ddl_command_tag(utility));
-    has_triggers.then_some(catalog)
+    // The tags of these commands do not show whether the object belongs to the database.
+    let is_shared = match utility {
+        Utility::GrantRights(grant) => {
+            matches!(grant.objects.kind, ObjectKind::Database | ObjectKind::Tablespace)
+        }
+        Utility::Comment(comment) => matches!(
+            comment.target,
+            CommentTarget::Role(_) | CommentTarget::Object(ObjectKind::Database | ObjectKind::Tablespace, _)
+        ),
+        _ => false,
+    };
+    (has_triggers && !is_shared).then_some(catalog)
 }
 
 /// Fires the `sql_drop` and `ddl_command_end` event triggers. A `refreshed` view is reported even

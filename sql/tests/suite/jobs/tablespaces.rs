@@ -70,6 +70,12 @@ fn tables_follow_their_clause_parent_setting_or_database() {
              SET default_tablespace = world; CREATE TABLE x () => 42501",
             )
             .await;
+        admin.script(
+            "CREATE FUNCTION refuse() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN RAISE division_by_zero; END$$
+             CREATE EVENT TRIGGER refuse ON ddl_command_start EXECUTE FUNCTION refuse()
+             COMMENT ON TABLESPACE eu IS 'x'; REVOKE ALL ON TABLESPACE eu FROM ann
+             COMMENT ON TABLE t IS 'x' => 22012",
+        ).await;
     });
 }
 
