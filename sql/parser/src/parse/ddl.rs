@@ -900,6 +900,9 @@ impl Parser<'_> {
         };
         let is_index = object_kind == AlterObjectKind::Index;
         self.advance()?;
+        if self.eat_words(&["all", "in", "tablespace"])? {
+            return Err(SqlError::unsupported("ALL IN TABLESPACE"));
+        }
         let if_exists = self.eat_words(&["if", "exists"])?;
         let name = self.relation_name()?;
         if self.is_any(&["split", "merge"]) && !if_exists {

@@ -32,6 +32,7 @@ fn tables_follow_their_clause_parent_setting_or_database() {
              DROP TABLESPACE eu => 55000
              CREATE INDEX ON t (name) TABLESPACE world => 0A000
              ALTER TABLE t SET (distribution_column = 'id') => 0A000
+             ALTER TABLE ALL IN TABLESPACE eu SET TABLESPACE world => 0A000
              CREATE TEMP TABLE x () TABLESPACE eu => 0A000
              ALTER TABLE t SET TABLESPACE world; ALTER TABLE t ALTER id TYPE bigint
              SELECT tablespace FROM pg_indexes WHERE tablename = 't' => world,world,world
