@@ -199,7 +199,13 @@ impl StoreObjects {
 
     pub fn describe_key(&self, key: &[u8]) -> KeyDescription {
         let Some((space, id, rest)) = split(key) else {
-            return KeyDescription { key: version::escape(key), ..KeyDescription::default() };
+            let key = match key {
+                [first] if TABLESPACE_BYTES.contains(first) => {
+                    format!("tablespace {}", first - TABLESPACE_BYTES.start)
+                }
+                _ => version::escape(key),
+            };
+            return KeyDescription { key, ..KeyDescription::default() };
         };
         match space {
             DATA => match self.indexes.get(&id) {
