@@ -346,8 +346,10 @@ pub fn check_can_decommission(
 mod tests {
     use ReplicaRole::{Learner, Voter, VoterIncoming};
     use cairn_kv::sim::SimRng;
+    use cairn_sql_catalog::descriptor::tablespace::Placement;
 
     use super::*;
+    use crate::cluster::allocator::ShardPlacement;
 
     fn replica(store: NodeId, role: ReplicaRole, is_caught_up: bool) -> ReplicaProgress {
         let since_last_response = Some(Duration::ZERO);
@@ -387,6 +389,20 @@ mod tests {
     ) -> Option<Vec<NodeId>> {
         let (members, downtime) = (members(9, leaving), with_dead_nodes(dead_nodes));
         ClusterView { members: &members, downtime: &downtime, replication_factor: 3 }.better_voters(replicas)
+    }
+
+    #[test]
+    fn replaces_a_misplaced_voter_only_within_its_region() {
+        let placement = Placement { regions: vec!["moon".to_owned()], survives_region: false };
+        let shard = ShardPlacement { voters: vec![1, 2, 3], ..ShardPlacement::default() };
+        for (locality, expected) in [("", [1, 2, 4]), ("region=us", [1, 2, 3])] {
+            let (mut members, downtime) = (members(4, &[]), with_dead_nodes(&[3]));
+            members[3].locality.push_str(locality);
+            let nodes = ClusterView { members: &members, downtime: &downtime, replication_factor: 3 };
+            let mut wanted = nodes.wanted_voters(&shard, &placement);
+            wanted.sort_unstable();
+            assert_eq!(wanted, expected);
+        }
     }
 
     #[test]

@@ -7,8 +7,8 @@
 //! All new replicas catch up as learners, and one joint change then replaces the voters. The shard
 //! thus goes from one placement to the next without a state in which a region has too many votes.
 //!
-//! No replica is added outside the listed regions, or beyond a region's quota. If a region lacks
-//! nodes, the voters that cannot be replaced stay, and the placement is reported as unsatisfied.
+//! If a region lacks nodes, the voters that cannot move there stay in their regions, and the
+//! placement is reported as unsatisfied. No region gains voters beyond its quota.
 
 use std::hash::Hasher;
 
@@ -52,10 +52,8 @@ impl ClusterView<'_> {
     pub(super) fn wanted_voters(&self, shard: &ShardPlacement, placement: &Placement) -> Vec<NodeId> {
         let (mut wanted, mut total) = (Vec::new(), 0);
         for (region, quota) in placement.quotas() {
-            let nodes = self.members.iter().filter(|peer| region_of(&peer.locality) == Some(region));
-            let candidates = nodes.filter_map(|peer| Some((peer.node, self.lacks_space(shard, peer.node)?)));
             let count = wanted.len() + quota;
-            self.choose_diverse(shard, &mut wanted, count, &candidates.collect::<Vec<_>>());
+            self.choose_diverse(shard, &mut wanted, count, &self.candidates_in(shard, Some(region)));
             total += quota;
         }
         // Raft refuses a new set of voters with one that is down. Such a voter therefore stays only
@@ -68,7 +66,23 @@ impl ClusterView<'_> {
             .filter(|node| !(gains && self.must_vacate(**node) && self.downtime.is_down(**node)));
         let others: Vec<_> = may_stay.map(|node| (*node, self.must_vacate(*node))).collect();
         self.choose_diverse(shard, &mut wanted, shard.voters.len().min(total), &others);
+        // Without this, a shard with an unsatisfied placement would never be repaired.
+        let vacating: Vec<NodeId> = wanted.iter().copied().filter(|node| self.must_vacate(*node)).collect();
+        for old in vacating {
+            let mut replaced: Vec<NodeId> = wanted.iter().copied().filter(|node| *node != old).collect();
+            let neighbors = self.candidates_in(shard, region_of(self.locality(old)));
+            self.choose_diverse(shard, &mut replaced, wanted.len(), &neighbors);
+            if replaced.len() == wanted.len() {
+                wanted = replaced;
+            }
+        }
         wanted
+    }
+
+    /// Returns the nodes of a region that can have a voter, and whether each is a last resort.
+    fn candidates_in(&self, shard: &ShardPlacement, region: Option<&str>) -> Vec<(NodeId, bool)> {
+        let nodes = self.members.iter().filter(|peer| region_of(&peer.locality) == region);
+        nodes.filter_map(|peer| Some((peer.node, self.lacks_space(shard, peer.node)?))).collect()
     }
 
     /// Returns whether a node is a last resort for a voter, or `None` if it cannot have one. A new
