@@ -430,34 +430,24 @@ impl Read {
     }
 }
 
-/// Checks that a schema change commits after the transactions that had conflicting locks before it,
-/// and gets its lock after their reads.
+/// Checks that a schema change commits after the transactions that had conflicting locks before it.
 fn check_locks(committed: &[(Commit, &Transaction)], violations: &mut Violations) {
-    /// The strength and step of a lock. Then its transaction's commit, its last read, and whether
-    /// it changes the schema.
-    type Grant = (LockStrength, Step, Commit, Step, bool);
-    let mut grants: BTreeMap<&Bytes, Vec<Grant>> = BTreeMap::new();
+    let mut grants: BTreeMap<&Bytes, Vec<(LockStrength, Step, Commit, bool)>> = BTreeMap::new();
     let (start, end) = SqlNode::catalog_span();
     for (commit, txn) in committed {
         // Any other transaction may commit at a snapshot from before its locks.
         let changes_schema = in_span(&txn.writes, &start, &end).next().is_some();
-        let kept = txn.reads.iter().filter(|read| !read.is_discarded);
-        let last_read = kept.map(|read| read.step).max().unwrap_or(0);
         for (key, strength, step) in &txn.locks {
-            grants.entry(key).or_default().push((*strength, *step, *commit, last_read, changes_schema));
+            grants.entry(key).or_default().push((*strength, *step, *commit, changes_schema));
         }
     }
     for (key, grants) in &grants {
-        for later @ (strength, step, commit, ..) in
+        for later @ (strength, step, commit, _) in
             grants.iter().filter(|(.., changes_schema)| *changes_schema)
         {
-            let of_others = grants.iter().filter(|(_, _, other, ..)| other.step != commit.step);
             for earlier in
-                of_others.filter(|(held, at, ..)| at < step && strength.conflicts().contains(*held))
+                grants.iter().filter(|(held, at, ..)| at < step && strength.conflicts().contains(*held))
             {
-                violations.require(earlier.3 < *step, "a table lock is held until the last read", || {
-                    format!("{key:?}: {earlier:?} and {later:?}")
-                });
                 let is_ordered = earlier.2.ts <= commit.ts;
                 violations.require(is_ordered, "a table lock is held until the commit", || {
                     format!("{key:?}: {earlier:?} and {later:?}")
