@@ -276,7 +276,14 @@ fn remote_transactions_survive_a_lease_transfer_on_a_slow_network() {
             let from = (0..3).find(|node| cluster.db(*node).has_lease()).unwrap();
             let (to, mut session) = ((from + 1) % 3, cluster.connect((from + 2) % 3));
             session.query("BEGIN; UPDATE t SET n = 1 WHERE id = 0").await.unwrap();
-            cluster.sql(from, &format!("ALTER RANGE 1 RELOCATE LEASE TO {}", to + 1)).await;
+            // A gateway reports transactions only within 1.8 s of its last contact, and the
+            // transfer takes nearly that long. The phase of its heartbeats must not matter.
+            let contact = async {
+                cluster.sleep(round_trip_ms / 6).await;
+                session.query("SELECT n FROM t WHERE id = 1").await.unwrap();
+            };
+            let relocate = format!("ALTER RANGE 1 RELOCATE LEASE TO {}", to + 1);
+            futures_util::future::join(cluster.sql(from, &relocate), contact).await;
             assert_eq!(cluster.db(to).resumed_txn_count(), 1, "{round_trip_ms} ms");
             session.query("COMMIT").await.unwrap();
             cluster.crash(to);
