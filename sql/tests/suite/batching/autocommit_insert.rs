@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use cairn_kv::sim::Link;
+use cairn_sql::session::SqlNode;
 
 use super::{LEVELS, Nodes, shipping_config, start};
 use crate::cluster::{Cluster, NODES, id};
@@ -26,6 +27,9 @@ fn with_nodes(test: impl AsyncFn(&Cluster, Nodes)) {
 #[test]
 fn needs_one_request() {
     with_nodes(async |cluster, nodes| {
+        // The leaseholder of `plain` needs a SQL layer to run shipped statements.
+        let third = cluster.db((nodes.gateway_index + 2) % NODES).expect("node is running");
+        let _third = SqlNode::open(third).await.expect("opens");
         let (mut client, last_key) = (Client::new(&nodes.gateway, 2), Cell::new(1));
         let with_new_key =
             |sql: &str| sql.replace('?', &(last_key.replace(last_key.get() + 1) + 1).to_string());
