@@ -95,6 +95,8 @@ pub struct SchemaChanges {
     pub default_privileges: PendingDefaultPrivileges,
     /// Changes to per-database role settings that the commit has yet to write.
     pub role_settings: PendingRoleSettings,
+    /// Whether the commit has yet to add members of publications to the database's log scope.
+    pub extends_publication: bool,
     /// Incremented by every change and every rollback. It is part of the version of the
     /// transaction's private catalog.
     pub count: u64,
@@ -174,11 +176,12 @@ impl SchemaChanges {
         self.descriptors.is_empty() && self.roles.is_empty() && !self.has_pending_writes()
     }
 
-    /// Returns whether the commit has to write default privileges, roles or role settings.
+    /// Returns whether the commit has to write default privileges, roles, their settings or a log scope.
     pub fn has_pending_writes(&self) -> bool {
         !self.default_privileges.is_empty()
             || !self.pending_roles.is_empty()
             || !self.role_settings.is_empty()
+            || self.extends_publication
     }
 
     /// Applies the changes to `catalog`. `ts` is the commit timestamp, or `None` if they are

@@ -79,7 +79,7 @@ impl Ddl<'_> {
         };
         set_options(&mut publication, options)?;
         self.add_members(&mut publication, objects).await?;
-        self.extend_log_scope(&publication).await?;
+        self.changes.extends_publication = true;
         self.put_object(publication).await
     }
 
@@ -103,7 +103,7 @@ impl Ddl<'_> {
                     publication.members.clear();
                 }
                 self.add_members(publication, objects).await?;
-                self.extend_log_scope(publication).await?;
+                self.changes.extends_publication = true;
             }
             Drop(objects) => objects.iter().try_for_each(|object| self.drop_member(publication, object))?,
             SetOptions(options) => {
@@ -122,14 +122,26 @@ impl Ddl<'_> {
         self.put_object(changed).await
     }
 
-    /// Adds the members of a publication to the log scope of the database.
+    /// Adds the new members of publications to the log scope of the database. The commit calls this,
+    /// so that a role that does not own the database cannot keep it locked.
     #[boxed]
-    async fn extend_log_scope(&mut self, publication: &PublicationDesc) -> Result<()> {
+    pub async fn write_log_scope(&mut self) -> Result<()> {
+        if self.changes.extends_publication {
+            self.extend_log_scope().await?;
+            self.changes.extends_publication = false;
+        }
+        Ok(())
+    }
+
+    async fn extend_log_scope(&mut self) -> Result<()> {
         // The first slot takes the same lock before it computes the scope.
         self.txn.lock(&object_lock(self.database), LockStrength::ShareUpdateExclusive).await?;
         self.node.refresh_catalog_for(self.txn).await?;
         let Some(database) = self.catalog().database_by_id(self.database).cloned() else { return Ok(()) };
-        let log_scope = database.log_scope.clone().with(publication);
+        let log_scope = self
+            .catalog()
+            .publications()
+            .fold(database.log_scope.clone(), |scope, publication| scope.with(publication));
         if log_scope == database.log_scope {
             return Ok(());
         }

@@ -566,6 +566,7 @@ impl Session {
         // Roles come last, so that none stays locked while the commit waits for a schema.
         ddl.write_default_privileges().await?;
         ddl.write_role_settings().await?;
+        ddl.write_log_scope().await?;
         ddl.write_pending_roles().await
     }
 
