@@ -56,7 +56,8 @@ async fn run_worker(
             *cancel.lock() = statement.attempt().cancel.clone();
             node.db().store().env().runtime.begin_request();
             cairn_sql_types::memory::begin_statement();
-            worker::serve(&node, &mut cache, &mut statement).await;
+            let span = statement.trace_span();
+            cairn_raft::trace::within(span, worker::serve(&node, &mut cache, &mut statement)).await;
             // Become idle before responding, so that the session's next statement finds this cache.
             idle.lock().push(sender);
             drop(statement);

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU32;
 use bytes::Bytes;
 use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
-use cairn_raft::injected;
+use cairn_raft::{injected, trace};
 use prost::Message;
 use tokio::sync::oneshot;
 
@@ -43,6 +43,7 @@ pub struct ShippedStatement {
     partial_changes: u64,
     result: Option<Box<WorkResult>>,
     sender: Option<oneshot::Sender<WorkResult>>,
+    span: tracing::Span,
 }
 
 impl Db {
@@ -76,6 +77,7 @@ impl ShippedStatement {
             partial_changes,
             result: None,
             sender: Some(sender),
+            span: if trace::is_active() { tracing::Span::current() } else { tracing::Span::none() },
         }
     }
 
@@ -93,6 +95,11 @@ impl ShippedStatement {
 
     pub fn attempt(&self) -> &Arc<Attempt> {
         &self.attempt
+    }
+
+    /// Returns the span of the request, which is disabled unless the statement is traced.
+    pub fn trace_span(&self) -> tracing::Span {
+        self.span.clone()
     }
 
     /// Returns [`super::Outgoing::statement`].
