@@ -217,3 +217,33 @@ fn a_tablespace_moves_under_load_and_only_into_its_regions() {
         assert_eq!(replicas_by_region(cluster, 2), [3, 0, 0]);
     });
 }
+
+/// The node loses its lease at a later step of the statement each time.
+#[test]
+fn creating_a_tablespace_survives_a_lost_lease() {
+    for delay_ms in (0..600).step_by(60) {
+        let topology = Topology { regions: 3, round_trip_ms: ROUND_TRIP_MS, ..Topology::local(3) };
+        ScaleCluster::run(1, topology, async |cluster| {
+            cluster.sql(0, "CREATE TABLESPACE first WITH (regions = '0')").await;
+            let node = (0..3).find(|node| cluster.db(*node).has_lease()).unwrap();
+            let set_cut = |cut: bool| {
+                for other in (0..3).filter(|other| *other != node) {
+                    let (a, b) = (cluster.id(node), cluster.id(other));
+                    for (from, to) in [(a, b), (b, a)] {
+                        cluster.network.set_link(from, to, Link { cut, ..cluster.network.link(from, to) });
+                    }
+                }
+            };
+            let outage = async {
+                cluster.sleep(delay_ms).await;
+                set_cut(true);
+                cluster.sleep(3_000).await;
+                set_cut(false);
+            };
+            let mut session = cluster.connect(node);
+            let create = session.query("CREATE TABLESPACE second WITH (regions = '1')");
+            let (created, ()) = futures_util::future::join(create, outage).await;
+            assert!(created.is_ok(), "after {delay_ms} ms: {created:?}");
+        });
+    }
+}
