@@ -10,7 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates from top to bottom. A crate may depend only on those after it.
-const LAYERS: [&str; 17] = [
+const LAYERS: [&str; 18] = [
     "jepsen",
     "server",
     "sql",
@@ -22,6 +22,7 @@ const LAYERS: [&str; 17] = [
     "sql/expr",
     "sql/parser",
     "sql/types",
+    "sql/spatial",
     "txn",
     "txn/types",
     "raft",

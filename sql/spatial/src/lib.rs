@@ -1,0 +1,1 @@
+//! Shapes in the plane and on the Earth, for the `postgis` extension.
