@@ -47,6 +47,8 @@ impl Terminal {
         let path = format!("{}:{}", binary_directory.display(), env::var("PATH").unwrap());
         let mut command = Command::new("bash");
         command.env_clear().env("PATH", path).env("HOME", home).env("LC_ALL", "C.UTF-8");
+        // A killed `cairn demo` cannot delete its stores, so they must go with `home`.
+        command.env("TMPDIR", home);
         command.current_dir(home).process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut shell = command.spawn().unwrap();
         let lines = BufReader::new(shell.stdout.take().unwrap()).lines();
