@@ -162,7 +162,7 @@ impl Txn {
             || self.has_writes()
             || !self.moves.is_settled()
             || state.has_locks()
-            || self.participants.has_others()
+            || self.participants.count() > 1
             || state.participant.has_begun()
     }
 

@@ -140,17 +140,11 @@ impl Txn {
         }
         self.set_active(false);
         self.options.is_resumable = true;
-        let mut is_done = true;
-        for rank in 0..self.participants.count() {
-            is_done &= self.convert_participant(self.participants.at_rank(rank)).await;
+        let (mut is_done, (ctx, participants)) = (true, self.all_participants());
+        for state in participants {
+            is_done &= state.make_resumable(&ctx).await;
         }
         is_done
-    }
-
-    async fn convert_participant(&mut self, handle: ParticipantHandle) -> bool {
-        let ranges = Arc::clone(&self.moves.ranges);
-        let (ctx, participants, _) = self.split(None, Read::PLAIN);
-        participants[handle].make_resumable(&ctx, &ranges).await
     }
 
     /// Calls [`Txn::follow_moves`] if the range cache has changed or claims are outstanding. This
@@ -219,8 +213,7 @@ impl Txn {
             }
             self.options.require_gateway(DeclineReason::Moved)?;
             let home = start_of(if old.has_shard(shard_id) { &old } else { &new }, shard_id);
-            let pinned =
-                state.pin.as_ref().map(|pin| state.participant.snapshot_registry().timestamp_of(pin));
+            let pinned = state.pinned_ts();
             let taken = [std::mem::take(&mut state.earlier_reads), std::mem::take(&mut state.reads)];
             reads.push((taken, pinned));
             if !is_outdated {
@@ -249,8 +242,7 @@ impl Txn {
         }
         for (sets, pinned) in reads {
             for (is_running, set) in [false, true].into_iter().zip(sets) {
-                let divide = |start: &Bytes, end: &Bytes| divide_span(&new, start, end);
-                for (shard_id, mut part) in set.partition(|key| db.shard_in(&new, key), divide) {
+                for (shard_id, mut part) in self.reads_by_shard(&set) {
                     let handle = self.route_and_pin(shard_id, pinned)?;
                     let state = &mut self.participants[handle];
                     if is_running { &mut state.reads } else { &mut state.earlier_reads }.append(&mut part);
@@ -272,36 +264,26 @@ impl Txn {
         pinned: Option<Timestamp>,
     ) -> Result<ParticipantHandle, TxnError> {
         let handle = self.route_to_shard(shard_id)?;
-        let (Some(read_ts), state) = (pinned, &mut self.participants[handle]) else { return Ok(handle) };
-        let registry = state.participant.snapshot_registry();
-        if state.pin.as_ref().is_none_or(|pin| registry.timestamp_of(pin) > read_ts) {
-            let pin = registry.pin_at(read_ts)?;
-            state.pin.replace(pin).into_iter().for_each(|pin| registry.unpin(pin));
-        }
-        Ok(handle)
+        pinned.map_or(Ok(()), |ts| self.participants[handle].protect(ts)).map(|()| handle)
     }
 
     /// Claims all of [`Moves::unclaimed`], shard by shard.
     async fn claim_all(&mut self) -> Result<(), TxnError> {
-        let mut by_shard: BTreeMap<ShardId, Vec<Unclaimed>> = BTreeMap::new();
+        let mut parts = Vec::<(ShardId, Unclaimed)>::new();
         for unclaimed in std::mem::take(&mut self.moves.unclaimed) {
-            for (shard_id, part) in unclaimed.divide(&self.db, &self.moves.ranges) {
-                by_shard.entry(shard_id).or_default().push(part);
-            }
+            parts.extend(unclaimed.divide(&self.db, &self.moves.ranges));
         }
-        let shard_ids: Vec<ShardId> =
-            by_shard.iter().flat_map(|(id, parts)| parts.iter().map(|_| *id)).collect();
-        self.moves.unclaimed = by_shard.into_values().flatten().collect();
+        parts.sort_by_key(|(shard_id, _)| *shard_id);
+        let (shard_ids, parts): (Vec<ShardId>, Vec<Unclaimed>) = parts.into_iter().unzip();
+        self.moves.unclaimed = parts;
         // Locks observe versions from the oldest pinned timestamp on.
-        let timestamp_of = |state: &ParticipantState| {
-            state.pin.as_ref().map(|pin| state.participant.snapshot_registry().timestamp_of(pin))
-        };
-        let pinned = self.participants.iter().filter_map(timestamp_of).min();
+        let pinned = self.participants.iter().filter_map(ParticipantState::pinned_ts).min();
         for (position, shard_id) in shard_ids.iter().enumerate().rev() {
             let is_last = position == 0 || shard_ids[position - 1] != *shard_id;
             let handle = self.route_to_shard(*shard_id)?;
             // It is local if it was opened under the new lease, before the move was known.
-            self.convert_participant(handle).await;
+            let (ctx, participants, _) = self.split(None, Read::PLAIN);
+            participants[handle].make_resumable(&ctx).await;
             let handle = self.route_and_pin(*shard_id, pinned)?;
             self.claim_last(handle, is_last).await?;
         }

@@ -5,12 +5,14 @@
 //! flag check while the cluster has a single shard.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::slice::IterMut;
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
 
+use crate::gateway::intents::divide_span;
 use crate::gateway::participant::cache::ReadCache;
 use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
 use crate::gateway::participant::{Participant, RequestContext};
@@ -82,26 +84,19 @@ impl Txn {
         if shard_id == self.last_used().shard_id() {
             return Ok(self.last_used());
         }
-        let handle = self.participants.use_shard(shard_id).unwrap_or_else(|| {
-            let participant =
-                Participant::at(self.db.shard(shard_id).target(), &self.db, &self.options, self.id);
-            self.participants.add(ParticipantState::new(shard_id, participant))
-        });
-        if self.participants[handle].pin.is_none() && !self.snapshot.is_pending() && !self.options.is_unpinned
-        {
-            let read_ts = self.snapshot.read_ts();
-            self.participants[handle].pin = Some(self.snapshot_registry(handle).pin_at(read_ts)?);
+        let open = || Participant::at(self.db.shard(shard_id).target(), &self.db, &self.options, self.id);
+        self.participants.use_shard(shard_id, open);
+        let state = self.participants.last_used_mut();
+        if state.pin.is_none() && !self.snapshot.is_pending() && !self.options.is_unpinned {
+            state.protect(self.snapshot.read_ts())?;
         }
-        Ok(handle)
+        Ok(state.handle())
     }
 
-    /// Returns the longest prefix of `keys` that belongs to the given shard.
-    pub(crate) fn prefix_in_shard<'k>(&self, keys: &'k [Bytes], shard_id: ShardId) -> &'k [Bytes] {
-        if !self.db.is_multi_shard() {
-            return keys;
-        }
-        let others = keys.iter().position(|key| self.shard_of(key) != shard_id);
-        &keys[..others.unwrap_or(keys.len())]
+    /// Divides `reads` among the shards that own their keys.
+    pub(crate) fn reads_by_shard(&self, reads: &ReadSet) -> BTreeMap<ShardId, ReadSet> {
+        let ranges = &self.moves.ranges;
+        reads.partition(|key| self.db.shard_in(ranges, key), |start, end| divide_span(ranges, start, end))
     }
 
     /// Returns the shard in which `scan` starts, and the part within it, which is borrowed if it is
@@ -137,10 +132,10 @@ impl Txn {
         parts
     }
 
-    /// Returns the request context and all participants in request order, the last used one first.
-    pub(crate) fn all_participants(&mut self) -> (RequestContext<'_>, Vec<&mut ParticipantState>) {
+    /// Returns the request context and all participants, the last used one first.
+    pub(crate) fn all_participants(&mut self) -> (RequestContext<'_>, IterMut<'_, ParticipantState>) {
         let (ctx, participants, _) = self.split(None, Read::PLAIN);
-        (ctx, participants.in_request_order())
+        (ctx, participants.iter_mut())
     }
 
     /// Returns the context for requests, the participants and the scratch buffer. Only a request to

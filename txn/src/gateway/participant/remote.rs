@@ -82,7 +82,7 @@ pub(crate) struct RemoteParticipant {
     /// The start key and row count for the next chunk of the scan.
     next_chunk: (Bytes, u32),
     /// Set if the scan can continue on local replicas.
-    local_scan: Option<LocalScan>,
+    pub(super) local_scan: Option<LocalScan>,
     prefetched: Prefetched,
     /// The value that was read together with the last lock.
     locked: Option<(Bytes, Visibility, LockResponse)>,
@@ -191,12 +191,6 @@ impl RemoteParticipant {
             Some(known) if known == lease => Some(lease),
             _ => None,
         };
-    }
-
-    /// Discards prefetched data and the permission to scan local replicas.
-    pub(crate) fn discard_prefetched(&mut self) {
-        self.local_scan = None;
-        self.discard_batches();
     }
 
     /// Discards the results of batch requests and locking reads.

@@ -29,7 +29,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_kv::Timestamp;
-use cairn_raft::Ranges;
 
 use super::local::LocalParticipant;
 use super::remote::RemoteParticipant;
@@ -44,7 +43,7 @@ use crate::leaseholder::snapshot_registry::SnapshotPin;
 use crate::leaseholder::{Leaseholder, OwnWrites};
 use crate::rpc::{EmptyRequest, RequestBody, WireTxnIdentity};
 use crate::state::held_locks::HeldLocks;
-use crate::{CancelToken, Db, Scan, TxnError, TxnOptions};
+use crate::{CancelToken, Scan, TxnError};
 
 /// How long to wait for the leaseholder's response. The client's next statement waits too, and
 /// without liveness support the response can take seconds.
@@ -52,15 +51,12 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl ParticipantState {
     /// Converts the participant, if it is local and can be converted. Returns false if a later
-    /// attempt may succeed. `ranges` are those by which the transaction routes.
-    pub(crate) async fn make_resumable(&mut self, ctx: &RequestContext<'_>, ranges: &Ranges) -> bool {
-        let ParticipantState { shard_id, participant, pin, locks, .. } = self;
+    /// attempt may succeed.
+    pub(crate) async fn make_resumable(&mut self, ctx: &RequestContext<'_>) -> bool {
+        let ParticipantState { participant, pin, locks, .. } = self;
         let local = participant.as_local().filter(|local| !local.leaseholder.has_lost_lease());
         let Some(local) = local.filter(|_| can_track_locks(locks)) else { return true };
-        let intents = ctx.intents.filter(|_| local.holder().is_some()).map(|intents| {
-            (WireTxnIdentity::from(&intents.identity), coverage_of(&ranges.shard_spans(*shard_id)))
-        });
-        let Some(remote) = convert_to_remote(ctx.db, ctx.options, local, pin, locks, intents).await else {
+        let Some(remote) = convert_to_remote(ctx, local, pin, locks).await else {
             return false;
         };
         *participant = Participant::Remote(Box::new(remote));
@@ -128,17 +124,14 @@ fn has_valid_lease(leaseholder: &Leaseholder) -> bool {
 }
 
 /// Builds the remote participant that replaces `local`. On success, `pin` has moved to the RPC
-/// client's registry. `intents` is set if the transaction has any at this leaseholder, and has the
-/// coverage checksum of its keys.
+/// client's registry.
 async fn convert_to_remote(
-    db: &Db,
-    options: &TxnOptions,
+    ctx: &RequestContext<'_>,
     local: &LocalParticipant,
     pin: &mut Option<SnapshotPin>,
     locks: &HeldLocks,
-    intents: Option<(WireTxnIdentity, u64)>,
 ) -> Option<RemoteParticipant> {
-    let (store, leaseholder) = (db.store(), &local.leaseholder);
+    let (db, options, store, leaseholder) = (ctx.db, ctx.options, ctx.db.store(), &local.leaseholder);
     if !has_valid_lease(leaseholder) {
         return None;
     }
@@ -152,8 +145,10 @@ async fn convert_to_remote(
     if response.lease != leaseholder.lease.sequence {
         return None;
     }
+    let intents = ctx.intents.filter(|_| local.holder().is_some());
     let (has_intents, key) = (intents.is_some(), db.txn_key(local.requester().owner));
-    let (intent_identity, coverage) = intents.unzip();
+    let intent_identity = intents.map(|intents| WireTxnIdentity::from(&intents.identity));
+    let coverage = intents.map(|_| coverage_of(&ctx.ranges.shard_spans(leaseholder.shard_id)));
     let mut remote_txn =
         RemoteTxnHandle::new(Arc::clone(&client), key, options.session, options.lock_timeout);
     remote_txn.set_intent_coverage(coverage.unwrap_or(0));

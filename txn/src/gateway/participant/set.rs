@@ -5,9 +5,9 @@
 //! without a key, such as a weak table lock or a request for a snapshot, can run at any shard. It
 //! takes the *last used* participant, so that it adds none to the commit.
 //!
-//! Requests to several shards are sent in *request order*: each participant has a rank, and the
-//! last used one has rank zero. The order depends only on the transaction's own operations, so
-//! simulations are reproducible.
+//! Requests to several shards are sent in the order of the list, which begins with the last used
+//! participant. It depends only on the transaction's own operations, so simulations are
+//! reproducible.
 
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
@@ -29,18 +29,15 @@ use crate::state::held_locks::HeldLocks;
 use crate::state::key_hash::KeyHash;
 use crate::state::read_set::ReadSet;
 use crate::strength::StrengthSet;
-use crate::{CatalogVersion, Db, TxnError, TxnOptions};
+use crate::{CatalogVersion, Db, PostCommit, TxnError, TxnOptions};
 
 /// The number of reads at other nodes that a worker makes before it declines.
 const MAX_REMOTE_READS: u32 = 8;
 
 /// The participants of a transaction: at least one, and at most one per shard.
 pub struct Participants {
-    /// The first is stored inline, so a single-shard transaction does not allocate. The ranks are a
-    /// permutation of the indexes.
+    /// The first is the last used. It is inline, so a single-shard transaction does not allocate.
     states: SmallVec<[ParticipantState; 1]>,
-    /// The index of the participant with rank zero.
-    last_used: usize,
     /// In a multi-shard cluster, the shard of the first row that was read or locked.
     first_accessed_shard: Option<ShardId>,
     /// See [`Participants::cross_shard_accesses`].
@@ -69,8 +66,6 @@ pub(crate) struct ParticipantState {
     /// The reads of the running statement.
     pub(crate) reads: ReadSet,
     pub(crate) cache: ReadCache,
-    /// The position in request order.
-    rank: usize,
 }
 
 impl Participants {
@@ -78,7 +73,6 @@ impl Participants {
     pub(crate) fn new(first: ParticipantState) -> Participants {
         Participants {
             states: SmallVec::from_buf([first]),
-            last_used: 0,
             first_accessed_shard: None,
             cross_shard_accesses: 0,
         }
@@ -110,7 +104,7 @@ impl Participants {
     /// Marks the catalog versions received so far as possibly outdated. The SQL layer calls this
     /// when a statement starts; see [`Participants::has_fresh_catalog_version`].
     pub fn expire_catalog_version(&mut self) {
-        for remote in self.remotes_mut() {
+        for remote in self.iter_mut().filter_map(|state| state.participant.as_remote()) {
             remote.is_catalog_version_fresh = false;
         }
     }
@@ -150,9 +144,10 @@ impl Participants {
     /// snapshot ([`crate::Db::load`]). The caller must not read that data until the load is
     /// complete.
     pub fn prepare_bulk_load(&mut self) {
-        self.iter_mut().for_each(|state| state.cache = ReadCache::default());
-        for remote in self.remotes_mut() {
-            remote.discard_prefetched();
+        for state in self.iter_mut() {
+            state.cache = ReadCache::default();
+            state.discard_batches();
+            state.participant.as_remote().into_iter().for_each(|remote| remote.local_scan = None);
         }
     }
 
@@ -187,122 +182,76 @@ impl Participants {
     /// Returns the participant to which the transaction routed last.
     #[inline]
     pub(crate) fn last_used(&self) -> ParticipantHandle {
-        ParticipantHandle(self.states[self.last_used].shard_id)
+        self.states[0].handle()
     }
 
     #[inline]
     pub(crate) fn last_used_mut(&mut self) -> &mut ParticipantState {
-        &mut self.states[self.last_used]
+        &mut self.states[0]
     }
 
     pub(crate) fn count(&self) -> usize {
         self.states.len()
     }
 
-    /// Returns whether there are several participants.
-    pub(crate) fn has_others(&self) -> bool {
-        self.states.len() > 1
-    }
-
-    /// Returns all participants, in no particular order.
+    /// Returns all participants, the last used first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &ParticipantState> {
         self.states.iter()
     }
 
-    /// Returns all participants, in no particular order.
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut ParticipantState> {
+    /// Returns all participants, the last used first.
+    pub(crate) fn iter_mut(&mut self) -> std::slice::IterMut<'_, ParticipantState> {
         self.states.iter_mut()
     }
 
-    /// Returns all participants except one, in no particular order.
+    /// Returns all participants except one.
     pub(crate) fn except(&self, handle: ParticipantHandle) -> impl Iterator<Item = &ParticipantState> {
         self.iter().filter(move |state| state.shard_id != handle.0)
     }
 
-    /// Returns the remote participants, in no particular order.
-    fn remotes_mut(&mut self) -> impl Iterator<Item = &mut RemoteParticipant> {
-        self.iter_mut().filter_map(|state| state.participant.as_remote())
-    }
-
-    /// Returns all participants in request order.
-    pub(crate) fn in_request_order(&mut self) -> Vec<&mut ParticipantState> {
-        let mut states: Vec<_> = self.states.iter_mut().collect();
-        states.sort_unstable_by_key(|state| state.rank);
-        states
-    }
-
-    /// Returns the participant at position `rank` in request order.
-    pub(crate) fn at_rank(&self, rank: usize) -> ParticipantHandle {
-        ParticipantHandle(self.states[self.index_of_rank(rank)].shard_id)
-    }
-
-    /// Returns the participant for `shard_id`, if there is one. It becomes the last used, and the
-    /// previous one is removed if it is idle.
-    pub(crate) fn use_shard(&mut self, shard_id: ShardId) -> Option<ParticipantHandle> {
-        let index = self.states.iter().position(|state| state.shard_id == shard_id)?;
-        let previous = self.last_used;
-        self.promote(index);
-        if previous != index && self.states[previous].is_idle() {
-            self.remove(previous);
+    /// Makes the participant for `shard_id`, which is not the last used, the last used. `open`
+    /// creates it if there is none. The previous one is removed if it is idle.
+    pub(crate) fn use_shard(&mut self, shard_id: ShardId, open: impl FnOnce() -> Participant) {
+        let is_idle = self.states[0].is_idle();
+        match self.states.iter().position(|state| state.shard_id == shard_id) {
+            Some(index) => {
+                self.states.swap(0, index);
+                if is_idle {
+                    self.states.swap_remove(index);
+                }
+            }
+            None => {
+                let previous =
+                    std::mem::replace(&mut self.states[0], ParticipantState::new(shard_id, open()));
+                if !is_idle {
+                    self.states.push(previous);
+                }
+            }
         }
-        Some(ParticipantHandle(shard_id))
     }
 
-    /// Adds a participant for a shard that has none, as the last used. It replaces the previous
-    /// one if that is idle.
-    pub(crate) fn add(&mut self, state: ParticipantState) -> ParticipantHandle {
-        assert!(self.iter().all(|other| other.shard_id != state.shard_id), "one participant per shard");
-        if self.states[self.last_used].is_idle() {
-            *self.last_used_mut() = state;
-        } else {
-            let last = self.states.len();
-            self.states.push(ParticipantState { rank: last, ..state });
-            self.promote(last);
-        }
+    /// Exchanges the participant at `index` with the last used, and returns it. Calls with
+    /// ascending indexes visit each participant once.
+    pub(crate) fn use_index(&mut self, index: usize) -> ParticipantHandle {
+        self.states.swap(0, index);
         self.last_used()
     }
 
-    /// Returns the participant at position `rank`, which becomes the last used. The previous one is
-    /// kept, and takes that position.
-    pub(crate) fn use_rank(&mut self, rank: usize) -> ParticipantHandle {
-        self.promote(self.index_of_rank(rank));
-        self.last_used()
-    }
-
-    /// Removes all participants except the last used, and returns them in request order.
-    pub(crate) fn drain_others(&mut self) -> impl Iterator<Item = ParticipantState> {
-        self.states.sort_unstable_by_key(|state| state.rank);
-        self.last_used = 0;
-        self.states.drain(1..)
-    }
-
-    /// Makes `states[index]` the last used. The previous participant takes over its rank.
-    fn promote(&mut self, index: usize) {
-        self.last_used_mut().rank = std::mem::take(&mut self.states[index].rank);
-        self.last_used = index;
-    }
-
-    /// Removes `states[index]`, which is not the last used. The last participant in request order
-    /// takes over its rank.
-    fn remove(&mut self, index: usize) {
-        let (last, rank) = (self.states.len() - 1, self.states[index].rank);
-        let successor = self.index_of_rank(last);
-        self.states[successor].rank = rank;
-        self.states.swap_remove(index);
-        if self.last_used == last {
-            self.last_used = index;
+    /// Releases everything, and returns the work that a commit has left over.
+    pub(crate) fn close(&mut self) -> Option<PostCommit> {
+        let mut post_commit = None;
+        for state in self.iter_mut() {
+            post_commit = post_commit.or(state.participant.close(&state.locks));
+            state.locks.take();
+            state.clear_reads();
+            state.unpin();
         }
-    }
-
-    fn index_of_rank(&self, rank: usize) -> usize {
-        self.states.iter().position(|state| state.rank == rank).expect("the ranks have no gaps")
+        self.states.truncate(1);
+        post_commit
     }
 
     #[inline]
     fn index_of(&self, ParticipantHandle(shard_id): ParticipantHandle) -> usize {
-        if self.states[self.last_used].shard_id == shard_id {
-            return self.last_used;
-        }
         let index = self.states.iter().position(|state| state.shard_id == shard_id);
         index.expect("a participant exists while its handle is in use")
     }
@@ -343,7 +292,6 @@ impl ParticipantState {
             earlier_reads: ReadSet::default(),
             reads: ReadSet::default(),
             cache: ReadCache::default(),
-            rank: 0,
         }
     }
 
@@ -403,8 +351,21 @@ impl ParticipantState {
         self.unpin();
         self.cache = ReadCache::default();
         let client = Arc::clone(&db.shard(self.shard_id).client);
-        let fresh = Participant::at(crate::shards::router::Target::Remote(client), db, options, txn_id);
+        let fresh = Participant::at(Target::Remote(client), db, options, txn_id);
         std::mem::replace(&mut self.participant, fresh)
+    }
+
+    pub(crate) fn pinned_ts(&self) -> Option<Timestamp> {
+        self.pin.as_ref().map(|pin| self.participant.snapshot_registry().timestamp_of(pin))
+    }
+
+    /// Pins `ts`, unless an earlier timestamp is pinned. Fails if it is below the GC threshold.
+    pub(crate) fn protect(&mut self, ts: Timestamp) -> Result<(), TxnError> {
+        if self.pinned_ts().is_none_or(|pinned| pinned > ts) {
+            let registry = self.participant.snapshot_registry();
+            self.pin.replace(registry.pin_at(ts)?).into_iter().for_each(|pin| registry.unpin(pin));
+        }
+        Ok(())
     }
 
     /// Releases the pin, if there is one.

@@ -184,7 +184,8 @@ impl Txn {
         let max_mark =
             self.relies_on_other_shards().then(|| self.partial.valid_upto(&self.db)).transpose()?;
         let partial = self.partial;
-        let (ctx, mut participants) = self.all_participants();
+        let (ctx, participants) = self.all_participants();
+        let mut participants = Vec::from_iter(participants);
         participants.sort_by_key(|state| state.shard_id != anchor_shard);
         let (mut parts, mut spans) = (Vec::new(), Vec::new());
         for state in participants {

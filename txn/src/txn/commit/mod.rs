@@ -254,40 +254,20 @@ impl Txn {
     /// Aborts the transaction at all participants.
     #[boxed]
     async fn abort(&mut self) {
-        let handle = self.last_used();
-        let TxnParts { participant, ctx, .. } = self.parts(handle);
-        participant.abort(&ctx).await;
-        if self.participants.has_others() {
-            self.abort_other_participants().await;
-        }
-    }
-
-    #[boxed]
-    async fn abort_other_participants(&mut self) {
         let (ctx, participants) = self.all_participants();
-        join_all(participants.into_iter().skip(1).map(|state| state.participant.abort(&ctx))).await;
+        join_all(participants.map(|state| state.participant.abort(&ctx))).await;
     }
 
     /// Releases all in-memory state, and returns the work that the commit has left over.
     pub(crate) fn finish(&mut self) -> Option<PostCommit> {
-        let handle = self.last_used();
         self.finished = true;
         self.db.open_txns.stripe(self.id).lock().remove(&self.id);
         self.strong_lock_activity = None;
-        let state = &mut self.participants[handle];
-        let post_commit = state.participant.close(&state.locks);
-        for mut state in self.participants.drain_others() {
-            drop(state.participant.close(&state.locks));
-            state.unpin();
-        }
-        let state = &mut self.participants[handle];
-        state.locks.take();
+        let post_commit = self.participants.close();
         self.write_candidates.clear();
         self.leased.clear();
         self.writes.discard();
         self.options.temporary.iter().for_each(|store| store.finish(self.id, self.serial_position.is_some()));
-        state.clear_reads();
-        state.unpin();
         post_commit
     }
 }

@@ -130,7 +130,7 @@ impl Txn {
     /// `key` if that key's lease changes. It then fails with [`TxnError::Retry`] instead of
     /// following a move, and may be repeated.
     pub fn lock_under_later_leases(&mut self, key: &'static [u8]) -> bool {
-        let state = self.participants.iter().find(|state| state.shard_id == self.shard_of(key));
+        let state = self.participants.at_shard(self.shard_of(key));
         let state = state.filter(|state| state.has_locks() && self.intents.is_none());
         self.locks.forbids_moves = state.is_some_and(|state| state.participant.add_to_report(key));
         self.locks.forbids_moves
@@ -177,8 +177,8 @@ impl Txn {
                 let read_ts = self.snapshot(handle).await?.max(since.unwrap_or_default());
                 self.snapshot.note_read();
                 let handle = self.make_room_for_locks(handle).await?;
-                let keys =
-                    self.prefix_in_shard(&keys[at..keys.len().min(at + BATCH_SIZE)], handle.shard_id());
+                let is_here = |key: &&Bytes| self.shard_of(key) == handle.shard_id();
+                let keys = &keys[at..at + keys[at..].iter().take(BATCH_SIZE).take_while(is_here).count()];
                 let remaining = u32::try_from(limit - found.len()).unwrap_or(u32::MAX);
                 let request = SkipLockedParams { strength, read_ts, limit: remaining, seq };
                 let TxnParts { participant, ctx, locks, .. } = self.parts(handle);

@@ -239,7 +239,7 @@ impl Txn {
         // any, so its value serves every kind of locking read.
         let (ctx, participants, _) = self.split(Some(handle), Read { sees_all_writes: true, ..Read::PLAIN });
         let mut requests = Vec::new();
-        for state in participants.in_request_order() {
+        for state in participants.iter_mut() {
             if let Some(locks) = batches.groups.remove(&state.shard_id) {
                 requests.push(lock_batch(state, &ctx, locks, at));
             }

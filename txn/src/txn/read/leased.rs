@@ -9,7 +9,6 @@ use cairn_kv::probe::ObservedRead;
 use cairn_raft::ShardId;
 
 use super::{ReadItem, Source};
-use crate::gateway::intents::divide_span;
 use crate::gateway::read_leases::{LeasedReads, ReadLease, install_lease, request_lease};
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::state::key_hash::{KeyHash, SlotVersion};
@@ -115,8 +114,7 @@ impl Txn {
         let (previous, LeasedReads { lease, reads, .. }) =
             (self.last_used().shard_id(), &self.leased[position]);
         let locks = lease.locks_of(self.id);
-        let parts = reads
-            .partition(|key| self.shard_of(key), |start, end| divide_span(&self.moves.ranges, start, end));
+        let parts = self.reads_by_shard(reads);
         if !locks.is_empty() {
             // After a recall they are reserved, and need no waiting.
             self.release_unused_locks().await?;

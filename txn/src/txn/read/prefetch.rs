@@ -80,7 +80,7 @@ impl Txn {
         let (issuer, at, carries_locks) = self.begin_batch(&batches.shard_ids()).await?;
         let (ctx, participants, _) = self.split(Some(issuer), read);
         let (ctx, mut requests) = (&ctx, Vec::new());
-        for state in participants.in_request_order() {
+        for state in participants.iter_mut() {
             let Some(mut group) = batches.groups.remove(&state.shard_id) else { continue };
             state.cache.make_room_for_spans();
             group.retain(|(_, scan, _)| state.cache.span(&state.participant, ctx, scan, at).is_none());
@@ -149,7 +149,7 @@ impl Txn {
         };
         let (ctx, participants, _) = self.split(Some(issuer), read);
         let (ctx, mut requests) = (&ctx, Vec::new());
-        for state in participants.in_request_order() {
+        for state in participants.iter_mut() {
             let is_missing = |key: &Bytes| state.cache.point(&state.participant, ctx, key, at).is_none();
             // If a response was truncated at another shard, this one should not read further ahead.
             if let Some(mut group) =

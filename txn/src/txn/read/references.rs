@@ -311,8 +311,8 @@ impl Txn {
             .collect();
         // Under SERIALIZABLE, the transaction may still act on having found the keys.
         let keeps_references = self.options.tracks_reads();
-        for rank in 0..self.participants.count() {
-            let handle = self.participants.use_rank(rank);
+        for index in 0..self.participants.count() {
+            let handle = self.participants.use_index(index);
             let state = &mut self.participants[handle];
             if !keeps_references {
                 state.reads.remove_referenced(&unreferenced);

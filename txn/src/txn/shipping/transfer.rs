@@ -1,11 +1,8 @@
 //! Copies the state of a transaction between its gateway and a worker.
 
-use std::sync::Arc;
-
 use cairn_raft::ShardId;
 
 use super::DeclineReason;
-use crate::gateway::intents::divide_span;
 use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
 use crate::proto::{ReadSetState, TxnState, WireExistenceRequest};
 use crate::txn::read::references::ExistenceRequest;
@@ -71,13 +68,8 @@ impl Txn {
         });
         self.existence_requests = requests.collect();
         self.participants.iter_mut().for_each(ParticipantState::clear_reads);
-        let ranges = Arc::clone(&self.moves.ranges);
         for (is_running, set) in [(false, earlier_reads.into_read_set()), (true, reads.into_read_set())] {
-            let parts = set.partition(
-                |key| self.db.shard_in(&ranges, key),
-                |start, end| divide_span(&ranges, start, end),
-            );
-            for (shard_id, part) in parts {
+            for (shard_id, part) in self.reads_by_shard(&set) {
                 let handle = self.route_to_shard(shard_id)?;
                 let state = &mut self.participants[handle];
                 let own = if is_running { &mut state.reads } else { &mut state.earlier_reads };

@@ -8,8 +8,6 @@ pub(crate) mod scope;
 pub(crate) mod statement;
 mod transfer;
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{ShardId, injected};
@@ -18,7 +16,7 @@ use super::KeyFilter;
 use super::moves::following_moves;
 use super::routing::TxnParts;
 use crate::cluster_version::COMBINED_LOCK_REQUESTS;
-use crate::error::{concurrent_update, store_unavailable};
+use crate::error::concurrent_update;
 use crate::gateway::participant::confirm::{Condition, Unconfirmed};
 use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
 use crate::gateway::read::ReadTime;
@@ -225,7 +223,7 @@ impl Txn {
     pub fn import_snapshot(&mut self, ts: Timestamp) -> Result<(), TxnError> {
         let handle = self.last_used();
         self.db.store().hlc().observe(ts);
-        self.participants[handle].pin = Some(self.snapshot_registry(handle).pin_at(ts)?);
+        self.participants[handle].protect(ts)?;
         (self.snapshot.is_fixed, self.snapshot.is_imported) = (true, true);
         self.adopt_snapshot(handle, ts, true)
     }
@@ -290,9 +288,8 @@ impl Txn {
             if as_of > now {
                 return Err(TxnError::Unavailable(UnavailableCause::FutureTimestamp { as_of, now }));
             }
-            // This can run a second time after a cursor's first read ([`Txn::leave`]).
-            if self.participants[handle].pin.is_none() && !self.options.is_unpinned {
-                self.participants[handle].pin = Some(self.snapshot_registry(handle).pin_at(as_of)?);
+            if !self.options.is_unpinned {
+                self.participants[handle].protect(as_of)?;
             }
             self.adopt_snapshot(handle, as_of, true)?;
         } else if self.db.is_multi_shard() {
@@ -446,22 +443,15 @@ impl Txn {
 
     /// Pins the current time, unless a timestamp is pinned already.
     pub(crate) async fn ensure_pinned(&mut self, handle: ParticipantHandle) -> Result<(), TxnError> {
-        while self.participants[handle].pin.is_none() {
-            let hlc = self.db.store().hlc();
-            match self.snapshot_registry(handle).pin_new(|| hlc.try_now()) {
-                Some((pin, _)) => self.participants[handle].pin = Some(pin),
-                None => {
-                    self.db.store().now().await.map_err(store_unavailable)?;
-                }
-            }
+        if self.participants[handle].pin.is_none() {
+            self.pin_local_time(handle).await?;
         }
         Ok(())
     }
 
     /// Takes a snapshot from this node's clock and pins it.
     async fn pin_local_time(&mut self, handle: ParticipantHandle) -> Result<Timestamp, TxnError> {
-        let db = Arc::clone(&self.db);
-        let hlc = db.store().hlc();
+        let hlc = self.db.store().hlc();
         loop {
             let keeps_pin = self.keeps_pin(handle);
             let state = &mut self.participants[handle];
@@ -478,7 +468,7 @@ impl Txn {
                 return Ok(ts);
             }
             // Raises the clock's durable bound.
-            db.now().await?;
+            self.db.now().await?;
         }
     }
 

@@ -138,10 +138,8 @@ impl Txn {
             return Err(crate::error::leaseholder_changed());
         }
         self.undo_existence_requests(savepoint).await?;
-        for rank in 0..self.participants.count() {
-            // This exchanges only this rank with rank zero, so each participant is visited
-            // once.
-            let handle = self.participants.use_rank(rank);
+        for index in 0..self.participants.count() {
+            let handle = self.participants.use_index(index);
             let released = self.participants[handle].locks.taken_since(savepoint.0);
             self.release_locks(handle, &released).await?;
         }
