@@ -5,7 +5,7 @@
 //! - [`read`]: the values that describe a read or a lock request
 //! - [`participant`]: the interface to one leaseholder, on this node or on another
 //! - [`span_reader`], [`read_leases`]: parallel scans, and copies of lookup tables
-//! - [`intents`], [`post_commit`]: the spans of intents, and work after the acknowledgement
+//! - [`intents`]: the spans in which a large transaction has intents
 //! - [`catalog`], [`partial_changes`]: schema changes across shards, even if some are unavailable
 //! - [`all_nodes`], [`deadlock`], [`lock_holders`], [`snapshots`]: requests that concern all shards
 //! - [`contention_queue`]: contention queues for read-modify-write transactions
@@ -21,7 +21,6 @@ pub(crate) mod intents;
 pub(crate) mod lock_holders;
 pub mod partial_changes;
 pub(crate) mod participant;
-pub mod post_commit;
 pub(crate) mod read;
 pub(crate) mod read_leases;
 pub(crate) mod snapshots;

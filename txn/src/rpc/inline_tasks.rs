@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
 use cairn_kv::env::{BoxFuture, Runtime};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 /// Submits inline tasks.
@@ -66,33 +67,36 @@ impl InlineTaskQueue {
 
 /// A future that always runs to completion. It runs in the task that awaits it, and is spawned as a
 /// task of its own only if it is dropped before finishing.
-pub(crate) struct RunToCompletion<'a, T: 'static> {
-    runtime: &'a dyn Runtime,
+#[must_use = "dropping it costs a task"]
+pub struct RunToCompletion<T: 'static> {
+    runtime: Arc<dyn Runtime>,
     name: &'static str,
-    work: Option<BoxFuture<'static, T>>,
+    /// Accessed only through `&mut`; the mutex merely makes its owner `Sync`.
+    work: Mutex<Option<BoxFuture<'static, T>>>,
 }
 
-impl<'a, T> RunToCompletion<'a, T> {
-    pub(crate) fn new(runtime: &'a dyn Runtime, name: &'static str, work: BoxFuture<'static, T>) -> Self {
-        RunToCompletion { runtime, name, work: Some(work) }
+impl<T> RunToCompletion<T> {
+    pub(crate) fn new(runtime: &Arc<dyn Runtime>, name: &'static str, work: BoxFuture<'static, T>) -> Self {
+        RunToCompletion { runtime: Arc::clone(runtime), name, work: Mutex::new(Some(work)) }
     }
 }
 
-impl<T> Future for RunToCompletion<'_, T> {
+impl<T> Future for RunToCompletion<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        let outcome = ready!(self.work.as_mut().expect("polled after completion").as_mut().poll(context));
-        self.work = None;
+        let work = self.work.get_mut();
+        let outcome = ready!(work.as_mut().expect("polled after completion").as_mut().poll(context));
+        *work = None;
         Poll::Ready(outcome)
     }
 }
 
-impl<T> Drop for RunToCompletion<'_, T> {
+impl<T> Drop for RunToCompletion<T> {
     fn drop(&mut self) {
         // This includes work that has panicked. It panics again when polled, and a panic in a task
         // stops the node.
-        if let Some(work) = self.work.take() {
+        if let Some(work) = self.work.get_mut().take() {
             self.runtime.spawn(self.name, Box::pin(async move { drop(work.await) }));
         }
     }

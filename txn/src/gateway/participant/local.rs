@@ -7,17 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::env::BoxFuture;
 use cairn_kv::mvcc::block::Row as BlockRow;
 use cairn_kv::mvcc::{ScanMode, SeqNum};
 use cairn_kv::{Timestamp, boxed};
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::confirm::{Condition, Unconfirmed};
 use super::{
     BatchedScan, CommitWrites, IntentConditions, LockedReadResult, Participant, PointResult, PrepareInput,
-    RequestContext, Scanned, add_released_reads, is_in_batch,
+    RequestContext, Scanned, add_released_reads, is_in_batch, key_write,
 };
 use crate::error::leaseholder_changed;
 use crate::leaseholder::commands::lock::{LockGuard, SkipLockedParams, WaitPolicy};
@@ -58,9 +56,8 @@ pub(crate) struct LocalParticipant {
     pub(crate) has_unconfirmed_rows: bool,
     /// Whether the commit may return before it is applied.
     pub(crate) early_ack: bool,
-    /// The work that such a commit left over. Accessed only through `&mut`; the mutex merely makes
-    /// the transaction `Sync`.
-    post_commit: Mutex<Option<BoxFuture<'static, ()>>>,
+    /// The work that such a commit left over.
+    post_commit: Option<PostCommit>,
     /// Set at the home shard of a [shipped statement](crate::shipping).
     shipped: Option<Box<ShippedHome>>,
 }
@@ -106,7 +103,7 @@ impl LocalParticipant {
             prepared: None,
             has_unconfirmed_rows: false,
             early_ack: false,
-            post_commit: Mutex::default(),
+            post_commit: None,
             shipped: None,
         }
     }
@@ -425,18 +422,8 @@ impl LocalParticipant {
         points: &ReadPoints,
         conditions: IntentConditions,
     ) -> Result<(), TxnError> {
-        let writes = part.iter().map(|(key, entry)| {
-            let lock = locks.find(key, entry.hash);
-            KeyWrite {
-                key: key.clone(),
-                hash: entry.hash,
-                values: entry.values.clone(),
-                locked: lock.is_some_and(|lock| lock.allows(&entry.values)),
-                observed: lock.and_then(|lock| lock.observed.clone()),
-                is_new: false,
-            }
-        });
-        let writes = writes.collect();
+        let writes =
+            part.iter().map(|entry| KeyWrite { is_new: false, ..key_write(locks, entry.clone()) }).collect();
         let own = self
             .own_intents(ctx, conditions.previous_seq())
             .expect("registered before the first intents are written");
@@ -514,7 +501,7 @@ impl LocalParticipant {
             result: &result,
         };
         let outcome = self.leaseholder.commit(request).await.map(|committed| {
-            *self.post_commit.get_mut() = committed.post_commit;
+            self.post_commit = committed.post_commit;
             committed.ts
         });
         let Some((key, hash)) = first_write else {
@@ -655,7 +642,6 @@ impl LocalParticipant {
         }
         let locks = locks.iter().map(|lock| (&lock.key, lock.hash));
         self.leaseholder.locks.release_all(self.requester.owner, locks);
-        let post_commit = self.post_commit.get_mut().take()?;
-        Some(PostCommit::new(&self.leaseholder.store.env().runtime, post_commit))
+        self.post_commit.take()
     }
 }

@@ -713,6 +713,15 @@ impl Participant {
     }
 }
 
+/// Pairs a buffered write with the version that was observed under its lock.
+#[inline]
+pub(crate) fn key_write(locks: &HeldLocks, (key, entry): (Bytes, BufferEntry)) -> KeyWrite {
+    let BufferEntry { hash, values, is_new } = entry;
+    let lock = locks.find(&key, hash);
+    let locked = lock.is_some_and(|lock| lock.allows(&values));
+    KeyWrite { observed: lock.and_then(|lock| lock.observed.clone()), key, hash, values, locked, is_new }
+}
+
 /// Adds the versions observed under released locks to the read set.
 pub(super) fn add_released_reads(
     reads: &mut ReadSet,

@@ -35,7 +35,6 @@ use std::sync::Arc;
 
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, VersionWrite};
 use cairn_kv::engine::{AscendingReader, Cf};
-use cairn_kv::env::BoxFuture;
 use cairn_kv::mvcc::{self};
 use cairn_kv::sim_assert;
 use cairn_kv::tunable;
@@ -50,6 +49,7 @@ use super::intents::holder::IntentHolder;
 use super::{Leaseholder, OwnWrites};
 use crate::error::{concurrent_update, leaseholder_changed, store_unavailable};
 use crate::rpc::NodeId;
+use crate::rpc::inline_tasks::RunToCompletion;
 use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::{HeldLock, ObservedVersion, required_strength};
 use crate::state::key_hash::{KeyHash, SlotVersion};
@@ -98,8 +98,16 @@ pub(super) struct CommitContext<'a> {
 pub struct CommitResult {
     pub ts: Timestamp,
     /// The remaining work, if the commit has not been applied yet.
-    pub post_commit: Option<BoxFuture<'static, ()>>,
+    pub post_commit: Option<PostCommit>,
 }
+
+/// The apply and the release of latches that follow a commit's acknowledgement.
+///
+/// In a shard with one voter, a commit is certain once its entry is synced. Only the next reader or
+/// writer of its keys has to wait for the rest. The session polls this after it has responded,
+/// which avoids a wake-up. It must not make another request first, or it might wait for its own
+/// latches.
+pub type PostCommit = RunToCompletion<()>;
 
 impl Leaseholder {
     /// Commits a transaction in one phase; see the module documentation.
@@ -141,11 +149,12 @@ impl Leaseholder {
             0 => self.record_background_commit(commit_ts),
             _ => self.record_commit(commit_ts),
         }
-        let post_commit = in_flight.map(|in_flight| -> BoxFuture<'static, ()> {
-            Box::pin(async move {
+        let post_commit = in_flight.map(|in_flight| {
+            let work = async move {
                 in_flight.finish().await;
                 drop(taken);
-            })
+            };
+            PostCommit::new(&self.store.env().runtime, "post-commit work", Box::pin(work))
         });
         Ok(CommitResult { ts: commit_ts, post_commit })
     }

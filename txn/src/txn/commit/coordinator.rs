@@ -11,26 +11,24 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed, safeguard};
 use cairn_raft::store::FIRST_SHARD;
-use cairn_raft::{FaultPoint, ShardId};
+use cairn_raft::{FaultPoint, ShardId, injected};
 use futures_util::future::join_all;
 
 use super::new_txn_id;
 use crate::config::overlaps_span;
 use crate::error::{commit_abandoned, leaseholder_changed};
 use crate::gateway::deadlock::with_deadlock_detection;
-use crate::gateway::partial_changes::{PartialState, highest_mark};
+use crate::gateway::partial_changes::{CommitResolver, PartialState, highest_mark};
 use crate::gateway::participant::set::ParticipantState;
-use crate::gateway::participant::{CommitWrites, PrepareInput, RequestContext};
+use crate::gateway::participant::{CommitWrites, PrepareInput, RequestContext, key_write};
 use crate::leaseholder::commit::propose::with_grace;
 use crate::leaseholder::commit::record::RecordSpan;
 use crate::leaseholder::commit::two_phase::Outcome;
 use crate::leaseholder::commit::two_phase::finish::MAX_INLINE_KEYS;
 use crate::leaseholder::concurrency::admit::next_key;
-use crate::rpc::VoteRequest;
+use crate::rpc::{NodeRequest, VoteRequest};
 use crate::state::attempt::DeclineReason;
-use crate::state::buffer::BufferEntry;
 use crate::state::commit::{KeyWrite, TxnIdentity};
-use crate::txn::locks::catalog::CatalogNotification;
 use crate::{CancelToken, Isolation, RetryReason, Txn, TxnError};
 
 /// Number of commits that propose no timestamp after one was rejected. A rejected attempt has
@@ -50,7 +48,9 @@ struct CommitCoordinator<'a> {
     floor: Timestamp,
     /// [`VoteRequest::participants`].
     spans: Vec<RecordSpan>,
-    notification: CatalogNotification,
+    /// See [`Txn::must_notify`].
+    notifies: bool,
+    resolver: Option<CommitResolver>,
     partial: PartialState,
     /// [`VoteRequest::max_partial_change_at`]. `None` if partial changes cannot have bypassed the
     /// transaction.
@@ -69,26 +69,8 @@ struct CommitPart<'a> {
 }
 
 impl Txn {
-    /// Commits the write buffer in a multi-shard cluster.
-    #[boxed]
-    pub(crate) async fn commit_multi_shard(&mut self) -> Result<Timestamp, TxnError> {
-        let mut entries: BTreeMap<ShardId, Vec<(Bytes, BufferEntry)>> = BTreeMap::new();
-        for (key, entry) in self.writes.take_buffer() {
-            entries.entry(self.shard_of(&key)).or_default().push((key, entry));
-        }
-        if entries.is_empty() {
-            return self.end_read_only().await;
-        }
-        let mut writes = WritesByShard::new();
-        for (shard_id, entries) in entries {
-            let handle = self.route_to_shard(shard_id)?;
-            writes.insert(shard_id, self.build_key_writes(handle, entries));
-        }
-        self.commit_by_shard(writes).await
-    }
-
     /// Ends a transaction that has written nothing.
-    async fn end_read_only(&mut self) -> Result<Timestamp, TxnError> {
+    pub(super) async fn end_read_only(&mut self) -> Result<Timestamp, TxnError> {
         let (read_ts, highest) = (self.snapshot.read_ts(), self.snapshot.highest_read_ts());
         let (ctx, participants) = self.all_participants();
         let has_others = participants.len() > 1;
@@ -119,16 +101,21 @@ impl Txn {
         Ok(read_ts)
     }
 
-    /// Commits writes that are ascending by key and not empty.
-    async fn commit_by_shard(&mut self, mut writes: WritesByShard) -> Result<Timestamp, TxnError> {
-        let (anchor_shard, anchored) = writes.first_key_value().expect("there are writes");
-        let (anchor_shard, identity_key) = (*anchor_shard, anchored[0].key.clone());
+    /// Commits the write buffer, which is not empty, in a multi-shard cluster.
+    #[boxed]
+    pub(super) async fn commit_multi_shard(&mut self) -> Result<Timestamp, TxnError> {
+        let mut writes = WritesByShard::new();
+        for entry in self.writes.take_buffer() {
+            let handle = self.route_to_shard(self.shard_of(&entry.0))?;
+            let write = key_write(&self.participants[handle].locks, entry);
+            writes.entry(handle.shard_id()).or_default().push(write);
+        }
+        let anchor_shard = *writes.keys().next().expect("there are writes");
         let handle = self.route_to_shard(anchor_shard)?;
-        let notification =
-            self.catalog_notification(writes.values().map(|keys| (&keys[0].key, &keys[keys.len() - 1].key)))?;
+        let notifies = writes.values().any(|keys| self.must_notify(&keys[0].key, &keys[keys.len() - 1].key));
         self.keep_leases_for(anchor_shard).await?;
         if writes.len() == 1
-            && notification.is_empty()
+            && !notifies
             && self.participants.except(handle).all(ParticipantState::has_no_dependencies)
         {
             let (_, keys) = writes.pop_first().expect("there are writes");
@@ -144,46 +131,38 @@ impl Txn {
         for shard_id in writes.keys().rev() {
             self.route_to_shard(*shard_id)?;
         }
-        let bounds = |keys: &[KeyWrite]| (keys[0].key.clone(), next_key(&keys[keys.len() - 1].key).into());
-        let bounds = writes.iter().map(|(shard_id, keys)| (*shard_id, bounds(keys))).collect();
-        self.run_two_phase_commit(
-            (self.new_identity(identity_key), anchor_shard),
-            bounds,
-            writes,
-            notification,
-        )
-        .await
+        self.run_two_phase_commit(anchor_shard, writes, notifies).await
     }
 
-    /// Commits a transaction that involves several shards and whose writes are all intents.
+    /// Returns whether a commit of the keys from `first` to `last` must
+    /// [notify](crate::gateway::catalog) all leaseholders between its prepare and vote steps.
+    pub(crate) fn must_notify(&self, first: &Bytes, last: &Bytes) -> bool {
+        self.db.is_multi_shard() && overlaps_span(self.db.config.catalog_span.as_ref(), first, last)
+    }
+
+    /// Commits the intents, or else `writes`, at every shard that has writes, reads or locks.
     #[boxed]
-    pub(crate) async fn commit_multi_shard_intents(
+    pub(crate) async fn run_two_phase_commit(
         &mut self,
-        notification: CatalogNotification,
-    ) -> Result<Timestamp, TxnError> {
-        let intents = self.intents.as_deref().expect("it has intents");
-        let anchor = (intents.identity.clone(), intents.anchor_shard);
-        let bounds = intents.spans.iter().map(|(shard_id, spans)| (*shard_id, spans.bounds()));
-        let bounds =
-            bounds.map(|(shard_id, (start, end))| (shard_id, (start.clone(), end.clone()))).collect();
-        self.run_two_phase_commit(anchor, bounds, WritesByShard::new(), notification).await
-    }
-
-    /// Commits at every shard that has writes, reads or locks. `bounds` has the span of the written
-    /// keys of each shard.
-    async fn run_two_phase_commit(
-        &mut self,
-        (identity, anchor_shard): (TxnIdentity, ShardId),
-        mut bounds: BTreeMap<ShardId, (Bytes, Bytes)>,
+        anchor_shard: ShardId,
         mut writes: WritesByShard,
-        notification: CatalogNotification,
+        notifies: bool,
     ) -> Result<Timestamp, TxnError> {
         self.options.require_gateway(DeclineReason::Failed)?;
+        let mut bounds: BTreeMap<ShardId, (Bytes, Bytes)> = BTreeMap::new();
+        for (shard_id, keys) in &writes {
+            bounds.insert(*shard_id, (keys[0].key.clone(), next_key(&keys[keys.len() - 1].key).into()));
+        }
+        for (shard_id, spans) in self.intents.iter().flat_map(|intents| &intents.spans) {
+            bounds.insert(*shard_id, (spans.bounds().0.clone(), spans.bounds().1.clone()));
+        }
         assert!(bounds.contains_key(&anchor_shard), "the anchor shard has writes (record-decides)");
+        let identity = self.intents.as_ref().map(|intents| intents.identity.clone());
+        let identity = identity.unwrap_or_else(|| self.new_identity(bounds[&anchor_shard].0.clone()));
         let (read_ts, floor) = (self.snapshot.read_ts(), self.commit_floor());
         let max_mark =
             self.relies_on_other_shards().then(|| self.partial.valid_upto(&self.db)).transpose()?;
-        let partial = self.partial;
+        let (partial, resolver) = (self.partial, self.commit_resolver.clone());
         let (ctx, participants) = self.all_participants();
         let mut participants = Vec::from_iter(participants);
         participants.sort_by_key(|state| state.shard_id != anchor_shard);
@@ -221,7 +200,8 @@ impl Txn {
             read_ts,
             floor,
             spans,
-            notification,
+            notifies,
+            resolver,
             partial,
             max_mark,
             has_voted: false,
@@ -272,7 +252,7 @@ impl CommitCoordinator<'_> {
         // leaseholders or subscribers must be above those leaseholders' clocks.
         if !db.config.propose_commit_ts
             || self.ctx.intents.is_some()
-            || !self.notification.is_empty()
+            || self.notifies
             || parts.iter().any(is_subscribed)
             || db
                 .proposal_backoff
@@ -308,14 +288,21 @@ impl CommitCoordinator<'_> {
                 lowest.push(prepared?);
             }
             let Some(blocked) = lowest.iter().position(Option::is_none) else {
-                let commit_ts = lowest.into_iter().flatten().fold(min_ts, Timestamp::max);
-                let notified_at = self.notification.send(ctx, &mut self.partial).await?;
+                let mut commit_ts = lowest.into_iter().flatten().fold(min_ts, Timestamp::max);
+                if self.notifies {
+                    let increments_version = !injected!(ctx.db.faults(), no_catalog_notice);
+                    let mut request = NodeRequest { increments_version, ..NodeRequest::default() };
+                    let guarded = Box::pin(async { self.resolver.as_ref()?() });
+                    let notified =
+                        ctx.db.announce(&mut request, guarded, &mut self.partial, &ctx.options.cancel);
+                    commit_ts = commit_ts.max(notified.await?.0);
+                }
                 if self.max_mark.is_some() {
                     let mark = highest_mark(parts.iter().map(|part| &*part.state));
                     ctx.db.learn_partial_changes(mark, &ctx.options.cancel).await?;
                     self.max_mark = Some(self.partial.valid_upto(ctx.db)?);
                 }
-                return Ok(commit_ts.max(notified_at));
+                return Ok(commit_ts);
             };
             self.end_prepared(parts, Outcome::Aborted).await;
             parts.swap(0, blocked);
@@ -352,7 +339,7 @@ impl CommitCoordinator<'_> {
         self.end_prepared(parts, Outcome::Committed(commit_ts)).await;
         // The first shard must count a catalog commit before the client is acknowledged. A
         // leaseholder that has lost the transaction has changed the catalog version too.
-        if !self.notification.is_empty()
+        if self.notifies
             && let Some(part) = parts.iter_mut().find(|part| part.state.shard_id == FIRST_SHARD)
             && let Err(error) = self.release_locks(part).await
             && !matches!(error, TxnError::Retry { .. })

@@ -14,10 +14,9 @@ use futures_util::future::join_all;
 
 use super::moves::{following_moves, is_move};
 use super::routing::TxnParts;
-use crate::gateway::participant::CommitWrites;
 use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
+use crate::gateway::participant::{CommitWrites, key_write};
 use crate::gateway::read_leases::LeasedCommit;
-use crate::state::buffer::BufferEntry;
 use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::{Db, Isolation, PendingLocks, PostCommit, Savepoint, Txn, TxnError};
 
@@ -169,22 +168,15 @@ impl Txn {
         if self.writes.buffer().is_empty() && must_recheck_references && self.options.tracks_reads() {
             self.validate_references_at_snapshot().await?;
         }
+        if self.writes.buffer().is_empty() {
+            return self.end_read_only().await;
+        }
         if self.db.is_multi_shard() {
             return self.commit_multi_shard().await;
         }
-        let handle = self.last_used();
-        if self.writes.buffer().is_empty() {
-            let confirm_at = if self.participants[handle].must_confirm_locks(&self.db, false) {
-                self.snapshot.highest_read_ts()
-            } else {
-                Timestamp::ZERO
-            };
-            let TxnParts { participant, ctx, locks, .. } = self.parts(handle);
-            participant.end(&ctx, locks, confirm_at).await?;
-            return Ok(self.snapshot.read_ts());
-        }
-        let entries = self.writes.take_buffer();
-        let writes = self.build_key_writes(handle, entries);
+        let (handle, entries) = (self.last_used(), self.writes.take_buffer());
+        let locks = &self.participants[handle].locks;
+        let writes = entries.into_iter().map(|entry| key_write(locks, entry)).collect();
         self.commit_single_shard(handle, writes).await
     }
 
@@ -220,27 +212,9 @@ impl Txn {
         if !is_unused || self.snapshot.start_ts().is_zero() || self.snapshot.expected_catalog().is_some() {
             return Ok(());
         }
-        self.use_nominal_snapshot(handle).await
-    }
-
-    /// Pairs a participant's buffered writes with the versions observed under their locks.
-    pub(crate) fn build_key_writes(
-        &self,
-        handle: ParticipantHandle,
-        entries: impl IntoIterator<Item = (Bytes, BufferEntry)>,
-    ) -> Vec<KeyWrite> {
-        let writes = entries.into_iter().map(|(key, entry)| {
-            let lock = self.participants[handle].locks.find(&key, entry.hash);
-            KeyWrite {
-                hash: entry.hash,
-                locked: lock.is_some_and(|lock| lock.allows(&entry.values)),
-                values: entry.values,
-                observed: lock.and_then(|lock| lock.observed.clone()),
-                is_new: entry.is_new,
-                key,
-            }
-        });
-        writes.collect()
+        self.ensure_pinned(handle).await?;
+        let now = self.db.now().await?;
+        self.adopt_snapshot(handle, now, false)
     }
 
     /// Creates a transaction identity anchored at one of its keys.

@@ -8,13 +8,10 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
 use cairn_kv::{Timestamp, boxed};
+use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
-use cairn_raft::{ShardId, injected};
 
-use crate::config::overlaps_span;
 use crate::gateway::deadlock::with_deadlock_detection;
-use crate::gateway::partial_changes::{CommitResolver, PartialState};
-use crate::gateway::participant::RequestContext;
 use crate::gateway::participant::set::ParticipantHandle;
 use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::rpc::NodeRequest;
@@ -41,14 +38,6 @@ pub(crate) struct DeferredLocks {
     locks: Vec<(Bytes, LockStrength)>,
     /// The first shard's catalog version under which the statement was planned.
     planned: CatalogVersion,
-}
-
-/// The notification that a commit sends to all leaseholders between its prepare and vote
-/// steps. Empty for most commits.
-#[derive(Default)]
-pub(crate) struct CatalogNotification {
-    request: Option<NodeRequest>,
-    resolver: Option<CommitResolver>,
 }
 
 impl Txn {
@@ -340,37 +329,5 @@ impl Txn {
             .find(key, hash)
             .map_or(StrengthSet::NONE, |lock| lock.strengths());
         self.lock_at_participant(handle, (key, hash), lock, LockKind::Object).await.map(|_| before)
-    }
-
-    /// Builds the notification for a commit that writes the given spans, each described by its
-    /// first and last key.
-    pub(crate) fn catalog_notification<'k>(
-        &self,
-        mut written: impl Iterator<Item = (&'k Bytes, &'k Bytes)>,
-    ) -> Result<CatalogNotification, TxnError> {
-        let writes_catalog =
-            written.any(|(first, last)| overlaps_span(self.db.config.catalog_span.as_ref(), first, last));
-        let increments_version = !injected!(self.db.faults(), no_catalog_notice);
-        let request = || NodeRequest { increments_version, ..NodeRequest::default() };
-        let request = (writes_catalog && self.db.is_multi_shard()).then(request);
-        Ok(CatalogNotification { request, resolver: self.commit_resolver.clone() })
-    }
-}
-
-impl CatalogNotification {
-    /// Returns whether there is nothing to send.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.request.is_none()
-    }
-
-    /// Notifies the leaseholders, and returns a lower bound for the commit timestamp.
-    pub(crate) async fn send(
-        &self,
-        ctx: &RequestContext<'_>,
-        partial: &mut PartialState,
-    ) -> Result<Timestamp, TxnError> {
-        let Some(mut request) = self.request.clone() else { return Ok(Timestamp::ZERO) };
-        let guarded = Box::pin(async { self.resolver.as_ref()?() });
-        Ok(ctx.db.announce(&mut request, guarded, partial, &ctx.options.cancel).await?.0)
     }
 }

@@ -406,18 +406,10 @@ impl Txn {
         Ok(value)
     }
 
-    /// Takes a snapshot from this node's clock, for a commit that does not depend on it. Nothing
-    /// may be read at it.
-    pub(crate) async fn use_nominal_snapshot(&mut self, handle: ParticipantHandle) -> Result<(), TxnError> {
-        self.ensure_pinned(handle).await?;
-        let now = self.db.now().await?;
-        self.adopt_snapshot(handle, now, false)
-    }
-
     /// Makes `ts`, which is valid at the given participant, the snapshot. Unless it `is_pinned`, an
     /// earlier timestamp must have been pinned before it was issued, so that nothing that it needs
     /// has been collected.
-    fn adopt_snapshot(
+    pub(super) fn adopt_snapshot(
         &mut self,
         handle: ParticipantHandle,
         ts: Timestamp,

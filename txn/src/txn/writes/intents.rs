@@ -497,15 +497,15 @@ impl Txn {
         let anchor_shard =
             self.intents.as_ref().map_or(self.last_used().shard_id(), |intents| intents.anchor_shard);
         let handle = self.route_to_shard(anchor_shard)?;
-        let bounds = self.intents.iter().flat_map(|intents| intents.spans.values());
-        let notification = self.catalog_notification(bounds.map(IntentSpans::bounds))?;
-        if !notification.is_empty()
+        let spans = self.intents.iter().flat_map(|intents| intents.spans.values());
+        let notifies = spans.map(IntentSpans::bounds).any(|(first, end)| self.must_notify(first, end));
+        if notifies
             || self
                 .participants
                 .except(handle)
                 .any(|state| !state.has_no_dependencies() || self.has_intents_at(state.shard_id))
         {
-            return self.commit_multi_shard_intents(notification).await;
+            return self.run_two_phase_commit(anchor_shard, BTreeMap::new(), notifies).await;
         }
         self.participants[handle].end_statement();
         let read_ts = self.snapshot.read_ts();

@@ -241,7 +241,7 @@ impl Leaseholder {
             prepared.update(|state| state.is_voting = false);
             result
         };
-        let logged = RunToCompletion::new(&*self.store.env().runtime, "log a vote", Box::pin(task));
+        let logged = RunToCompletion::new(&self.store.env().runtime, "log a vote", Box::pin(task));
         self.with_grace(cancel, logged).await.ok_or(TxnError::Canceled)?.map_err(|error| match error {
             ProposeError::TooLarge { .. } => TxnError::TooLarge(error.to_string()),
             // Raft is the first to know that the lease is being lost.
