@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::engine::{Cf, ColumnCache, ColumnLookup, Engine, ScannedRows};
+use cairn_kv::engine::{Cf, ColumnCache, ColumnLookup, ScannedRows};
 use cairn_kv::mvcc::{ScanMode, Scanner};
 use cairn_kv::probe::{Event, ObservedRead};
 use cairn_kv::version::in_span;
@@ -20,7 +20,7 @@ use futures_util::FutureExt;
 use crate::client::LeaseholderClient;
 use crate::client::follower::LocalScan;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commands::read::{RowCallback, ScanChunk};
+use crate::leaseholder::commands::read::RowCallback;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::snapshot_registry::{SnapshotPin, SnapshotRegistry};
 use crate::{CancelToken, Scan, TxnError};
@@ -30,10 +30,10 @@ pub struct SpanReader {
     source: ReadSource,
     read_ts: Timestamp,
     mode: ScanMode,
-    /// Protects the snapshot even if the transaction's own moves. `None` only during drop.
+    /// Protects the snapshot even if the transaction's own moves.
     pin: Option<SnapshotPin>,
     cancel: CancelToken,
-    /// The client of the span's shard, for [`SpanReader::count_rows`].
+    /// The client of the span's shard.
     client: Arc<LeaseholderClient>,
 }
 
@@ -42,23 +42,7 @@ pub(crate) enum ReadSource {
     /// The leaseholder on this node.
     Leaseholder(Arc<Leaseholder>),
     /// This node's replicas, which have caught up with a remote leaseholder.
-    LocalReplicas(Arc<LeaseholderClient>, LocalScan),
-}
-
-impl ReadSource {
-    fn engine(&self) -> &dyn Engine {
-        match self {
-            ReadSource::Leaseholder(leaseholder) => leaseholder.engine(),
-            ReadSource::LocalReplicas(client, _) => &**client.store.engine(),
-        }
-    }
-
-    fn snapshot_registry(&self) -> &SnapshotRegistry {
-        match self {
-            ReadSource::Leaseholder(leaseholder) => &leaseholder.snapshots,
-            ReadSource::LocalReplicas(client, _) => &client.snapshots,
-        }
-    }
+    LocalReplicas(LocalScan),
 }
 
 impl SpanReader {
@@ -70,10 +54,18 @@ impl SpanReader {
         client: Arc<LeaseholderClient>,
         cancel: CancelToken,
     ) -> Result<SpanReader, TxnError> {
-        let is_bulk = source.engine().is_bulk_span(&scan.start, &scan.end)?;
+        let is_bulk = client.store.engine().is_bulk_span(&scan.start, &scan.end)?;
         let mode = if is_bulk { ScanMode::Bulk } else { ScanMode::Forward };
-        let pin = source.snapshot_registry().pin_at(read_ts)?;
-        Ok(SpanReader { source, read_ts, mode, pin: Some(pin), cancel, client })
+        let mut reader = SpanReader { source, read_ts, mode, pin: None, cancel, client };
+        reader.pin = Some(reader.snapshot_registry().pin_at(read_ts)?);
+        Ok(reader)
+    }
+
+    fn snapshot_registry(&self) -> &SnapshotRegistry {
+        match &self.source {
+            ReadSource::Leaseholder(leaseholder) => &leaseholder.snapshots,
+            ReadSource::LocalReplicas(_) => &self.client.snapshots,
+        }
     }
 
     /// Scans part of the span like [`crate::Txn::scan`], and returns the resume key. The caller
@@ -105,15 +97,12 @@ impl SpanReader {
         end: &Bytes,
         row: &mut RowCallback<'_>,
     ) -> Result<Option<Bytes>, TxnError> {
-        let leaseholder = match &self.source {
-            ReadSource::Leaseholder(leaseholder) => leaseholder,
-            ReadSource::LocalReplicas(client, local_scan) => {
-                return local_scan.scan(&client.store, (start, end), self.mode, row);
-            }
-        };
-        let chunk =
-            leaseholder.scan_chunk((start, end), self.mode, self.read_ts, None, std::iter::empty(), row);
-        chunk.map(|ScanChunk { resume, .. }| resume)
+        match &self.source {
+            ReadSource::Leaseholder(at) => Ok(at
+                .scan_chunk((start, end), self.mode, self.read_ts, None, std::iter::empty(), row)?
+                .resume),
+            ReadSource::LocalReplicas(scan) => scan.scan(&self.client.store, (start, end), self.mode, row),
+        }
     }
 
     /// Adds `rows`, from the engine or the column cache, to [`crate::Db::scanned_rows`].
@@ -123,7 +112,7 @@ impl SpanReader {
 
     /// Returns the column cache of the engine that this reads.
     pub fn column_cache(&self) -> Option<&ColumnCache> {
-        self.source.engine().column_cache()
+        self.client.store.engine().column_cache()
     }
 
     /// Like [`ColumnCache::lookup`] for part of the span. The caller must call
@@ -160,7 +149,8 @@ impl SpanReader {
         row: &mut RowCallback<'_>,
     ) -> Result<(Bytes, bool), TxnError> {
         // The tombstone span cache is not used, because it can hide versions above the snapshot.
-        let mut scanner = Scanner::with_mode(self.source.engine(), start, end, self.read_ts, self.mode)?;
+        let engine = &**self.client.store.engine();
+        let mut scanner = Scanner::with_mode(engine, start, end, self.read_ts, self.mode)?;
         if let ReadSource::Leaseholder(leaseholder) = &self.source {
             leaseholder.check_not_collected(self.read_ts)?;
         }
@@ -189,7 +179,7 @@ impl SpanReader {
                     confirmed => confirmed.map(|()| true),
                 }
             }
-            ReadSource::LocalReplicas(client, local_scan) => Ok(client.is_local_scan_valid(local_scan)),
+            ReadSource::LocalReplicas(local_scan) => Ok(self.client.is_local_scan_valid(local_scan)),
         }
     }
 
@@ -202,7 +192,7 @@ impl SpanReader {
             ReadSource::LocalReplicas(..) => None,
         };
         let unresolved = unresolved.filter(|first| in_span(first, start, end));
-        let mut iter = self.source.engine().iter(Cf::Data, start, end)?;
+        let mut iter = self.client.store.engine().iter(Cf::Data, start, end)?;
         iter.seek_to_first();
         if iter.valid() {
             let found = Bytes::copy_from_slice(iter.key());
@@ -216,7 +206,7 @@ impl SpanReader {
 impl Drop for SpanReader {
     fn drop(&mut self) {
         if let Some(pin) = self.pin.take() {
-            self.source.snapshot_registry().unpin(pin);
+            self.snapshot_registry().unpin(pin);
         }
     }
 }

@@ -29,7 +29,7 @@ impl KeyHash {
 
 /// A slot's write counter. If two readings are equal, none of the slot's keys was written in
 /// between.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotVersion(pub u32);
 
 impl SlotVersion {

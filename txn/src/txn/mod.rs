@@ -117,7 +117,7 @@ impl Txn {
         let id = db.node_state.next_id.fetch_add(1, Ordering::Relaxed);
         db.open_txns.stripe(id).lock().insert(id);
         probe::observe(|| Event::Txn(db.node, id, TxnEvent::Begin));
-        let first = ParticipantState::new(FIRST_SHARD, Participant::new(&db, &options, id));
+        let first = ParticipantState::new(FIRST_SHARD, Participant::at(db.target(), &db, &options, id));
         Txn {
             id,
             leased: Vec::new(),
@@ -151,7 +151,7 @@ impl Txn {
         if has_moved && !self.has_begun() {
             let state = &mut self.participants[handle];
             state.shard_id = FIRST_SHARD;
-            state.participant = Participant::new(&self.db, &self.options, self.id);
+            state.participant = Participant::at(self.db.target(), &self.db, &self.options, self.id);
         }
     }
 

@@ -35,7 +35,7 @@ use crate::state::attempt::DeclineReason;
 use crate::state::buffer::{BufferEntry, ReadPoints};
 use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::{HeldLocks, LockRelease};
-use crate::state::key_hash::{KeyHash, SlotVersion};
+use crate::state::key_hash::KeyHash;
 use crate::state::read_set::ReadSet;
 use crate::{CancelToken, ExpectedLock, LockStrength, PostCommit, Scan, SpanPrefix, TxnError, TxnOptions};
 
@@ -44,9 +44,9 @@ pub(crate) struct LocalParticipant {
     /// The leaseholder of the lease to which the transaction is bound.
     pub(crate) leaseholder: Arc<Leaseholder>,
     /// The transaction's identity in the lock table.
-    requester: Requester,
+    pub(super) requester: Requester,
     /// Set once the transaction has intents.
-    holder: Option<Arc<IntentHolder>>,
+    pub(super) holder: Option<Arc<IntentHolder>>,
     /// The last admitted span and its read timestamp. Further chunks of that span need no
     /// admission.
     admitted: Option<(Bytes, Bytes, Timestamp)>,
@@ -112,14 +112,6 @@ impl LocalParticipant {
     #[inline]
     fn check_may_lock(&self, ctx: &RequestContext<'_>) -> Result<(), TxnError> {
         if self.shipped.is_some() { Ok(()) } else { ctx.options.require_gateway(DeclineReason::OtherShard) }
-    }
-
-    pub(crate) fn requester(&self) -> Requester {
-        self.requester
-    }
-
-    pub(crate) fn holder(&self) -> Option<&Arc<IntentHolder>> {
-        self.holder.as_ref()
     }
 
     /// Identifies the transaction's own intents, which must not block its requests.
@@ -338,27 +330,12 @@ impl LocalParticipant {
         cairn_kv::safeguard!(s12_read_locked, self.leaseholder.check_key(key))?;
         self.leaseholder.record_read(self.requester.node, key);
         if let Some(exists) = self.own_intent(ctx, key, out)? {
-            let (ts, slot_version) = (Timestamp::ZERO, SlotVersion(0));
-            return Ok(LockedReadResult {
-                ts,
-                exists,
-                slot_version,
-                newer: false,
-                writer: None,
-                is_own: true,
-                is_recorded: true,
-            });
+            return Ok(LockedReadResult { exists, is_own: true, is_recorded: true, ..Default::default() });
         }
         let found = self.leaseholder.read_locked(key, hash, read_ts, out)?;
-        Ok(LockedReadResult {
-            ts: found.ts,
-            exists: found.exists,
-            slot_version: found.slot_version,
-            newer: found.newer,
-            writer: if found.newer { self.leaseholder.committers.find(found.ts) } else { None },
-            is_own: false,
-            is_recorded: true,
-        })
+        let (ts, exists, slot_version, newer) = (found.ts, found.exists, found.slot_version, found.newer);
+        let writer = if newer { self.leaseholder.committers.find(ts) } else { None };
+        Ok(LockedReadResult { ts, exists, slot_version, newer, writer, is_own: false, is_recorded: true })
     }
 
     pub(crate) async fn release_locks(
@@ -384,18 +361,6 @@ impl LocalParticipant {
             add_released_reads(reads, released, slot_versions);
         }
         Ok(())
-    }
-
-    pub(crate) async fn refresh<const N: usize>(
-        &self,
-        ctx: &RequestContext<'_>,
-        reads: [&mut ReadSet; N],
-        span: (Timestamp, Timestamp),
-    ) -> Result<(), TxnError> {
-        for reads in reads {
-            self.leaseholder.refresh(reads, span, self.own(), &ctx.options.cancel, |_| false).await?;
-        }
-        self.leaseholder.check_catalog_version(ctx.db.node, ctx.expected_catalog)
     }
 
     /// Fails if a merge has brought intents of the transaction here, which it must claim first.

@@ -45,7 +45,7 @@ use crate::{Db, ExpectedLock, Isolation, LockStrength, PostCommit, Scan, SpanPre
 use cache::{ReadCache, Visibility};
 use confirm::{Condition, Unconfirmed};
 use local::LocalParticipant;
-use remote::RemoteParticipant;
+use remote::{RemoteParticipant, noop_request};
 
 /// A transaction's connection to the leaseholder of one shard.
 pub(crate) enum Participant {
@@ -140,7 +140,7 @@ pub(crate) struct LockingRead {
 }
 
 /// The newest version of a locked key. The value is in the caller's buffer.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct LockedReadResult {
     /// The version's timestamp, even for a tombstone; zero if there is no version.
     pub(crate) ts: Timestamp,
@@ -251,12 +251,6 @@ requests! {
 }
 
 impl Participant {
-    /// Creates a participant for the first shard.
-    #[inline]
-    pub(crate) fn new(db: &Db, options: &TxnOptions, txn_id: u64) -> Participant {
-        Participant::at(db.target(), db, options, txn_id)
-    }
-
     /// Creates a participant for the leaseholder at `target`.
     pub(crate) fn at(target: Target, db: &Db, options: &TxnOptions, txn_id: u64) -> Participant {
         let txn = db.txn_key(txn_id);
@@ -294,8 +288,8 @@ impl Participant {
     /// Returns whether the leaseholder has, or is about to have, state of this transaction.
     pub(crate) fn has_begun(&self) -> bool {
         match self {
-            Participant::Local(local) => local.holder().is_some(),
-            Participant::Remote(remote) => remote.has_begun(),
+            Participant::Local(local) => local.holder.is_some(),
+            Participant::Remote(remote) => remote.handle.is_open() || remote.deferred.is_some(),
         }
     }
 
@@ -303,7 +297,7 @@ impl Participant {
     pub(crate) fn is_lost(&self) -> bool {
         match self {
             Participant::Local(local) => local.leaseholder.check_lease().is_err(),
-            Participant::Remote(remote) => remote.is_lost(),
+            Participant::Remote(remote) => remote.handle.is_lost(),
         }
     }
 
@@ -330,7 +324,12 @@ impl Participant {
     pub(crate) fn restart(&mut self) -> bool {
         match self {
             Participant::Local(local) => local.leaseholder.check_lease().is_ok(),
-            Participant::Remote(remote) => remote.restart(),
+            Participant::Remote(remote) => {
+                (remote.deferred, remote.slot_version_lease) = (None, Some(0));
+                remote.discard_batches();
+                // A shard that was merged away has no leaseholder to report the loss.
+                !remote.handle.has_ended() && !remote.client().is_shard_gone()
+            }
         }
     }
 
@@ -363,7 +362,7 @@ impl Participant {
     /// Returns whether the transaction may have an intent on `key`. False positives are possible.
     pub(crate) fn may_hold(&self, key: &[u8]) -> bool {
         match self {
-            Participant::Local(local) => local.holder().is_some_and(|holder| holder.may_hold(key)),
+            Participant::Local(local) => local.holder.as_ref().is_some_and(|holder| holder.may_hold(key)),
             Participant::Remote(remote) => remote.has_intents(),
         }
     }
@@ -415,7 +414,15 @@ impl Participant {
             Participant::Local(local) => {
                 local.leaseholder.confirm_read(ctx.db.store().hlc().reading(), &ctx.options.cancel).await
             }
-            Participant::Remote(remote) => remote.check_alive(ctx, locks, is_forced).await,
+            Participant::Remote(remote) => {
+                if remote.handle.is_open() {
+                    remote.client().confirm_lease(is_forced, &ctx.options.cancel).await?;
+                }
+                if remote.handle.may_be_lost() {
+                    remote.send_sequenced(ctx, locks, noop_request()).await?;
+                }
+                Ok(())
+            }
         }
     }
 
@@ -456,7 +463,7 @@ impl Participant {
         let keys = &keys[..keys.iter().take_while(|key| !self.may_hold(key)).count()];
         let count =
             if keys.len() < 2 { 0 } else { local.leaseholder.read_points(keys, at, local.own(), batch)? };
-        keys[..count].iter().for_each(|key| local.leaseholder.record_read(local.requester().node, key));
+        keys[..count].iter().for_each(|key| local.leaseholder.record_read(local.requester.node, key));
         Ok(Unconfirmed::new(count, Condition::Lease(at)))
     }
 
@@ -541,44 +548,31 @@ impl Participant {
         }
     }
 
-    /// Locks objects until the transaction ends.
+    /// Locks objects until the transaction ends. If the request has also fetched `keys` into the
+    /// cache, returns the timestamp of that read.
     pub(crate) async fn lock_objects(
         &mut self,
         ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
-        objects: Vec<(Bytes, LockStrength)>,
-    ) -> Result<(), TxnError> {
+        mut objects: Vec<(Bytes, LockStrength)>,
+        (keys, cache): (&[Bytes], &mut ReadCache),
+    ) -> Result<Option<Timestamp>, TxnError> {
         match self {
             Participant::Local(local) => {
                 for (key, strength) in objects {
                     let hash = KeyHash::of(&key);
-                    if locks.covers(&key, hash, strength) {
-                        continue;
+                    if !locks.covers(&key, hash, strength) {
+                        local.lock(ctx, &key, hash, strength).await?;
+                        locks.record_lock(key, hash, strength, 0);
                     }
-                    local.lock(ctx, &key, hash, strength).await?;
-                    locks.record_lock(key, hash, strength, 0);
                 }
-                Ok(())
+                Ok(None)
             }
-            Participant::Remote(remote) => Box::pin(remote.lock_objects(ctx, locks, objects)).await,
+            Participant::Remote(remote) => {
+                objects.retain(|(key, strength)| !locks.covers(key, KeyHash::of(key), *strength));
+                remote.lock_objects(ctx, locks, objects, keys, cache).await
+            }
         }
-    }
-
-    /// Locks objects, and returns a timestamp at which `keys` can be read under these locks. May
-    /// prefetch the keys.
-    pub(crate) async fn lock_to_read(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        locks: &mut HeldLocks,
-        objects: Vec<(Bytes, LockStrength)>,
-        (keys, cache): (&[Bytes], &mut ReadCache),
-    ) -> Result<Timestamp, TxnError> {
-        if let Participant::Remote(remote) = self {
-            return Box::pin(remote.lock_to_read(ctx, locks, objects, keys, cache)).await;
-        }
-        self.lock_objects(ctx, locks, objects).await?;
-        // The current time is above every commit of the previous lock holders.
-        ctx.db.now().await
     }
 
     /// Reads the newest version of a locked key, and compares it with the snapshot `at`.
@@ -602,14 +596,20 @@ impl Participant {
     }
 
     /// Checks that `reads`, made at the first timestamp, are unchanged at the second.
-    pub(crate) async fn refresh<const N: usize>(
+    pub(crate) async fn refresh(
         &mut self,
         ctx: &RequestContext<'_>,
-        reads: [&mut ReadSet; N],
+        reads: [&mut ReadSet; 2],
         span: (Timestamp, Timestamp),
     ) -> Result<(), TxnError> {
         match self {
-            Participant::Local(local) => local.refresh(ctx, reads, span).await,
+            Participant::Local(local) => {
+                let cancel = &ctx.options.cancel;
+                for reads in reads {
+                    local.leaseholder.refresh(reads, span, local.own(), cancel, |_| false).await?;
+                }
+                local.leaseholder.check_catalog_version(ctx.db.node, ctx.expected_catalog)
+            }
             Participant::Remote(remote) => Box::pin(remote.refresh(ctx, reads, span)).await,
         }
     }
@@ -685,7 +685,8 @@ impl Participant {
             Participant::Local(local) => {
                 local.leaseholder.validate_locks(locks.iter(), confirm_at, &ctx.options.cancel).await
             }
-            Participant::Remote(remote) => Box::pin(remote.end(ctx, confirm_at)).await,
+            Participant::Remote(remote) if !remote.handle.is_open() => Ok(()),
+            Participant::Remote(remote) => Box::pin(remote.handle.end(confirm_at, &ctx.options.cancel)).await,
         }
     }
 
@@ -694,9 +695,7 @@ impl Participant {
     pub(crate) async fn abort(&mut self, ctx: &RequestContext<'_>) {
         match self {
             Participant::Local(local) => local.abort(ctx).await,
-            Participant::Remote(remote) => {
-                let _ = Box::pin(remote.end(ctx, Timestamp::ZERO)).await;
-            }
+            Participant::Remote(_) => drop(self.end(ctx, &HeldLocks::default(), Timestamp::ZERO).await),
         }
     }
 
@@ -706,7 +705,9 @@ impl Participant {
         match self {
             Participant::Local(local) => local.close(locks),
             Participant::Remote(remote) => {
-                remote.close();
+                remote.handle.close();
+                remote.deferred = None;
+                remote.discard_batches();
                 None
             }
         }

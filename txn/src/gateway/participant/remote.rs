@@ -70,7 +70,7 @@ pub(crate) struct RemoteParticipant {
     pub(super) handle: RemoteTxnHandle,
     /// The lease under which the slot versions in the read set were taken. Zero if there are none;
     /// `None` if they come from several leases.
-    slot_version_lease: Option<u64>,
+    pub(super) slot_version_lease: Option<u64>,
     /// The catalog version in the last response.
     catalog_version: Option<CatalogVersion>,
     /// Whether a response has arrived since [`crate::Participants::expire_catalog_version`].
@@ -91,7 +91,7 @@ pub(crate) struct RemoteParticipant {
     /// Number of intent batches written to this participant.
     flushes: u64,
     /// Object locks to send with the next sequenced request.
-    deferred: Option<PendingObjectLocks>,
+    pub(super) deferred: Option<DeferredLocks>,
     /// Whether the leaseholder may have prepared a multi-shard commit.
     has_prepared: bool,
     /// The local leaseholder that the transaction called directly before it became resumable, if
@@ -100,20 +100,10 @@ pub(crate) struct RemoteParticipant {
 }
 
 /// Object locks that have not been requested yet.
-struct PendingObjectLocks {
-    locks: Vec<ObjectLock>,
-    expected: CatalogVersion,
-}
-
-impl PendingObjectLocks {
-    /// Encodes the locks. `planned` is the catalog version to check once they are granted.
-    fn to_wire(&self, planned: Option<CatalogVersion>) -> ObjectLocks {
-        ObjectLocks {
-            locks: self.locks.clone(),
-            expected_catalog: planned.map(WireCatalogVersion::from),
-            own_catalog_commits: None,
-        }
-    }
+pub(crate) struct DeferredLocks {
+    pub(crate) locks: Vec<(Bytes, LockStrength)>,
+    /// The catalog version that their statement needs.
+    pub(crate) planned: CatalogVersion,
 }
 
 impl RemoteParticipant {
@@ -125,10 +115,9 @@ impl RemoteParticipant {
         response: &Reply,
         has_intents: bool,
     ) -> RemoteParticipant {
-        let (slot_version_lease, catalog_version) = (Some(response.lease), Some(response.catalog_version));
         RemoteParticipant {
-            slot_version_lease,
-            catalog_version,
+            slot_version_lease: Some(response.lease),
+            catalog_version: Some(response.catalog_version),
             flushes: u64::from(has_intents),
             max_intent_seq: if has_intents { SeqNum::MAX } else { 0 },
             former_local: Arc::downgrade(leaseholder),
@@ -158,25 +147,6 @@ impl RemoteParticipant {
 
     pub(crate) fn client(&self) -> &Arc<LeaseholderClient> {
         &self.handle.client
-    }
-
-    /// Returns whether the leaseholder has, or is about to have, state of this transaction.
-    pub(crate) fn has_begun(&self) -> bool {
-        self.handle.is_open() || self.deferred.is_some()
-    }
-
-    /// Returns whether the leaseholder has lost the transaction's state.
-    pub(crate) fn is_lost(&self) -> bool {
-        self.handle.is_lost()
-    }
-
-    /// Discards all prefetched data for a retry. Returns false if the leaseholder no longer has the
-    /// locks.
-    pub(crate) fn restart(&mut self) -> bool {
-        (self.deferred, self.slot_version_lease) = (None, Some(0));
-        self.discard_batches();
-        // A shard that was merged away has no leaseholder to report the loss.
-        !self.handle.has_ended() && !self.client().is_shard_gone()
     }
 
     /// Returns the catalog version in the last response.
@@ -224,7 +194,7 @@ impl RemoteParticipant {
         locks: &mut HeldLocks,
         body: RequestBody,
     ) -> Result<Reply, TxnError> {
-        let planned = self.deferred.as_ref().map(|deferred| deferred.expected);
+        let planned = self.deferred.as_ref().map(|deferred| deferred.planned);
         self.send_with_catalog_check(ctx, locks, body, planned).await
     }
 
@@ -241,7 +211,11 @@ impl RemoteParticipant {
         ctx.options.require_gateway(DeclineReason::OtherShard)?;
         self.locked = None;
         self.handle.set_lock_timeout(ctx.lock_timeout);
-        let objects = self.deferred.as_ref().map(|deferred| deferred.to_wire(planned));
+        let objects = self.deferred.as_ref().map(|deferred| ObjectLocks {
+            locks: deferred.locks.iter().map(|lock| ObjectLock::new(lock.0.clone(), lock.1)).collect(),
+            expected_catalog: planned.map(WireCatalogVersion::from),
+            own_catalog_commits: None,
+        });
         let cancel = &ctx.options.cancel;
         let is_catalog_lock =
             matches!(&body, RequestBody::Lock(lock) if ctx.db.config.is_catalog_lock(&lock.key));
@@ -249,9 +223,9 @@ impl RemoteParticipant {
             self.handle.send_sequenced(body, is_catalog_lock, objects, ctx.expected_catalog, cancel).await?;
         (self.catalog_version, self.is_catalog_version_fresh) = (Some(response.catalog_version), true);
         self.is_multi_shard = response.is_multi_shard;
-        for lock in self.deferred.take().into_iter().flat_map(|deferred| deferred.locks) {
-            let (hash, strength) = (KeyHash::of(&lock.key), lock.strength()?);
-            locks.record_lock(lock.key, hash, strength, 0);
+        for (key, strength) in self.deferred.take().into_iter().flat_map(|deferred| deferred.locks) {
+            let hash = KeyHash::of(&key);
+            locks.record_lock(key, hash, strength, 0);
         }
         Ok(response)
     }
@@ -379,19 +353,8 @@ impl RemoteParticipant {
         let (next, rows) = &self.next_chunk;
         let max_rows =
             if next == from && *rows > 0 { *rows } else { first_chunk_rows(ctx.db, expected_rows) };
-        let span = Span { start: scan.start.clone(), end: scan.end.clone() };
-        let own = self.own_view(ctx, ctx.seq);
-        let (reverse, read_ts, is_skip_locked_scan) = (scan.reverse, at.to_wire(), ctx.skips_locked);
+        let chunk = ScanRequest { own: self.own_view(ctx, ctx.seq), ..scan_request(ctx, scan, at, max_rows) };
         let may_scan_locally = self.may_read_replicas(ctx);
-        let chunk = ScanRequest {
-            span,
-            reverse,
-            read_ts,
-            own,
-            max_rows,
-            may_scan_locally: false,
-            is_skip_locked_scan,
-        };
         let mut local_scan = self.local_scan.take().filter(|_| may_scan_locally);
         let mut found = self.client().read_local_chunk(&mut local_scan, &chunk)?;
         if local_scan.is_none() {
@@ -443,23 +406,6 @@ impl RemoteParticipant {
             if injected!(ctx.db.config.faults, read_lagging_replica) { Vec::new() } else { required };
         let admitted = candidate.map(|candidate| candidate.admitted(rows.read_ts, required));
         Ok((rows, admitted))
-    }
-
-    /// Takes the local scan state if it covers the remainder of the scan at `read_ts` and the
-    /// replicas have caught up.
-    pub(crate) fn take_local_scan(
-        &mut self,
-        rest: &Scan,
-        read_ts: Timestamp,
-    ) -> Result<Option<LocalScan>, TxnError> {
-        let (store, span) = (&self.handle.client.store, (&rest.start, &rest.end));
-        let is_ready = match &self.local_scan {
-            Some(local_scan) => {
-                local_scan.covers(store, span, read_ts.0) && local_scan.is_caught_up(store)?
-            }
-            None => false,
-        };
-        Ok(if is_ready { self.local_scan.take() } else { None })
     }
 
     /// Locks a key. If `reads` is set, also reads it and returns the snapshot used.
@@ -565,84 +511,35 @@ impl RemoteParticipant {
         Ok(locked.into_iter().map(|locked| locked.position).collect())
     }
 
-    /// Queues object locks for the next sequenced request, which was planned under the catalog
-    /// version `expected`.
-    pub(crate) fn defer_locks(
-        &mut self,
-        objects: impl IntoIterator<Item = (Bytes, LockStrength)>,
-        expected: CatalogVersion,
-    ) {
-        let deferred = self.deferred.get_or_insert(PendingObjectLocks { locks: Vec::new(), expected });
-        deferred.locks.extend(objects.into_iter().map(|(key, strength)| ObjectLock::new(key, strength)));
-        deferred.expected = expected;
-    }
-
-    /// Confirms the lease, and sends an empty request if the transaction may have been lost
-    /// ([`RemoteTxnHandle::may_be_lost`]).
-    pub(crate) async fn check_alive(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        locks: &mut HeldLocks,
-        is_forced: bool,
-    ) -> Result<(), TxnError> {
-        if self.handle.is_open() {
-            self.handle.client.confirm_lease(is_forced, &ctx.options.cancel).await?;
-        }
-        if self.handle.may_be_lost() {
-            self.send_sequenced(ctx, locks, noop_request()).await?;
-        }
-        Ok(())
-    }
-
+    #[boxed]
     pub(crate) async fn lock_objects(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        locks: &mut HeldLocks,
-        objects: Vec<(Bytes, LockStrength)>,
-    ) -> Result<(), TxnError> {
-        for objects in not_held(locks, objects).chunks(tunable!(MAX_KEYS_PER_REQUEST)) {
-            self.send_with_locks(ctx, locks, objects, noop_request()).await?;
-        }
-        Ok(())
-    }
-
-    /// Sends a sequenced request that first locks `objects`.
-    async fn send_with_locks(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        locks: &mut HeldLocks,
-        objects: &[(Bytes, LockStrength)],
-        body: RequestBody,
-    ) -> Result<Reply, TxnError> {
-        // These locks need no catalog check, but locks deferred earlier may.
-        let planned = self.deferred.as_ref().map(|deferred| deferred.expected);
-        let catalog_version = planned.unwrap_or_else(|| self.catalog_version());
-        self.defer_locks(objects.iter().cloned(), catalog_version);
-        self.send_with_catalog_check(ctx, locks, body, planned).await
-    }
-
-    pub(crate) async fn lock_to_read(
         &mut self,
         ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         objects: Vec<(Bytes, LockStrength)>,
         keys: &[Bytes],
         cache: &mut ReadCache,
-    ) -> Result<Timestamp, TxnError> {
-        let objects = not_held(locks, objects);
-        if objects.is_empty() || objects.len() > tunable!(MAX_KEYS_PER_REQUEST) {
-            self.lock_objects(ctx, locks, objects).await?;
-            return ctx.db.now().await;
+    ) -> Result<Option<Timestamp>, TxnError> {
+        let max_keys = tunable!(MAX_KEYS_PER_REQUEST);
+        for part in objects.chunks(max_keys) {
+            // These locks need no catalog check, but locks deferred earlier may.
+            let planned = self.deferred.as_ref().map(|deferred| deferred.planned);
+            let empty = DeferredLocks { locks: Vec::new(), planned: self.catalog_version() };
+            self.deferred.get_or_insert(empty).locks.extend_from_slice(part);
+            if keys.is_empty() || objects.len() > max_keys {
+                self.send_with_catalog_check(ctx, locks, noop_request(), planned).await?;
+                continue;
+            }
+            let (keys, own) = (&keys[..keys.len().min(max_keys)], self.own_view(ctx, ctx.seq));
+            let get = GetRequest { keys: keys.to_vec(), read_ts: 0, own, is_skip_locked_scan: false };
+            let response = self.send_with_catalog_check(ctx, locks, RequestBody::Get(get), planned).await?;
+            // The leaseholder has issued this timestamp for these keys, and it does not become the
+            // snapshot.
+            let found = self.accept_points(response)?;
+            cache.add_points(self.visibility(ctx, Timestamp(found.read_ts)), keys.to_vec(), found.points);
+            return Ok(Some(Timestamp(found.read_ts)));
         }
-        let keys: Vec<Bytes> = keys.iter().take(tunable!(MAX_KEYS_PER_REQUEST)).cloned().collect();
-        let own = self.own_view(ctx, ctx.seq);
-        let points = GetRequest { keys: keys.clone(), read_ts: 0, own, is_skip_locked_scan: false };
-        let response = self.send_with_locks(ctx, locks, &objects, RequestBody::Get(points)).await?;
-        // The leaseholder has issued this timestamp for these keys, and it does not become the
-        // snapshot.
-        let found = self.accept_points(response)?;
-        cache.add_points(self.visibility(ctx, Timestamp(found.read_ts)), keys, found.points);
-        Ok(Timestamp(found.read_ts))
+        Ok(None)
     }
 
     #[boxed]
@@ -691,10 +588,10 @@ impl RemoteParticipant {
         Ok(())
     }
 
-    pub(crate) async fn refresh<const N: usize>(
+    pub(crate) async fn refresh(
         &mut self,
         ctx: &RequestContext<'_>,
-        reads: [&mut ReadSet; N],
+        reads: [&mut ReadSet; 2],
         (after, upto): (Timestamp, Timestamp),
     ) -> Result<(), TxnError> {
         for reads in reads {
@@ -933,25 +830,6 @@ impl RemoteParticipant {
             let _ = self.send_with_catalog_check(ctx, locks, request, None).await;
         }
     }
-
-    /// Ends the remote transaction, if there is one, without a commit.
-    pub(crate) async fn end(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        confirm_at: Timestamp,
-    ) -> Result<(), TxnError> {
-        if !self.handle.is_open() {
-            return Ok(());
-        }
-        self.handle.end(confirm_at, &ctx.options.cancel).await
-    }
-
-    /// Ends the remote transaction in the background.
-    pub(crate) fn close(&mut self) {
-        self.handle.close();
-        self.deferred = None;
-        self.discard_batches();
-    }
 }
 
 /// The requests that only a remote leaseholder receives.
@@ -1032,10 +910,10 @@ pub(crate) fn first_chunk_rows(db: &Db, expected_rows: u32) -> u32 {
     expected_rows.clamp(min_rows, min_rows * CHUNK_GROWTH * CHUNK_GROWTH)
 }
 
-/// Filters out the locks that are already held.
-fn not_held(locks: &HeldLocks, mut requested: Vec<(Bytes, LockStrength)>) -> Vec<(Bytes, LockStrength)> {
-    requested.retain(|(key, strength)| !locks.covers(key, KeyHash::of(key), *strength));
-    requested
+fn scan_request(ctx: &RequestContext<'_>, scan: &Scan, at: ReadTime, max_rows: u32) -> ScanRequest {
+    let span = Span { start: scan.start.clone(), end: scan.end.clone() };
+    let (reverse, read_ts, is_skip_locked_scan) = (scan.reverse, at.to_wire(), ctx.skips_locked);
+    ScanRequest { span, reverse, read_ts, max_rows, is_skip_locked_scan, ..ScanRequest::default() }
 }
 
 fn commit_request(ctx: &RequestContext<'_>, writes: &CommitWrites, reads: Reads) -> CommitRequest {
@@ -1056,6 +934,6 @@ fn commit_request(ctx: &RequestContext<'_>, writes: &CommitWrites, reads: Reads)
 }
 
 /// Returns a sequenced request that has no effect of its own.
-fn noop_request() -> RequestBody {
+pub(super) fn noop_request() -> RequestBody {
     RequestBody::AddReads(AddReadsRequest { reads: Reads::default() })
 }

@@ -100,8 +100,10 @@ impl Participant {
             (Participant::Remote(remote), Some(leaseholder)) if !remote.has_intents() => leaseholder,
             _ if ctx.intents.is_some() || ctx.options.as_of.is_some() => return Ok(None),
             (Participant::Remote(remote), _) => {
-                let admitted = remote.take_local_scan(scan, read_ts)?;
-                return Ok(admitted.map(|scan| ReadSource::LocalReplicas(Arc::clone(remote.client()), scan)));
+                let (store, span) = (&remote.handle.client.store, (&scan.start, &scan.end));
+                let Some(admitted) = &remote.local_scan else { return Ok(None) };
+                let is_ready = admitted.covers(store, span, read_ts.0) && admitted.is_caught_up(store)?;
+                return Ok(remote.local_scan.take_if(|_| is_ready).map(ReadSource::LocalReplicas));
             }
         };
         // The keys may have belonged to another shard at the snapshot, or may now.
@@ -145,8 +147,8 @@ async fn convert_to_remote(
     if response.lease != leaseholder.lease.sequence {
         return None;
     }
-    let intents = ctx.intents.filter(|_| local.holder().is_some());
-    let (has_intents, key) = (intents.is_some(), db.txn_key(local.requester().owner));
+    let intents = ctx.intents.filter(|_| local.holder.is_some());
+    let (has_intents, key) = (intents.is_some(), db.txn_key(local.requester.owner));
     let intent_identity = intents.map(|intents| WireTxnIdentity::from(&intents.identity));
     let coverage = intents.map(|_| coverage_of(&ctx.ranges.shard_spans(leaseholder.shard_id)));
     let mut remote_txn =
@@ -166,10 +168,10 @@ async fn convert_to_remote(
         && begun.is_none_or(|(gateway, txn)| {
             let remote_txn = RemoteTxn::from_local(
                 key,
-                local.requester(),
+                local.requester,
                 txn.request_seq,
                 locks.to_remote_txn_locks(),
-                local.holder().cloned(),
+                local.holder.clone(),
             );
             leaseholder.gateways.resume(gateway, txn, Arc::new(remote_txn)).is_ok()
         });

@@ -12,6 +12,7 @@ use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
 
 use crate::gateway::deadlock::with_deadlock_detection;
+use crate::gateway::participant::remote::DeferredLocks;
 use crate::gateway::participant::set::ParticipantHandle;
 use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::rpc::NodeRequest;
@@ -31,13 +32,6 @@ pub trait PlanValidator: Send + Sync {
     /// Returns the current catalog version, or `None` if `plan` may be invalid under it.
     /// `is_concurrent` indicates that all changes have followed the start of the statement.
     fn revalidate(&self, plan: OpaquePlan, is_concurrent: bool) -> BoxFuture<'_, Option<CatalogVersion>>;
-}
-
-/// Weak object locks that will be taken at the shard of the next row lock.
-pub(crate) struct DeferredLocks {
-    locks: Vec<(Bytes, LockStrength)>,
-    /// The first shard's catalog version under which the statement was planned.
-    planned: CatalogVersion,
 }
 
 impl Txn {

@@ -18,6 +18,7 @@ use super::routing::TxnParts;
 use crate::error::leaseholder_changed;
 use crate::gateway::deadlock::with_deadlock_detection;
 use crate::gateway::participant::LockingRead;
+use crate::gateway::participant::remote::DeferredLocks;
 use crate::gateway::participant::set::ParticipantHandle;
 use crate::gateway::read::ReadTime;
 use crate::leaseholder::commands::lock::SkipLockedParams;
@@ -26,7 +27,6 @@ use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
 use crate::{LockKind, LockStrength, Locking, OpaquePlan, PlanValidator, Purpose, Txn, TxnError};
-use catalog::DeferredLocks;
 use prefetch::LockPrefetch;
 
 /// The locks that a transaction is about to request. Those that it holds are with its

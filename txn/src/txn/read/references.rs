@@ -183,12 +183,7 @@ impl Txn {
             let locks = locks.clone();
             let mut found = vec![false; to_check.len()];
             let are_locked = locks.len() == to_check.len();
-            let now = if self.db.is_multi_shard() {
-                self.lock_to_read_by_shard(locks, to_check).await?
-            } else {
-                let TxnParts { participant, ctx, locks: held, cache, .. } = self.parts(self.last_used());
-                participant.lock_to_read(&ctx, held, locks, (to_check, cache)).await?
-            };
+            let now = self.lock_to_read(locks, to_check).await?;
             for (number, key) in to_check.iter().enumerate() {
                 self.maybe_yield(1).await;
                 if self.writes.buffered(key, read.sees_all_writes).is_some() {
@@ -242,7 +237,7 @@ impl Txn {
     /// Locks objects at the shards that own them, and returns a timestamp for reading `keys`. It is
     /// above every commit of the previous lock holders at the keys' shards.
     #[boxed]
-    async fn lock_to_read_by_shard(
+    async fn lock_to_read(
         &mut self,
         locks: Vec<(Bytes, LockStrength)>,
         keys: &[Bytes],
@@ -253,10 +248,13 @@ impl Txn {
         let is_new = |(key, _): &(Bytes, LockStrength)| {
             is_here(key) && state.locks.find(key, KeyHash::of(key)).is_none()
         };
-        if !locks.is_empty() && locks.iter().all(is_new) && keys.iter().all(is_here) {
+        if !self.db.is_multi_shard()
+            || !locks.is_empty() && locks.iter().all(is_new) && keys.iter().all(is_here)
+        {
             let TxnParts { participant, ctx, locks: held, cache, .. } = self.parts(handle);
-            let lock = participant.lock_to_read(&ctx, held, locks, (keys, cache));
-            return with_deadlock_detection(ctx.db, ctx.options, lock).await;
+            let lock = participant.lock_objects(&ctx, held, locks, (keys, cache));
+            let read_ts = with_deadlock_detection(ctx.db, ctx.options, lock).await?;
+            return if let Some(ts) = read_ts { Ok(ts) } else { ctx.db.now().await };
         }
         self.lock_by_shard(locks).await?;
         self.get_timestamp_for_keys(keys).await
@@ -274,8 +272,9 @@ impl Txn {
             let is_other_shard = |(key, _): &(Bytes, LockStrength)| self.shard_of(key) != handle.shard_id();
             let others = locks.iter().position(is_other_shard).unwrap_or(locks.len());
             let rest = locks.split_off(others);
-            let TxnParts { participant, ctx, locks: held, .. } = self.parts(handle);
-            let lock = participant.lock_objects(&ctx, held, std::mem::replace(&mut locks, rest));
+            let TxnParts { participant, ctx, locks: held, cache, .. } = self.parts(handle);
+            let lock =
+                participant.lock_objects(&ctx, held, std::mem::replace(&mut locks, rest), (&[], cache));
             with_deadlock_detection(ctx.db, ctx.options, lock).await?;
         }
         Ok(())

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use hashbrown::HashMap;
 
-use super::RemoteParticipant;
 use super::local_reads::IndexReads;
+use super::{RemoteParticipant, scan_request};
 use crate::gateway::participant::cache::Visibility;
 use crate::gateway::participant::confirm::{Condition, Unconfirmed};
 use crate::gateway::participant::{BatchedScan, RequestContext};
@@ -13,7 +13,7 @@ use crate::gateway::read::ReadTime;
 use crate::rpc::convert::malformed;
 use crate::rpc::{
     BatchedLock, LockBatchRequest, LockResponse, ReadLocked, RequestBody, ResponseBody, ScanBatchRequest,
-    ScanRequest, Span,
+    ScanRequest,
 };
 use crate::state::held_locks::HeldLocks;
 use crate::{ExpectedLock, LockKind, LockStrength, SpanPrefix, TxnError};
@@ -38,18 +38,7 @@ impl RemoteParticipant {
         max_rows: u32,
         at: ReadTime,
     ) -> Result<Unconfirmed<Vec<Option<SpanPrefix>>>, TxnError> {
-        let mut chunks = Vec::with_capacity(scans.len());
-        for (_, scan, rows) in scans {
-            chunks.push(ScanRequest {
-                span: Span { start: scan.start.clone(), end: scan.end.clone() },
-                reverse: scan.reverse,
-                read_ts: at.to_wire(),
-                own: None,
-                max_rows: *rows,
-                may_scan_locally: false,
-                is_skip_locked_scan: ctx.skips_locked,
-            });
-        }
+        let chunks: Vec<_> = scans.iter().map(|(_, scan, rows)| scan_request(ctx, scan, at, *rows)).collect();
         // A historical read must not depend on the leaseholder if local replicas can serve it.
         if ctx.options.as_of.is_some() {
             let first = RequestBody::Scan(ScanRequest { max_rows: 1, ..chunks[0].clone() });

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use super::DeferredLocks;
 use crate::gateway::participant::{Participant, RequestContext};
 use crate::state::held_locks::HeldLocks;
 use crate::{CatalogVersion, LockStrength, TxnError};
@@ -21,7 +22,11 @@ impl Participant {
         objects: &[(Bytes, LockStrength)],
         expected: CatalogVersion,
     ) -> bool {
-        self.as_remote().map(|remote| remote.defer_locks(objects.iter().cloned(), expected)).is_some()
+        let Some(remote) = self.as_remote() else { return false };
+        let mut locks = remote.deferred.take().map_or_else(Vec::new, |earlier| earlier.locks);
+        locks.extend_from_slice(objects);
+        remote.deferred = Some(DeferredLocks { locks, planned: expected });
+        true
     }
 
     /// Takes the deferred locks with a request of their own. `check_version` indicates that the
@@ -34,7 +39,7 @@ impl Participant {
     ) -> Result<(), TxnError> {
         let Some(remote) = self.as_remote() else { return Ok(()) };
         let Some(deferred) = &remote.deferred else { return Ok(()) };
-        let planned = check_version.then_some(deferred.expected);
+        let planned = check_version.then_some(deferred.planned);
         remote.send_with_catalog_check(ctx, locks, super::noop_request(), planned).await.map(drop)
     }
 
@@ -46,7 +51,6 @@ impl Participant {
         let Some(deferred) = self.as_remote().and_then(|remote| remote.deferred.as_mut()) else {
             return Vec::new();
         };
-        let locks = deferred.locks.extract_if(.., |lock| condition(&lock.key));
-        locks.filter_map(|lock| Some((lock.key.clone(), lock.strength().ok()?))).collect()
+        deferred.locks.extract_if(.., |(key, _)| condition(&key[..])).collect()
     }
 }
