@@ -244,7 +244,7 @@ async fn forget_released_locks(db: Weak<Db>, count: u64) {
 
 /// Returns ascending spans that do not overlap, with the keys of `spans`.
 pub(crate) fn disjoint_union(mut spans: Vec<(Bytes, Bytes)>) -> Vec<Span> {
-    spans.sort();
+    spans.sort_unstable();
     let mut union: Vec<Span> = Vec::new();
     for (start, end) in spans {
         match union.last_mut().filter(|last| start <= last.end) {

@@ -13,19 +13,20 @@ use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::safeguard;
 use cairn_raft::ShardId;
 use smallvec::SmallVec;
 
-use super::Participant;
 use super::cache::ReadCache;
 use super::remote::RemoteParticipant;
+use super::{Participant, RequestContext};
 use crate::leaseholder::snapshot_registry::SnapshotPin;
 use crate::shards::router::Target;
 use crate::state::attempt::DeclineReason;
-use crate::state::held_locks::HeldLocks;
+use crate::state::held_locks::{HeldLocks, LockRelease};
 use crate::state::key_hash::KeyHash;
 use crate::state::read_set::ReadSet;
 use crate::strength::StrengthSet;
@@ -353,6 +354,21 @@ impl ParticipantState {
         let client = Arc::clone(&db.shard(self.shard_id).client);
         let fresh = Participant::at(Target::Remote(client), db, options, txn_id);
         std::mem::replace(&mut self.participant, fresh)
+    }
+
+    /// Reduces locks on which no read depends to `retained`. They count as reduced even after an
+    /// error, because the leaseholder may have done so. Otherwise they end with the transaction.
+    pub(crate) async fn release_unread(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        keys: Vec<Bytes>,
+        retained: StrengthSet,
+    ) -> Result<(), TxnError> {
+        let ParticipantState { participant, locks, reads, .. } = self;
+        let of = |key: Bytes| LockRelease { hash: KeyHash::of(&key), key, was_observed: false, retained };
+        let released: Vec<LockRelease> = keys.into_iter().map(of).collect();
+        let outcome = participant.release_locks(ctx, locks, &released, Timestamp::ZERO, reads).await;
+        outcome.inspect_err(|_| locks.record_release(&released))
     }
 
     pub(crate) fn pinned_ts(&self) -> Option<Timestamp> {

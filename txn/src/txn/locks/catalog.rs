@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
-use cairn_kv::{Timestamp, boxed};
 use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
 
@@ -17,12 +17,10 @@ use crate::gateway::participant::set::ParticipantHandle;
 use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::rpc::NodeRequest;
 use crate::state::attempt::DeclineReason;
-use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
 use crate::txn::moves::{Attempts, following_moves};
-use crate::txn::routing::TxnParts;
-use crate::{CatalogVersion, Isolation, LockEntry, LockKind, LockStrength, Locking, Txn, TxnError};
+use crate::{CatalogVersion, Isolation, LockEntry, LockKind, LockStrength, Locking, Read, Txn, TxnError};
 
 /// A plan of the SQL layer. It is separate from its validator so that no statement allocates one.
 pub type OpaquePlan = Arc<dyn Any + Send + Sync>;
@@ -255,14 +253,8 @@ impl Txn {
         // block others then.
         for (shard_id, retained) in taken.into_iter().filter(|_| outcome.is_err()) {
             let handle = self.route_to_shard(shard_id)?;
-            let released =
-                [LockRelease { key: Bytes::copy_from_slice(key), hash, was_observed: false, retained }];
-            let TxnParts { participant, ctx, locks, reads, .. } = self.parts(handle);
-            if participant.release_locks(&ctx, locks, &released, Timestamp::ZERO, reads).await.is_err() {
-                // The lock may have been released despite the error, so forget it and request it
-                // again if needed. If it is still held, it is released when the transaction ends.
-                locks.record_release(&released);
-            }
+            let (ctx, participants, _) = self.split(None, Read::PLAIN);
+            let _ = participants[handle].release_unread(&ctx, vec![key.to_vec().into()], retained).await;
         }
         self.route_to_shard(previous.shard_id())?;
         outcome

@@ -14,8 +14,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::mvcc::SeqNum;
-use cairn_kv::{Timestamp, boxed};
 use futures_util::future::join_all;
 use hashbrown::HashMap;
 
@@ -23,7 +23,6 @@ use crate::gateway::participant::RequestContext;
 use crate::gateway::participant::confirm::Unconfirmed;
 use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
 use crate::gateway::read::ReadTime;
-use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
 use crate::txn::batch::{MAX_BATCH_ITEMS, ShardBatches};
@@ -322,7 +321,9 @@ impl Txn {
         let (ctx, participants) = self.all_participants();
         let mut requests = Vec::new();
         for state in participants {
-            requests.push(release_batch(state, &ctx, unused));
+            let held = unused.keys().filter(|key| state.locks.find(key, KeyHash::of(key)).is_some());
+            let held = held.cloned().collect();
+            requests.push(state.release_unread(&ctx, held, StrengthSet::NONE));
         }
         join_all(requests).await.into_iter().collect()
     }
@@ -365,31 +366,4 @@ async fn lock_batch(
         state.locks.record_lock(key, hash, strength, since);
     }
     Ok(outcome)
-}
-
-/// Releases those of the `unused` locks that one participant has.
-async fn release_batch(
-    state: &mut ParticipantState,
-    ctx: &RequestContext<'_>,
-    unused: &BTreeMap<Bytes, UnusedLock>,
-) -> Result<(), TxnError> {
-    let ParticipantState { participant, locks, reads, .. } = state;
-    let mut released = Vec::new();
-    for key in unused.keys() {
-        let hash = KeyHash::of(key);
-        if locks.find(key, hash).is_some() {
-            released.push(LockRelease {
-                key: key.clone(),
-                hash,
-                was_observed: false,
-                retained: StrengthSet::NONE,
-            });
-        }
-    }
-    let outcome = participant.release_locks(ctx, locks, &released, Timestamp::ZERO, reads).await;
-    if outcome.is_err() {
-        // The leaseholder may have released them all the same.
-        locks.record_release(&released);
-    }
-    outcome
 }

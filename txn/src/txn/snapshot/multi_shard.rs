@@ -129,7 +129,10 @@ impl Txn {
     pub(crate) async fn get_timestamp_for_keys(&self, keys: &[Bytes]) -> Result<Timestamp, TxnError> {
         self.get_max_timestamp(|known| {
             let shard_id_of = |key: &Bytes| known.find(key).expect("the range cache covers all keys").shard;
-            Some(with_spans(known, keys.iter().map(shard_id_of).collect::<BTreeSet<_>>()))
+            let shard_ids: BTreeSet<ShardId> = keys.iter().map(shard_id_of).collect();
+            // The spans must come from the same version of the range cache, or the keys of a shard
+            // that was just merged away would be in no request.
+            Some(shard_ids.into_iter().map(|shard_id| (shard_id, known.shard_spans(shard_id))).collect())
         })
         .await
     }
@@ -215,10 +218,4 @@ fn sources_for(store: &Store, known: &Ranges, spans: &[(Bytes, Bytes)]) -> Optio
         }
     }
     (!parts.is_empty()).then(|| parts.into_iter().collect())
-}
-
-/// Pairs shards with their spans. Both must come from the same version of the range cache, or the
-/// keys of a shard that was just merged away would be in no request.
-fn with_spans(known: &Ranges, shard_ids: impl IntoIterator<Item = ShardId>) -> Vec<TimestampSource> {
-    shard_ids.into_iter().map(|shard_id| (shard_id, known.shard_spans(shard_id))).collect()
 }

@@ -15,6 +15,7 @@ use cairn_raft::ShardId;
 use smallvec::SmallVec;
 
 use super::statement::Nesting;
+use crate::gateway::partial_changes::disjoint_union;
 use crate::gateway::participant::set::ParticipantHandle;
 use crate::gateway::read::ReadTime;
 use crate::{Purpose, RetryReason, Snapshot, Txn, TxnError};
@@ -96,17 +97,10 @@ impl Txn {
 
     /// Declares bounded spans outside of which the new statement reads nothing at its snapshot.
     /// Under READ COMMITTED, only their leaseholders are then asked for it.
-    pub fn limit_reads(&mut self, mut spans: Vec<(Bytes, Bytes)>) {
+    pub fn limit_reads(&mut self, spans: Vec<(Bytes, Bytes)>) {
         if self.may_choose_scope() {
-            spans.sort_unstable();
-            spans.dedup_by(|(start, end), (_, earlier_end)| {
-                let overlaps = start <= earlier_end;
-                if overlaps && end > earlier_end {
-                    std::mem::swap(end, earlier_end);
-                }
-                overlaps
-            });
-            self.snapshot.scope.kind = ScopeKind::Spans(spans.into());
+            let union = disjoint_union(spans).into_iter().map(|span| (span.start, span.end));
+            self.snapshot.scope.kind = ScopeKind::Spans(union.collect());
         }
     }
 
