@@ -241,7 +241,7 @@ impl Router {
         let leaseholder = self.find_shard(shard_id).and_then(|shard| shard.leaseholder());
         let _gates = match &leaseholder {
             Some(outgoing) if !voters.contains(&self.node) => {
-                outgoing.prepare_move(Move::Transfer).await.ok()
+                outgoing.prepare_move(Move::Transfer, None).await.ok()
             }
             _ => None,
         };
@@ -322,7 +322,7 @@ impl Leaseholder {
             }
             store.split_off_spans(spans.clone(), reason, lease).await
         };
-        self.move_keys_out(split).await?;
+        self.move_keys_out(None, split).await?;
         tracing::info!(shard = self.shard_id, ?reason, "split a shard");
         Ok(())
     }
@@ -359,8 +359,7 @@ impl Leaseholder {
         }
         // The merge ends the target's lease too.
         let absorbing = router.shard(target).leaseholder().ok_or_else(leaseholder_changed)?;
-        let _gates = absorbing.prepare_move(Move::Transfer).await?;
-        self.move_keys_out(self.store.merge_shards(self.shard_id, lease, target)).await
+        self.move_keys_out(Some(&*absorbing), self.store.merge_shards(self.shard_id, lease, target)).await
     }
 
     /// Asks the replica allocator, for a limited time, to keep this shard on the same nodes as the
@@ -413,7 +412,7 @@ impl Leaseholder {
     }
 
     async fn transfer_leadership(&self, to: NodeId) -> Result<(), ProposeError> {
-        let _gates = self.prepare_move(Move::Transfer).await;
+        let _gates = self.prepare_move(Move::Transfer, None).await;
         if cairn_kv::safeguard!(s40_transfer_leadership, self.store.is_unresponsive(to)) {
             return Err(ProposeError::Unavailable(format!("node {to} does not respond")));
         }

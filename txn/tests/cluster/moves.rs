@@ -388,38 +388,62 @@ fn move_waits_for_the_votes_of_a_large_commit() {
     }
 }
 
-/// The move waits for a batch of intents, which waits for a lock whose holder must write intents.
+/// The source cannot move until its intents are resolved.
 #[test]
-fn move_does_not_hold_back_the_transaction_that_it_waits_for() {
-    let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1_000, ..DbConfig::default() });
+fn waiting_merge_does_not_hold_back_its_target() {
+    let cluster = Cluster::new(1, DbConfig::default());
     cluster.run(async {
         let db = cluster.db(cluster.start_all().await).unwrap();
-        let write = async |txn: &mut Txn| {
-            txn.put(bytes("p"), vec![0; 2_000].into()).await?;
-            txn.put(bytes("q"), bytes("1")).await
-        };
-        let [mut holder, mut waiter] = [(); 2].map(|()| begin(&db, Isolation::ReadCommitted));
-        holder.begin_statement().await.unwrap();
-        holder.get_for_update(b"p").await.unwrap();
-        waiter.begin_statement().await.unwrap();
-        let waiter = async {
-            let _ = write(&mut waiter).await;
-            drop(waiter);
-        };
-        let mover = async {
-            cluster.sleep_ms(20).await;
-            perform(&cluster, &db, Move::Transfer).await;
-        };
-        let holder = async {
-            cluster.sleep_ms(40).await;
-            let start_ms = cluster.now_ms();
-            write(&mut holder).await.unwrap();
-            holder.commit().await.unwrap();
+        perform(&cluster, &db, Move::Split).await;
+        slow_down(&cluster, FaultPoint::LargeCommitDecided, 2_000);
+        let insert_after = async |key: &str, delay_ms| {
+            cluster.sleep_ms(delay_ms).await;
+            let (mut txn, start_ms) = (begin(&db, Isolation::ReadCommitted), cluster.now_ms());
+            txn.begin_statement().await.unwrap();
+            txn.insert_new(vec![(bytes(key), bytes("1"))]).await.unwrap();
+            txn.commit().await.unwrap();
             cluster.now_ms() - start_ms
         };
-        let (elapsed_ms, _) = join(holder, join(waiter, mover)).await;
-        assert!(elapsed_ms < 400, "it was held back for {elapsed_ms} ms");
+        insert_after("p", 0).await;
+        let (elapsed_ms, ()) = join(insert_after("c", 800), perform(&cluster, &db, Move::Merge)).await;
+        assert!(elapsed_ms < 100, "it was held back for {elapsed_ms} ms");
     });
+}
+
+/// A batch of intents waits for a lock whose holder must write intents, early or late in a move.
+#[test]
+fn move_does_not_hold_back_the_transaction_that_it_waits_for() {
+    for idle_ms in [40, 800] {
+        let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1_000, ..DbConfig::default() });
+        cluster.run(async {
+            let db = cluster.db(cluster.start_all().await).unwrap();
+            let write = async |txn: &mut Txn| {
+                txn.put(bytes("p"), vec![0; 2_000].into()).await?;
+                txn.put(bytes("q"), bytes("1")).await
+            };
+            let [mut holder, mut waiter] = [(); 2].map(|()| begin(&db, Isolation::ReadCommitted));
+            holder.begin_statement().await.unwrap();
+            holder.get_for_update(b"p").await.unwrap();
+            waiter.begin_statement().await.unwrap();
+            let waiter = async {
+                let _ = write(&mut waiter).await;
+                drop(waiter);
+            };
+            let mover = async {
+                cluster.sleep_ms(20).await;
+                perform(&cluster, &db, Move::Transfer).await;
+            };
+            let holder = async {
+                cluster.sleep_ms(idle_ms).await;
+                let start_ms = cluster.now_ms();
+                write(&mut holder).await.unwrap();
+                holder.commit().await.unwrap();
+                cluster.now_ms() - start_ms
+            };
+            let (elapsed_ms, _) = join(holder, join(waiter, mover)).await;
+            assert!(elapsed_ms < 400, "it was held back for {elapsed_ms} ms");
+        });
+    }
 }
 
 /// The commit is prepared at one shard, where it blocks readers, and meets a move at the other.

@@ -22,6 +22,7 @@ use super::read::{BlockReader, IntentView};
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::record::TxnRecord;
 use crate::leaseholder::intents::holder::IntentHolder;
+use crate::leaseholder::lease::gate::Admitted;
 use crate::state::buffer::{ReadPoints, Values};
 use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::ObservedVersion;
@@ -76,9 +77,9 @@ impl Leaseholder {
         request: WriteIntentsArgs<'_>,
     ) -> Result<(), TxnError> {
         let (holder, cancel) = (request.holder, request.wait_policy.cancel);
-        let _admitted = self.enter(&self.intent_batches, cancel).await?;
+        let mut admitted = self.enter(&self.intent_batches, cancel).await?;
         let is_first = holder.will_write(&request.writes);
-        let result = self.propose_intents(request, is_first).await;
+        let result = self.propose_intents(request, is_first, &mut admitted).await;
         if is_first && !matches!(result, Ok(()) | Err(TxnError::Ambiguous(_))) {
             holder.did_not_write();
         }
@@ -90,18 +91,28 @@ impl Leaseholder {
         }
     }
 
-    async fn propose_intents(
-        self: &Arc<Leaseholder>,
+    async fn propose_intents<'g>(
+        self: &'g Arc<Leaseholder>,
         request: WriteIntentsArgs<'_>,
         is_first: bool,
+        admitted: &mut Option<Admitted<'g>>,
     ) -> Result<(), TxnError> {
         let WriteIntentsArgs { holder, isolation, read_ts, mut writes, ignored, points, absent, wait_policy } =
             request;
         let identity = &holder.identity;
         unless_canceled(wait_policy.cancel, self.wait_for_write_capacity()).await??;
         let lease = self.lease()?;
-        let (latch, _taken) =
-            self.latch_for_write(holder.requester, Some(holder), &mut writes, wait_policy).await?;
+        let (latch, _taken) = match self.try_latch_for_write(holder.requester, Some(holder), &writes)? {
+            Some(latch) => (latch, Vec::new()),
+            None => {
+                // A move must not wait for another transaction, which it may be holding back.
+                *admitted = None;
+                let latched =
+                    self.latch_for_write(holder.requester, Some(holder), &mut writes, wait_policy).await?;
+                *admitted = Some(self.intent_batches.reenter());
+                latched
+            }
+        };
         self.validate_writes(&writes, isolation, read_ts, Some(holder))?;
         let mut committed = match absent {
             Some(_) => self.observe_committed(&mut writes)?,

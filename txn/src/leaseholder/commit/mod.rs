@@ -301,11 +301,12 @@ impl Leaseholder {
     pub(super) fn try_latch_for_write(
         &self,
         requester: Requester,
+        own: Option<&Arc<IntentHolder>>,
         writes: &[KeyWrite],
     ) -> Result<Option<LatchGuard>, TxnError> {
         let keys = writes.iter().map(|write| (write.key.clone(), write.hash)).collect();
         let Ok(latch) = self.latches.try_acquire(keys) else { return Ok(None) };
-        let is_free = self.held_by_other(requester, None, writes)?.is_none();
+        let is_free = self.held_by_other(requester, own, writes)?.is_none();
         Ok((is_free && self.read_leases.find_written(writes).is_none()).then_some(latch))
     }
 

@@ -11,8 +11,9 @@
 //! A transfer, split or merge therefore lets those in progress finish, and makes new ones wait
 //! until the lease has ended or the move is abandoned. It also recalls the shard's read leases.
 //!
-//! An operation in progress may be waiting for a lock whose holder is held back. The first attempts
-//! are therefore brief, and let the waiting operations pass if they fail.
+//! An operation does not count while it waits for a lock, because the holder may be held back or
+//! idle. It can still be slow, for example if another shard is unavailable. The first attempts are
+//! therefore brief, and let the waiting operations pass if they fail.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -71,9 +72,16 @@ pub(crate) enum Move {
 impl Gate {
     #[inline]
     pub(crate) fn try_enter(&self) -> Option<Admitted<'_>> {
-        self.operations.fetch_add(1, Ordering::SeqCst);
-        let admitted = Admitted(self);
+        let admitted = self.reenter();
         (self.moves.load(Ordering::SeqCst) == 0).then_some(admitted)
+    }
+
+    /// Counts an operation that has left the gate for a wait, even if the gate has closed since.
+    /// That move may not wait for it, so it must be repeatable.
+    #[inline]
+    pub(crate) fn reenter(&self) -> Admitted<'_> {
+        self.operations.fetch_add(1, Ordering::SeqCst);
+        Admitted(self)
     }
 
     fn close(&self) -> Closed<'_> {
@@ -133,27 +141,46 @@ impl Leaseholder {
     ///
     /// The record of a large transaction that has committed in one shard does not list its keys, so
     /// keys cannot move until its intents are resolved. Fails if that takes too long.
+    ///
+    /// A merge also ends the lease of its `target`. Each attempt covers both shards, so that
+    /// neither stays closed during the other's pauses.
     #[boxed]
-    pub(crate) async fn prepare_move<'a>(&'a self, kind: Move) -> Result<[Closed<'a>; 4], TxnError> {
-        let env = self.store.env();
-        let settled_at = self.settled_at.load(Ordering::Relaxed);
-        if let Some(left) = settled_at.checked_sub(env.clock.monotonic_nanos()) {
-            env.runtime.sleep(Duration::from_nanos(left)).await;
+    pub(crate) async fn prepare_move<'a>(
+        &'a self,
+        kind: Move,
+        target: Option<&'a Leaseholder>,
+    ) -> Result<Vec<Closed<'a>>, TxnError> {
+        let (env, mut shards) = (self.store.env(), vec![(self, kind)]);
+        if let Some(target) = target {
+            shards.push((target, Move::Transfer));
         }
-        let mut attempts = 0;
-        let [commits, batches, prepares] = loop {
-            if let Some(closed) = self.drain_writes(kind, attempts < BRIEF_ATTEMPTS).await? {
-                break closed;
+        for &(shard, _) in &shards {
+            let settled_at = shard.settled_at.load(Ordering::Relaxed);
+            if let Some(left) = settled_at.checked_sub(env.clock.monotonic_nanos()) {
+                env.runtime.sleep(Duration::from_nanos(left)).await;
             }
-            attempts += 1;
-            env.runtime.sleep(ATTEMPT_PAUSE).await;
-        };
-        while let Some(start) = self.read_leases.find(|_, _| true) {
-            self.recall_read_lease(start, &CancelToken::default()).await?;
         }
-        let scans = self.local_scans.close();
-        self.poll_until(SCAN_TIMEOUT, || self.local_scans.is_empty()).await;
-        Ok([commits, batches, prepares, scans])
+        let (mut closed, mut drained, mut attempts) = (Vec::new(), 0, 0);
+        while let Some(&(shard, kind)) = shards.get(drained) {
+            if let Some(gates) = shard.drain_writes(kind, attempts < BRIEF_ATTEMPTS).await? {
+                closed.extend(gates);
+                drained += 1;
+            } else {
+                closed.clear();
+                (drained, attempts) = (0, attempts + 1);
+                env.runtime.sleep(ATTEMPT_PAUSE).await;
+            }
+        }
+        for &(shard, _) in &shards {
+            while let Some(start) = shard.read_leases.find(|_, _| true) {
+                shard.recall_read_lease(start, &CancelToken::default()).await?;
+            }
+        }
+        for &(shard, _) in &shards {
+            closed.push(shard.local_scans.close());
+            shard.poll_until(SCAN_TIMEOUT, || shard.local_scans.is_empty()).await;
+        }
+        Ok(closed)
     }
 
     /// Closes the gates of writes, and waits for the admitted ones. A brief attempt that times out

@@ -70,19 +70,22 @@ impl Leaseholder {
         if self.store.is_alone() {
             return Err(TxnError::Unsupported("creating a shard on a single-node cluster".into()));
         }
-        self.move_keys_out(self.store.split_into_new_shard(at, SplitReason::Manual, self.lease)).await
+        self.move_keys_out(None, self.store.split_into_new_shard(at, SplitReason::Manual, self.lease)).await
     }
 
-    /// Runs a `change` that moves keys out of the shard.
+    /// Runs a `change` that moves keys out of the shard, to `target` or to a new shard.
     ///
     /// Both resulting shards recover unfinished multi-shard commits like any left by a previous
     /// leaseholder.
     pub(crate) async fn move_keys_out(
         &self,
+        target: Option<&Leaseholder>,
         change: impl Future<Output = Result<(), ProposeError>>,
     ) -> Result<(), TxnError> {
         let _one_at_a_time = self.range_move_lock.lock().await;
-        let _gates = self.prepare_move(Move::Keys).await?;
+        let _gates = self.prepare_move(Move::Keys, target).await?;
+        // The gates of a later lease of the target would be open.
+        target.map_or(Ok(()), Leaseholder::check_lease)?;
         self.store.fault_point(FaultPoint::SplitAllowed, self.shard_id).await;
         change.await.map_err(store_unavailable)
     }

@@ -119,7 +119,7 @@ impl Leaseholder {
                 (latch, guards.locks) =
                     self.latch_for_write(requester, None, &mut writes, wait_policy).await?;
             } else {
-                let Some(free) = self.try_latch_for_write(requester, &writes)? else { return Ok(None) };
+                let Some(free) = self.try_latch_for_write(requester, None, &writes)? else { return Ok(None) };
                 latch = free;
             }
             let context = CommitContext { node: requester.node, isolation, read_ts, reads };
