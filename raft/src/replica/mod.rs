@@ -364,10 +364,23 @@ impl Replica {
                 self.maybe_leave_joint(liveness, now);
                 is_idle &= !self.send_heartbeats(liveness, now);
             }
-            sim_assert!(!is_idle || self.raw.raft.promotable(), "an idle leader is a voter");
+            sim_assert!(
+                self.raw.raft.promotable()
+                    || !self.is_member()
+                    || self.lease().is_none()
+                    || !self.has_complete_voter(),
+                "a learner keeps a lease only while no voter can take it"
+            );
             return Ok(is_idle);
         }
         self.maybe_campaign(liveness, now, leader_timeout, step_nanos, random)
+    }
+
+    /// Returns whether a voter of the newest configuration has this leader's whole log.
+    fn has_complete_voter(&self) -> bool {
+        let (tracker, last) = (self.raw.raft.prs(), self.raw.raft.raft_log.last_index());
+        let voters = tracker.conf().to_conf_state().voters;
+        voters.into_iter().filter_map(|id| tracker.get(id)).any(|progress| progress.matched == last)
     }
 
     /// Returns the longest round-trip time to a responsive replica of the shard.

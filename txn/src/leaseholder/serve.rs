@@ -5,6 +5,7 @@
 //! ([`super::remote_txn`]), which orders and deduplicates them.
 
 mod batch;
+mod confirmation;
 pub(crate) mod execute;
 
 use std::sync::Arc;
@@ -107,10 +108,14 @@ impl Leaseholder {
         // A load's keys are in use after the response, so no later leaseholder may be executing a
         // duplicate by then.
         let is_load = matches!(request, Some(Request { body: Some(RequestBody::Load(_)), .. }));
+        let idempotent =
+            request.as_ref().filter(|request| request.txn.is_none_or(|txn| txn.request_seq == 0));
+        let relied_upto = idempotent.and_then(|request| self.relied_upto(request.body.as_ref()?));
         let (node, mut result) = match request {
             Some(request) => (request.gateway.node, self.dispatch(request, &mut is_registered).await),
             None => (0, Err(malformed())),
         };
+        self.check_confirmed(relied_upto, &result);
         self.store.fault_point(FaultPoint::RequestExecuted, self.shard_id).await;
         let is_refused = matches!(
             result,
@@ -663,6 +668,7 @@ impl Leaseholder {
             self.attach_existing(&remote_txn);
         }
         let prepared = self.lock_objects(&mut ctx, objects).await;
+        let relied_upto = self.relied_upto(&body);
         let taken = match body {
             _ if prepared.is_err() => prepared.map(|()| DONE),
             RequestBody::Lock(lock) => self.handle_lock(ctx, lock).await,
@@ -718,6 +724,7 @@ impl Leaseholder {
             remote_txn.finish_final_request(None);
             return taken.and(Err(leaseholder_changed()));
         }
+        self.check_confirmed(relied_upto, &taken);
         let leaves_session = taken.is_err() && survives_failure(txn, is_commit);
         let response = taken.unwrap_or_else(|error| ResponseBody::Failed(error.into()));
         if is_last && !leaves_session
@@ -1182,8 +1189,7 @@ impl Leaseholder {
             // transaction.
             let _ = done.await;
         }
-        let locks = state.locks.iter().map(|lock| (&lock.key, lock.hash));
-        self.locks.release_all(remote_txn.requester.owner, locks);
+        self.release_all_locks(remote_txn.requester.owner, &state.locks);
         self.detach(remote_txn.txn, remote_txn.requester);
     }
 

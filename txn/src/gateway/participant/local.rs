@@ -605,8 +605,7 @@ impl LocalParticipant {
             self.leaseholder.reduce_locks(self.requester.owner, locks, &shipped.retained);
             return None;
         }
-        let locks = locks.iter().map(|lock| (&lock.key, lock.hash));
-        self.leaseholder.locks.release_all(self.requester.owner, locks);
+        self.leaseholder.release_all_locks(self.requester.owner, locks);
         self.post_commit.take()
     }
 }

@@ -182,12 +182,6 @@ impl Leaseholder {
         // write their intents under those latches. So check latches first, then intents.
         self.wait_for_writes_and_intents(requester, own, &guard, strength, wait_policy).await?;
         safeguard!(s14_lock_in_table, self.check_lease())?;
-        sim_assert!(
-            !self.node.config.is_catalog_lock(key)
-                || !self.prepared.has_abandoned_catalog_commit()
-                || self.catalog_commits.was_invalidated(),
-            "a table lock reveals the schema changes that have lost their locks"
-        );
         Ok(Some(guard))
     }
 

@@ -15,7 +15,7 @@
 //!
 //! An error before step 3 leaves all locks unchanged.
 
-use cairn_kv::{Timestamp, mvcc};
+use cairn_kv::{Timestamp, mvcc, sim_assert};
 use cairn_raft::injected;
 
 use crate::error::{concurrent_update, leaseholder_changed};
@@ -26,6 +26,19 @@ use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::{CancelToken, TxnError};
 
 impl Leaseholder {
+    /// Releases the locks of a transaction that has ended.
+    #[inline]
+    pub(crate) fn release_all_locks(&self, owner: LockOwner, locks: &HeldLocks) {
+        // The next holder of a table lock trusts its plan unless the catalog version has changed.
+        sim_assert!(
+            !self.prepared.has_catalog_commit_in_doubt(owner)
+                || self.catalog_commits.was_invalidated()
+                || self.has_lost_lease(),
+            "a schema change keeps its locks until the catalog version changes"
+        );
+        self.locks.release_all(owner, locks.iter().map(|lock| (&lock.key, lock.hash)));
+    }
+
     /// Releases or downgrades some of the `locks` of `owner`. Unless `read_ts` is zero, the
     /// versions observed under them become reads at that timestamp. Returns their slot versions, in
     /// the order of `released`.

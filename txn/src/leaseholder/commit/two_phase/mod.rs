@@ -62,7 +62,7 @@ use super::record::TxnRecord;
 use super::with_intents::CommitCountGuards;
 use crate::leaseholder::commands::lock::LockGuard;
 use crate::leaseholder::concurrency::latch::{LatchGuard, LatchSet};
-use crate::leaseholder::concurrency::lock_table::Requester;
+use crate::leaseholder::concurrency::lock_table::{LockOwner, Requester};
 use crate::leaseholder::intents::holder::IntentHolder;
 use crate::state::commit::{KeyWrite, TxnIdentity};
 
@@ -150,11 +150,14 @@ impl PreparedTxns {
         self.0.lock().values().any(|prepared| prepared.state.lock().stage == Stage::Prepared)
     }
 
-    /// Returns whether a commit to the catalog continues without its gateway.
-    pub(crate) fn has_abandoned_catalog_commit(&self) -> bool {
+    /// Returns whether `owner` has left a commit to the catalog whose outcome is unknown.
+    pub(crate) fn has_catalog_commit_in_doubt(&self, owner: LockOwner) -> bool {
         self.0.lock().values().filter(|prepared| prepared.writes_catalog).any(|prepared| {
             let state = prepared.state.lock();
-            (state.stage, state.outcome) == (Stage::Ending, Outcome::Unknown)
+            let is_in_flight = state.guards.latch.is_some() || state.guards.counted.catalog.is_some();
+            is_in_flight
+                && (prepared.requester.owner, state.stage, state.outcome)
+                    == (owner, Stage::Ending, Outcome::Unknown)
         })
     }
 
