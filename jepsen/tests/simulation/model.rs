@@ -5,6 +5,7 @@ use cairn_jepsen::sim::cluster::model::Model;
 use cairn_kv::Timestamp;
 use cairn_kv::effects::{Effects, VersionWrite};
 use cairn_kv::probe::{Event, Freshness, ObservedRead, TxnEvent};
+use cairn_txn::LockStrength;
 
 /// Checks steps on one key. Each has a transaction, an action, a timestamp and a value.
 fn check(history: &str) -> Result<(), String> {
@@ -21,6 +22,17 @@ fn check(history: &str) -> Result<(), String> {
             }
             "locks" => TxnEvent::LockedRead { key: &key, value: value.as_ref(), seq: 1, snapshot: ts },
             "writes" => TxnEvent::Write { key: &key, value: value.as_ref(), seq: 1, is_certain: true },
+            "holds" => TxnEvent::HoldsLock {
+                key: &key,
+                strength: LockStrength::RowExclusive.to_wire(),
+                shard: 1,
+                session: 7,
+            },
+            "keeps" | "loses" => {
+                let locks = Vec::from_iter((words[1] == "keeps").then(|| (7, key.clone())));
+                model.observe(Event::LeaseBegins { shard: 1, start: ts, locks });
+                continue;
+            }
             "commits" => TxnEvent::Commit { ts, is_read_only: false, is_serializable: true },
             _ => {
                 let write = VersionWrite {
@@ -60,6 +72,15 @@ fn model_rejects_each_anomaly() {
     ] {
         let violation = check(&format!("{start}; {rest}")).unwrap_err();
         assert!(violation.contains(rule), "{rest}: {violation}");
+    }
+}
+
+#[test]
+fn table_lock_must_survive_until_the_last_read() {
+    for (lease, is_valid) in [("keeps 15", true), ("loses 25", true), ("loses 15", false)] {
+        let history = format!("1 begins; 1 holds; 1 reads 10; 1 {lease}; 1 holds; 1 reads 20");
+        assert_eq!(check(&history), Ok(()), "it has not committed");
+        assert_eq!(check(&format!("{history}; 1 commits 20")).is_ok(), is_valid, "{lease}");
     }
 }
 

@@ -19,6 +19,10 @@ pub enum Event<'a> {
     /// A leaseholder creates or, at the gateway's request, ends its state for a remote transaction.
     /// `name` has the shard, the gateway's node and incarnation, and the transaction's number.
     RemoteTxn { name: [u64; 4], has_ended: bool },
+    /// A leaseholder begins to serve above `start`. It has taken over these locks, by session.
+    LeaseBegins { shard: u64, start: Timestamp, locks: Vec<(u64, Bytes)> },
+    /// A leaseholder gives another node a copy of a span, under a read lease.
+    SpanLeased { start: &'a Bytes, end: &'a Bytes },
     /// A [`crate::sim_assert!`] has failed.
     Violation { rule: &'static str, location: &'static Location<'static> },
 }
@@ -50,6 +54,13 @@ pub enum TxnEvent<'a> {
     Undo(SeqNum),
     /// A lock on a catalog object is granted with this strength, in its wire form, or released.
     Lock(&'a [u8], Option<u32>),
+    /// The next read relies on a weak lock on a catalog object, which `shard` has granted.
+    HoldsLock {
+        key: &'a Bytes,
+        strength: u32,
+        shard: u64,
+        session: u64,
+    },
     /// The reads of the running statement are discarded.
     RestartStatement,
     /// The transaction is a worker's copy of another, whose snapshot was requested earlier.

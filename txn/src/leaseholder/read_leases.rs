@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::probe::{self, Event};
 use cairn_kv::tunable;
 use cairn_kv::version::in_span;
 use cairn_kv::{Timestamp, boxed, mvcc};
@@ -115,6 +116,8 @@ impl Leaseholder {
         let until = copy.as_ref().is_ok_and(Option::is_some).then(|| self.extend(leased, node)).flatten();
         if leased.holders.is_empty() {
             self.unregister(&mut state, &span.start);
+        } else {
+            probe::observe(|| Event::SpanLeased { start: &span.start, end: &span.end });
         }
         Ok(copy?.zip(until).map(|(grant, until)| ReadLeaseGrant { id, until: until.0, ..grant }))
     }

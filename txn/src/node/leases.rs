@@ -188,6 +188,7 @@ pub(super) async fn start_leaseholder(db: &Arc<Db>, shard: &Shard, lease: Lease)
         db.other_leaseholders.write().insert(shard.id, Arc::clone(&leaseholder));
     }
     db.node_state.recent_leaseholders.lock().push(Arc::downgrade(&leaseholder));
+    leaseholder.report_start();
     shard.set_target(Target::Local(leaseholder));
     Ok(())
 }

@@ -46,13 +46,14 @@ impl Txn {
 
     /// Reports the weak table locks that are held. Most are granted as part of another request.
     fn report_weak_table_locks(&self) {
-        let config = &self.db.config;
-        let held = self.participants.iter().flat_map(|state| state.locks.iter());
-        for lock in held.filter(|lock| config.is_catalog_lock(&lock.key)) {
+        let (config, session) = (&self.db.config, self.options.session);
+        let held = self.participants.iter().flat_map(|at| at.locks.iter().map(|lock| (at.shard_id, lock)));
+        for (shard, lock) in held.filter(|(_, lock)| config.is_catalog_lock(&lock.key)) {
             for strength in
                 lock.strengths().iter().filter(|strength| !config.is_strong_lock(&lock.key, *strength))
             {
-                self.report(|| TxnEvent::Lock(&lock.key, Some(strength.to_wire())));
+                let (key, strength) = (&lock.key, strength.to_wire());
+                self.report(|| TxnEvent::HoldsLock { key, strength, shard, session });
             }
         }
     }

@@ -748,6 +748,9 @@ impl ClusterRun<'_> {
         let violation = self.monitor_invariants();
         let targeted_faults = world.interceptor.run(world, SimRng::stream(self.plan.seed, "blows"));
         let faults_done = async {
+            if self.plan.swarm {
+                self.probe.cluster.get_or_init(|| Arc::downgrade(world));
+            }
             self.probe.start_faults();
             self.run_fault_schedule(start_ms).await?;
             self.probe.stop_faults();

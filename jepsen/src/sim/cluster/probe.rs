@@ -2,8 +2,8 @@
 //! the seed's limits and disabled safeguards.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{OnceLock, Weak};
 
 use bytes::Bytes;
 use cairn_kv::probe::{Event, Probe, TxnEvent};
@@ -11,6 +11,7 @@ use cairn_kv::sim::{SimRng, Trace};
 use parking_lot::Mutex;
 
 use super::model::Model;
+use super::world::SimCluster;
 use super::{ClusterConfig, swarm};
 
 /// A disabled safeguard that is triggered this often has left a loop without an exit.
@@ -26,6 +27,8 @@ pub(super) struct ClusterProbe {
     pub(super) last_written: Mutex<Bytes>,
     /// Shows when a rule was violated.
     pub(super) trace: OnceLock<Trace>,
+    /// Set if the model follows the clocks of the leaseholders.
+    pub(super) cluster: OnceLock<Weak<SimCluster>>,
     limits: BTreeMap<&'static str, u64>,
     disabled: Vec<String>,
     /// While faults are injected, 1 in this many operations that may fail does.
@@ -58,6 +61,7 @@ impl ClusterProbe {
             triggers: Mutex::default(),
             last_written: Mutex::default(),
             trace: OnceLock::new(),
+            cluster: OnceLock::new(),
             limits,
             disabled: config.disabled_safeguards.clone(),
             failure_ratio: rng.choose(&[None, None, Some(20), Some(100)]).filter(|_| config.swarm),
@@ -81,6 +85,13 @@ impl Probe for ClusterProbe {
     fn observe(&self, event: Event<'_>) {
         if let Event::Txn(_, _, TxnEvent::Write { key, .. }) = &event {
             *self.last_written.lock() = Bytes::clone(key);
+        }
+        // A transaction reports these two without holding a mutex of its store.
+        if matches!(event, Event::Txn(_, _, TxnEvent::Begin | TxnEvent::Statement(Some(_))))
+            && let Some(cluster) = self.cluster.get().and_then(Weak::upgrade)
+        {
+            let clocks = cluster.lease_clocks();
+            self.model.lock().observe_clocks(clocks);
         }
         let mut model = self.model.lock();
         let known = model.violation_count();

@@ -26,6 +26,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::fault_points::FaultPoints;
+use super::model::LeaseClock;
 use super::operator::Goals;
 use super::process::volume::{CORRUPT_BLOCK, NO_SPACE, STORE_PATH, SimVolume};
 use super::process::{Process, address};
@@ -577,6 +578,20 @@ impl SimCluster {
             store.can_serve(shard_id, lease, store.hlc().reading()).then_some((node, lease.sequence))
         };
         (0..self.machines.len()).filter_map(serves).collect()
+    }
+
+    /// Returns the clocks of all leases that are valid now.
+    pub(super) fn lease_clocks(&self) -> Vec<LeaseClock> {
+        let mut clocks = Vec::new();
+        for store in (0..self.machines.len()).filter_map(|node| self.store(node)) {
+            let now = store.hlc().reading();
+            for shard in store.leased_shards() {
+                if store.lease(shard).is_some_and(|lease| store.can_serve(shard, lease, now)) {
+                    clocks.push(LeaseClock { now, shard, ranges: store.ranges() });
+                }
+            }
+        }
+        clocks
     }
 
     /// Returns the node that serves a shard.

@@ -17,6 +17,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::probe::{self, Event};
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{FaultPoint, Lease, ProposeError, SplitReason, injected};
 
@@ -88,6 +89,15 @@ impl Leaseholder {
         target.map_or(Ok(()), Leaseholder::check_lease)?;
         self.store.fault_point(FaultPoint::SplitAllowed, self.shard_id).await;
         change.await.map_err(store_unavailable)
+    }
+
+    /// Reports to a simulation that this leaseholder is about to serve, unless it may be deposed.
+    pub(crate) fn report_start(&self) {
+        if probe::is_active() && self.store.can_serve(self.shard_id, self.lease, self.store.hlc().last()) {
+            let locks =
+                self.locks.list().into_iter().map(|lock| (lock.requester.session, lock.key)).collect();
+            probe::observe(|| Event::LeaseBegins { shard: self.shard_id, start: self.lease.start, locks });
+        }
     }
 
     /// Returns whether the store has lost the lease.

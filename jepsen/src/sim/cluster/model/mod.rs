@@ -8,6 +8,7 @@
 //!
 //! Events are numbered in the order in which they happen. These *steps* are the model's real time.
 
+mod leases;
 mod transactions;
 mod versions;
 
@@ -16,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_kv::probe::Event;
 use cairn_sql_planner::check::check_tables;
 
+pub use self::leases::LeaseClock;
+use self::leases::{LeaseStart, Leases};
 use self::transactions::Transactions;
 use self::versions::Versions;
 
@@ -28,6 +31,7 @@ type Step = u64;
 pub struct Model {
     step: Step,
     versions: Versions,
+    leases: Leases,
     transactions: Transactions,
     ended_remote_txns: BTreeSet<[u64; 4]>,
     violations: Violations,
@@ -63,8 +67,18 @@ impl Model {
                 "a transaction that has ended takes no locks",
                 || format!("shard, gateway, incarnation and number {name:?}"),
             ),
+            Event::LeaseBegins { shard, start, locks } => {
+                self.leases.starts.push(LeaseStart { step, shard, start, locks })
+            }
+            Event::SpanLeased { start, end } => self.leases.copied.push((start.clone(), end.clone())),
             Event::Violation { rule, location } => violations.require(false, rule, || location.to_string()),
         }
+    }
+
+    /// Records the clocks of all valid leases. Every snapshot that is requested later must pass them.
+    pub fn observe_clocks(&mut self, clocks: Vec<LeaseClock>) {
+        self.step += 1;
+        self.leases.clocks.push((self.step, clocks));
     }
 
     /// Limits the attempts of each statement from now on.
@@ -87,7 +101,7 @@ impl Model {
     /// Checks all transactions against the versions, and returns the number of reads. Snapshots
     /// promise freshness only if the clocks have stayed within the maximum offset.
     pub fn check_transactions(&mut self, are_clocks_bounded: bool) -> u64 {
-        self.transactions.check(&self.versions, are_clocks_bounded, &mut self.violations)
+        self.transactions.check(&self.versions, &self.leases, are_clocks_bounded, &mut self.violations)
     }
 
     /// Checks the tables against their indexes and large values, at the end and at earlier times.

@@ -7,9 +7,11 @@ use cairn_kv::Timestamp;
 use cairn_kv::env::NodeId;
 use cairn_kv::mvcc::{SeqNum, TxnId};
 use cairn_kv::probe::{Freshness, ObservedRead, ReadUse, TxnEvent};
+use cairn_raft::ShardId;
 use cairn_sql::session::SqlNode;
 use cairn_txn::LockStrength;
 
+use super::leases::Leases;
 use super::versions::{Version, Versions, value_at, visible};
 use super::{Step, Violations, in_span};
 
@@ -43,6 +45,8 @@ struct Transaction {
     writes: BTreeMap<Bytes, Vec<Write>>,
     last_undo: Step,
     locks: Vec<(Bytes, LockStrength, Step)>,
+    /// By shard, session and key, the first and last step at which a read relied on a weak lock.
+    weak_locks: BTreeMap<(ShardId, (u64, Bytes)), (Step, Step)>,
     commit: Option<Commit>,
 }
 
@@ -135,6 +139,7 @@ impl Transactions {
     pub(super) fn check(
         &self,
         versions: &Versions,
+        leases: &Leases,
         are_clocks_bounded: bool,
         violations: &mut Violations,
     ) -> u64 {
@@ -144,6 +149,7 @@ impl Transactions {
         let (mut anywhere, mut by_key) = (Acknowledged::default(), BTreeMap::<Bytes, Acknowledged>::new());
         for (commit, txn) in &committed {
             txn.check_commit(*commit, versions, violations);
+            txn.check_weak_locks(leases, violations);
             for key in
                 txn.writes.keys().filter(|key| versions.of(key).iter().any(|version| version.ts == commit.ts))
             {
@@ -175,6 +181,16 @@ impl Transactions {
                 }
                 _ => anywhere.highest_before(read.requested_after),
             };
+            let clock =
+                leases.clock_at(read.requested_after, (*freshness == Freshness::Keys).then_some(start));
+            violations.require(
+                clock <= *ts || !are_clocks_bounded,
+                "a snapshot is above the clocks of its leaseholders",
+                || {
+                    let step = read.requested_after;
+                    format!("{freshness:?}: {clock} in step {step}: {}", txn.describe(read, start, versions))
+                },
+            );
             violations.require(
                 required <= *ts || !are_clocks_bounded,
                 "a snapshot has the acknowledged commits",
@@ -232,8 +248,15 @@ impl Transaction {
             TxnEvent::Lock(key, strength) => match strength.and_then(LockStrength::from_wire) {
                 Some(strength) if self.locks.iter().any(|held| held.1 == strength && &held.0[..] == key) => {}
                 Some(strength) => self.locks.push((Bytes::copy_from_slice(key), strength, step)),
-                None => self.locks.retain(|(held, ..)| &held[..] != key),
+                None => {
+                    self.locks.retain(|(held, ..)| &held[..] != key);
+                    self.weak_locks.retain(|(_, (_, held)), _| &held[..] != key);
+                }
             },
+            TxnEvent::HoldsLock { key, strength, shard, session } => {
+                self.weak_locks.entry((shard, (session, key.clone()))).or_insert((step, step)).1 = step;
+                self.observe(TxnEvent::Lock(key, Some(strength)), step, violations);
+            }
             TxnEvent::RestartStatement => self.discard_reads(self.statement_began),
             TxnEvent::Restart => self.discard_reads(0),
             TxnEvent::InheritSnapshot => self.requests.clear(),
@@ -327,6 +350,23 @@ impl Transaction {
     fn discard_reads(&mut self, since: Step) {
         self.reads.iter_mut().for_each(|read| read.is_discarded |= read.step > since);
         self.latest_reads.retain(|read| read.step <= since);
+    }
+
+    /// Returns the highest timestamp of the rows that the transaction has kept.
+    fn last_read_ts(&self) -> Timestamp {
+        let kept = self.reads.iter().filter(|read| !read.is_discarded && read.result.usage == ReadUse::Rows);
+        kept.map(|read| read.result.ts).max().unwrap_or_default()
+    }
+
+    /// Checks that no schema change could have committed below a read of this committed transaction.
+    fn check_weak_locks(&self, leases: &Leases, violations: &mut Violations) {
+        for ((shard, lock), steps) in &self.weak_locks {
+            let Some(lost_at) = leases.lost_at(*shard, lock, *steps) else { continue };
+            let (name, commit, ts) = (self.name, self.commit, self.last_read_ts());
+            violations.require(ts <= lost_at, "a table lock covers all reads", || {
+                format!("{name:?}, {commit:?}, read at {ts}; shard {shard} lost {lock:?} at {lost_at}")
+            });
+        }
     }
 
     fn check_commit(&self, commit: Commit, versions: &Versions, violations: &mut Violations) {
@@ -430,24 +470,38 @@ impl Read {
     }
 }
 
-/// Checks that a schema change commits after the transactions that had conflicting locks before it.
+/// Checks that a schema change commits after the transactions that had conflicting locks before it,
+/// and after their reads.
 fn check_locks(committed: &[(Commit, &Transaction)], violations: &mut Violations) {
-    let mut grants: BTreeMap<&Bytes, Vec<(LockStrength, Step, Commit, bool)>> = BTreeMap::new();
+    /// The strength and step of a lock. Then its transaction's commit, the timestamp of its last
+    /// read, and whether it changes the schema.
+    type Grant = (LockStrength, Step, Commit, Timestamp, bool);
+    let mut grants: BTreeMap<&Bytes, Vec<Grant>> = BTreeMap::new();
     let (start, end) = SqlNode::catalog_span();
     for (commit, txn) in committed {
         // Any other transaction may commit at a snapshot from before its locks.
         let changes_schema = in_span(&txn.writes, &start, &end).next().is_some();
         for (key, strength, step) in &txn.locks {
-            grants.entry(key).or_default().push((*strength, *step, *commit, changes_schema));
+            grants.entry(key).or_default().push((
+                *strength,
+                *step,
+                *commit,
+                txn.last_read_ts(),
+                changes_schema,
+            ));
         }
     }
     for (key, grants) in &grants {
-        for later @ (strength, step, commit, _) in
+        for later @ (strength, step, commit, ..) in
             grants.iter().filter(|(.., changes_schema)| *changes_schema)
         {
             for earlier in
                 grants.iter().filter(|(held, at, ..)| at < step && strength.conflicts().contains(*held))
             {
+                let is_covered = earlier.3 <= commit.ts || earlier.2.step == commit.step;
+                violations.require(is_covered, "a table lock covers all reads", || {
+                    format!("{key:?}: {earlier:?} and {later:?}")
+                });
                 let is_ordered = earlier.2.ts <= commit.ts;
                 violations.require(is_ordered, "a table lock is held until the commit", || {
                     format!("{key:?}: {earlier:?} and {later:?}")
