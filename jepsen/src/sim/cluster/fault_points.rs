@@ -11,7 +11,10 @@ use std::time::Duration;
 use cairn_kv::env::Runtime;
 use cairn_kv::sim::SimRng;
 use cairn_raft::{FaultPoint, Store};
+use futures_util::FutureExt;
+use futures_util::future::select;
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use super::schedule::{ClusterFault, FaultEvent};
 use super::targeted::COMMIT_STEPS;
@@ -19,6 +22,9 @@ use super::world::SimCluster;
 
 /// Long enough for the nemesis to inject a requested fault.
 const NEMESIS_DELAY: Duration = Duration::from_micros(50);
+
+/// How much longer a paused task waits for a merge.
+const MERGE_TIME: Duration = Duration::from_millis(30);
 
 /// What happens while a task is paused at a fault point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,7 +182,9 @@ pub(super) fn attach(world: &Arc<SimCluster>, node: usize, store: &Store) {
             PointFault::MergeShard => {
                 // In its own task, because the paused one may hold a mutex of the store.
                 let layers = world.layers(node);
+                let (done, has_merged) = oneshot::channel::<()>();
                 let merge = async move {
+                    let _done = done;
                     let Some(layers) = layers else { return };
                     let Some(at) = layers.store.descriptor(shard_id).map(|shard| shard.start.clone()) else {
                         return;
@@ -185,6 +193,10 @@ pub(super) fn attach(world: &Arc<SimCluster>, node: usize, store: &Store) {
                     drop(layers.db.merge(&at).await);
                 };
                 env.executor.runtime().spawn("merge", Box::pin(merge));
+                // A merge takes several rounds of Raft, and may itself wait for the paused task.
+                let limit =
+                    env.executor.runtime().sleep(Duration::from_millis(event.duration_ms) + MERGE_TIME);
+                return Some(Box::pin(select(has_merged, limit).map(drop)));
             }
         }
         let pause = match fault {

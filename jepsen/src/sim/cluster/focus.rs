@@ -21,9 +21,13 @@ const REPLICA_STEPS: [FaultPoint; 4] = [
 ];
 
 /// The steps of intent resolution. They take long in production, where large transactions have
-/// millions of rows.
-const RESOLUTION_STEPS: [FaultPoint; 3] =
-    [FaultPoint::LargeCommitDecided, FaultPoint::ResolutionDue, FaultPoint::SpanResolved];
+/// millions of rows and an anchor may be far away.
+const RESOLUTION_STEPS: [FaultPoint; 4] = [
+    FaultPoint::OutcomeQueried,
+    FaultPoint::LargeCommitDecided,
+    FaultPoint::ResolutionDue,
+    FaultPoint::SpanResolved,
+];
 
 /// The subsystem that gets most faults of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,8 +48,9 @@ impl FaultFocus {
     pub(super) fn draw(seed: u64) -> Option<FaultFocus> {
         use FaultFocus::{Delays, Leases, Outages, Replicas, Shards};
         let rng = SimRng::stream(seed, "fault focus");
-        let focus = *rng
-            .choose(&[Shards, Shards, Shards, Leases, Leases, Leases, Outages, Outages, Replicas, Delays]);
+        let focus = *rng.choose(&[
+            Shards, Shards, Shards, Leases, Leases, Leases, Outages, Outages, Replicas, Replicas, Delays,
+        ]);
         (!rng.one_in(6)).then_some(focus)
     }
 
@@ -124,6 +129,11 @@ impl FaultFocus {
                 add(&[200], (600, 900), &outage_at_point);
             }
             FaultFocus::Delays => add(&[50], (5, 40), &|| at_point(&[PointFault::Pause])),
+        }
+        if nodes > 1 && rng.one_in(4) {
+            // A follower lags from the start, while the initial shards are created.
+            let (node, duration_ms) = (1 + rng.below(nodes as u64 - 1) as usize, rng.between(150, 500));
+            events.push(FaultEvent { at_ms: 0, node, fault: Stall(Channel::Raft), duration_ms });
         }
         events
     }

@@ -295,7 +295,11 @@ impl ClusterConfig {
         {
             scenario.features.push(Feature::Readers);
         }
-        let multi_shard = !rng.one_in(5)
+        if let Some(scenario) = &mut base.random_sql {
+            scenario.add_search_features();
+        }
+        // With one shard, an outage hits either all leases or none.
+        let multi_shard = !rng.one_in(if has_outages { 2 } else { 6 })
             || focus == Some(FaultFocus::Shards)
             || base.random_sql.as_ref().is_some_and(|scenario| scenario.has(Feature::Distribution));
         ClusterConfig {

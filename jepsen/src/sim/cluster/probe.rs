@@ -17,6 +17,14 @@ use super::{ClusterConfig, swarm};
 /// A disabled safeguard that is triggered this often has left a loop without an exit.
 const MAX_TRIGGERS: u64 = 100_000;
 
+/// The operations that a workload survives even if they fail often, with the ratios from which a
+/// swarm seed draws. A ratio `n` means 1 failure in `n` calls, and zero means none.
+const FAILURE_RATIOS: [(&str, &[u64]); 3] = [
+    ("handover", &[0, 0, 3]),
+    ("outcome of a vote", &[0, 0, 3, 12]),
+    ("order of intent holders", &[0, 1, 2]),
+];
+
 /// For each safeguard that a run has evaluated, how often it was triggered.
 pub type TriggerCounts = BTreeMap<&'static str, u64>;
 
@@ -33,8 +41,8 @@ pub(super) struct ClusterProbe {
     disabled: Vec<String>,
     /// While faults are injected, 1 in this many operations that may fail does.
     failure_ratio: Option<u64>,
-    /// While faults are injected, every handover is lost.
-    loses_handovers: bool,
+    /// The operations that have a ratio of their own; see [`FAILURE_RATIOS`].
+    own_ratios: BTreeMap<&'static str, u64>,
     has_faults: AtomicBool,
     rng: SimRng,
 }
@@ -56,6 +64,12 @@ impl ClusterProbe {
             // Gateways would restore most of the locks.
             limits.insert("MAX_LOCK_BYTES", 0);
         }
+        let mut own_ratios = BTreeMap::from(FAILURE_RATIOS.map(|(operation, ratios)| {
+            (operation, if config.swarm { *SimRng::stream(config.seed, operation).choose(ratios) } else { 0 })
+        }));
+        if loses_handovers {
+            own_ratios.insert("handover", 1);
+        }
         ClusterProbe {
             model: Mutex::default(),
             triggers: Mutex::default(),
@@ -65,7 +79,7 @@ impl ClusterProbe {
             limits,
             disabled: config.disabled_safeguards.clone(),
             failure_ratio: rng.choose(&[None, None, Some(20), Some(100)]).filter(|_| config.swarm),
-            loses_handovers,
+            own_ratios,
             has_faults: AtomicBool::new(false),
             rng,
         }
@@ -116,11 +130,8 @@ impl Probe for ClusterProbe {
     }
 
     fn should_fail(&self, operation: &'static str) -> bool {
-        let fails = match operation {
-            _ if !self.has_faults.load(Ordering::SeqCst) => false,
-            "handover" => self.loses_handovers,
-            _ => self.failure_ratio.is_some_and(|n| self.rng.one_in(n)),
-        };
+        let ratio = self.own_ratios.get(operation).copied().or(self.failure_ratio).unwrap_or(0);
+        let fails = ratio > 0 && self.has_faults.load(Ordering::SeqCst) && self.rng.one_in(ratio);
         if let Some(trace) = self.trace.get().filter(|_| fails) {
             trace.note("nemesis", || format!("{operation} fails"));
         }

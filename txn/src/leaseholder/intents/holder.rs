@@ -602,6 +602,10 @@ impl IntentHolders {
             changed: Notify::new(),
         });
         self.holders.write().push(Arc::clone(&holder));
+        if cairn_kv::probe::should_fail("order of intent holders") {
+            // Nothing may rely on this order, although it is usually that of the commits.
+            self.holders.write().rotate_right(1);
+        }
         self.count.fetch_add(1, Ordering::SeqCst);
         holder
     }

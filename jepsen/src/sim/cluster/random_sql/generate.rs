@@ -24,7 +24,12 @@ pub const CONTENTS: [&str; 10] = [
 ];
 
 /// The objects that exist only with a feature, and a query for their final contents.
-pub const OPTIONAL_SCHEMAS: [(Feature, &str, &str); 4] = [
+pub const OPTIONAL_SCHEMAS: [(Feature, &str, &str); 5] = [
+    (
+        Feature::ValueIndexes,
+        "CREATE INDEX plain_values ON plain (v); CREATE INDEX parent_values ON parent (v)",
+        "SELECT id, v FROM plain WHERE v >= 0",
+    ),
     (
         Feature::Roles,
         "CREATE ROLE clerk; CREATE ROLE visitor; GRANT ALL ON ALL TABLES IN SCHEMA public TO clerk;
@@ -143,6 +148,12 @@ const QUERIES: &[&str] = &[
     "SELECT id, v FROM <t> WHERE id = <k>",
     "SELECT id, v FROM <t> WHERE <filter>",
 ];
+
+// Each invalidates some of what another transaction has learned, and rarely fails by itself.
+const INTERRUPTIONS: &[&str] = &["DELETE FROM <t> WHERE <filter> | DELETE FROM <t> WHERE id >= <k> \
+     | INSERT INTO <t> (id, v) SELECT g, <k> FROM generate_series(0, <k>) g ON CONFLICT DO NOTHING \
+     | INSERT INTO <t> (id, v) SELECT g, <k> FROM generate_series(<k>, <limit>) g ON CONFLICT DO NOTHING \
+     | UPDATE <t> SET v = v + 1 WHERE <filter>"];
 
 // These operators may spill, run in parallel or be pushed down.
 const ANALYTICS: &[&str] = &[
@@ -264,7 +275,12 @@ pub fn split_points(scenario: &Scenario) -> (Vec<SplitPoint>, Vec<SplitPoint>) {
     let generator = Generator::new(scenario, "split tables");
     let draw = |_| {
         let key = if rng.one_in(2) { 0 } else { rng.below(scenario.keys) as i64 };
-        if rng.one_in(5) {
+        if scenario.has(Feature::ValueIndexes) && rng.one_in(2) {
+            SplitPoint::Index(
+                if generator.table() == "parent" { "parent_values" } else { "plain_values" },
+                key,
+            )
+        } else if rng.one_in(5) {
             SplitPoint::Index(rng.choose::<&str>(&["parent_code_key", "child_parent_idx"]), key)
         } else if scenario.has_hot_table && rng.one_in(2) {
             let table = generator.table();
@@ -343,6 +359,12 @@ impl<'s> Generator<'s> {
             statements.push("FETCH ALL FROM c".into());
         }
         Script { level, is_block, catches_errors, statements }
+    }
+
+    /// Returns a transaction of [`Feature::Interruptions`].
+    pub fn interruption(&self) -> Script {
+        let statements = vec![self.one_of(INTERRUPTIONS)];
+        Script { level: self.level(), is_block: false, catches_errors: false, statements }
     }
 
     /// Returns a transaction that locks no rows.
@@ -439,6 +461,10 @@ impl<'s> Generator<'s> {
             "<pairs>" => list("(<k>, <k>)"),
             "<keys>" => list("<k>"),
             "<table>" => self.table().to_owned(),
+            // A replay would skip no row.
+            "<lock>" if matches!(scenario.concurrency, Concurrency::AnyLevel(_)) && key.is_multiple_of(4) => {
+                "FOR UPDATE SKIP LOCKED".to_owned()
+            }
             "<lock>" => format!(
                 "FOR {}",
                 rng.choose(&["UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE", "UPDATE NOWAIT"])

@@ -15,6 +15,7 @@ use cairn_txn::txn::SerialPosition;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::generate::{CONTENTS, Generator, INSERT_TICKETS, INVARIANTS, OPTIONAL_SCHEMAS, Script};
 use super::scenario::{Feature, Scenario};
@@ -31,6 +32,12 @@ const MAX_IDLE_ATTEMPTS: u32 = 3;
 
 /// Longest pause between two transactions of a session.
 const MAX_THINK_MS: u64 = 20;
+
+/// Longest wait of a transaction for the one that interrupts it, which it may be blocking.
+const MAX_INTERRUPTION_MS: u64 = 20;
+
+/// Longest wait of the interrupting session for a request.
+const MAX_INTERRUPTION_INTERVAL_MS: u64 = 200;
 
 /// Longest interval between two readers on a fast network.
 const MAX_READER_INTERVAL_MS: u64 = 40;
@@ -69,6 +76,9 @@ pub struct RandomSql {
     pub(super) history: Mutex<History>,
     /// All sequence values that clients have seen, also in transactions that rolled back.
     tickets: Mutex<BTreeSet<String>>,
+    /// Notified to request a transaction of [`Feature::Interruptions`], and when that has ended.
+    interrupt: Notify,
+    interrupted: Notify,
 }
 
 /// A transaction in progress.
@@ -94,7 +104,15 @@ enum Unacknowledged {
 
 impl RandomSql {
     pub fn new(scenario: Scenario, world: Arc<SimCluster>, recorder: Arc<Recorder>) -> RandomSql {
-        RandomSql { scenario, world, recorder, history: Mutex::default(), tickets: Mutex::default() }
+        RandomSql {
+            scenario,
+            world,
+            recorder,
+            history: Mutex::default(),
+            tickets: Mutex::default(),
+            interrupt: Notify::new(),
+            interrupted: Notify::new(),
+        }
     }
 
     /// Creates the tables and their initial rows. Call this before injecting faults.
@@ -118,8 +136,18 @@ impl RandomSql {
             world.harness.trace.note("client", || format!("session {session} connects to node {}", node + 1));
             drop(self.execute(&mut connection, session, &generator.settings()).await);
             while !stop.load(Ordering::SeqCst) && !rng.one_in(50) {
-                if !self.run_transaction(&mut connection, session, generator.transaction(), &rng).await {
+                let script = if self.interrupts(session) {
+                    self.interrupted.notify_waiters();
+                    self.wait_for(&self.interrupt, MAX_INTERRUPTION_INTERVAL_MS).await;
+                    generator.interruption()
+                } else {
+                    generator.transaction()
+                };
+                if !self.run_transaction(&mut connection, session, script, &rng).await {
                     break;
+                }
+                if self.interrupts(session) {
+                    continue;
                 }
                 world.sleep(rng.below(MAX_THINK_MS)).await;
                 if let Some(sql) = generator.maintenance() {
@@ -200,6 +228,19 @@ impl RandomSql {
 
     pub fn take_history(&self) -> History {
         std::mem::take(&mut self.history.lock())
+    }
+
+    /// Returns whether `session` is the one that runs [`Feature::Interruptions`].
+    fn interrupts(&self, session: u64) -> bool {
+        self.scenario.has(Feature::Interruptions) && session == self.scenario.sessions()
+    }
+
+    async fn wait_for(&self, event: &Notify, max_ms: u64) {
+        tokio::select! {
+            biased;
+            () = event.notified() => {}
+            () = self.world.sleep(max_ms) => {}
+        }
     }
 
     /// Checks that every node can commit a transaction that locks and writes at most shards.
@@ -346,6 +387,14 @@ impl Transaction<'_> {
             };
             has_written |= writes && is_kept;
             self.has_only_read = !has_written;
+            // What an undone statement has learned is no longer protected by its locks.
+            if self.run.scenario.has(Feature::Interruptions)
+                && self.session < self.run.scenario.sessions()
+                && self.rng.one_in(if is_kept { 6 } else { 2 })
+            {
+                self.run.interrupt.notify_one();
+                self.run.wait_for(&self.run.interrupted, MAX_INTERRUPTION_MS).await;
+            }
         }
         if needs_receipt && has_written && self.receipt.is_none() {
             self.insert_receipt().await?;

@@ -69,6 +69,11 @@ pub enum Feature {
     Distribution,
     /// Read-only transactions arrive at all nodes, however many are still waiting.
     Readers,
+    /// One more session runs a short write between two statements of another, which waits for it.
+    Interruptions,
+    /// The main tables have an index on the column that most statements update. Its entries are
+    /// written without locks, often in shards of their own.
+    ValueIndexes,
     /// Each transaction that writes also inserts a receipt. Other seeds do without, because that
     /// rules out autocommit and most single-shard commits.
     Receipts,
@@ -141,6 +146,21 @@ impl Scenario {
             max_statements: *rng.choose(&[2, 4, 4, 8]),
             template_ratio: *rng.choose(&[1, 3, 5]),
             schema_change_ratio: if focus == Some(SchemaChanges) { 4 } else { *rng.choose(&[10, 30]) },
+        }
+    }
+
+    /// Draws the features that only the general search has.
+    pub fn add_search_features(&mut self) {
+        let rng = SimRng::stream(self.seed, "features of the search");
+        if let Concurrency::Serializable(sessions) | Concurrency::AnyLevel(sessions) = &mut self.concurrency
+            && rng.one_in(2)
+        {
+            // With many sessions, most would only wait for locks.
+            *sessions = (*sessions).min(4) + 1;
+            self.features.push(Feature::Interruptions);
+        }
+        if !self.has(Feature::Distribution) && rng.one_in(2) {
+            self.features.push(Feature::ValueIndexes);
         }
     }
 

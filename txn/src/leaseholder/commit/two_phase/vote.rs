@@ -234,6 +234,9 @@ impl Leaseholder {
                 for command in commands {
                     leaseholder.replicate_with_cleanup(command).await?;
                 }
+                if cairn_kv::probe::should_fail("outcome of a vote") {
+                    return Err(ProposeError::Ambiguous("injected by a simulation".into()));
+                }
                 Ok::<(), ProposeError>(())
             };
             let result = replicated.await;
