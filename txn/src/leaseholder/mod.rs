@@ -152,6 +152,7 @@ pub struct Leaseholder {
     gc_threshold: AtomicU64,
     /// Highest commit timestamp so far, except for those in `last_background_commit`.
     last_foreground_commit: AtomicU64,
+    resolution_queue: intents::resolve::ResolutionQueue,
     /// Highest timestamp of a one-phase commit without a session, such as a job's heartbeat.
     last_background_commit: AtomicU64,
     pub compactions: Mutex<CompactionTracker>,
@@ -241,6 +242,7 @@ impl Leaseholder {
             subscription: SpanSubscription::new(config.subscribed_span.clone()),
             gc_threshold: AtomicU64::new(thresholds.gc.0),
             // Writes from before this lease may still need garbage collection.
+            resolution_queue: Default::default(),
             last_foreground_commit: AtomicU64::new(floor.0),
             last_background_commit: AtomicU64::new(0),
             compactions: Mutex::default(),

@@ -100,6 +100,8 @@ impl Leaseholder {
                 let blocker = ReadBlocker::Commit(earlier, WaitCondition::resolved(first, &end));
                 self.wait_for(blocker, read_ts, wait_policy.cancel).await?;
             }
+        } else {
+            self.note_bulk_change(read_ts);
         }
         let _admitted = self.enter(&self.intent_batches, wait_policy.cancel).await?;
         let (mut written, mut in_flight, mut result) = (0, Vec::new(), Ok(()));

@@ -208,7 +208,7 @@ async fn commit_and_resolve(
             // The commit is durable.
             leaseholder.committers.record(commit_ts, holder.requester.session);
             holder.commit(commit_ts, ignored.to_vec());
-            leaseholder.record_commit(commit_ts);
+            leaseholder.record_background_commit(commit_ts);
             drop(guards);
             respond(Ok(commit_ts));
             leaseholder.delay_resolution().await;

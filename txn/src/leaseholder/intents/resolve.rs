@@ -8,7 +8,13 @@
 //! ([`super::unresolved`]). While other transactions are active, it leaves them most of the time.
 //! While they are committing, it also keeps its commands small, urgent or not, because their
 //! commits queue behind them. Background commits do not count: any running job makes one each
-//! second, and a continuous backup would thus delay the resolution that it waits for.
+//! second, and a continuous backup would thus delay the resolution that it waits for. Neither do
+//! large commits, to which the length of one command matters little.
+//!
+//! Transactions take turns, so the share of resolution does not grow with their number. It stops
+//! altogether during a later bulk update or deletion, which needs the same log and may overwrite
+//! the same rows. Both commits are then resolved side by side, and the first version of such a row
+//! is replaced in the memtable before it reaches a file of `data`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +35,7 @@ use crate::{CancelToken, TxnError};
 const MAX_PAUSE: Duration = Duration::from_millis(50);
 
 /// How resolution shares the log and the CPUs with other work.
+#[derive(PartialEq)]
 struct Pace {
     /// Pieces per command, each of about 500 keys or 64 KiB.
     pieces: usize,
@@ -50,6 +57,23 @@ const WRITER_ACTIVITY_MICROS: u64 = 1_000_000;
 
 /// Delay between attempts while a quorum is unreachable.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A bulk change counts as running for this long after its last intent blocks.
+const BULK_CHANGE_ACTIVITY_NANOS: u64 = 200_000_000;
+
+/// With more transactions that have intents, resolution waits for no turn, because reads and locks
+/// have to check them all.
+const MAX_WAITING_HOLDERS: usize = 32;
+
+/// Orders the resolution commands of a shard that no request waits for.
+#[derive(Default)]
+pub(crate) struct ResolutionQueue {
+    /// Held during a command and the pause after it.
+    turn: tokio::sync::Mutex<()>,
+    /// The snapshot of the last bulk update or deletion, and the monotonic time until which it
+    /// counts as running.
+    bulk_change: Mutex<(Timestamp, u64)>,
+}
 
 impl Leaseholder {
     /// Resolves the intents of `txn_id` in `spans`, which are ascending: as committed at
@@ -79,6 +103,17 @@ impl Leaseholder {
                 && self.wait_for_earlier(holder, &start, &end, commit_ts).await?
             {
                 continue;
+            }
+            let mut turn = None;
+            if let Some(holder) = holder.filter(|holder| !commit_ts.is_zero() && !holder.is_awaited()) {
+                tokio::select! {
+                    biased;
+                    taken = self.wait_for_turn(commit_ts) => turn = taken,
+                    () = holder.resolution_wanted.notified() => continue,
+                }
+                if pace != self.pace(Some(holder), commit_ts) {
+                    continue;
+                }
             }
             // The span may include keys of other shards.
             let parts = self.own_parts(&start, &end).into_iter();
@@ -117,12 +152,38 @@ impl Leaseholder {
                 // may be queued behind this one where no other worker can steal it.
                 None => env.runtime.yield_without_admission().await,
             }
+            drop(turn);
         }
         if let Some(last) = last {
             let effects = Effects { format: EFFECTS_FORMAT, local: vec![last], ..Effects::default() };
             self.propose_until_done(effects).await?;
         }
         Ok(())
+    }
+
+    /// Waits until a commit may resolve a span that no request waits for. Closing a timestamp and
+    /// raising a threshold are such requests, so they bound the delay.
+    async fn wait_for_turn(&self, commit_ts: Timestamp) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        let (env, queue, mut turn) = (self.store.env(), &self.resolution_queue, None);
+        while self.intent_holders.count() <= MAX_WAITING_HOLDERS {
+            let (read_ts, until) = *queue.bulk_change.lock();
+            let nanos = until.saturating_sub(env.clock.monotonic_nanos());
+            if read_ts >= commit_ts && nanos > 0 {
+                turn = None;
+                env.runtime.sleep(Duration::from_nanos(nanos).max(RETRY_INTERVAL)).await;
+            } else if turn.is_some() {
+                break;
+            } else {
+                turn = Some(queue.turn.lock().await);
+            }
+        }
+        turn
+    }
+
+    /// Postpones the resolution of the commits up to `read_ts`, the snapshot of a bulk change.
+    pub(crate) fn note_bulk_change(&self, read_ts: Timestamp) {
+        let until = self.store.env().clock.monotonic_nanos() + BULK_CHANGE_ACTIVITY_NANOS;
+        *self.resolution_queue.bulk_change.lock() = (read_ts, until);
     }
 
     /// Waits for a transaction whose intents in the span must be resolved before those of `holder`,
@@ -168,7 +229,7 @@ impl Leaseholder {
             if !injected!(self.faults, forget_writes) {
                 self.last_writes.record_span(start, end, commit_ts);
             }
-            self.record_commit(commit_ts);
+            self.record_background_commit(commit_ts);
         }
     }
 
