@@ -36,6 +36,9 @@ pub const LOAD_FORMAT: u32 = 2;
 /// this binary can apply.
 pub const BLOCKS_FORMAT: u32 = 3;
 
+/// Keeps [`Effects::superseded_ages`] far below the size limit of a command.
+const MAX_SUPERSEDED_AGES: usize = 1 << 16;
+
 impl BulkLoad {
     /// Appends an entry to a buffer in the format of [`BulkLoad::entries`].
     #[inline]
@@ -97,6 +100,54 @@ impl ThresholdUpdate {
     pub fn thresholds(&self) -> Thresholds {
         let ThresholdUpdate { gc, tombstone, marker, .. } = *self;
         Thresholds { gc: Timestamp(gc), tombstone: Timestamp(tombstone), marker: Timestamp(marker) }
+    }
+}
+
+impl ResolveSpan {
+    /// Returns [`Effects::superseded_ages`] for the deleted index entries in the span, or nothing
+    /// if there are none. The intents of earlier commits in the span must be resolved.
+    pub fn superseded_ages(&self, engine: &dyn Engine) -> Result<Vec<u64>> {
+        let locks = Applier::new(engine).find_txn_locks(&self.start, &self.end, &self.txn()?)?;
+        let mut intents = committed_intents(&locks, Timestamp(self.commit_ts), self.ignored()?)?;
+        intents.retain(|intent| intent.log_entry.is_none());
+        let (mut ages, mut stored) = (Vec::with_capacity(intents.len()), Vec::new());
+        let prefix = ..block::COMMON_PREFIX_LEN;
+        for index in intents.chunk_by(|a, b| a.key.get(prefix) == b.key.get(prefix)) {
+            let deleted = index.iter().enumerate().filter(|(_, intent)| intent.value.is_none());
+            let (positions, keys): (Vec<usize>, Vec<Bytes>) =
+                deleted.map(|(at, intent)| (ages.len() + at, intent.key.clone())).unzip();
+            ages.resize(ages.len() + index.len(), 0);
+            let (Some(first), Some(last)) = (keys.first(), keys.last()) else { continue };
+            let mut data =
+                AscendingReader::new(engine, Cf::Data, first, last).expecting(&keys).for_uncached_keys();
+            for (position, key) in positions.into_iter().zip(&keys) {
+                if !data.get(key, &mut stored)? {
+                    continue;
+                }
+                let header = version::header(key, &stored)?;
+                if stored.len() > version::HEADER_LEN {
+                    // This index has values, which are cheaper to read again than to replicate.
+                    break;
+                }
+                if !header.tombstone {
+                    ages[position] = self.commit_ts.saturating_sub(header.ts.0);
+                }
+            }
+        }
+        let is_useful = ages.len() <= MAX_SUPERSEDED_AGES && ages.iter().any(|age| *age > 0);
+        Ok(if is_useful { ages } else { Vec::new() })
+    }
+
+    fn txn(&self) -> Result<TxnId> {
+        TxnId::try_from(&self.txn_id[..])
+            .map_err(|_| Error::Corruption("effects: transaction id is not 16 bytes long".into()))
+    }
+
+    fn ignored(&self) -> Result<&[[u32; 2]]> {
+        match self.ignored_seqs.as_chunks::<2>() {
+            (ignored, []) => Ok(ignored),
+            _ => Err(Error::Corruption("effects: odd number of ignored sequence bounds".into())),
+        }
     }
 }
 
@@ -291,7 +342,7 @@ impl<'a> Applier<'a> {
         for span in &effects.resolves {
             self.earlier_ops = self.batch.ops.len();
             self.index_earlier_ops();
-            self.resolve(span)?;
+            self.resolve(span, &effects.superseded_ages)?;
         }
         for write in &effects.local {
             match &write.value {
@@ -446,16 +497,11 @@ impl<'a> Applier<'a> {
         self.cleared[first..].iter().any(|(start, end)| in_span(key, start, end))
     }
 
-    fn resolve(&mut self, span: &ResolveSpan) -> Result<()> {
-        let txn_id = TxnId::try_from(&span.txn_id[..])
-            .map_err(|_| Error::Corruption("effects: transaction id is not 16 bytes long".into()))?;
-        let (ignored, odd) = span.ignored_seqs.as_chunks::<2>();
-        if !odd.is_empty() {
-            return Err(Error::Corruption("effects: odd number of ignored sequence bounds".into()));
-        }
+    fn resolve(&mut self, span: &ResolveSpan, ages: &[u64]) -> Result<()> {
+        let (txn_id, ignored) = (span.txn()?, span.ignored()?);
         let locks = self.find_txn_locks(&span.start, &span.end, &txn_id)?;
         if span.commit_ts != 0 {
-            self.commit_intents(&locks, Timestamp(span.commit_ts), ignored)?;
+            self.commit_intents(&locks, Timestamp(span.commit_ts), ignored, ages)?;
         }
         // Remove a run of adjacent locks with one range deletion, so that memtables and compactions
         // need not carry a tombstone per lock. The result is the same. Large locks, such as intent
@@ -481,6 +527,7 @@ impl<'a> Applier<'a> {
         locks: &[LockEntry],
         commit_ts: Timestamp,
         ignored: &[[u32; 2]],
+        ages: &[u64],
     ) -> Result<()> {
         let mut intents = committed_intents(locks, commit_ts, ignored)?;
         intents.retain(|intent| {
@@ -503,15 +550,26 @@ impl<'a> Applier<'a> {
         if self.ingest_intents(&intents, commit_ts)? {
             return Ok(());
         }
-        let existing: Vec<Bytes> =
-            intents.iter().filter(|intent| !intent.fresh).map(|intent| intent.key.clone()).collect();
+        // Another command may have resolved some of the keys since the proposer read them.
+        let age = |position: usize| if ages.len() == intents.len() { ages[position] } else { 0 };
+        let unknown = intents.iter().enumerate().filter(|(at, intent)| !intent.fresh && age(*at) == 0);
+        let existing: Vec<Bytes> = unknown.map(|(_, intent)| intent.key.clone()).collect();
         let mut data = AscendingReader::new(self.engine, Cf::Data, &first.key, &last.key)
             .expecting(&existing)
             .for_uncached_keys();
         let (mut written, mut versions) = (Vec::with_capacity(intents.len()), Vec::new());
         let before = self.batch.ops.len();
-        for CommittedIntent { key, value, fresh, .. } in &intents {
-            let newest = if *fresh { VersionLookup::Absent } else { VersionLookup::Ascending(&mut data) };
+        for (position, CommittedIntent { key, value, fresh, .. }) in intents.iter().enumerate() {
+            let supplied;
+            let newest = match age(position) {
+                _ if *fresh => VersionLookup::Absent,
+                0 => VersionLookup::Ascending(&mut data),
+                age => {
+                    supplied =
+                        SupersededVersion { ts: commit_ts.0.wrapping_sub(age), value: Some(Bytes::new()) };
+                    VersionLookup::Supplied(&supplied)
+                }
+            };
             self.supersede(key, commit_ts, newest)?;
             version::put(&mut versions, commit_ts, value.as_deref());
             written.push((key.clone(), versions.len()));

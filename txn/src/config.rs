@@ -296,6 +296,10 @@ pub struct TestingKnobs {
     pub forget_vote: bool,
     /// Writes intent blocks without looking for earlier intents on their keys.
     pub blocks_ignore_intents: bool,
+    /// Continues a pipeline of intent blocks after a command that has failed its checks.
+    pub skip_rejected_blocks: bool,
+    /// Gives the replicas the versions of other keys when it resolves deleted index entries.
+    pub misplaced_superseded_ages: bool,
     /// Reads row groups from the column cache without merging their changed rows.
     pub unmerged_row_groups: bool,
     /// Loses every handover, as the failure of a leaseholder does. This is no bug.

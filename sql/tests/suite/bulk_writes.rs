@@ -131,3 +131,49 @@ fn blocks_find_duplicates_among_intents() {
 fn blocks_that_ignore_intents_are_detected() {
     find_duplicates(TestingKnobs { blocks_ignore_intents: true, ..TestingKnobs::default() });
 }
+
+fn find_duplicate_in_pipeline(faults: TestingKnobs) {
+    with_table(faults, async |_, client| {
+        client.sql("INSERT INTO t VALUES (350, 0, 0, '')").await;
+        let statement = "INSERT INTO t SELECT g, g, g, repeat('x', 1500) FROM generate_series(1, 400) g";
+        let error = client.run(statement).await.expect_err("duplicate was accepted");
+        assert_eq!(error.state(), SqlState::UNIQUE_VIOLATION);
+    });
+}
+
+#[test]
+fn pipeline_stops_at_a_duplicate() {
+    find_duplicate_in_pipeline(TestingKnobs::default());
+}
+
+#[test]
+#[should_panic(expected = "duplicate was accepted")]
+fn pipeline_that_skips_a_command_is_detected() {
+    find_duplicate_in_pipeline(TestingKnobs { skip_rejected_blocks: true, ..TestingKnobs::default() });
+}
+
+fn read_replaced_entries(faults: TestingKnobs) {
+    with_table(faults, async |node, client| {
+        let (mut old, query) = (Client::new(node, 2), "SELECT count(*), sum(n) FROM t WHERE n > 0");
+        client.sql(&insert(1, 40)).await;
+        old.sql("BEGIN ISOLATION LEVEL REPEATABLE READ; SET enable_seqscan = off").await;
+        assert_eq!(old.sql(query).await, ["40|820"]);
+        for statement in [&*insert(41, 80), "DELETE FROM t", &*insert(21, 60), "SELECT pg_sleep(3)"] {
+            client.sql(statement).await;
+        }
+        assert_eq!(count_locks(node, Strength::Block), 0);
+        assert_eq!(old.sql(query).await, ["40|820"]);
+        assert_eq!(client.sql(query).await, ["40|1620"]);
+    });
+}
+
+#[test]
+fn deleted_index_entries_keep_their_history() {
+    read_replaced_entries(TestingKnobs::default());
+}
+
+#[test]
+#[should_panic(expected = "superseded version is not the newest")]
+fn misplaced_superseded_ages_are_detected() {
+    read_replaced_entries(TestingKnobs { misplaced_superseded_ages: true, ..TestingKnobs::default() });
+}

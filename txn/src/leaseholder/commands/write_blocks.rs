@@ -24,6 +24,7 @@
 //! and none follows one that fails a check.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_kv::effects::{BLOCKS_FORMAT, Effects, RawWrite};
@@ -110,10 +111,17 @@ impl Leaseholder {
             let (latch, fresh) = match self.check_blocks(WriteBlocksArgs { rows, ..request }).await {
                 Ok(Some(checked)) => checked,
                 Err(error) if written == 0 => return Err(error),
+                _ if written > 0 && injected!(self.faults, skip_rejected_blocks) => {
+                    written += rows.len();
+                    continue;
+                }
                 // The next request begins with these rows.
                 Ok(None) | Err(_) => break,
             };
             written += rows.len();
+            holder
+                .has_bulk_deletions
+                .fetch_or(rows.iter().any(|(_, value)| value.is_none()), Ordering::Relaxed);
             let is_first = holder.will_write_blocks(&blocks);
             match self.prepare_proposal(holder, blocks, (fresh, is_first), latch, wait_policy).await {
                 Err(error) => result = Err(error),

@@ -151,7 +151,8 @@ pub(crate) fn split_into_commands<T: Message>(all: Vec<T>) -> Vec<Vec<T>> {
 /// Adds effects on other keys to `all`. Destructures every field, so that a field added later
 /// cannot be missed.
 fn merge_effects(all: &mut Effects, more: Effects) {
-    let Effects { format, writes, locks, resolves, local, thresholds, clears, loads } = more;
+    let Effects { format, writes, locks, resolves, local, thresholds, clears, loads, superseded_ages: _ } =
+        more;
     let is_by_key = resolves.is_empty() && thresholds.is_none() && clears.is_empty() && loads.is_empty();
     assert!(is_by_key && format == all.format, "only per-key effects can be merged");
     all.writes.extend(writes);

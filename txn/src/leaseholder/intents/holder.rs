@@ -105,6 +105,8 @@ pub struct IntentHolder {
     ignored: OnceLock<Vec<(SeqNum, SeqNum)>>,
     /// The keys that it has written, or has proposed to write.
     written: Mutex<WrittenKeys>,
+    /// Whether its blocks delete keys, as far as this leaseholder knows.
+    pub(crate) has_bulk_deletions: AtomicBool,
     /// Whether a task has claimed the right to commit or abort it.
     ending: AtomicBool,
     /// Whether its commit was proposed with an outcome that stays unknown until the node restarts.
@@ -595,6 +597,7 @@ impl IntentHolders {
             fingerprints: RwLock::default(),
             ignored: OnceLock::new(),
             written: Mutex::default(),
+            has_bulk_deletions: AtomicBool::new(false),
             ending: AtomicBool::new(false),
             lost: AtomicBool::new(false),
             unresolved: Mutex::default(),

@@ -17,6 +17,7 @@
 //! is replaced in the memtable before it reaches a file of `data`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -124,9 +125,11 @@ impl Leaseholder {
                 commit_ts: commit_ts.0,
                 ignored_seqs: ignored_seqs.to_vec(),
             });
+            let resolves: Vec<ResolveSpan> = parts.collect();
             let effects = Effects {
                 format: EFFECTS_FORMAT,
-                resolves: parts.collect(),
+                superseded_ages: self.superseded_ages(holder, &resolves),
+                resolves,
                 local: if is_last { last.take().into_iter().collect() } else { Vec::new() },
                 ..Effects::default()
             };
@@ -159,6 +162,21 @@ impl Leaseholder {
             self.propose_until_done(effects).await?;
         }
         Ok(())
+    }
+
+    /// Looks up deleted index entries once, so that the replicas need not each do so during apply.
+    fn superseded_ages(&self, holder: Option<&IntentHolder>, spans: &[ResolveSpan]) -> Vec<u64> {
+        let (Some(holder), [span]) = (holder, spans) else { return Vec::new() };
+        if span.commit_ts == 0 || !holder.has_bulk_deletions.load(Ordering::Relaxed) || self.store.is_alone()
+        {
+            return Vec::new();
+        }
+        // Apply repeats a read that has failed, and reports the error.
+        let mut ages = span.superseded_ages(self.engine()).unwrap_or_default();
+        if injected!(self.faults, misplaced_superseded_ages) {
+            ages.reverse();
+        }
+        ages
     }
 
     /// Waits until a commit may resolve a span that no request waits for. Closing a timestamp and
