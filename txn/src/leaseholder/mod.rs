@@ -152,9 +152,9 @@ pub struct Leaseholder {
     gc_threshold: AtomicU64,
     /// Highest commit timestamp so far, except for those in `last_background_commit`.
     last_foreground_commit: AtomicU64,
-    resolution_queue: intents::resolve::ResolutionQueue,
-    /// Highest timestamp of a one-phase commit without a session, such as a job's heartbeat.
+    /// Highest timestamp of a large commit, or of one without a session, such as a job's heartbeat.
     last_background_commit: AtomicU64,
+    resolution_queue: intents::resolve::ResolutionQueue,
     pub compactions: Mutex<CompactionTracker>,
     /// Remote gateways and their transactions.
     pub gateways: GatewayRegistry,

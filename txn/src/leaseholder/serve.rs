@@ -978,6 +978,7 @@ impl Leaseholder {
         }
         let holder = ctx.txn.holder_or_register(|| self.intent_holders.register(identity, requester));
         if request.in_blocks {
+            let is_new = request.writes.iter().all(|write| write.is_new);
             let ((rows, seq), absent, wait_policy) =
                 (decode_block_rows(request.writes)?, request.absent, ctx.wait_policy);
             let request = WriteBlocksArgs {
@@ -987,6 +988,7 @@ impl Leaseholder {
                 rows: &rows,
                 seq,
                 absent,
+                is_new,
                 wait_policy,
             };
             return Ok(if self.write_blocks(request).await? == rows.len() {

@@ -192,7 +192,7 @@ impl InsertBuffer {
         let written = match &mut self.loader {
             _ if should_buffer => insert_buffered(txn, writer, &sorted).await,
             Some(loader) => loader.write(txn, &sorted, writer.has_unique_keys()).await,
-            None => insert_in_batches(txn, &sorted).await,
+            None => insert_in_batches(txn, writer, &sorted).await,
         };
         match written {
             // No other transaction has seen the rows of a private table.
@@ -233,10 +233,33 @@ fn find_row(
 }
 
 /// Calls [`Txn::insert_new`] with a bounded number of entries at a time.
-async fn insert_in_batches(txn: &mut Txn, sorted: &SortedEntries) -> std::result::Result<(), TxnError> {
-    let mut writes = sorted.writes().into_iter();
-    while !writes.as_slice().is_empty() {
-        txn.insert_new(writes.by_ref().take(2 * tunable!(MAX_ENTRIES)).collect()).await?;
+async fn insert_in_batches(
+    txn: &mut Txn,
+    writer: &TableWriter,
+    sorted: &SortedEntries,
+) -> std::result::Result<(), TxnError> {
+    // Such an entry exists only together with its row. In a distributed table the two kinds
+    // alternate in each bucket, and separating them would cost too many requests.
+    let (indexes, is_distributed) = (&writer.layout.indexes, writer.layout.primary().bucket_key.is_some());
+    let is_dependent = |entry: &BatchEntry| {
+        let index = entry.index();
+        index > 0 && !indexes[index].unique && !writer.table.indexes[index].is_incomplete && !is_distributed
+    };
+    let (mut rest, mut writes) = (sorted.entries(), sorted.writes().into_iter());
+    while let Some(first) = rest.first() {
+        let kind = is_dependent(first);
+        let count = rest
+            .iter()
+            .take(2 * tunable!(MAX_ENTRIES))
+            .take_while(|entry| is_dependent(entry) == kind)
+            .count();
+        let batch: Vec<(Bytes, Bytes)> = writes.by_ref().take(count).collect();
+        if kind {
+            txn.insert_dependent_keys(batch).await?;
+        } else {
+            txn.insert_new(batch).await?;
+        }
+        rest = &rest[count..];
     }
     Ok(())
 }

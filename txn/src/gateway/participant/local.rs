@@ -420,6 +420,7 @@ impl LocalParticipant {
             rows,
             seq: conditions.write_seq,
             absent: conditions.absent,
+            is_new: conditions.is_new,
             wait_policy: ctx.wait_policy(),
         };
         self.leaseholder.write_blocks(request).await.map_err(|error| self.as_repeatable(error))

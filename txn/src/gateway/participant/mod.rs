@@ -174,6 +174,8 @@ pub(crate) struct IntentConditions {
     pub(crate) read_ts: Timestamp,
     /// Whether the keys must not exist.
     pub(crate) absent: bool,
+    /// Whether the caller guarantees that.
+    pub(crate) is_new: bool,
     /// The sequence number of these writes.
     pub(crate) write_seq: SeqNum,
 }

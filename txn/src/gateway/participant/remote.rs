@@ -691,7 +691,7 @@ impl RemoteParticipant {
                 value: value.clone(),
                 log_entry: None,
             }],
-            is_new: false,
+            is_new: conditions.is_new,
         };
         let writes = rows.iter().map(write).collect();
         let request =

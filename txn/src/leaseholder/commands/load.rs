@@ -88,7 +88,8 @@ impl Leaseholder {
         // No latch blocks readers, so record the write before it becomes visible.
         for first in &firsts {
             self.compactions.lock().note_load(self, first, ts)?;
-            self.last_writes.record(first, ts);
+            // The other keys have the same prefix.
+            self.last_writes.record_span(first, first, ts);
         }
         self.propose(lease, effects, None, &CancelToken::default()).await?;
         self.record_commit(ts);

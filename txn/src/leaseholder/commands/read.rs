@@ -22,7 +22,7 @@ use cairn_kv::version::{in_span, physical_end};
 use cairn_raft::injected;
 
 use crate::leaseholder::concurrency::admit::next_key;
-use crate::leaseholder::intents::holder::IntentHolder;
+use crate::leaseholder::intents::holder::{BlockFingerprints, IntentHolder};
 use crate::leaseholder::{Leaseholder, OwnWrites, gc};
 use crate::state::buffer::BufferedValue;
 use crate::state::key_hash::{KeyHash, SlotVersion};
@@ -75,11 +75,13 @@ pub struct BlockReader<'a> {
     holder: &'a Arc<IntentHolder>,
     /// The block that covers the previous key, and its rows after that key.
     current: Option<(Block, Rows)>,
+    /// Those of a block that covers an earlier key.
+    fingerprints: Option<Arc<BlockFingerprints>>,
 }
 
 impl<'a> BlockReader<'a> {
     pub fn new(holder: &'a Arc<IntentHolder>) -> BlockReader<'a> {
-        BlockReader { holder, current: None }
+        BlockReader { holder, current: None, fingerprints: None }
     }
 
     /// Returns the value of `key` in an unresolved block, and its sequence number.
@@ -89,10 +91,17 @@ impl<'a> BlockReader<'a> {
         key: &[u8],
     ) -> Result<Option<(SeqNum, BufferedValue)>, TxnError> {
         if self.current.as_ref().is_none_or(|(block, _)| &block.last[..] < key) {
-            let first = self.holder.block_containing(key);
-            let Some(first) = first.filter(|first| self.holder.may_be_in_block(first, key)) else {
+            if self.fingerprints.as_ref().is_none_or(|block| &block.last[..] < key) {
+                self.fingerprints = self.holder.fingerprints_around(key);
+            }
+            if self.fingerprints.as_ref().is_some_and(|block| !block.may_contain(key)) {
                 return Ok(None);
-            };
+            }
+            let Some(first) = self.holder.block_containing(key) else { return Ok(None) };
+            // Missing a block that has been resolved would cost an iterator.
+            if !self.holder.unresolved.lock().overlaps(&first, &next_key(key)) {
+                return Ok(None);
+            }
             let found = block::read_covering_block(engine, &self.holder.identity.txn_id, &first, key)?;
             self.current = found.map(|block| (block.clone(), block.rows()));
         }

@@ -171,33 +171,39 @@ impl Leaseholder {
     }
 
     /// Finds the source of each admitted key, and returns the keys that have no committed intent.
-    /// Ascending keys share the reads of intent blocks.
+    /// It visits them in ascending order, so that they share the reads of intent blocks.
     fn read_unresolved(
         &self,
         keys: &[Bytes],
         ts: Timestamp,
         sources: &mut Vec<ValueSource>,
     ) -> Result<Vec<Bytes>, TxnError> {
-        let mut others = Vec::new();
-        for run in keys.chunk_by(|a, b| a < b) {
-            let mut intents: Vec<Option<ValueSource>> = vec![None; run.len()];
-            let commits = self.intent_holders.commits(&run[0], &next_key(&run[run.len() - 1]), ts);
+        let mut order: Vec<usize> = (0..keys.len()).collect();
+        order.sort_unstable_by_key(|position| &keys[*position]);
+        let mut intents: Vec<Option<ValueSource>> = vec![None; keys.len()];
+        for run in order.chunk_by(|a, b| keys[*a] < keys[*b]) {
+            let commits =
+                self.intent_holders.commits(&keys[run[0]], &next_key(&keys[run[run.len() - 1]]), ts);
             // Finish with a later commit before reading any block of an earlier one. If the later
             // intent on a key has been resolved, the earlier one is then gone too.
             for (commit_ts, holder) in commits.iter().rev() {
                 let mut blocks = BlockReader::new(holder);
-                for (key, intent) in run.iter().zip(&mut intents).filter(|(_, intent)| intent.is_none()) {
-                    let written = self.visible_intent_with(holder.as_versions(), key, &mut blocks)?;
-                    *intent =
-                        written.map(|written| ValueSource::Intent(written.value().cloned(), *commit_ts));
+                for &position in run {
+                    if intents[position].is_none()
+                        && let Some(written) =
+                            self.visible_intent_with(holder.as_versions(), &keys[position], &mut blocks)?
+                    {
+                        intents[position] = Some(ValueSource::Intent(written.value().cloned(), *commit_ts));
+                    }
                 }
             }
-            for (key, intent) in run.iter().zip(intents) {
-                sources.push(intent.unwrap_or_else(|| {
-                    others.push(key.clone());
-                    ValueSource::Version(others.len() - 1)
-                }));
-            }
+        }
+        let mut others = Vec::new();
+        for (key, intent) in keys.iter().zip(intents) {
+            sources.push(intent.unwrap_or_else(|| {
+                others.push(key.clone());
+                ValueSource::Version(others.len() - 1)
+            }));
         }
         Ok(others)
     }

@@ -10,10 +10,12 @@
 //!   transactions that the snapshot includes. Their intents are resolved first
 //!   ([`crate::leaseholder::commit::with_intents`]).
 //! - Updated rows are unchanged since the snapshot, and inserted rows are absent. One pass over the
-//!   span shows that, or else the write fails. Updates skip the pass if nothing was committed to
-//!   the table after the snapshot ([`crate::leaseholder::concurrency::last_write`]).
+//!   span shows that, or else the write fails. Updates skip the keys that have certainly not been
+//!   written after the snapshot ([`crate::leaseholder::concurrency::last_write`]).
 //! - The transaction itself has no block in the span, and no intent on any of the keys. For an
 //!   insert, neither have those committed transactions.
+//!
+//! The non-unique index entries of new rows are absent if those rows are, and are not looked up.
 //!
 //! If another check fails, the rows get individual intents, which is only slower. That also happens
 //! to a resent request of which an earlier leaseholder has written some blocks. Those keys then
@@ -76,6 +78,8 @@ pub struct WriteBlocksArgs<'a> {
     pub seq: SeqNum,
     /// Whether the keys must not exist.
     pub absent: bool,
+    /// Whether the caller guarantees that, as for [`crate::Txn::put_new`].
+    pub is_new: bool,
     pub wait_policy: WaitPolicy<'a>,
 }
 
@@ -182,7 +186,8 @@ impl Leaseholder {
         self: &Arc<Leaseholder>,
         request: WriteBlocksArgs<'_>,
     ) -> Result<Option<(LatchGuard, bool)>, TxnError> {
-        let WriteBlocksArgs { holder, isolation, read_ts, rows, absent, wait_policy, .. } = request;
+        let WriteBlocksArgs { holder, isolation, read_ts, rows, is_new, wait_policy, .. } = request;
+        let absent = request.absent && !is_new;
         let (first, last) = (&rows[0].0, &rows[rows.len() - 1].0);
         let end = next_key(last);
         unless_canceled(wait_policy.cancel, self.wait_for_write_capacity()).await??;
@@ -197,6 +202,12 @@ impl Leaseholder {
         let is_unchanged = isolation != Isolation::RepeatableRead
             || injected!(self.faults, no_validation)
             || writers.is_empty() && self.last_writes.is_unwritten(first, &end, read_ts);
+        let may_have_changed =
+            |key: &&Bytes| !writers.is_empty() || !self.last_writes.is_key_unwritten(key, read_ts);
+        let unverified: Vec<Bytes> = match is_unchanged {
+            true => Vec::new(),
+            false => rows.iter().map(|(key, _)| key).filter(may_have_changed).cloned().collect(),
+        };
         if self.locks.is_any_held_by_other(holder.requester.owner, first, last) {
             return Ok(None);
         }
@@ -209,10 +220,11 @@ impl Leaseholder {
         {
             return Ok(None);
         }
-        if !is_unchanged && let Some(key) = find_changed(self.engine(), rows, read_ts)? {
+        if let Some(key) = find_changed(self.engine(), &unverified, read_ts)? {
             return Err(self.with_other_session(concurrent_update(key)));
         }
-        let mut fresh = false;
+        let mut fresh =
+            is_new && !injected!(self.faults, no_validation) && !injected!(self.faults, no_bulk_unique_check);
         if absent {
             let found = find_duplicate(self.engine(), rows)?;
             if let (Some(duplicate), false) = (found.duplicate, injected!(self.faults, no_bulk_unique_check))
@@ -326,14 +338,13 @@ fn may_share_key(engine: &dyn Engine, rows: &[Row], writers: &[Arc<IntentHolder>
 /// Returns the first key that has a version above `read_ts`.
 fn find_changed<'r>(
     engine: &dyn Engine,
-    rows: &'r [Row],
+    keys: &'r [Bytes],
     read_ts: Timestamp,
 ) -> Result<Option<&'r Bytes>, TxnError> {
-    let (Some((first, _)), Some((last, _))) = (rows.first(), rows.last()) else { return Ok(None) };
-    let keys: Vec<Bytes> = rows.iter().map(|(key, _)| key.clone()).collect();
+    let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return Ok(None) };
     let (mut data, mut value) =
-        (AscendingReader::new(engine, Cf::Data, first, last).expecting(&keys), Vec::new());
-    for (key, _) in rows {
+        (AscendingReader::new(engine, Cf::Data, first, last).expecting(keys), Vec::new());
+    for key in keys {
         let newest = data.get(key, &mut value)?.then_some(&value[..]);
         if mvcc::is_newer(engine, key, newest, read_ts)? {
             return Ok(Some(key));

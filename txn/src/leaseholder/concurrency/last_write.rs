@@ -10,6 +10,9 @@
 //!
 //! Prefixes with the same hash share an entry. That is conservative: a false positive only costs a
 //! scan of the engine.
+//!
+//! The same is tracked by the hash of the whole key, so that a bulk update beside other writers
+//! reads only a few of its rows again.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -23,11 +26,18 @@ pub const INDEX_PREFIX_LEN: usize = 5;
 /// log₂ of the number of buckets (32 KiB in total).
 const BUCKET_BITS: u32 = 12;
 
+/// log₂ of the number of entries for whole keys (128 KiB in total).
+const KEY_BITS: u32 = 14;
+
 /// The newest commit timestamp for each key prefix.
 pub struct LastWrites {
     buckets: Box<[AtomicU64]>,
     /// The newest commit that may have written under any prefix.
     anywhere: AtomicU64,
+    /// By the hash of the whole key.
+    keys: Box<[AtomicU64]>,
+    /// The newest commit that `keys` does not reflect.
+    any_span: AtomicU64,
 }
 
 impl LastWrites {
@@ -36,12 +46,15 @@ impl LastWrites {
         LastWrites {
             buckets: (0..1 << BUCKET_BITS).map(|_| AtomicU64::new(0)).collect(),
             anywhere: AtomicU64::new(floor.0),
+            keys: (0..1 << KEY_BITS).map(|_| AtomicU64::new(0)).collect(),
+            any_span: AtomicU64::new(floor.0),
         }
     }
 
     /// Records a write of `key` at `ts`.
     #[inline]
     pub fn record(&self, key: &[u8], ts: Timestamp) {
+        raise(self.of_key(key), ts);
         match key.get(..INDEX_PREFIX_LEN) {
             Some(prefix) => raise(&self.buckets[bucket(prefix)], ts),
             None => raise(&self.anywhere, ts),
@@ -50,6 +63,7 @@ impl LastWrites {
 
     /// Records writes in `[start, end)` at `ts`.
     pub fn record_span(&self, start: &[u8], end: &[u8], ts: Timestamp) {
+        raise(&self.any_span, ts);
         match common_prefix(start, end) {
             Some(prefix) => raise(&self.buckets[bucket(prefix)], ts),
             None => raise(&self.anywhere, ts),
@@ -63,6 +77,15 @@ impl LastWrites {
             let newest = [&self.anywhere, &self.buckets[bucket(prefix)]].map(|ts| ts.load(Ordering::SeqCst));
             newest.iter().all(|ts| *ts <= after.0)
         })
+    }
+
+    /// Like [`LastWrites::is_unwritten`], for one key.
+    pub fn is_key_unwritten(&self, key: &[u8], after: Timestamp) -> bool {
+        [&self.any_span, self.of_key(key)].iter().all(|ts| ts.load(Ordering::SeqCst) <= after.0)
+    }
+
+    fn of_key(&self, key: &[u8]) -> &AtomicU64 {
+        &self.keys[(KeyHash::of(key).0 >> (64 - KEY_BITS)) as usize]
     }
 }
 

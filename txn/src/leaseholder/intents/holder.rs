@@ -56,7 +56,7 @@ pub(crate) const SAMPLE_KEYS: usize = 512;
 pub(crate) const SAMPLE_BYTES: usize = 64 << 10;
 
 /// The number of blocks whose fingerprints a transaction keeps, at up to 2 KiB each.
-const MAX_FINGERPRINTED_BLOCKS: usize = 256;
+const MAX_FINGERPRINTED_BLOCKS: usize = 2048;
 
 /// The state of a transaction with intents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ pub struct IntentHolder {
     blocks: RwLock<BTreeMap<Bytes, Bytes>>,
     /// The sorted fingerprints of the keys in some blocks, by first key. A block of scattered keys
     /// covers many others, and each lookup of one would have to read it.
-    fingerprints: RwLock<BTreeMap<Bytes, Box<[u32]>>>,
+    fingerprints: RwLock<BTreeMap<Bytes, Arc<BlockFingerprints>>>,
     /// Inclusive ranges of rolled-back sequence numbers. Set at commit.
     ignored: OnceLock<Vec<(SeqNum, SeqNum)>>,
     /// The keys that it has written, or has proposed to write.
@@ -116,6 +116,19 @@ pub struct IntentHolder {
     /// Notified when a request starts waiting for the resolution of some intents.
     pub(crate) resolution_wanted: Notify,
     changed: Notify,
+}
+
+/// A filter on the keys of one block.
+pub(crate) struct BlockFingerprints {
+    /// The block's last key.
+    pub(crate) last: Bytes,
+    sorted: Box<[u32]>,
+}
+
+impl BlockFingerprints {
+    pub(crate) fn may_contain(&self, key: &[u8]) -> bool {
+        self.sorted.binary_search(&fingerprint(key)).is_ok()
+    }
 }
 
 /// A summary of the keys that will have to be resolved.
@@ -314,10 +327,13 @@ impl IntentHolder {
             if fingerprints.len() < tunable!(MAX_FINGERPRINTED_BLOCKS)
                 || fingerprints.contains_key(&packed.first)
             {
-                let keys = packed.block.rows().map(|row| row.expect("the block was just packed").0);
-                let mut sorted: Box<[u32]> = keys.map(|key| fingerprint(&key)).collect();
+                let (mut rows, entries) = (packed.block.rows(), &packed.block.entries);
+                let keys = std::iter::from_fn(|| rows.next_offsets())
+                    .map(|row| row.expect("the block was just packed").0);
+                let mut sorted: Box<[u32]> = keys.map(|key| fingerprint(&entries[key])).collect();
                 sorted.sort_unstable();
-                fingerprints.insert(detach(&packed.first), sorted);
+                let last = detach(&packed.block.last);
+                fingerprints.insert(detach(&packed.first), Arc::new(BlockFingerprints { last, sorted }));
             }
         }
         let bounds = blocks.iter().map(|packed| (detach(&packed.first), detach(&packed.block.last)));
@@ -361,12 +377,12 @@ impl IntentHolder {
         (&last[..] >= key).then(|| first.clone())
     }
 
-    /// Returns false if the block that starts at `first` certainly lacks `key`.
-    pub(crate) fn may_be_in_block(&self, first: &[u8], key: &[u8]) -> bool {
-        self.fingerprints
-            .read()
-            .get(first)
-            .is_none_or(|sorted| sorted.binary_search(&fingerprint(key)).is_ok())
+    /// Returns the fingerprints of the block whose bounds contain `key`, if it has them.
+    pub(crate) fn fingerprints_around(&self, key: &[u8]) -> Option<Arc<BlockFingerprints>> {
+        let upto = (std::ops::Bound::Unbounded, std::ops::Bound::Included(key));
+        let fingerprints = self.fingerprints.read();
+        let (_, found) = fingerprints.range::<[u8], _>(upto).next_back()?;
+        (&found.last[..] >= key).then(|| Arc::clone(found))
     }
 
     /// Determines the true end of the block that contains `key`, if it was assumed to extend to the

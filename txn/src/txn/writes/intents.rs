@@ -63,6 +63,8 @@ pub(super) enum Precondition {
     AsObserved,
     /// None of the keys exists.
     Absent,
+    /// The same, but it need not be checked.
+    KnownAbsent,
     /// None of the keys has changed since the snapshot.
     Unchanged,
 }
@@ -203,11 +205,26 @@ impl Txn {
     /// savepoint.
     #[boxed]
     pub async fn insert_new(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<(), TxnError> {
+        self.insert_bulk(rows, Precondition::Absent).await
+    }
+
+    /// Like [`Txn::insert_new`], but may skip the check. The keys must exist only together with
+    /// rows that the statement inserts, as for [`Txn::put_new`].
+    pub async fn insert_dependent_keys(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<(), TxnError> {
+        self.insert_bulk(rows, Precondition::KnownAbsent).await
+    }
+
+    #[boxed]
+    async fn insert_bulk(
+        &mut self,
+        rows: Vec<(Bytes, Bytes)>,
+        condition: Precondition,
+    ) -> Result<(), TxnError> {
         // A new sequence number distinguishes these rows from earlier ones of the same statement
         // ([`IntentConditions::previous_seq`]).
         self.writes.seq = self.writes.seq.checked_add(1).expect("write sequence number overflow");
         let rows: Vec<Row> = rows.into_iter().map(|(key, value)| (key, Some(value))).collect();
-        let outcome = match self.write_bulk(&rows, Precondition::Absent).await {
+        let outcome = match self.write_bulk(&rows, condition).await {
             // The caller may catch the error and act on it, so the key must still exist at commit.
             // This statement may have written it itself.
             Err(TxnError::Exists { key })
@@ -470,8 +487,15 @@ impl Txn {
             Precondition::Unchanged => Isolation::RepeatableRead,
             _ => self.options.isolation,
         };
-        let absent = condition == Precondition::Absent;
-        IntentConditions { isolation, read_ts: self.snapshot.read_ts(), absent, write_seq: self.writes.seq }
+        let is_new = condition == Precondition::KnownAbsent;
+        let absent = is_new || condition == Precondition::Absent;
+        IntentConditions {
+            isolation,
+            read_ts: self.snapshot.read_ts(),
+            absent,
+            is_new,
+            write_seq: self.writes.seq,
+        }
     }
 
     async fn flush_batch(
