@@ -416,7 +416,7 @@ impl Harness {
                     hash,
                     strength,
                     before,
-                    requester(intent_holder),
+                    (requester(intent_holder), LockStrength::Exclusive),
                 );
                 let is_deadlock = matches!(attempt, LockAttempt::Deadlock(_));
                 let (expected_outcome, held) = self.model.yield_to(owner, key, intent_holder);

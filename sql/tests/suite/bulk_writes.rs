@@ -177,3 +177,25 @@ fn deleted_index_entries_keep_their_history() {
 fn misplaced_superseded_ages_are_detected() {
     read_replaced_entries(TestingKnobs { misplaced_superseded_ages: true, ..TestingKnobs::default() });
 }
+
+#[test]
+fn key_share_waits_only_for_intents_that_may_change_the_key() {
+    with_table(TestingKnobs::default(), async |node, client| {
+        let mut other = Client::new(node, 2);
+        other.sql("SET lock_timeout = '10ms'").await;
+        client.sql("INSERT INTO t SELECT g, g, 0, '' FROM generate_series(1, 100) g").await;
+        client.sql("SELECT pg_sleep(3)").await;
+        client.sql("BEGIN; SET LOCAL lock_timeout = '10ms'; SELECT FROM t WHERE id = 1 FOR UPDATE").await;
+        client.sql("UPDATE t SET v = 1 WHERE id <= 2; DELETE FROM t WHERE id = 3").await;
+        client.sql("UPDATE t SET v = 1 WHERE id BETWEEN 10 AND 50; DELETE FROM t WHERE id > 50").await;
+        other.run("SELECT FROM t WHERE id = 30 FOR SHARE").await.expect_err("the row is being updated");
+        for (id, waits) in [(1, true), (2, false), (3, true), (30, false), (31, false), (70, true)] {
+            let query = format!("SELECT v FROM t WHERE id = {id} FOR KEY SHARE");
+            assert_eq!(other.run(&query).await.is_err(), waits, "row {id}");
+            assert_eq!(other.sql(&format!("{query} SKIP LOCKED")).await.is_empty(), waits, "row {id}");
+        }
+        other.sql("BEGIN").await;
+        assert_eq!(other.sql("SELECT v FROM t WHERE id = 31 FOR KEY SHARE").await, ["0"]);
+        client.run("DELETE FROM t").await.expect_err("a key is locked");
+    });
+}

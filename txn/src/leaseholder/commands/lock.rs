@@ -99,7 +99,7 @@ impl Leaseholder {
     /// enough.
     ///
     /// On return, no other transaction has an in-flight write or an intent on the key, and neither
-    /// can appear while the lock is held.
+    /// can appear while the lock is held. KEY SHARE excludes only those that change the key.
     pub async fn lock(
         &self,
         requester: Requester,
@@ -218,12 +218,12 @@ impl Leaseholder {
         let LockGuard { key, hash, before, .. } = guard;
         loop {
             self.wait_for_writer_of(key, *hash, wait_policy.cancel).await?;
-            let Some(holder) = self.intent_of_other(key, own)? else { return Ok(()) };
+            let Some((holder, held)) = self.conflicting_intent(key, own, strength)? else { return Ok(()) };
             if !wait_policy.waits() && !holder.is_ending() {
                 return Err(TxnError::LockTimeout);
             }
             let yielded = holder.if_undecided(|| {
-                self.locks.yield_to(requester, key, *hash, strength, *before, holder.requester)
+                self.locks.yield_to(requester, key, *hash, strength, *before, (holder.requester, held))
             });
             if let Some(attempt) = yielded {
                 // Even a NOWAIT request waits for a transaction that is already being committed or
@@ -327,7 +327,10 @@ impl Leaseholder {
                     }
                     self.wait_for_writer_of(key, hash, cancel).await?;
                 }
-                match self.intent_of_other(key, own.map(|own| own.holder))? {
+                match self
+                    .conflicting_intent(key, own.map(|own| own.holder), strength)?
+                    .map(|(holder, _)| holder)
+                {
                     None => break true,
                     // Another shard may have committed it and acknowledged its client.
                     Some(holder) if holder.is_committing_by(read_ts) => {
@@ -381,20 +384,34 @@ impl Leaseholder {
         key: &[u8],
         own: Option<&Arc<IntentHolder>>,
     ) -> Result<Option<Arc<IntentHolder>>, TxnError> {
+        Ok(self.conflicting_intent(key, own, LockStrength::Exclusive)?.map(|(holder, _)| holder))
+    }
+
+    /// Returns another transaction whose intent on `key` makes a request for `strength` wait, and
+    /// the lock that it stands for. Any intent does so once its commit may have been acknowledged,
+    /// because a locking read sees only versions.
+    fn conflicting_intent(
+        &self,
+        key: &[u8],
+        own: Option<&Arc<IntentHolder>>,
+        strength: LockStrength,
+    ) -> Result<Option<(Arc<IntentHolder>, LockStrength)>, TxnError> {
         if self.intent_holders.is_empty() {
             return Ok(None);
         }
         // An unregistered transaction has either finished, or has its keys latched
         // ([`crate::leaseholder::commit::two_phase`]).
-        let candidates = self.intent_holders.candidates_for(key, own);
-        for holder in &candidates {
-            if holder.read_single(self.engine(), key)?.is_some() {
-                return Ok(Some(Arc::clone(holder)));
+        for holder in self.intent_holders.candidates_for(key, own) {
+            let single = holder.read_single(self.engine(), key)?.map(|intent| intent.keeps_key);
+            // A bulk update changes no key.
+            let in_block =
+                BlockReader::new(&holder).find(self.engine(), key)?.map(|(_, row)| row.value().is_some());
+            let Some(keeps_key) = single.into_iter().chain(in_block).min() else { continue };
+            if keeps_key && LockStrength::NO_KEY_UPDATE.conflicts().contains(strength) {
+                return Ok(Some((holder, LockStrength::NO_KEY_UPDATE)));
             }
-        }
-        for holder in candidates {
-            if BlockReader::new(&holder).find(self.engine(), key)?.is_some() {
-                return Ok(Some(holder));
+            if !(keeps_key && holder.is_pending()) {
+                return Ok(Some((holder, LockStrength::Exclusive)));
             }
         }
         Ok(None)

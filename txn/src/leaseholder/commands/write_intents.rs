@@ -26,7 +26,7 @@ use crate::leaseholder::lease::gate::Admitted;
 use crate::state::buffer::{ReadPoints, Values};
 use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::ObservedVersion;
-use crate::{Isolation, TxnError, unless_canceled};
+use crate::{Isolation, LockStrength, TxnError, unless_canceled};
 
 /// The arguments of [`Leaseholder::write_intents`].
 pub struct WriteIntentsArgs<'a> {
@@ -136,6 +136,15 @@ impl Leaseholder {
                 values: Vec::new(),
                 fresh: trusted && write.observed.as_ref().is_some_and(|seen| seen.ts.is_zero()),
                 block: None,
+                // No transaction has the owner 0, so this finds the writer's own exclusive lock.
+                keeps_key: write.values.iter().all(|(_, value)| value.value().is_some())
+                    && !(write.locked
+                        && self.locks.has_conflicting_holder(
+                            0,
+                            &write.key,
+                            write.hash,
+                            LockStrength::KEY_SHARE,
+                        )),
             };
             let mut exists = committed.next().unwrap_or(false);
             if let Some(own) = absent
@@ -149,6 +158,7 @@ impl Leaseholder {
                 intent.values = earlier.values;
                 intent.seen_ts = earlier.seen_ts;
                 intent.fresh = earlier.fresh;
+                intent.keeps_key &= earlier.keeps_key;
             }
             if exists && !injected!(self.faults, no_bulk_unique_check) {
                 self.confirm_lease(wait_policy.cancel).await?;

@@ -35,7 +35,7 @@ pub(crate) fn intent_commands(
             seen_ts: 0,
             values: vec![ProvisionalValue { seq: 1, value: write.value, log_entry: write.log_entry }],
             fresh: write.fresh,
-            block: None,
+            ..LockValue::default()
         };
         let key = mvcc::lock_key(&write.key, Strength::Intent, &txn_id);
         RawWrite { key, value: Some(intent.encode_to_vec().into()) }

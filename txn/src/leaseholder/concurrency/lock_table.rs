@@ -210,8 +210,8 @@ impl LockTable {
     }
 
     /// Handles a lock that `requester` was granted before finding that `by` has an intent on the
-    /// key. Makes `by` the holder, and puts `requester` first in the queue, with only the strengths
-    /// that it held `before`.
+    /// key. Makes `by` a holder with the strength of that `intent`, and puts `requester` first in
+    /// the queue, with only the strengths that it held `before`.
     ///
     /// The caller must prevent `by` from finishing during the call.
     pub fn yield_to(
@@ -221,27 +221,30 @@ impl LockTable {
         hash: KeyHash,
         strength: LockStrength,
         before: StrengthSet,
-        by: Requester,
+        (by, intent): (Requester, LockStrength),
     ) -> LockAttempt {
         let mut inner = self.inner.lock();
         let entry = inner.entry(key, hash);
         entry.downgrade(requester.owner, before);
         let held = entry.held_by(by.owner);
-        // An intent is exclusive, even if its key was locked in a weaker mode.
-        let is_new = !held.covers(LockStrength::Exclusive);
+        let is_new = !held.covers(intent);
         if is_new {
-            entry.grant(by, LockStrength::Exclusive);
+            entry.grant(by, intent);
             // The intent's transaction may have queued for the key in the meantime.
-            if let Some(position) = entry.queue.iter().position(|request| request.requester.owner == by.owner)
-            {
+            let is_granted = |request: &QueuedRequest| {
+                request.requester.owner == by.owner
+                    && (intent == LockStrength::Exclusive || StrengthSet::of(intent).covers(request.strength))
+            };
+            if let Some(position) = entry.queue.iter().position(is_granted) {
                 let request = entry.queue.remove(position).expect("just found");
                 inner.waiting.remove(&request.requester);
                 let _ = request.decided.send(Ok(()));
             } else if held.is_empty() {
                 inner.discovered.entry(by.owner).or_default().push((key.clone(), hash));
             }
-        } else {
-            // It may be waiting for an upgrade that only the requester was blocking.
+        }
+        if !is_new || intent != LockStrength::Exclusive {
+            // The requester alone may have been blocking an upgrade of `by`, or a KEY SHARE lock.
             inner.grant_waiters(key, hash);
         }
         let attempt = inner.enqueue(self, requester, key, hash, strength, true);
