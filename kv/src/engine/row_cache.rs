@@ -20,7 +20,7 @@
 //! - An ingestion of keys that were absent has no entries to void. It adds its rows like a read.
 
 use std::hint::black_box;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use hashbrown::DefaultHashBuilder;
@@ -59,6 +59,9 @@ const CACHE_LINE_BYTES: usize = 64;
 /// The number of classes of key prefixes that can be voided separately.
 const PREFIX_CLASSES: u64 = 1024;
 
+/// A write with this many operations adds no rows to a cache that is nearly full.
+const MIN_BULK_WRITE_OPS: usize = 2048;
+
 /// A cache of `data` entries. Its engine must pass all changes of `data` through it.
 pub struct RowCache {
     stripes: Box<[RwLock<Stripe>]>,
@@ -68,6 +71,9 @@ pub struct RowCache {
     writing: Mutex<()>,
     /// For each class of prefixes, the lowest valid stamp. Only grows.
     min_stamps: Box<[AtomicU64]>,
+    /// For each class of prefixes, whether an entry was ever added. Accessed under the lock of the
+    /// key's stripe. It spares most writes of index entries a lookup.
+    used_classes: Box<[AtomicBool]>,
     /// The number of ingestions in progress. No entry is used meanwhile.
     ingestions: AtomicUsize,
     bytes: HeapUsage,
@@ -113,6 +119,7 @@ impl RowCache {
             finished: AtomicU64::new(0),
             writing: Mutex::new(()),
             min_stamps: (0..PREFIX_CLASSES).map(|_| AtomicU64::new(0)).collect(),
+            used_classes: (0..PREFIX_CLASSES).map(|_| AtomicBool::new(false)).collect(),
             ingestions: AtomicUsize::new(0),
             bytes: HeapUsage::default(),
             capacity,
@@ -251,6 +258,7 @@ impl RowCache {
                 deletes_range = true;
             }
         }
+        let would_displace = batch.ops.len() >= MIN_BULK_WRITE_OPS && self.bytes() > self.capacity / 4 * 3;
         for op in &batch.ops {
             let (key, value) = match op {
                 // The range may include the key.
@@ -258,11 +266,15 @@ impl RowCache {
                 WriteOp::Delete { cf: Cf::Data, key } => (key, None),
                 _ => continue,
             };
-            let entry = value.filter(|value| is_cacheable(value)).map(|value| Entry::new(key, value, number));
             let (stripe, id) = self.stripe_of(key);
             let mut stripe = stripe.write();
             stripe.last_write = number;
-            self.set(&mut stripe, id, entry);
+            match value.filter(|value| is_cacheable(value)) {
+                Some(_) if would_displace && stripe.entries.peek(&id).is_none() => {}
+                Some(value) => self.set(&mut stripe, id, Some(Entry::new(key, value, number))),
+                None if self.used_class(key).load(Ordering::Relaxed) => self.set(&mut stripe, id, None),
+                None => {}
+            }
         }
         let outcome = write();
         // The entries of a failed write are void too.
@@ -321,6 +333,10 @@ impl RowCache {
         &self.min_stamps[(prefix % PREFIX_CLASSES) as usize]
     }
 
+    fn used_class(&self, key: &[u8]) -> &AtomicBool {
+        &self.used_classes[(prefix_of(key) % PREFIX_CLASSES) as usize]
+    }
+
     fn stripe_of(&self, key: &[u8]) -> (&RwLock<Stripe>, u32) {
         let id = crc32c::crc32c(key);
         (&self.stripes[self.stripe_number(id)], id)
@@ -334,7 +350,13 @@ impl RowCache {
     fn set(&self, stripe: &mut Stripe, id: u32, entry: Option<Entry>) {
         let before = stripe.entries.weight();
         match entry {
-            Some(entry) => stripe.entries.insert(id, entry),
+            Some(entry) => {
+                let is_used = self.used_class(&entry.key_and_value[..entry.key_len]);
+                if !is_used.load(Ordering::Relaxed) {
+                    is_used.store(true, Ordering::Relaxed);
+                }
+                stripe.entries.insert(id, entry);
+            }
             None => drop(stripe.entries.remove(&id)),
         }
         self.bytes.grow(stripe.entries.weight().wrapping_sub(before) as usize);
@@ -443,6 +465,19 @@ mod tests {
         cache.ingest_new(entries, |_| Ok(())).unwrap();
         let cached = ["table", &key(0), &key(1_000), &key(2_000)].map(|key| is_cached(&cache, key));
         assert_eq!(cached, [true, true, true, false]);
+    }
+
+    #[test]
+    fn bulk_write_to_a_full_cache_only_replaces_rows() {
+        let cache = RowCache::new(1 << 20);
+        let key = |number: u32| format!("row {number:05}");
+        for (rows, number) in [(0..2_800, 1), (2_000..9_000, 5)] {
+            let mut batch = WriteBatch::default();
+            rows.for_each(|row| batch.put(Cf::Data, key(row), value(number)));
+            cache.write(&batch, || Ok(())).unwrap();
+        }
+        let cached = [1_999, 2_000, 8_999].map(|row| get(&cache, &MemEngine::default(), key(row).as_bytes()));
+        assert_eq!(cached, [Some(value(1)), Some(value(5)), None]);
     }
 
     #[test]
