@@ -43,8 +43,8 @@ fn raise_open_file_limit() {
 /// Tunes glibc's allocator, which RocksDB uses, to return freed memory to the system.
 ///
 /// By default, freed memory stays in per-thread arenas: we measured 1.1 GB retained after a 200 MB
-/// bulk update. With 2 arenas, and `mmap` for large allocations (mainly memtables), the node
-/// retains 0.4 GB, most of which is the block cache.
+/// bulk update. With 2 arenas, and `mmap` for large allocations, the node retains 0.4 GB, most of
+/// which is the block cache.
 fn tune_malloc() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     // SAFETY: only sets allocator parameters, and no other thread exists yet.
@@ -54,7 +54,7 @@ fn tune_malloc() {
     }
 }
 
-/// Replaces C++'s `new[]` and `delete[]`, so that RocksDB's blocks come from mimalloc.
+/// Replaces C++'s `new` and `delete`, so that RocksDB's blocks and buffers come from mimalloc.
 ///
 /// Each miss in a full block cache frees one block and allocates another of a slightly different
 /// size, for which glibc searches long sorted lists under a lock. With one heap, the row and column
@@ -64,8 +64,9 @@ fn tune_malloc() {
 mod block_allocator {
     use std::ffi::c_void;
 
-    /// Larger arrays are mainly memtables; see [`super::tune_malloc`].
-    const BLOCK_BYTES: std::ops::Range<usize> = (4 << 10)..(64 << 10);
+    /// Includes memtables and write batches. glibc would map new memory for each, and the page
+    /// faults cost more than filling it.
+    const BLOCK_BYTES: std::ops::Range<usize> = (4 << 10)..(8 << 20);
 
     unsafe extern "C" {
         safe fn mi_is_in_heap_region(pointer: *const c_void) -> bool;
@@ -94,5 +95,22 @@ mod block_allocator {
     unsafe extern "C" fn delete_sized_array(array: *mut c_void, _bytes: usize) {
         // SAFETY: the caller has the same duties.
         unsafe { delete_array(array) }
+    }
+
+    #[unsafe(export_name = "_Znwm")]
+    extern "C" fn new_object(bytes: usize) -> *mut c_void {
+        new_array(bytes)
+    }
+
+    #[unsafe(export_name = "_ZdlPv")]
+    unsafe extern "C" fn delete_object(object: *mut c_void) {
+        // SAFETY: the caller has the same duties.
+        unsafe { delete_array(object) }
+    }
+
+    #[unsafe(export_name = "_ZdlPvm")]
+    unsafe extern "C" fn delete_sized_object(object: *mut c_void, _bytes: usize) {
+        // SAFETY: the caller has the same duties.
+        unsafe { delete_array(object) }
     }
 }
