@@ -12,12 +12,15 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 const ITERATOR_SOURCE: &str = "src/batched_iter.cc";
+/// Needs matching headers too, and is compiled under the same conditions.
+const COMPRESSION_SOURCE: &str = "src/compression.cc";
 
 /// The RocksDB version against which the iterator has been reviewed and tested.
 const ROCKSDB_VERSION: &str = "11.8.1";
 
 fn main() {
     println!("cargo::rerun-if-changed={ITERATOR_SOURCE}");
+    println!("cargo::rerun-if-changed={COMPRESSION_SOURCE}");
     println!("cargo::rustc-check-cfg=cfg(batched_iterator)");
     if is_enabled("CAIRN_ROCKSDB_PUBLIC_ITERATOR") {
         return;
@@ -85,7 +88,7 @@ fn compile_iterator(rocksdb: &RocksDb) {
     if rocksdb.is_prebuilt {
         build.define("NPERF_CONTEXT", None).define("NIOSTATS_CONTEXT", None);
     }
-    build.define("NDEBUG", "1").file(ITERATOR_SOURCE).compile("cairn_rocks_iter");
+    build.define("NDEBUG", "1").files([ITERATOR_SOURCE, COMPRESSION_SOURCE]).compile("cairn_rocks_iter");
 }
 
 fn is_enabled(name: &str) -> bool {

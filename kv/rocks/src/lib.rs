@@ -1216,6 +1216,14 @@ fn family_options(cf: Cf, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> 
     family.set_max_bytes_for_level_base(256 << 20);
     family.set_level_compaction_dynamic_level_bytes(true);
     family.set_compression_type(DBCompressionType::Lz4);
+    #[cfg(batched_iterator)]
+    {
+        unsafe extern "C" {
+            fn cairn_skip_futile_compression(options: *mut librocksdb_sys::rocksdb_options_t);
+        }
+        // SAFETY: the options are valid and not shared.
+        unsafe { cairn_skip_futile_compression(family.as_raw_ptr()) };
+    }
     match cf {
         Cf::Data => {
             table.set_bloom_filter(10.0, false);
