@@ -680,22 +680,22 @@ impl RocksEngine {
     /// Returns whether a read of many blocks should add them to the block cache.
     ///
     /// If repeated scans read slightly more than the cache holds, each new block evicts one that is
-    /// needed soon, and nearly all reads miss. Caching a quarter of the missed blocks keeps most of
+    /// needed soon, and nearly all reads miss. Caching one in several missed blocks keeps most of
     /// the others, and still replaces those that nobody reads (bimodal insertion; Qureshi et al.,
     /// "Adaptive Insertion Policies for High Performance Caching", ISCA 2007).
-    fn should_cache_blocks(&self) -> bool {
+    fn should_cache_blocks(&self, one_in: u64) -> bool {
         self.share_cache();
         let capacity = self.block_cache_capacity();
         // Fibonacci hashing has no short period, so repeated scans choose different parts.
         self.cache.get_usage() < capacity - capacity / 16
             || self.bulk_reads.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15)
-                < u64::MAX / 4
+                < u64::MAX / one_in
     }
 
     /// Reads keys of `data` that the row cache lacks. It keeps them afterwards, so their blocks are
     /// worth less than those of the index that led to them.
     fn multi_get(&self, keys: &[Bytes], found: &mut ValueSink<'_>) -> Result<()> {
-        let options = if self.should_cache_blocks() { &self.read } else { &self.read_without_caching };
+        let options = if self.should_cache_blocks(16) { &self.read } else { &self.read_without_caching };
         let values = self.db.batched_multi_get_cf_opt(self.handle(Cf::Data), keys, false, options);
         for (position, (key, value)) in keys.iter().zip(values).enumerate() {
             let value = value.map_err(|error| read_error(Cf::Data, Some(key), error.as_ref()));
@@ -752,7 +752,7 @@ impl Engine for RocksEngine {
     }
 
     fn bulk_iter<'a>(&'a self, lower: &[u8], upper: &[u8]) -> Result<Box<dyn EngineIter + Send + 'a>> {
-        let purpose = if self.should_cache_blocks() {
+        let purpose = if self.should_cache_blocks(4) {
             IteratorPurpose::Read
         } else {
             IteratorPurpose::ReadWithoutCaching
@@ -1186,7 +1186,7 @@ fn db_options(options: &RocksOptions, read_only: bool) -> Options {
 fn family_options(cf: Cf, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
-    table.set_block_size(16 << 10);
+    table.set_block_size(8 << 10);
     table.set_cache_index_and_filter_blocks(true);
     // Pinned index and filter blocks are charged to the cache but need no cache lookup.
     table.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
