@@ -199,3 +199,18 @@ fn key_share_waits_only_for_intents_that_may_change_the_key() {
         client.run("DELETE FROM t").await.expect_err("a key is locked");
     });
 }
+
+#[test]
+fn resolution_yields_to_bulk_changes_for_a_bounded_time() {
+    with_table(TestingKnobs::default(), async |node, client| {
+        // Only the first rows of this statement get individual intents.
+        client.sql("INSERT INTO t SELECT g, g, 0, '' FROM generate_series(1, 40) g").await;
+        client.sql("SELECT pg_sleep(1.9)").await;
+        for round in 0..22 {
+            client.sql("UPDATE t SET pad = 'x'").await;
+            client.sql("SELECT pg_sleep(0.12)").await;
+            assert!(round > 3 || count_locks(node, Strength::Intent) > 0, "round {round}");
+        }
+        assert_eq!(count_locks(node, Strength::Intent), 0);
+    });
+}
