@@ -183,7 +183,8 @@ impl Leaseholder {
     /// raising a threshold are such requests, so they bound the delay.
     async fn wait_for_turn(&self, commit_ts: Timestamp) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         let (env, queue, mut turn) = (self.store.env(), &self.resolution_queue, None);
-        while self.intent_holders.count() <= MAX_WAITING_HOLDERS {
+        // A split or merge closes the gate, and then waits for resolution.
+        while self.intent_holders.count() <= MAX_WAITING_HOLDERS && !self.large_commits.is_closed() {
             let (read_ts, until) = *queue.bulk_change.lock();
             let nanos = until.saturating_sub(env.clock.monotonic_nanos());
             if read_ts >= commit_ts && nanos > 0 {

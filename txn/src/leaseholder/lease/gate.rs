@@ -84,6 +84,10 @@ impl Gate {
         Admitted(self)
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.moves.load(Ordering::SeqCst) > 0
+    }
+
     fn close(&self) -> Closed<'_> {
         self.moves.fetch_add(1, Ordering::SeqCst);
         Closed(self)
