@@ -26,6 +26,9 @@ pub const ROW_FORWARDING: ClusterVersion = 4;
 /// distributed.
 pub const BUCKET_LAYOUTS: ClusterVersion = 4;
 
+/// From this version on, a leaseholder reports in which of its buckets some spans are empty.
+pub const EMPTY_PARTS: ClusterVersion = 4;
+
 /// From this version on, tablespaces can be created and altered.
 pub const TABLESPACES: ClusterVersion = 4;
 

@@ -130,6 +130,64 @@ fn a_search_of_all_buckets_takes_few_requests() {
     });
 }
 
+#[test]
+fn skipping_empty_parts_keeps_own_writes_and_conflicts() {
+    let schema = "CREATE TABLE t (org int, n int, PRIMARY KEY (org, n)) WITH (distribution_column = org);
+        CREATE INDEX ON t (n); INSERT INTO t VALUES (1, 1), (2, 1), (3, 5)";
+    with_gateway(schema, async |cluster, mut client| {
+        let mut other = connect(cluster, 1, 2).await;
+        let list = "SELECT n FROM t WHERE n IN (1, 3, 5, 7) ORDER BY n DESC";
+        for session in [&mut client, &mut other] {
+            session
+                .sql("SET enable_seqscan = off; SET enable_sort = off; SET cairn.retry_conflicts = off")
+                .await;
+            session.script(&format!("BEGIN ISOLATION LEVEL SERIALIZABLE\n{list} => 5,1,1")).await;
+        }
+        other.sql("INSERT INTO t VALUES (8, 7)").await;
+        client
+            .script(&format!(
+                "INSERT INTO t VALUES (9, 3); {list} => 5,3,1,1
+                 SELECT (SELECT count(*) FROM t WHERE n = g) FROM generate_series(1, 5) g => 2,0,1,0,1
+                 COMMIT"
+            ))
+            .await;
+        other.script("COMMIT => 40001").await;
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn a_large_scan_of_all_buckets_uses_the_column_cache_of_local_replicas() {
+    let schema = "CREATE TABLE t (org int, n int, PRIMARY KEY (org, n)) WITH (distribution_column = org);
+        CREATE TABLE neighbor (org int) WITH (distribution_column = org);
+        INSERT INTO neighbor SELECT generate_series(1, 100);
+        INSERT INTO t SELECT g % 20, g FROM generate_series(1, 5000) g";
+    with_gateway(schema, async |cluster, mut client| {
+        let query = "SELECT count(DISTINCT n) FROM t WHERE n % 10 > 0";
+        requests(cluster, &mut client, &format!("{query} => 4500")).await;
+        let db = cluster.db(0).expect("node is running");
+        assert!(db.store().engine().column_cache().expect("it has a cache").hits() > 0);
+        client
+            .script(&format!("BEGIN; DELETE FROM t WHERE org = 1; {query}; COMMIT => 4250\n{query} => 4250"))
+            .await;
+    });
+}
+
+#[test]
+fn a_join_within_a_tenant_expects_its_rows_to_match() {
+    with_node(0, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        let schema = "CREATE TABLE t (org int, id int, parent int, PRIMARY KEY (org, id)) WITH (distribution_column = org);
+            INSERT INTO t SELECT g % 20, g, g FROM generate_series(1, 400) g";
+        client.sql(schema).await;
+        client.sql("ANALYZE").await;
+        let plan = client
+            .sql("EXPLAIN SELECT * FROM t a JOIN t b ON (b.org, b.id) = (a.org, a.parent) WHERE a.org = 1")
+            .await;
+        assert!(plan[0].contains("rows=20 "), "{plan:?}");
+    });
+}
+
 /// Injects the bug that the safeguard of this name prevents.
 struct InjectedBug(&'static str);
 
@@ -158,6 +216,7 @@ fn injected_bugs_in_pruning_lose_rows() {
     with_gateway(schema, async |_, mut client| {
         for (bug, query, rows) in [
             ("prune_to_first_bucket", "SELECT * FROM u WHERE org IN (1, 2)", 2),
+            ("skip_occupied_part", "SELECT * FROM t WHERE n IN (1, 3, 5, 400) ORDER BY n", 3),
             ("prune_range", "SELECT * FROM t WHERE org BETWEEN 1 AND 2", 200),
             (
                 "truncate_short_span",

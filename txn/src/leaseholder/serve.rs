@@ -259,6 +259,9 @@ impl Leaseholder {
             RequestBody::Get(points) if !is_sequenced => self.handle_get(points, holder, &no_cancel).await,
             RequestBody::Scan(chunk) => self.handle_scan(chunk, holder, &no_cancel).await,
             RequestBody::Fragment(request) => self.handle_fragment(request).await.map(ResponseBody::Fragment),
+            RequestBody::EmptyParts(request) => {
+                self.find_empty_parts(&request, &no_cancel).await.map(ResponseBody::EmptyParts)
+            }
             RequestBody::ScanBatch(batch) if !is_sequenced => {
                 self.handle_scan_batch(batch, holder, &no_cancel).await
             }

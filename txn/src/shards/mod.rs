@@ -16,6 +16,7 @@
 pub(crate) mod admin;
 pub(crate) mod balance;
 pub(crate) mod buckets;
+mod empty_parts;
 pub(crate) mod groups;
 pub(crate) mod merge;
 pub(crate) mod range_gossip;

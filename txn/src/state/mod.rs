@@ -4,6 +4,7 @@
 pub mod attempt;
 pub mod buffer;
 pub mod commit;
+pub(crate) mod empty_parts;
 pub(crate) mod forwarding;
 pub mod held_locks;
 pub mod key_hash;

@@ -87,6 +87,7 @@ pub struct Txn {
     write_candidates: WriteCandidates,
     /// Set once the transaction has written intents.
     intents: Option<Box<Intents>>,
+    empty_parts: crate::state::empty_parts::EmptyParts,
     rows_since_yield: usize,
     /// The value of the last point read.
     scratch: Vec<u8>,
@@ -102,7 +103,7 @@ crate::txn::shipping::shipped_fields! {
         serial_position;
     refused: locks, moves, leased;
     unobserved: db, id, finished, strong_lock_activity, commit_resolver, verified_keys,
-        write_candidates, rows_since_yield, scratch, early_conflict_checks;
+        write_candidates, empty_parts, rows_since_yield, scratch, early_conflict_checks;
 }
 
 impl Db {
@@ -136,6 +137,7 @@ impl Txn {
             existence_requests: Vec::new(),
             write_candidates: WriteCandidates::default(),
             intents: None,
+            empty_parts: Default::default(),
             rows_since_yield: 0,
             scratch: Vec::new(),
             early_conflict_checks: 0,

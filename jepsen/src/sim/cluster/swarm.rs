@@ -42,7 +42,12 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
     // Temporary files.
     &[("MAX_UNSPILLED_BYTES", &[100, 1_000])],
     // Pushdown.
-    &[("MIN_ENTRIES_IN_BUCKETS", &[0]), ("MIN_UNRECORDED_LOOKUPS", &[0]), ("PASS_ROWS", &[500])],
+    &[
+        ("MIN_ENTRIES_IN_BUCKETS", &[0]),
+        ("MIN_SEARCHED_SPANS", &[1]),
+        ("MIN_UNRECORDED_LOOKUPS", &[0]),
+        ("PASS_ROWS", &[500]),
+    ],
     &[("TARGET_BYTES", &[100]), ("MAX_GROUPS", &[2]), ("MAX_IN_FLIGHT", &[2])],
     // Lookups and read sets in several batches.
     &[("READ_AHEAD_SPANS", &[2]), ("MAX_PENDING_MATCHES", &[3]), ("MAX_CACHE_BYTES", &[100])],

@@ -112,6 +112,11 @@ impl TableDesc {
 impl BucketSet {
     pub const ALL: BucketSet = BucketSet(u128::MAX);
 
+    /// Returns the buckets whose bits are not set in `bits`.
+    pub fn all_except(bits: u128) -> BucketSet {
+        BucketSet(!bits)
+    }
+
     pub fn count(self) -> usize {
         self.0.count_ones() as usize
     }

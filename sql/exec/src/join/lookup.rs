@@ -148,18 +148,29 @@ impl LookupBatch {
             self.prefetched.end = self.prefetch(plan, cx).await?;
         }
         read_row(&self.batch, self.next_row, row);
-        let first = IndexCursor::open(&plan.access, &plan.layout, cx.eval, row)?;
+        let mut first = IndexCursor::open_undivided(&plan.access, &plan.layout, cx.eval, row)?;
+        let reads_all_buckets = first.reads_all_buckets();
         if cx.txn.should_prefetch() {
+            if reads_all_buckets {
+                IndexCursor::skip_empty_parts(std::slice::from_mut(&mut first), cx.txn).await?;
+            }
+            first.divide_spans();
             return Ok(first);
         }
         let (mut spans, mut cursors) = (first.span_count(), vec![first]);
         while spans < tunable!(READ_AHEAD_SPANS) && self.next_row + cursors.len() < self.batch.rows {
             read_row(&self.batch, self.next_row + cursors.len(), row);
             // The row reports an error when its turn comes.
-            let Ok(cursor) = IndexCursor::open(&plan.access, &plan.layout, cx.eval, row) else { break };
+            let Ok(cursor) = IndexCursor::open_undivided(&plan.access, &plan.layout, cx.eval, row) else {
+                break;
+            };
             spans += cursor.span_count().max(1);
             cursors.push(cursor);
         }
+        if reads_all_buckets {
+            IndexCursor::skip_empty_parts(&mut cursors, cx.txn).await?;
+        }
+        cursors.iter_mut().for_each(IndexCursor::divide_spans);
         IndexCursor::read_ahead(&mut cursors, plan.max_entries(), cx.txn).await?;
         self.cursors = cursors.into();
         Ok(self.cursors.pop_front().expect("the next row has a cursor"))
@@ -173,7 +184,7 @@ impl LookupBatch {
         let (mut prefetch, mut row) = (LookupPrefetch::default(), Vec::new());
         for i in self.next_row..self.batch.rows {
             read_row(&self.batch, i, &mut row);
-            let cursor = IndexCursor::open(&plan.access, &plan.layout, cx.eval, &row);
+            let cursor = IndexCursor::open_undivided(&plan.access, &plan.layout, cx.eval, &row);
             if !cursor.is_ok_and(|cursor| prefetch.add_cursor(i, cursor, plan.max_entries())) {
                 break;
             }

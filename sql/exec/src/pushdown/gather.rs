@@ -165,6 +165,10 @@ impl GatherPlan {
         let (scan, has_join) = driving_scan(input)?;
         let Op::TableScan { table, access, columns, limit: None, .. } = &scan.op else { return None };
         let spans_buckets = access.spans_buckets(table);
+        // The searches of many outer rows share their requests, but fragments do not.
+        if spans_buckets && access.is_correlated() && scan.rows < f64::from(BUCKETS) {
+            return None;
+        }
         // A scan sends its own filter and columns.
         if !has_join && std::ptr::eq(input, node)
             || has_join && !spans_buckets

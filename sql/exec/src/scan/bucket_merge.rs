@@ -69,6 +69,10 @@ impl BucketMerge {
         }
     }
 
+    pub(super) fn part_count(&self) -> usize {
+        self.parts.len()
+    }
+
     pub(super) fn is_done(&self) -> bool {
         self.heads.is_empty() && self.unread.is_empty()
     }

@@ -4,7 +4,7 @@
 //! spans are scanned, after a batched request for their first entries.
 //!
 //! A span of a bucketed index can have a part in every bucket. The parts are read one after the
-//! other, or merged if the order matters.
+//! other, or merged if the order matters. Those that are known to be empty are left out.
 
 use cairn_sql_catalog::rowenc::layout::IndexLayout;
 use std::collections::VecDeque;
@@ -29,6 +29,10 @@ const MAX_LOOKUP_KEYS: usize = 512;
 /// Maximum number of spans in one prefetch of a cursor over several buckets. Most are empty.
 const MAX_BUCKET_SPANS: usize = 4_096;
 
+/// Limits on the spans of one search for empty parts, and on the bytes of their keys.
+pub(super) const MAX_SEARCHED_SPANS: usize = 1_024;
+const MAX_SEARCHED_BYTES: usize = 512 << 10;
+
 /// Iterates over the index entries selected by an access path.
 pub struct IndexCursor {
     /// Entries that precede `spans`; see [`IndexCursor::read_ahead`].
@@ -49,10 +53,10 @@ pub struct IndexCursor {
 /// The spans of a cursor that have yet to be divided by bucket. There may be too many parts to list
 /// them all at once.
 struct FanOut {
-    /// In scan order, each with whether it is in all buckets.
-    pending: VecDeque<(Span, bool)>,
+    /// In scan order, each with the buckets of its parts unless it is within one bucket.
+    pending: VecDeque<(Span, Option<BucketSet>)>,
     is_ordered: bool,
-    /// The buckets in which such a span has parts.
+    /// The buckets in which such a span has parts, including empty ones.
     buckets: BucketSet,
     /// The span that precedes `pending`, if it is being merged.
     merge: Option<BucketMerge>,
@@ -72,26 +76,49 @@ impl IndexCursor {
         IndexCursor::open_spans(access.spans(layout, eval, row)?, (access, index), eval, row)
     }
 
+    /// Like [`IndexCursor::open`], but [`IndexCursor::divide_spans`] must precede any use other
+    /// than [`IndexCursor::skip_empty_parts`].
+    pub fn open_undivided(
+        access: &AccessPlan,
+        layout: &TableLayout,
+        eval: &EvalContext,
+        row: &[Datum],
+    ) -> Result<IndexCursor> {
+        let index = &layout.indexes[access.index];
+        Ok(IndexCursor::new(access.spans(layout, eval, row)?, (access, index), eval, row))
+    }
+
     /// Like [`IndexCursor::open`], for some spans of the access path. The entries of a term in an
     /// inverted index are always in order.
     pub fn open_spans(
+        spans: Vec<Span>,
+        source: (&AccessPlan, &IndexLayout),
+        eval: &EvalContext,
+        row: &[Datum],
+    ) -> Result<IndexCursor> {
+        let mut cursor = IndexCursor::new(spans, source, eval, row);
+        cursor.divide_spans();
+        Ok(cursor)
+    }
+
+    fn new(
         mut spans: Vec<Span>,
         (access, index): (&AccessPlan, &IndexLayout),
         eval: &EvalContext,
         row: &[Datum],
-    ) -> Result<IndexCursor> {
+    ) -> IndexCursor {
         let mut fan_out = None;
         if spans.iter().any(|span| span.is_in_all_buckets(index)) {
             if access.reverse {
                 spans.reverse();
             }
-            let marked = |span: Span| (span.clone(), span.is_in_all_buckets(index));
-            let pending = spans.drain(..).map(marked).collect();
             let buckets = access.buckets(index, eval, row);
+            let marked = |span: Span| (span.clone(), span.is_in_all_buckets(index).then_some(buckets));
+            let pending = spans.drain(..).map(marked).collect();
             let is_ordered = (!access.is_unordered || access.search().is_some()) && buckets.count() > 1;
             fan_out = Some(Box::new(FanOut { pending, is_ordered, buckets, merge: None, entries: 0 }));
         }
-        let mut cursor = IndexCursor {
+        IndexCursor {
             read_ahead: SpanPrefix::default(),
             spans: spans.into(),
             reverse: access.reverse,
@@ -99,9 +126,28 @@ impl IndexCursor {
             expected_entries: 0,
             prefetched_spans: 0,
             fan_out,
-        };
-        cursor.divide_spans();
-        Ok(cursor)
+        }
+    }
+
+    /// Removes the empty parts from undivided cursors, with a request to each shard if that pays off.
+    #[cairn_kv::boxed]
+    pub async fn skip_empty_parts(cursors: &mut [IndexCursor], txn: &mut Txn) -> Result<()> {
+        let (mut spans, mut sets, mut longest) = (Vec::new(), Vec::new(), 1);
+        for fan_out in cursors.iter_mut().filter_map(|cursor| cursor.fan_out.as_mut()) {
+            for (span, set) in fan_out.pending.iter_mut().filter(|(_, set)| *set == Some(BucketSet::ALL)) {
+                longest = usize::max(longest, span.start.len() + span.end.len());
+                spans.push((span.start.slice(1..), span.end.slice(1..)));
+                sets.push(set);
+            }
+        }
+        let count = (MAX_SEARCHED_BYTES / longest).clamp(1, MAX_SEARCHED_SPANS);
+        for (spans, sets) in spans.chunks(count).zip(sets.chunks_mut(count)) {
+            let found = txn.empty_parts(spans).await?;
+            for (set, empty) in sets.iter_mut().zip(found) {
+                **set = Some(BucketSet::all_except(empty));
+            }
+        }
+        Ok(())
     }
 
     /// Opens a forward cursor over spans that are each within one bucket.
@@ -163,9 +209,19 @@ impl IndexCursor {
         Ok(())
     }
 
-    /// Returns the number of spans that are listed so far.
+    /// Returns the number of spans of an undivided cursor.
     pub fn span_count(&self) -> usize {
-        self.spans.len()
+        self.spans.len() + self.fan_out.as_ref().map_or(0, |fan_out| fan_out.pending.len())
+    }
+
+    /// Returns the remaining spans if they are read forward, and each is in a later bucket.
+    pub fn ascending_parts(&self) -> Option<&VecDeque<Span>> {
+        let is_listed = |fan_out: &FanOut| fan_out.merge.is_none() && fan_out.pending.is_empty();
+        let is_ascending = !self.reverse
+            && self.spans.len() > 1
+            && self.fan_out.as_deref().is_none_or(is_listed)
+            && self.spans.iter().is_sorted_by(|a, b| a.start[0] < b.start[0]);
+        is_ascending.then_some(&self.spans)
     }
 
     /// Returns whether the remaining spans are worth sending with a fragment. Single keys and lists
@@ -225,21 +281,21 @@ impl IndexCursor {
 
     /// Moves the next spans of `fan_out` to `spans`, enough for a batched request, or starts to
     /// merge the next one.
-    fn divide_spans(&mut self) {
+    pub fn divide_spans(&mut self) {
         let Some(fan_out) = &mut self.fan_out else { return };
         fan_out.merge.take_if(|merge| merge.is_done());
         while self.spans.len() < MAX_LOOKUP_KEYS
             && fan_out.merge.is_none()
-            && let Some((span, is_in_all)) = fan_out.pending.pop_front()
+            && let Some((span, buckets)) = fan_out.pending.pop_front()
         {
             let mut push =
                 |span| if self.reverse { self.spans.push_front(span) } else { self.spans.push_back(span) };
-            match is_in_all {
-                false => push(span),
-                true if fan_out.is_ordered => {
-                    fan_out.merge = Some(BucketMerge::new(&span, fan_out.buckets, self.reverse))
+            match buckets {
+                None => push(span),
+                Some(buckets) if fan_out.is_ordered && buckets.count() > 1 => {
+                    fan_out.merge = Some(BucketMerge::new(&span, buckets, self.reverse))
                 }
-                true => fan_out.buckets.first_bytes().for_each(|first| push(span.in_bucket(first))),
+                Some(buckets) => buckets.first_bytes().for_each(|first| push(span.in_bucket(first))),
             }
         }
     }
@@ -272,18 +328,18 @@ impl IndexCursor {
             .map(move |i| self.spans[if self.reverse { self.spans.len() - 1 - i } else { i }].clone());
         let undivided = self.fan_out.iter().flat_map(move |fan_out| {
             let merged = fan_out.merge.iter().flat_map(|merge| merge.rests()).map(|scan| (scan, false));
-            let pending = fan_out.pending.iter().flat_map(move |(span, is_in_all)| match *is_in_all {
-                true => Vec::from_iter(fan_out.buckets.first_bytes().map(|first| span.in_bucket(first))),
-                false => vec![span.clone()],
+            let pending = fan_out.pending.iter().flat_map(move |(span, buckets)| match *buckets {
+                Some(buckets) => Vec::from_iter(buckets.first_bytes().map(|first| span.in_bucket(first))),
+                None => vec![span.clone()],
             });
             merged.chain(pending.map(describe))
         });
         listed.map(describe).chain(undivided)
     }
 
-    /// Returns whether the cursor merges the parts of its spans in several buckets.
-    pub fn is_merged(&self) -> bool {
-        self.fan_out.as_ref().is_some_and(|fan_out| fan_out.is_ordered)
+    /// Returns the number of parts in the cursor's next merge, if it has one.
+    pub fn merged_parts(&self) -> Option<usize> {
+        self.fan_out.as_ref()?.merge.as_ref().map(BucketMerge::part_count)
     }
 
     pub fn is_done(&self) -> bool {
@@ -322,7 +378,7 @@ impl IndexCursor {
         let listed =
             self.fan_out.as_ref().filter(|fan_out| self.spans.is_empty() && !fan_out.pending.is_empty());
         let starting = listed.filter(|fan_out| fan_out.merge.as_ref().is_some_and(BucketMerge::is_new));
-        if let Some(parts) = starting.map(|fan_out| fan_out.buckets.count()) {
+        if let Some(parts) = starting.and_then(|_| self.merged_parts()) {
             if self.prefetched_spans < parts {
                 self.prefetched_spans = self.prefetch(cx).await?;
             }

@@ -5,6 +5,7 @@
 //! it enables the prefilter and may hand the rest of its span to parallel workers.
 
 mod bucket_merge;
+mod bucket_scan;
 pub(crate) mod decode;
 pub(crate) mod filter;
 pub(crate) mod function;
@@ -35,7 +36,7 @@ use cairn_sql_planner::optimize::table_rows;
 use cairn_sql_planner::plan::access::AccessPlan;
 use cairn_sql_types::batch::{BATCH_BYTES, Batch};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState};
-use cairn_txn::Txn;
+use cairn_txn::{Read, Txn};
 
 use self::decode::{BatchBuilder, BatchDecoder};
 use self::filter::ScanFilter;
@@ -57,6 +58,9 @@ const LAZY_CHUNK_BYTES: usize = 256 << 10;
 
 /// Number of rows after which a scan counts as large. Wide rows count as 1 row per KiB.
 const LARGE_SCAN_ROWS: usize = 2 * SCAN_ROWS;
+
+/// A scan of buckets no longer asks for a reader of local replicas after this many refusals.
+const MAX_REFUSALS: u8 = 8;
 
 /// Number of rows that a parallel scan reads in the time of one seek.
 const ROWS_PER_SEEK: f64 = 256.0;
@@ -89,6 +93,8 @@ pub struct ScanPlan {
     limit: Option<u64>,
     /// The number of key spans that are cheaper to read than the planned ones.
     max_key_spans: usize,
+    /// Whether it is expected to read all rows of a table that needs several chunks.
+    is_large: bool,
     counter: ScanCounter,
     pushdown: Option<RowPushdownPlan>,
     role: ScanRole,
@@ -121,6 +127,7 @@ impl ScanPlan {
         let rows = if access.is_sequential() { table_rows(table) } else { 0.0 };
         ScanPlan {
             max_key_spans: ((rows / ROWS_PER_SEEK) as usize).min(MAX_JOIN_KEY_SPANS),
+            is_large: limit.is_none() && rows >= SCAN_ROWS as f64,
             counter: ScanCounter::new(table, &access),
             layout,
             access,
@@ -146,9 +153,15 @@ impl ScanPlan {
         ScanPlan { exact_search: exact_search.map(Box::new), ..self }
     }
 
+    /// Returns whether this is the driving scan of a fragment that should end.
+    fn should_stop(&self, cx: &Context<'_>) -> bool {
+        let now = || cx.node.db().store().env().clock.monotonic_nanos();
+        matches!(&self.role, ScanRole::Driving(slice) if slice.should_stop(now))
+    }
+
     fn open_cursor(&self, eval: &EvalContext) -> Result<IndexCursor> {
         match &self.role {
-            ScanRole::Whole => IndexCursor::open(&self.access, &self.layout, eval, &[]),
+            ScanRole::Whole => IndexCursor::open_undivided(&self.access, &self.layout, eval, &[]),
             ScanRole::Driving(slice) => {
                 Ok(IndexCursor::over(slice.take_spans(), &self.layout.indexes[self.access.index]))
             }
@@ -172,6 +185,8 @@ impl Plan for Arc<ScanPlan> {
             scanned: 0,
             parallel: None,
             loads_values: false,
+            has_prefilter: false,
+            refusals: 0,
             pushdown: RowPushdown::Unstarted,
             filter: self.filter.clone(),
         })
@@ -190,6 +205,9 @@ struct TableScan {
     parallel: Option<ParallelScan>,
     /// Whether the scan has needed out-of-line values, which parallel workers cannot load.
     loads_values: bool,
+    has_prefilter: bool,
+    /// See [`MAX_REFUSALS`].
+    refusals: u8,
     pushdown: RowPushdown,
     /// The plan's filter plus any runtime filters.
     filter: ScanFilter,
@@ -215,7 +233,11 @@ impl Operator for TableScan {
             let mut is_first_chunk = self.cursor.is_none();
             if is_first_chunk {
                 self.plan.counter.add(cx.node, 1, 0);
-                self.cursor = Some(self.plan.open_cursor(cx.eval)?);
+                let cursor = self.cursor.insert(self.plan.open_cursor(cx.eval)?);
+                if cursor.reads_all_buckets() && cx.read == Read::PLAIN {
+                    IndexCursor::skip_empty_parts(std::slice::from_mut(cursor), cx.txn).await?;
+                }
+                cursor.divide_spans();
             }
             let cursor = self.cursor.as_mut().expect("the cursor was opened above");
             loop {
@@ -223,13 +245,23 @@ impl Operator for TableScan {
                 if let Some(parallel) = &mut self.parallel {
                     let step = parallel.next().await?;
                     self.plan.counter.add(cx.node, 0, parallel.take_rows_read());
-                    match step {
-                        ParallelScanStep::Rows(batch) => return Ok(Some(batch)),
-                        ParallelScanStep::Fallback(rest) => cursor.restore_span(rest),
-                        ParallelScanStep::End => {}
+                    let (batch, is_unfinished) = match step {
+                        ParallelScanStep::Rows(batch) => (Some(batch), self.plan.should_stop(cx)),
+                        ParallelScanStep::Fallback(_) => (None, true),
+                        ParallelScanStep::End => (None, false),
+                    };
+                    if is_unfinished {
+                        self.refusals = self.refusals.saturating_add(1);
+                        parallel.unread().rev().for_each(|rest| cursor.restore_span(rest));
                     }
-                    self.loads_values |= parallel.needs_load();
-                    self.parallel = None;
+                    if is_unfinished || batch.is_none() {
+                        self.loads_values |= parallel.needs_load();
+                        self.parallel = None;
+                    }
+                    match batch.filter(|batch| !batch.is_empty()) {
+                        Some(batch) => return Ok(Some(batch)),
+                        None => continue,
+                    }
                 }
                 let plan = &self.plan;
                 // A fragment does not pay off for a few rows, and would read far past a LIMIT.
@@ -261,10 +293,31 @@ impl Operator for TableScan {
                     }
                     if let ScanRole::Driving(slice) = &plan.role
                         && !std::mem::take(&mut is_first_chunk)
-                        && slice.should_stop(|| cx.node.db().store().env().clock.monotonic_nanos())
+                        && plan.should_stop(cx)
                     {
                         *slice.unread.lock() = cursor.take_spans();
                         return Ok(None);
+                    }
+                    if (plan.is_large || self.scanned >= tunable!(SCAN_ROWS))
+                        && (cursor.reads_all_buckets() || !matches!(plan.role, ScanRole::Whole))
+                        && let ScanMethod::Covering(decoder) = &plan.method
+                        && self.refusals < MAX_REFUSALS
+                        && !self.loads_values
+                        && !self.filter.is_volatile()
+                        && bucket_scan::is_possible(cx, cursor)
+                    {
+                        if !std::mem::replace(&mut self.has_prefilter, true) {
+                            self.filter.enable_prefilter(decoder, cx.eval);
+                        }
+                        let (filter, cached) = (self.filter.clone(), decoder.column_ids());
+                        let pipeline = ScanPipeline { decoder: decoder.clone(), filter, cached };
+                        let workers =
+                            if plan.limit.is_some() { 0 } else { crate::parallel::max_workers(cx.eval) };
+                        self.parallel = bucket_scan::start(cx, cursor, pipeline, workers).await?;
+                        if self.parallel.is_some() {
+                            continue;
+                        }
+                        self.refusals += 1;
                     }
                     cursor.expect_entries(wanted.min(tunable!(SCAN_ROWS) as u64) as u32);
                     match &plan.method {
@@ -272,7 +325,7 @@ impl Operator for TableScan {
                             let from = cursor.current_span().map(|span| span.start.clone());
                             let mut chunk = ScanChunk::new(decoder, &self.filter, wanted as usize);
                             cursor.visit(cx, &mut |key, value| chunk.add(key, value)).await?;
-                            let (rows, before) = (chunk.rows(), self.scanned);
+                            let rows = chunk.rows();
                             plan.counter.add(cx.node, 0, rows);
                             self.scanned += rows.max(chunk.bytes() >> 10);
                             self.loads_values |= chunk.needs_load();
@@ -284,7 +337,8 @@ impl Operator for TableScan {
                             chunk.load(cx.txn, cx.eval).await?;
                             batch = chunk.finish(cx.eval)?;
                             let mut is_restricted = false;
-                            if before < tunable!(LARGE_SCAN_ROWS) && self.scanned >= tunable!(LARGE_SCAN_ROWS)
+                            if self.scanned >= tunable!(LARGE_SCAN_ROWS)
+                                && !std::mem::replace(&mut self.has_prefilter, true)
                             {
                                 is_restricted = restrict_to_join_keys(plan, &self.filter, decoder, cursor)?;
                                 self.filter.enable_prefilter(decoder, cx.eval);

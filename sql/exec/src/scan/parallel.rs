@@ -52,15 +52,18 @@ pub struct ParallelScan {
     shared: Arc<ParallelScanState>,
     /// The span after the rows that have been returned.
     remaining: Span,
+    /// The ascending spans to read. There are several if each is in a bucket.
+    parts: Vec<Span>,
 }
 
 /// The result of [`ParallelScan::next`].
 pub enum ParallelScanStep {
-    /// The next rows in key order.
+    /// The next rows in key order. A scan of buckets also returns empty batches.
     Rows(Batch),
     /// The scan is complete.
     End,
-    /// The parallel scan cannot continue. The caller must read this span through the transaction.
+    /// The parallel scan cannot continue. The caller must read its parts within this span through
+    /// the transaction.
     Fallback(Span),
 }
 
@@ -75,6 +78,8 @@ pub struct ScanPipeline {
 
 struct ParallelScanState {
     pipeline: ScanPipeline,
+    /// Set for a scan of buckets, whose caller may have a deadline.
+    keeps_empty_batches: bool,
     reader: SpanReader,
     engine: SharedEngine,
     eval: EvalContext,
@@ -110,7 +115,7 @@ enum ScanSegment {
 
 /// A sample of key density: the bounds and count of rows already read. Used to estimate where the
 /// next rows end.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct KeySample {
     /// The first key, or a lower bound.
     pub first: Bytes,
@@ -141,8 +146,29 @@ impl ParallelScan {
     ) -> Result<Option<ParallelScan>> {
         let scan = Scan { start: span.start.clone(), end: span.end.clone(), reverse: false };
         let Some(reader) = txn.span_reader(&scan).await? else { return Ok(None) };
+        Ok(Some(ParallelScan::over(
+            (reader, node),
+            eval,
+            pipeline,
+            vec![span.clone()],
+            Some(sample),
+            workers,
+        )))
+    }
+
+    /// Starts a scan of `parts`, which must ascend, lie within the reader's span and not be none.
+    /// A scan of buckets has no `sample`.
+    pub fn over(
+        (reader, node): (SpanReader, &ExecEnv),
+        eval: &EvalContext,
+        pipeline: ScanPipeline,
+        parts: Vec<Span>,
+        sample: Option<KeySample>,
+        workers: usize,
+    ) -> ParallelScan {
+        let segment = |part: &Span| ScanSegment::Unclaimed(part.clone(), sample.clone().unwrap_or_default());
         let queue = SegmentQueue {
-            segments: [ScanSegment::Unclaimed(span.clone(), sample)].into(),
+            segments: parts.iter().map(segment).collect(),
             read_ahead: (workers + 1) * SEGMENTS_PER_TASK,
             next_id: 0,
             rows_read: 0,
@@ -151,6 +177,7 @@ impl ParallelScan {
         };
         let shared = Arc::new(ParallelScanState {
             pipeline,
+            keeps_empty_batches: sample.is_none(),
             reader,
             engine: Arc::clone(node.db().store().engine()),
             eval: eval.clone(),
@@ -163,7 +190,15 @@ impl ParallelScan {
             let worker = run_worker(shared.clone(), node.workers.scan_permits.clone());
             shared.runtime.spawn("parallel scan", Box::pin(worker));
         }
-        Ok(Some(ParallelScan { shared, remaining: span.clone() }))
+        let remaining = Span { start: parts[0].start.clone(), end: parts[parts.len() - 1].end.clone() };
+        ParallelScan { shared, remaining, parts }
+    }
+
+    /// Returns the ascending spans after the rows that have been returned.
+    pub fn unread(&self) -> impl DoubleEndedIterator<Item = Span> {
+        let from = &self.remaining.start;
+        let parts = self.parts.iter().filter(move |part| part.end > *from);
+        parts.map(move |part| Span { start: from.max(&part.start).clone(), end: part.end.clone() })
     }
 
     /// Returns the number of rows, before filtering, in the segments finished since the last call.
@@ -307,7 +342,7 @@ impl ParallelScanState {
             let read = async { self.read_chunk(&start, &span.end, &mut rows, &mut bytes, is_worker) };
             let next = match catch_panic(read).await {
                 Ok((next, batch)) => {
-                    if !batch.is_empty() {
+                    if !batch.is_empty() || self.keeps_empty_batches {
                         batches.push_back(Ok((batch, next.as_ref().unwrap_or(&span.end).clone())));
                     }
                     next
@@ -342,11 +377,13 @@ impl ParallelScanState {
         let read = KeySample { first: span.start, last, rows };
         if let Some(start) = rest {
             queue.segments.insert(position + 1, ScanSegment::Unclaimed(Span { start, end: span.end }, read));
-        } else if let Some(ScanSegment::Unclaimed(_, sample)) = queue
+        } else if let Some(ScanSegment::Unclaimed(next, sample)) = queue
             .segments
             .iter_mut()
             .skip(position + 1)
             .find(|segment| matches!(segment, ScanSegment::Unclaimed(..)))
+            // The sample says nothing about the keys of another bucket.
+            && next.start.first() == read.first.first()
         {
             *sample = read;
         }

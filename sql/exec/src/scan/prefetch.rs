@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::TableDesc;
-use cairn_sql_catalog::rowenc::bucket::BucketRule;
+use cairn_sql_catalog::rowenc::bucket::{BUCKETS, BucketRule};
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::{EvalContext, Program};
@@ -24,7 +24,7 @@ use cairn_txn::{Purpose, Read, Scan, Txn};
 
 use super::bucket_merge::MIN_READ_AHEAD;
 use super::decode::BatchDecoder;
-use super::index_cursor::IndexCursor;
+use super::index_cursor::{IndexCursor, MAX_SEARCHED_SPANS};
 use super::{SCAN_ROWS, read_row};
 use crate::Context;
 use crate::join::nested_loop::set_slots;
@@ -40,6 +40,9 @@ const MAX_ROW_BYTES: usize = 2 << 20;
 /// subplan. More lookups usually mean partitions, of which each row needs only one.
 const MAX_LOCAL_SPANS: usize = 256;
 const MAX_LOCAL_LOOKUPS: usize = 4;
+
+/// The outer rows of a correlated subplan's first search of all buckets.
+const FIRST_SEARCHED_ROWS: usize = 32;
 
 /// How often the lookups of one batch of outer rows are fetched again because the snapshot moved.
 const MAX_REFETCHES: u8 = 3;
@@ -62,6 +65,7 @@ pub(crate) struct IndexLookup {
     max_entries: u32,
     /// Whether to fetch the table rows too.
     fetches_rows: bool,
+    spans_buckets: bool,
     /// The buckets of those rows, if they are known and [`IndexLookup::find_in`] needs rows.
     row_buckets: Option<AccessPlan>,
 }
@@ -73,6 +77,11 @@ pub(crate) struct LookupPrefetch<'p> {
     key_sources: Vec<LookupSource<'p>>,
     scans: Vec<(Scan, u32)>,
     scan_sources: Vec<LookupSource<'p>>,
+    /// The undivided cursors from the first one on that reads all buckets, the other arguments of
+    /// [`LookupPrefetch::add_reads`] for each, and their number of spans.
+    deferred: Vec<IndexCursor>,
+    deferred_sources: Vec<(u32, LookupSource<'p>)>,
+    deferred_spans: usize,
     /// The outer row after the last one added.
     end: usize,
 }
@@ -118,6 +127,7 @@ impl IndexLookup {
                     let rows =
                         || AccessPath { buckets: access.buckets.clone(), ..AccessPath::whole_index(0) };
                     let row_buckets = is_with_rows.then(|| AccessPlan::new(&rows())).transpose()?;
+                    let spans_buckets = access.spans_buckets(table);
                     let (access, layout) = (AccessPlan::new(access)?, Arc::new(TableLayout::new(table)));
                     if access.search().is_none() {
                         let is_covering =
@@ -128,6 +138,7 @@ impl IndexLookup {
                             layout,
                             max_entries,
                             fetches_rows: needs_rows || !is_covering,
+                            spans_buckets,
                             row_buckets,
                         });
                     }
@@ -177,8 +188,8 @@ impl<'p> LookupPrefetch<'p> {
         self.end = outer_row + 1;
         for lookup in lookups {
             // The lookup itself reports an error, if the statement gets that far.
-            if let Ok(cursor) = IndexCursor::open(&lookup.access, &lookup.layout, eval, &[]) {
-                self.add_reads(
+            if let Ok(cursor) = IndexCursor::open_undivided(&lookup.access, &lookup.layout, eval, &[]) {
+                self.add_or_defer(
                     cursor,
                     lookup.max_entries,
                     (outer_row, lookup.fetches_rows.then_some(lookup)),
@@ -188,16 +199,44 @@ impl<'p> LookupPrefetch<'p> {
         self.has_room()
     }
 
-    /// Like [`LookupPrefetch::add`], for the index entries of a cursor.
+    /// Like [`LookupPrefetch::add`], for the index entries of an undivided cursor.
     pub(crate) fn add_cursor(&mut self, outer_row: usize, cursor: IndexCursor, max_entries: usize) -> bool {
         self.end = outer_row + 1;
-        self.add_reads(cursor, max_entries.min(SCAN_ROWS) as u32, (outer_row, None));
+        self.add_or_defer(cursor, max_entries.min(SCAN_ROWS) as u32, (outer_row, None));
         self.has_room()
     }
 
-    fn add_reads(&mut self, cursor: IndexCursor, max_entries: u32, source: LookupSource<'p>) {
+    fn add_or_defer(&mut self, cursor: IndexCursor, max_entries: u32, source: LookupSource<'p>) {
+        if self.deferred.is_empty() && !cursor.reads_all_buckets() {
+            return self.add_reads(cursor, max_entries, source);
+        }
+        self.deferred_spans += cursor.span_count();
+        self.deferred.push(cursor);
+        self.deferred_sources.push((max_entries, source));
+    }
+
+    /// Adds the parts of the deferred cursors that may have entries, for as many outer rows as fit.
+    async fn add_deferred(&mut self, txn: &mut Txn) -> Result<()> {
+        let Some(&(_, (mut last_row, _))) = self.deferred_sources.first() else { return Ok(()) };
+        IndexCursor::skip_empty_parts(&mut self.deferred, txn).await?;
+        self.deferred_spans = 0;
+        let (cursors, sources) =
+            (std::mem::take(&mut self.deferred), std::mem::take(&mut self.deferred_sources));
+        for (cursor, (max_entries, source)) in cursors.into_iter().zip(sources) {
+            if std::mem::replace(&mut last_row, source.0) != source.0 && !self.has_room() {
+                self.end = source.0;
+                break;
+            }
+            self.add_reads(cursor, max_entries, source);
+        }
+        Ok(())
+    }
+
+    fn add_reads(&mut self, mut cursor: IndexCursor, max_entries: u32, source: LookupSource<'p>) {
+        cursor.divide_spans();
         // The parts of a merge share the entries that its reader needs.
-        let max_entries = if cursor.is_merged() { max_entries.min(MIN_READ_AHEAD) } else { max_entries };
+        let share = cursor.merged_parts().map(|parts| MIN_READ_AHEAD * u32::from(BUCKETS) / parts as u32);
+        let max_entries = max_entries.min(share.unwrap_or(u32::MAX));
         for (scan, is_point) in cursor.upcoming().take(MAX_LOOKUPS) {
             if is_point {
                 self.keys.push(scan.start);
@@ -209,14 +248,21 @@ impl<'p> LookupPrefetch<'p> {
         }
     }
 
+    /// Returns whether the searches of all buckets, which began at the outer row `first`, should
+    /// end here. They are costly and the parent may stop early, so their number grows gradually.
+    fn is_far_ahead(&self, first: usize) -> bool {
+        !self.deferred.is_empty() && self.end >= FIRST_SEARCHED_ROWS + 4 * first
+    }
+
     fn has_room(&self) -> bool {
-        self.keys.len() + self.scans.len() < MAX_LOOKUPS
+        self.keys.len() + self.scans.len() < MAX_LOOKUPS && self.deferred_spans < MAX_SEARCHED_SPANS
     }
 
     /// Sends the requests. Returns the outer row at which the next prefetch should start, and the
     /// table rows that were fetched, by outer row.
     #[boxed]
     pub(crate) async fn run(mut self, txn: &mut Txn) -> Result<(usize, Vec<PrefetchedRow>)> {
+        self.add_deferred(txn).await?;
         let row_keys = self.fetch_entries(txn).await?;
         let rows = self.fetch_rows(txn, row_keys).await?;
         Ok((self.end, rows))
@@ -294,7 +340,8 @@ pub(crate) async fn prefetch_correlated(
     }
     let is_remote = cx.txn.should_prefetch();
     let is_short_scan = |lookup: &IndexLookup| !lookup.access.unique && !lookup.access.reverse;
-    if !is_remote && (lookups.len() > MAX_LOCAL_LOOKUPS || !lookups.iter().any(is_short_scan)) {
+    let is_shared = lookups.len() <= MAX_LOCAL_LOOKUPS && lookups.iter().any(is_short_scan);
+    if !is_remote && !is_shared && !lookups.iter().any(|lookup| lookup.spans_buckets) {
         return Ok(batch.rows);
     }
     let (mut prefetch, mut row) = (LookupPrefetch::default(), Vec::new());
@@ -302,6 +349,7 @@ pub(crate) async fn prefetch_correlated(
         read_row(batch, i, &mut row);
         if set_slots(slots, cx, &row).is_err()
             || !prefetch.add(i, lookups, cx.eval)
+            || prefetch.is_far_ahead(first)
             || !is_remote && prefetch.scans.len() >= MAX_LOCAL_SPANS
         {
             break;
@@ -310,6 +358,7 @@ pub(crate) async fn prefetch_correlated(
     if is_remote {
         return Ok(prefetch.run(cx.txn).await?.0);
     }
+    prefetch.add_deferred(cx.txn).await?;
     cx.txn.prefetch_spans(&prefetch.scans, u32::MAX, PREDICTION).await?;
     Ok(prefetch.end)
 }

@@ -78,6 +78,12 @@ impl AccessPath {
         if let KeyCondition::Compare { value, .. } = self.buckets.as_deref()? { Some(value) } else { None }
     }
 
+    /// Returns whether an outer row, or the left row of a join, gives a value of the prefix.
+    pub fn is_correlated(&self) -> bool {
+        let mut is_outer = |part: &Scalar| matches!(part, Scalar::Outer { .. } | Scalar::Column { .. });
+        self.prefix.iter().any(|value| value.any(&mut is_outer))
+    }
+
     /// Returns whether the access may read several buckets of a distributed table.
     pub fn spans_buckets(&self, table: &TableDesc) -> bool {
         match table.bucket_rule(&table.indexes[self.index]) {

@@ -1,6 +1,7 @@
 //! Evaluation of the requests that a transaction sends before it commits, one file for each kind of
 //! request.
 
+pub(crate) mod empty_parts;
 mod for_node;
 pub mod fragment;
 pub mod load;

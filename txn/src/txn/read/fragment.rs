@@ -249,7 +249,7 @@ impl Txn {
 
     /// Records the parts of `spans` that precede `upto` as read. Routing to their shards also
     /// protects the snapshot from garbage collection there.
-    fn record_fragment_reads(
+    pub(super) fn record_fragment_reads(
         &mut self,
         spans: &[(Bytes, Bytes)],
         upto: Option<&Bytes>,

@@ -13,6 +13,7 @@
 //! ([`locked`]) use the same functions for the steps that apply to them.
 
 mod assumed;
+mod empty_parts;
 pub(crate) mod fragment;
 mod leased;
 pub(crate) mod locked;

@@ -120,6 +120,7 @@ impl Txn {
             state.end_statement();
             state.discard_batches();
         }
+        self.empty_parts.clear();
         self.locks.begin_statement();
         self.writes.begin_statement();
         (self.snapshot.has_read, self.snapshot.may_restart) = (false, false);

@@ -9,12 +9,16 @@ use cairn_sql_expr::Scalar;
 
 use super::TableColumns;
 use super::index_conditions::{IndexQualMatcher, comparison_column};
-use crate::optimize::cost::Estimator;
+use crate::optimize::cost::{Estimator, distinct_values};
 use crate::plan::PlanSettings;
-use crate::plan::physical::{AccessPath, KeyCondition};
+use crate::plan::physical::{AccessPath, KeyCondition, Node, Op};
 
 /// The cost of one span in a batched request to another shard.
 const PART_COST: f64 = 0.3;
+
+/// The cost of finding a part empty, for the values of a list or of many outer rows together. They
+/// are merged with the index, so most need no seek.
+const EMPTY_PART_COST: f64 = 0.01;
 
 /// Assumed length of an array that is not known at planning time, as in PostgreSQL.
 const ARRAY_LENGTH: f64 = 10.0;
@@ -67,22 +71,42 @@ pub fn startup_cost(table: &TableDesc, access: &AccessPath) -> f64 {
     if !access.spans_buckets(table) {
         return if is_global(table, access.index) { PART_COST } else { 0.0 };
     }
+    if access.buckets.is_none() && access.is_correlated() {
+        return EMPTY_PART_COST * f64::from(BUCKETS);
+    }
     PART_COST * access.buckets.as_deref().map_or(f64::MAX, value_count).min(f64::from(BUCKETS))
 }
 
-/// Returns what distribution adds to the cost of a whole access. Each value of a list is searched
-/// in each bucket.
-pub fn search_cost(table: &TableDesc, access: &AccessPath) -> f64 {
-    let mut cost = startup_cost(table, access);
-    if access.spans_buckets(table) {
-        for condition in &access.conditions {
-            match selects_buckets(table, access, condition) {
-                true => cost = cost.min(PART_COST * value_count(condition)),
-                false => cost *= value_count(condition),
-            }
+/// Returns what distribution adds to the cost of a whole access that finds `entries`. Each value of
+/// a list is searched in each bucket.
+pub fn search_cost(table: &TableDesc, access: &AccessPath, entries: f64) -> f64 {
+    let startup = startup_cost(table, access);
+    if !access.spans_buckets(table) {
+        return startup;
+    }
+    let mut parts = access.buckets.as_deref().map_or(f64::MAX, value_count).min(f64::from(BUCKETS));
+    for condition in &access.conditions {
+        match selects_buckets(table, access, condition) {
+            true => parts = parts.min(value_count(condition)),
+            false => parts *= value_count(condition),
         }
     }
-    cost
+    let skipping = startup.max(EMPTY_PART_COST * parts) + PART_COST * entries;
+    if access.buckets.is_none() { skipping.min(PART_COST * parts) } else { PART_COST * parts }
+}
+
+/// Returns the number of values of the distribution column if `node` scans the rows of only one.
+pub fn tenants_if_fixed(node: &Node) -> Option<f64> {
+    match &node.op {
+        Op::TableScan { table, access, .. } => {
+            let column = table.distribution_column()?;
+            (!access.spans_buckets(table) && !is_global(table, access.index))
+                .then(|| distinct_values(table, column))
+        }
+        Op::Filter { input, .. } | Op::Project { input, .. } => tenants_if_fixed(input),
+        Op::Append { inputs, .. } => tenants_if_fixed(inputs.first()?),
+        _ => None,
+    }
 }
 
 /// Returns whether each span of a key condition has one value of the element that is hashed.

@@ -416,7 +416,7 @@ pub fn best_scan(
         }
         let spans_buckets = m.access.spans_buckets(table);
         let startup = buckets::startup_cost(table, &m.access);
-        cost += buckets::search_cost(table, &m.access);
+        cost += buckets::search_cost(table, &m.access, visited);
         if !covering {
             // Rows are fetched in full batches, whose waits for memory overlap.
             cost += visited * (ROW_FETCH_COST + cache_miss_cost(rows) / 2.0);

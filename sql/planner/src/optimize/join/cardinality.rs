@@ -6,6 +6,7 @@ use cairn_sql_expr::Scalar;
 
 use super::PlannedInput;
 use super::graph::{Equivalences, InputSet, JoinGraph, is_subset, members};
+use crate::optimize::access::buckets::tenants_if_fixed;
 use crate::optimize::columns::{ColumnId, Context, as_column};
 use crate::optimize::cost::system_view::distinct_in_view;
 use crate::optimize::cost::table_rows;
@@ -133,7 +134,19 @@ fn equality_values(cx: &Context<'_>, sides: [&PlannedInput; 2], operands: [&Scal
         // Assume a foreign key to the smaller side.
         [None, None] => [rows[0].min(rows[1]); 2],
     };
-    (a.min(b).max(a.min(rows[0])).max(b.min(rows[1])), b.min(rows[1]))
+    let values = a.min(b).max(a.min(rows[0])).max(b.min(rows[1]));
+    (values_in_tenant(cx, sides, operands).map_or(values, |limit| values.min(limit)), b.min(rows[1]))
+}
+
+/// Returns a limit for the values of an equality if each side has the rows of one tenant, which
+/// refer to each other. It is the tenant's share of the table in which the operand is most distinct.
+fn values_in_tenant(cx: &Context<'_>, sides: [&PlannedInput; 2], operands: [&Scalar; 2]) -> Option<f64> {
+    let tenants = [tenants_if_fixed(&sides[0].path.node)?, tenants_if_fixed(&sides[1].path.node)?];
+    let shares = (0..2_usize).filter_map(|n| {
+        let rows = table_rows(&cx.single_origin(operands[n])?.table).max(1.0);
+        Some((cx.distinct_in_table(operands[n])? / rows, (rows / tenants[n]).max(sides[n].rows())))
+    });
+    shares.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, rows)| rows.max(1.0))
 }
 
 /// Returns an upper limit for the values of a composite key: the size of the table in which it is

@@ -52,10 +52,13 @@ impl Lookup {
                 !m.access.prefix.iter().all(Scalar::is_row_independent)
                     || !m.access.conditions.iter().all(|c| c.all_operands(&Scalar::is_row_independent))
             });
-        let bucket_cost = |access: &AccessPath| buckets::search_cost(table, access);
+        let bucket_cost = |access: &AccessPath, fraction: f64| {
+            buckets::search_cost(table, access, fraction * table_rows(table))
+        };
         let m = prefer_longest(table, matches.collect()).into_iter().min_by(|a, b| {
-            let [a, b] = [a, b]
-                .map(|m| m.fraction + bucket_cost(&m.access) / ROW_FETCH_COST / table_rows(table).max(1.0));
+            let [a, b] = [a, b].map(|m| {
+                m.fraction + bucket_cost(&m.access, m.fraction) / ROW_FETCH_COST / table_rows(table).max(1.0)
+            });
             a.total_cmp(&b)
         })?;
         // The table's own filters come first: the join conditions must not be evaluated on rows
@@ -78,7 +81,7 @@ impl Lookup {
         let fetches = index > 0 && (m.access.unique || !covers(table, &table.indexes[index], columns));
         Some(Lookup {
             entries: (table_rows(table) * m.fraction).max(if m.access.unique { 1.0 } else { 0.1 }),
-            probe_cost: probe_cost + bucket_cost(&m.access),
+            probe_cost: probe_cost + bucket_cost(&m.access, m.fraction),
             entry_cost: 3.0 * CPU_TUPLE_COST
                 + CPU_OPERATOR_COST * residual.len() as f64
                 + if fetches { fetch_cost } else { 0.0 },
