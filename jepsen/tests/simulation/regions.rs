@@ -168,6 +168,10 @@ fn logins_and_transactions_stay_in_their_region() {
 #[ignore = "long"]
 fn a_region_is_cut_off_and_another_is_destroyed() {
     with_regions(async |cluster| {
+        cluster.sql(0, "CREATE ROLE ann LOGIN PASSWORD 'stolen'").await;
+        let has_password = async |node: usize| {
+            cluster.layers(node).unwrap().sql.credentials("ann").await.unwrap().has_password
+        };
         let (outside, inside) = (Writer::start(cluster, 2, "payments"), Writer::start(cluster, 4, "notes"));
         cluster.sleep(3_000).await;
         cut_off(cluster, 1, true);
@@ -176,8 +180,15 @@ fn a_region_is_cut_off_and_another_is_destroyed() {
         assert_eq!(problems(cluster, 2).await[0], "home|region \"1\" has 0 of 3 required live nodes");
         let (notes, pause_ms) = inside.stop(cluster).await;
         assert!(pause_ms < 1_000, "the region's own table paused for {pause_ms} ms");
+        cluster.sql(2, "ALTER ROLE ann NOLOGIN PASSWORD NULL").await;
+        for node in 0..9 {
+            assert_eq!(has_password(node).await, node % 3 == 1, "node {node}");
+        }
         cut_off(cluster, 1, false);
         wait_for_placement(cluster, 2).await;
+        for node in [1, 4, 7] {
+            assert!(!has_password(node).await, "node {node}");
+        }
         assert_eq!(cluster.sql(2, "SELECT count(*) FROM notes").await, [notes.to_string()]);
 
         // Region 0 has the lease of the catalog, and now gets that of the table too.
@@ -191,6 +202,8 @@ fn a_region_is_cut_off_and_another_is_destroyed() {
         println!("longest pause: {pause_ms} ms");
         assert!(pause_ms < 2_000, "writes paused for {pause_ms} ms");
         assert_eq!(cluster.sql(1, "SELECT count(*) FROM payments").await, [payments.to_string()]);
+        let error = cluster.connect(2).query("ALTER ROLE ann LOGIN CREATEDB").await.err();
+        assert!(error.is_some(), "a change of privileges needs all shards");
         cluster.sql(2, "ALTER TABLESPACE world SET (regions = '2', survive = 'zone')").await;
         cluster.sleep(8_000).await;
         assert_eq!(problems(cluster, 2).await, ["away|region \"0\" has 0 of 3 required live nodes"]);

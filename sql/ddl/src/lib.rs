@@ -89,6 +89,9 @@ pub struct SchemaChanges {
     pub new_enums: BTreeSet<Oid>,
     /// The changed roles. `None` means dropped.
     pub roles: BTreeMap<Oid, Option<Arc<Role>>>,
+    /// The unreachable tablespaces without which changes to logins may commit. The client has been
+    /// warned of each.
+    pub skipped_tablespaces: BTreeSet<u8>,
     /// Changes by roles to themselves that the commit has yet to write. Disjoint from `roles`.
     pub pending_roles: BTreeMap<Oid, PendingRole>,
     /// Changes to default privileges that the commit has yet to write.

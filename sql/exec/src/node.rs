@@ -323,14 +323,15 @@ impl ExecEnv {
     }
 
     /// Like [`Self::refresh_catalog`], but first asks a local or regional leaseholder. It can
-    /// miss a change to a table that was made while that leaseholder was cut off. Changes to roles,
-    /// databases, types and routines reach all leaseholders.
+    /// miss a change to a table or a login that was made while that leaseholder was cut off. Other
+    /// changes to roles, and those to databases, types and routines reach all leaseholders.
     #[boxed]
     pub async fn refresh_catalog_nearby(&self, cancel: &CancelToken) -> Result<()> {
         if let Some(shard_id) = self.db.nearby_shard() {
             self.await_publication(cancel).await?;
             let watch = self.watch();
-            if self.db.confirm_catalog_at(shard_id, watch, cancel).await && watch == self.watch() {
+            let is_stale = !self.db.confirm_catalog_at(shard_id, watch, cancel).await;
+            if !cairn_kv::safeguard!(unconfirmed_nearby_catalog, is_stale) && watch == self.watch() {
                 return Ok(());
             }
         }

@@ -104,6 +104,20 @@ impl Router {
         })
     }
 
+    /// Returns the ascending numbers of the tablespaces, other than 0, that have a shard of which
+    /// this node can reach no majority.
+    pub fn unreachable_tablespaces(&self) -> Vec<u8> {
+        let (store, ranges) = (self.store(), self.store().cached_ranges());
+        let is_lost = |node: NodeId| node != self.node && store.is_unreachable(node);
+        let lost = ranges.iter().filter(|range| range.starts_shard()).filter(|shard| {
+            2 * shard.replicas.iter().filter(|replica| is_lost(replica.store)).count() >= shard.replicas.len()
+        });
+        let mut numbers: Vec<u8> =
+            lost.map(|shard| self.tablespace_of(&shard.start)).filter(|number| *number != 0).collect();
+        numbers.dedup();
+        numbers
+    }
+
     /// Returns whether two shards are known to belong to different tablespaces.
     pub(super) fn differ_in_tablespace(&self, shards: [ShardId; 2]) -> bool {
         let ranges = self.store().cached_ranges();

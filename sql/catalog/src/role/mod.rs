@@ -83,6 +83,13 @@ impl Membership {
 }
 
 impl Role {
+    /// Returns whether `other` differs at most in what is checked when a session or a job starts.
+    pub fn differs_only_in_login(&self, other: &Role) -> bool {
+        let Role { can_login, is_disabled, connection_limit, valid_until, .. } = *other;
+        let password = other.password.clone();
+        *other == Role { can_login, is_disabled, connection_limit, valid_until, password, ..self.clone() }
+    }
+
     /// Creates a role with default attributes.
     pub fn new(id: Oid, name: &str) -> Role {
         Role {

@@ -264,15 +264,33 @@ impl Ddl<'_> {
                 .hint("Use NOLOGIN to disable the role."));
         }
         let change = |ddl: &mut Self, role: &mut Role| {
-            let could_log_in = role.can_login;
+            let (old, could_log_in) = (role.clone(), role.can_login);
             ddl.set_options(role, options, text)?;
             role.is_disabled = !role.can_login && (could_log_in || role.is_disabled);
             if could_log_in && role.is_disabled {
                 ddl.warn_of_disabled_owner(role);
             }
+            if is_administered && old.differs_only_in_login(role) {
+                ddl.skip_unreachable_tablespaces(&old.name);
+            }
             Ok(())
         };
         self.update_role(role.id, change).await
+    }
+
+    /// Lets a change to a login commit while a region is lost. If that region is only cut off, its
+    /// nodes keep the old catalog until their reconcilers can refresh it.
+    fn skip_unreachable_tablespaces(&mut self, role: &str) {
+        for number in self.node.db().unreachable_tablespaces() {
+            let name = self.catalog().tablespace_numbered(number).map(|found| found.name.clone());
+            let message =
+                format!("tablespace \"{}\" is unreachable", name.unwrap_or_else(|| number.to_string()));
+            let detail = format!(
+                "Nodes in its region can accept the previous login of role \"{role}\" until they reconnect."
+            );
+            self.notices.push(SqlError::new(SqlState::WARNING, message).detail(detail));
+            self.changes.skipped_tablespaces.insert(number);
+        }
     }
 
     async fn rename_role(&mut self, from: &Ident, to: &Ident) -> Result<()> {
