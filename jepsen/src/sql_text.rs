@@ -24,6 +24,17 @@ pub const DISTRIBUTE_TABLES: &str = "
         AND relname NOT LIKE 'probe\\_%' AND hashtext(relname) & 3 > 0
     ORDER BY c.oid; END$$";
 
+/// Moves about half of the tables and partitions into two tablespaces. All nodes must be in the
+/// region `a`.
+pub const PLACE_TABLES: [&str; 3] = [
+    "CREATE TABLESPACE space_0 WITH (regions = 'a')",
+    "CREATE TABLESPACE space_1 WITH (regions = 'a')",
+    "DO $$DECLARE name text; BEGIN
+    FOR name IN SELECT relname FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind = 'r'
+        AND relname NOT LIKE 'probe\\_%' AND hashtext(relname) & 2 = 0 ORDER BY oid
+    LOOP EXECUTE format('ALTER TABLE %I SET TABLESPACE space_%s', name, hashtext(name) & 1); END LOOP; END$$",
+];
+
 /// Returns the statement that creates a table, without its index.
 pub fn create_table(table: Table) -> String {
     let key = if table.has_key() { "PRIMARY KEY" } else { "NOT NULL" };

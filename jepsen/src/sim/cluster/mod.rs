@@ -156,6 +156,8 @@ pub struct ClusterConfig {
     pub multi_shard: bool,
     /// Distribute most tables by hash. Requires `multi_shard`.
     pub distributed: bool,
+    /// Move some tables into tablespaces, unless the run distributes tables or upgrades its nodes.
+    pub tablespaces: bool,
     /// Give the workloads' indexes their own shards from the start, and make the queue and bank
     /// workloads use them.
     pub by_index: bool,
@@ -212,6 +214,7 @@ impl ClusterConfig {
             spares: 0,
             multi_shard: false,
             distributed: false,
+            tablespaces: false,
             by_index: false,
             resizes: false,
             stragglers: false,
@@ -306,6 +309,7 @@ impl ClusterConfig {
             multi_shard,
             // Random SQL draws its own distributed tables, which its replay needs too.
             distributed: multi_shard && base.random_sql.is_none() && rng.one_in(4),
+            tablespaces: multi_shard && SimRng::stream(seed, "tablespaces").one_in(10),
             focus,
             fault_ms: base.fault_ms + if has_outages { 1_500 } else { 0 },
             spares: if rng.one_in(12) || focus == Some(FaultFocus::Replicas) { 2 } else { 0 },
@@ -328,6 +332,13 @@ impl ClusterConfig {
         self
     }
 
+    fn has_tablespaces(&self) -> bool {
+        self.tablespaces
+            && !self.distributed
+            && self.random_sql.as_ref().is_none_or(|scenario| !scenario.has(Feature::Distribution))
+            && self.events.iter().flatten().all(|event| event.fault != ClusterFault::Upgrade)
+    }
+
     /// Sets the options of the nodes, and shortens their timeouts so that they expire within a run.
     fn configure_nodes(&self, mut world: SimCluster) -> SimCluster {
         let moves_replicas = self.operations || world.has_dynamic_membership();
@@ -335,6 +346,9 @@ impl ClusterConfig {
         for config in world.configs.get_mut() {
             // Other runs place their leases themselves.
             config.lease_rebalancing = self.operations;
+            if self.has_tablespaces() {
+                config.locality = "region=a".to_owned();
+            }
             if moves_replicas {
                 config.dead_node_timeout = Duration::from_millis(800);
             }
@@ -736,6 +750,12 @@ impl ClusterRun<'_> {
         if self.plan.distributed {
             let distributed = client.execute(&Op::Sql(sql_text::DISTRIBUTE_TABLES.into())).await;
             distributed.map_err(|failure| format!("distributing the tables: {failure}"))?;
+        }
+        if self.plan.has_tablespaces() {
+            for statement in sql_text::PLACE_TABLES {
+                let placed = client.execute(&Op::Sql(statement.into())).await;
+                placed.map_err(|failure| format!("placing the tables: {failure}"))?;
+            }
         }
         let mut consumers = None;
         if let Some(random_sql) = &self.random_sql {
