@@ -22,6 +22,13 @@ impl Ddl<'_> {
     pub(crate) async fn set_schema_options(&mut self, id: Oid, options: &[(String, String)]) -> Result<()> {
         let invalid = |message: String| SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message);
         for (name, value) in options {
+            if name == "bucket" {
+                let bucket = value.parse::<u8>().ok().filter(|bucket| *bucket < BUCKETS);
+                let bucket =
+                    bucket.ok_or_else(|| invalid(format!("invalid value for option \"{name}\": {value}")))?;
+                self.set_schema_bucket(id, Some(bucket)).await?;
+                continue;
+            }
             if name != "distributed" {
                 return Err(invalid(format!("unrecognized parameter \"{name}\"")));
             }
@@ -44,8 +51,8 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Gives a new table the bucket of its schema. A dump has no trace of a distributed schema but
-    /// the parameter of its tables, so the first table of a schema can also distribute it.
+    /// Gives a new table the bucket of its schema. A dump without security labels has only the
+    /// parameter of the tables, so the first table of a schema can also distribute it.
     pub(crate) async fn place_in_schema(&mut self, table: &mut TableDesc) -> Result<()> {
         if table.kind != DescriptorKind::Table || table.is_temporary() {
             return Ok(());

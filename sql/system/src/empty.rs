@@ -9,14 +9,12 @@ empty! { PG_FOREIGN_TABLE PG_CATALOG "pg_foreign_table" 3118 { "ftrelid" Oid, "f
 empty! { PG_FOREIGN_SERVER PG_CATALOG "pg_foreign_server" 1417 { "oid" Oid, "srvname" Name, "srvowner" Oid, "srvfdw" Oid, "srvtype" Text, "srvversion" Text, "srvacl" AclitemArray, "srvoptions" TextArray } }
 empty! { PG_FOREIGN_DATA_WRAPPER PG_CATALOG "pg_foreign_data_wrapper" 2328 { "oid" Oid, "fdwname" Name, "fdwowner" Oid, "fdwhandler" Oid, "fdwvalidator" Oid, "fdwacl" AclitemArray, "fdwoptions" TextArray } }
 empty! { PG_USER_MAPPING PG_CATALOG "pg_user_mapping" 1418 { "oid" Oid, "umuser" Oid, "umserver" Oid, "umoptions" TextArray } }
-empty! { PG_SECLABEL PG_CATALOG "pg_seclabel" 3596 { "objoid" Oid, "classoid" Oid, "objsubid" Int4, "provider" Text, "label" Text } }
 empty! { PG_SHSECLABEL PG_CATALOG "pg_shseclabel" 3592 { "objoid" Oid, "classoid" Oid, "provider" Text, "label" Text } }
 empty! { PG_CONVERSION PG_CATALOG "pg_conversion" 2607 { "oid" Oid, "conname" Name, "connamespace" Oid, "conowner" Oid, "conforencoding" Int4, "contoencoding" Int4, "conproc" Regproc, "condefault" Bool } }
 empty! { PG_PREPARED_XACTS PG_CATALOG "pg_prepared_xacts" 12090 { "transaction" Xid, "gid" Text, "prepared" TimestampTz, "owner" Name, "database" Name } }
 empty! { PG_TRANSFORM PG_CATALOG "pg_transform" 3576 { "oid" Oid, "trftype" Oid, "trflang" Oid, "trffromsql" Regproc, "trftosql" Regproc } }
 empty! { PG_AMOP PG_CATALOG "pg_amop" 2602 { "oid" Oid, "amopfamily" Oid, "amoplefttype" Oid, "amoprighttype" Oid, "amopstrategy" Int2, "amoppurpose" InternalChar, "amopopr" Oid, "amopmethod" Oid, "amopsortfamily" Oid } }
 empty! { PG_AMPROC PG_CATALOG "pg_amproc" 2603 { "oid" Oid, "amprocfamily" Oid, "amproclefttype" Oid, "amprocrighttype" Oid, "amprocnum" Int2, "amproc" Regproc } }
-empty! { PG_SECLABELS PG_CATALOG "pg_seclabels" 12099 { "objoid" Oid, "classoid" Oid, "objsubid" Int4, "objtype" Text, "objnamespace" Oid, "objname" Text, "provider" Text, "label" Text } }
 empty! { PG_PARAMETER_ACL PG_CATALOG "pg_parameter_acl" 6243 { "oid" Oid, "parname" Text, "paracl" AclitemArray } }
 empty! { PG_REPLICATION_ORIGIN PG_CATALOG "pg_replication_origin" 6000 { "roident" Oid, "roname" Text } }
 empty! { PG_REPLICATION_ORIGIN_STATUS PG_CATALOG "pg_replication_origin_status" 12332 { "local_id" Oid, "external_id" Text, "remote_lsn" PgLsn, "local_lsn" PgLsn } }
@@ -59,14 +57,12 @@ pub(crate) static VIEWS: &[&SystemView] = &[
     &PG_FOREIGN_SERVER,
     &PG_FOREIGN_DATA_WRAPPER,
     &PG_USER_MAPPING,
-    &PG_SECLABEL,
     &PG_SHSECLABEL,
     &PG_CONVERSION,
     &PG_PREPARED_XACTS,
     &PG_TRANSFORM,
     &PG_AMOP,
     &PG_AMPROC,
-    &PG_SECLABELS,
     &PG_PARAMETER_ACL,
     &PG_REPLICATION_ORIGIN,
     &PG_REPLICATION_ORIGIN_STATUS,

@@ -161,6 +161,8 @@ static VIEWS: &[&SystemView] = &[
     &pg_catalog::citus::TABLES,
     &pg_catalog::citus::SCHEMAS,
     &pg_catalog::citus::DIST_SCHEMA,
+    &pg_catalog::pg_seclabel::SECLABEL,
+    &pg_catalog::pg_seclabel::SECLABELS,
     &pg_catalog::pg_stat_statements::STATEMENTS,
     &pg_catalog::pg_stat_statements::INFO,
     &pg_catalog::pg_stat_relations::STATIO_ALL_INDEXES,

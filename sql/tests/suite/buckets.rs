@@ -234,6 +234,23 @@ fn injected_bugs_in_pruning_lose_rows() {
 }
 
 #[test]
+fn a_login_needs_the_confirmation_of_the_nearby_leaseholder() {
+    with_gateway(
+        "CREATE ROLE ann; CREATE TABLE t (k int) WITH (distribution_column = k)",
+        async |cluster, mut client| {
+            let node = SqlNode::open(cluster.db(1).expect("node is running")).await.expect("opens");
+            let exists = async || !node.credentials("ann").await.expect("logs in").member_of.is_empty();
+            assert!(exists().await);
+            client.sql("DROP ROLE ann").await;
+            probe::install(Some(Arc::new(InjectedBug("unconfirmed_nearby_catalog"))));
+            let is_accepted = exists().await;
+            probe::install(None);
+            assert!(is_accepted && !exists().await);
+        },
+    );
+}
+
+#[test]
 fn a_load_does_not_write_a_log_entry_for_each_bucket() {
     let schema = "CREATE TABLE t (org int, n int, v int, PRIMARY KEY (org, n)) PARTITION BY HASH (n)
             WITH (distribution_column = org);
@@ -368,7 +385,12 @@ fn tables_follow_their_schema() {
              CREATE SCHEMA dumped; CREATE TABLE dumped.t () WITH (schema_bucket = 5); CREATE TABLE dumped.u ()
              SELECT shardid FROM citus_shards WHERE table_name = 'dumped.u'::regclass => 5
              SELECT citus_schema_undistribute('a')
-             SELECT schema_name::text FROM citus_schemas ORDER BY 1 => b,dumped",
+             SELECT schema_name::text FROM citus_schemas ORDER BY 1 => b,dumped
+             CREATE SCHEMA bare; SECURITY LABEL FOR cairn ON SCHEMA bare IS 'bucket=7'
+             SELECT objname, label FROM pg_seclabels WHERE objoid = 'bare'::regnamespace => bare|bucket=7
+             SECURITY LABEL FOR cairn ON SCHEMA bare IS 'bucket=128' => 22023
+             SECURITY LABEL FOR selinux ON SCHEMA bare IS 'x' => 0A000
+             SET ROLE guest; SECURITY LABEL FOR cairn ON SCHEMA bare IS 'bucket=8' => 42501",
         ).await;
     });
 }
@@ -454,10 +476,14 @@ fn new_layouts_wait_for_the_cluster_version() {
         client.script(
             "CREATE TABLE k (id int PRIMARY KEY, org int) WITH (distribution_column = org) => 0A000
              CREATE SCHEMA s; SELECT citus_schema_distribute('s') => 0A000
+             CREATE TABLESPACE eu WITH (regions = 'eu') => 0A000
+             ALTER TABLESPACE pg_default SET (regions = 'eu') => 0A000
              CREATE TABLE t (org int, tags int[]) WITH (distribution_column = org); CREATE INDEX ON t USING gin (tags)
              INSERT INTO t VALUES (1, '{1}'); UPDATE t SET org = 2; SET enable_seqscan = off",
         ).await;
+        assert!(!node.db().has_tablespaces());
         node.db().activate_cluster_version(BUCKET_LAYOUTS);
+        client.sql("CREATE TABLESPACE eu WITH (regions = 'eu')").await;
         for (sql, is_new) in [("REINDEX TABLE t", false), ("ALTER TABLE t ALTER org TYPE bigint", true)] {
             client.sql(sql).await;
             assert_eq!(node.catalog().all().any(|object| object.needs_bucket_layouts()), is_new);

@@ -577,6 +577,7 @@ impl<'a> Parser<'a> {
             "fetch" | "move" => self.fetch(),
             "close" => self.close(),
             "comment" => self.comment(),
+            "security" => self.schema_label(),
             "reassign" => self.reassign(),
             "discard" => self.discard(),
             "checkpoint" => {

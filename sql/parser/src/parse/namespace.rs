@@ -61,6 +61,25 @@ impl Parser<'_> {
         Ok(Statement::AlterSchema(AlterSchema { name, change }))
     }
 
+    /// Parses the only supported form of SECURITY LABEL, which sets an option of a schema. `pg_dump`
+    /// has no other way to write one.
+    pub(super) fn schema_label(&mut self) -> Result<Statement> {
+        let (token, previous_end) = (self.token, self.previous_end);
+        if !(self.eat_words(&["security", "label", "for"])?
+            && self.ident().is_ok_and(|provider| provider.name == "cairn")
+            && self.eat_words(&["on", "schema"])?)
+        {
+            self.rewind(token, previous_end);
+            return Err(self.unexpected());
+        }
+        let name = self.ident()?;
+        self.expect_word("is")?;
+        let label = self.string()?;
+        let (option, value) = label.split_once('=').unwrap_or((label.as_str(), ""));
+        let change = SchemaAction::SetOptions(vec![(option.to_owned(), value.to_owned())]);
+        Ok(Statement::AlterSchema(AlterSchema { name, change }))
+    }
+
     fn namespace_change(&mut self) -> Result<Option<NamespaceChange>> {
         Ok(if self.eat_words(&["rename", "to"])? {
             Some(NamespaceChange::RenameTo(self.ident()?))

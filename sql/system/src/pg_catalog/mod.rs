@@ -43,6 +43,7 @@ pub(crate) mod pg_replication_slots;
 pub(crate) mod pg_rewrite;
 pub(crate) mod pg_roles;
 pub(crate) mod pg_rules;
+pub(crate) mod pg_seclabel;
 pub(crate) mod pg_sequence;
 pub(crate) mod pg_sequences;
 pub(crate) mod pg_settings;
