@@ -71,6 +71,7 @@ packaged-test: tools $(if $(CAIRN),,unpack) ## run the SQL scripts, kills, pause
 console-test: setup build ## test the web console in Chromium; writes screenshots to target/console
 	npm install --no-save --prefix target/console playwright-core@1
 	NODE_PATH=target/console/node_modules node server/tests/console/browser.cjs $(CARGO_TARGET_DIR)/bin/cairn target/console
+	NODE_PATH=target/console/node_modules node server/tests/console/regions.cjs $(CARGO_TARGET_DIR)/bin/cairn target/console
 
 drill: setup ## perform all runbooks but the upgrade, or those in RUNBOOKS, on real clusters under load
 	$(BUILD_JEPSEN)

@@ -30,9 +30,9 @@ function start(program, ...args) {
   return children.at(-1);
 }
 
-function startCluster() {
+function startCluster(locality) {
   const nodes = NODES.map(node => start(
-    cairn, 'start', `--store=${root}/${node}`, `--locality=zone=${'abc'[node - 1]}`,
+    cairn, 'start', `--store=${root}/${node}`, `--locality=${locality(node)}`,
     `--join=${NODES.map(other => address('rpc', other))}`,
     ...['sql', 'rpc', 'http'].map(kind => `--${kind}-addr=${address(kind, node)}`),
   ));
@@ -51,8 +51,8 @@ function startLoad() {
   NODES.forEach(node => start('pgbench', '-nc2', '-R20', '-T3600', '-Mprepared', '-f', `${root}/load.sql`, database(node)));
 }
 
-async function main(test) {
-  const nodes = startCluster();
+async function main(test, locality = node => `zone=${'abc'[node - 1]}`) {
+  const nodes = startCluster(locality);
   const browser = await chromium.launch({
     executablePath: process.env.CHROMIUM ?? run('which', 'chromium'),
     args: ['--no-proxy-server', '--host-resolver-rules=MAP rebound.example 127.0.0.1'],
