@@ -146,6 +146,8 @@ def search(args, sessions):
             continue
         print(f"-- {title}", *(f"{text};" for text in (prepare, sql) if text), sep="\n")
         print(*cairn.run(f"EXPLAIN {sql}").lines, "", sep="\n", flush=True)
+        if args.distributed:
+            print("On plain tables:", *reference.run(f"EXPLAIN {sql}").lines, "", sep="\n", flush=True)
     return counts
 
 
