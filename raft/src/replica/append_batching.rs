@@ -20,8 +20,8 @@ use raft::eraftpb::Message;
 use crate::ShardId;
 use crate::message::ShardMessage;
 
-/// Interval between batches. It is longer than a tick, so a batch usually goes out with the tick's
-/// heartbeats.
+/// Interval between batches. It is longer than a tick, so a batch goes out with the tick's
+/// heartbeats if there are any.
 const BATCH_INTERVAL_NANOS: u64 = 30_000_000;
 
 /// How long an entry waits for the fastest quorum before it is sent to the other followers.
@@ -82,7 +82,16 @@ impl AppendBatch {
         self.entries += append.entries.len();
         self.uncommitted.extend(append.entries.last().map(|last| (envelope.shard, last.index, now_nanos)));
         self.shards.insert(envelope.shard);
-        self.messages.push((envelope, append));
+        // Consecutive appends become one, which the follower steps and answers once.
+        if let Some(last) = self.messages.iter_mut().rfind(|last| last.0.shard == envelope.shard)
+            && (last.1.to, last.1.term) == (append.to, append.term)
+            && last.1.index + last.1.entries.len() as u64 == append.index
+        {
+            (last.0, last.1.commit) = (envelope, append.commit);
+            last.1.entries.extend(append.entries);
+        } else {
+            self.messages.push((envelope, append));
+        }
     }
 
     /// Stops tracking the leading appends for which `is_committed(shard, index)` holds.

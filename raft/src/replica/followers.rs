@@ -19,6 +19,9 @@ const MAX_PROMOTION_LAG: u64 = 64;
 /// 4 ms of it. A quorum in one region commits that many while they are on their way to another.
 const DISTANT_ROUND_TRIP_MS: u64 = 20;
 
+/// A shard is *busy* if its log has grown in the last tick, and in this many of the last 16.
+const BUSY_TICKS: u32 = 10;
+
 /// Follower state that raft-rs does not track.
 #[derive(Default)]
 pub(super) struct Followers {
@@ -28,6 +31,19 @@ pub(super) struct Followers {
     pub(super) last_response: BTreeMap<u64, u64>,
     /// While leading: the commit index that each replica last reported. A restart can lower it.
     pub(super) commit: BTreeMap<u64, u64>,
+    /// While leading: the last index at the previous tick.
+    ticked_index: u64,
+    /// A bit for each recent tick in which the log has grown. The lowest is the newest.
+    growth: u16,
+}
+
+impl Followers {
+    /// Records a leader's tick, and returns whether the shard is busy.
+    pub(super) fn tick(&mut self, last_index: u64) -> bool {
+        let has_grown = std::mem::replace(&mut self.ticked_index, last_index) < last_index;
+        self.growth = (self.growth << 1) | u16::from(has_grown);
+        has_grown && self.growth.count_ones() >= BUSY_TICKS
+    }
 }
 
 impl Replica {

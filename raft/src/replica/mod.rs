@@ -424,6 +424,10 @@ impl Replica {
     fn send_heartbeats(&mut self, liveness: &StoreLiveness, now: ClockReading) -> bool {
         let raft = &self.raw.raft;
         let (committed, term) = (raft.raft_log.committed, raft.term);
+        // In a busy shard the next append does the same as a heartbeat: it carries the commit
+        // index, and a follower that has missed an entry rejects it.
+        let expects_append =
+            self.followers.tick(raft.raft_log.last_index()) && raft.lead_transferee.is_none();
         let (mut heartbeats, mut keep_ticking) = (Vec::new(), false);
         for (&replica, &store) in &self.peers {
             let Some(progress) = raft.prs().get(replica) else { continue };
@@ -431,6 +435,10 @@ impl Replica {
             let is_reachable = liveness.support_from(store).is_some_and(|support| support.until > now.hlc)
                 && !self.should_pause(store, liveness);
             keep_ticking |= needs_heartbeat;
+            let is_replicating = progress.state == raft::ProgressState::Replicate && !progress.is_paused();
+            if expects_append && is_reachable && is_replicating {
+                continue;
+            }
             if needs_heartbeat && (is_reachable || self.ticks.is_multiple_of(UNRESPONSIVE_PROBE_TICKS)) {
                 heartbeats.push((replica, progress.matched.min(committed)));
             }
