@@ -164,6 +164,14 @@ impl Participants {
         }
     }
 
+    /// Returns the shard that grants a weak lock most cheaply: one with locks on this node, or else
+    /// the last used.
+    pub(crate) fn nearest_shard(&self) -> ShardId {
+        let is_near = |state: &&ParticipantState| state.has_locks() && !state.participant.is_remote();
+        let near = self.iter().find(is_near).filter(|_| self.states[0].participant.is_remote());
+        near.unwrap_or(&self.states[0]).shard_id
+    }
+
     /// Declines a shipped statement that may not access the rows of a shard.
     #[inline]
     pub(crate) fn check_worker_access(

@@ -170,7 +170,13 @@ impl Txn {
 
     #[boxed]
     async fn take_all_deferred_locks(&mut self, check_version: bool) -> Result<(), TxnError> {
-        self.assign_deferred_locks(self.last_used(), check_version).await?;
+        if self.locks.deferred.is_some() {
+            // No request has carried them, so they would cost a round trip at a remote leaseholder.
+            let previous = self.last_used().shard_id();
+            let handle = self.route_to_shard(self.participants.nearest_shard())?;
+            self.assign_deferred_locks(handle, check_version).await?;
+            self.route_to_shard(previous)?;
+        }
         let (ctx, participants) = self.all_participants();
         for state in participants {
             if state.participant.has_deferred_locks() {
