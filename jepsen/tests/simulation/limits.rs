@@ -8,7 +8,7 @@ use cairn_kv::sim::Link;
 use cairn_raft::store::FIRST_SHARD;
 use futures_util::future::join;
 
-/// Lowers one limit, and optionally disables one safeguard.
+/// Lowers limits, whose names are separated by spaces, and optionally disables one safeguard.
 struct LowLimit {
     limit: (&'static str, u64),
     disabled: Option<&'static str>,
@@ -18,7 +18,7 @@ impl Probe for LowLimit {
     fn observe(&self, _: Event<'_>) {}
 
     fn limit(&self, name: &'static str) -> Option<u64> {
-        (name == self.limit.0).then_some(self.limit.1)
+        self.limit.0.split(' ').any(|lowered| lowered == name).then_some(self.limit.1)
     }
 
     fn is_disabled(&self, name: &'static str, _: bool) -> bool {
@@ -95,6 +95,47 @@ fn next_advisory_lock_holder_misses_no_commit_of_the_former_one() {
             assert_eq!(seen == cluster.sql(2, READ).await, has_fence, "{commit:?}, {seen:?}");
         });
     }
+}
+
+/// The commit takes no lock on the fence, and reaches only the next leaseholder.
+#[test]
+#[ignore = "long"]
+fn a_deferred_fence_holds_off_the_next_advisory_lock_holder() {
+    const READ: &str = "SELECT n FROM t WHERE id = 0";
+    let misses_commit = |seed: u64, disabled: Option<&'static str>| {
+        ScaleCluster::run(
+            seed,
+            Topology { rebalances_leases: false, ..Topology::local(3) },
+            async |cluster| {
+                // The transaction survives a lease change, but its 100 advisory locks do not.
+                let limit = ("MAX_HANDOVER_BYTES MAX_LOCK_BYTES", 500);
+                probe::install(Some(Arc::new(LowLimit { limit, disabled })));
+                cluster.create_tables(1, 1).await;
+                cluster.sleep(500).await;
+                let (mut former, mut next) = (cluster.connect(2), cluster.connect(1));
+                former.query("BEGIN; SELECT pg_advisory_xact_lock(generate_series(1, 100))").await.unwrap();
+                former.query("UPDATE t SET n = 1 WHERE id = 0").await.unwrap();
+                for (to, delay_nanos) in [(0, (100_000_000, 100_000_000)), (1, (1_000_000, 60_000_000))] {
+                    cluster.network.set_link(
+                        cluster.id(2),
+                        cluster.id(to),
+                        Link { delay_nanos, ..Link::default() },
+                    );
+                }
+                let read_under_lock = async {
+                    cluster.sleep(5).await;
+                    cluster.transfer_leadership(FIRST_SHARD, 1, || {});
+                    next.query("BEGIN; SELECT pg_advisory_xact_lock(100)").await.unwrap();
+                    next.query_text(READ).await.unwrap().0
+                };
+                let (_, seen) = join(former.query("COMMIT"), read_under_lock).await;
+                seen != cluster.sql(1, READ).await
+            },
+        )
+    };
+    // The seed decides whether the commit arrives later than the gateway's report.
+    let seed = (1..20).find(|seed| misses_commit(*seed, Some("unreported_fence")));
+    assert!(!misses_commit(seed.expect("the injected bug has an effect"), None));
 }
 
 #[test]

@@ -405,8 +405,10 @@ impl OpenTxns {
     pub(crate) fn add_to_report(&mut self, number: u64, lock: OpenLock) -> bool {
         let open = self.open.get_mut(&number).filter(|open| open.lease >= self.fence.max(1));
         let Some(open) = open.filter(|open| !open.is_lease_bound) else { return false };
-        open.bytes += lock.key.len() + OVERHEAD;
-        open.locks.push(lock);
+        if cairn_kv::safeguard!(unreported_fence, true) {
+            open.bytes += lock.key.len() + OVERHEAD;
+            open.locks.push(lock);
+        }
         true
     }
 
