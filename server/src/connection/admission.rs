@@ -96,6 +96,7 @@ struct SchedulerSample {
 
 /// Records that the calling thread starts a client's statement or pipeline.
 pub fn begin_request() {
+    super::thread::renew_time_slice();
     SESSION.with_borrow_mut(|session| {
         session.begin_request();
         if session.requests.is_multiple_of(SAMPLE_REQUESTS) {

@@ -11,9 +11,10 @@
 //! for a while must acquire a *CPU permit* to continue. It releases the permit when it waits or
 //! yields.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use cairn_sql_types::interrupt;
 use parking_lot::Mutex;
@@ -35,7 +36,13 @@ const FDS_PER_CONNECTION: u64 = 5;
 
 const PERMITS_PER_CPU: usize = 2;
 
+/// How long a statement runs between two yields. A yield costs a system call, and a plan can reach
+/// one for each row.
+const TIME_SLICE: Duration = Duration::from_millis(1);
+
 thread_local! {
+    /// When the running request has last yielded, or first offered to.
+    static SLICE_START: Cell<Option<Instant>> = const { Cell::new(None) };
     /// Set only on connection threads.
     static TURN: RefCell<Option<CpuPermit>> = const { RefCell::new(None) };
     /// Set only on connection threads.
@@ -137,6 +144,22 @@ pub fn is_connection_thread() -> bool {
     TURN.with_borrow(Option::is_some)
 }
 
+/// Gives the calling thread a new time slice, which starts when it first offers to yield.
+pub(super) fn renew_time_slice() {
+    SLICE_START.set(None);
+}
+
+/// Returns whether the calling thread serves a connection and need not yield yet.
+pub fn is_within_time_slice() -> bool {
+    if !is_connection_thread() {
+        return false;
+    }
+    let now = Instant::now();
+    let start = SLICE_START.get().unwrap_or(now);
+    SLICE_START.set(Some(start));
+    now < start + TIME_SLICE
+}
+
 /// Yields to other tasks. On a connection thread, also releases the CPU permit and queues for a new
 /// one.
 pub async fn yield_for_permit() {
@@ -149,6 +172,7 @@ pub async fn yield_for_permit() {
     });
     let Some(permits) = permits else { return };
     let permit = permits.acquire_owned().await.ok();
+    SLICE_START.set(Some(Instant::now()));
     TURN.with_borrow_mut(|slot| {
         if let Some(slot) = slot {
             slot.held = permit;

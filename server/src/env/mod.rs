@@ -262,6 +262,7 @@ impl Runtime for TokioRuntime {
     fn yield_now(&self) -> BoxFuture<'static, ()> {
         match admission::charge_request() {
             Some(delay) => Box::pin(self.sleep(delay).then(|()| thread::yield_for_permit())),
+            None if thread::is_within_time_slice() => Box::pin(std::future::ready(())),
             None => Box::pin(thread::yield_for_permit()),
         }
     }
