@@ -866,6 +866,12 @@ impl RaftLoop {
         {
             yield_to_caller().await;
         }
+        if must_write && ready.iter().any(|(_, rd, ..)| !rd.committed_entries().is_empty()) {
+            for (shard, rd, ..) in &mut ready {
+                self.queue_persisted_messages(inner, *shard, rd);
+            }
+            self.send(inner);
+        }
         let mut new_shards: Vec<(ShardId, Vec<NewShard>)> = Vec::new();
         for (shard, mut rd, entries, recorded) in ready {
             let replica = self.replicas.get_mut(&shard).expect("the ready replica exists");

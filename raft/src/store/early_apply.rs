@@ -5,6 +5,9 @@
 //! before the sync, because waking a thread would cost more than it saves. A large batch is applied
 //! on the blocking pool, in parallel with the sync and with the batches of other shards.
 //!
+//! A follower has no proposers, and learns of a commit with the next entry, for which the leader is
+//! waiting. It therefore applies a small batch only after it has acknowledged that entry.
+//!
 //! A shard's entries stay in order, because its replica is moved to the pool and the step waits for
 //! its return. Batches with entries other than commands, which change the state of the Raft loop,
 //! are left for the end of the step.
@@ -37,7 +40,10 @@ impl RaftLoop {
         let mut batches = Vec::new();
         for (shard, ready) in ready {
             if let Some(bytes) = command_bytes(&self.replicas[&shard], ready.committed_entries()) {
-                batches.push((shard, ready.take_committed_entries(), bytes >= MIN_PARALLEL_BYTES));
+                let is_large = bytes >= MIN_PARALLEL_BYTES;
+                if is_large || !must_write || self.replicas[&shard].is_leader() {
+                    batches.push((shard, ready.take_committed_entries(), is_large));
+                }
             }
         }
         let jobs = usize::from(must_write) + batches.iter().filter(|(.., is_large)| *is_large).count();
@@ -67,6 +73,15 @@ impl RaftLoop {
             self.after_apply(inner, shard, stats, &mut Vec::new());
         }
         position
+    }
+
+    /// Queues the messages that have waited for the step's record, unless the shard has committed
+    /// entries other than commands to apply first.
+    pub(super) fn queue_persisted_messages(&mut self, inner: &StoreInner, shard: ShardId, ready: &mut Ready) {
+        let committed = ready.committed_entries();
+        if committed.is_empty() || command_bytes(&self.replicas[&shard], committed).is_some() {
+            self.queue_messages(inner, shard, ready.take_persisted_messages());
+        }
     }
 }
 
