@@ -30,8 +30,12 @@ use crate::{CancelToken, TxnError};
 /// Values logged at a time, as in PostgreSQL.
 const MIN_LOG_AHEAD: u64 = 32;
 
-/// Values logged at a time while requests queue behind the commit that logs them.
+/// Values logged at a time while requests queue behind the commit that logs them, or often wait for
+/// it.
 const MAX_LOG_AHEAD: u64 = 1024;
+
+/// In a cluster, logged values should last this many times as long as their commit has taken.
+const LOG_INTERVAL_FACTOR: u64 = 50;
 
 /// Idle counters, such as those of dropped sequences, are evicted after this many were added.
 const EVICTION_PERIOD: u64 = 65_536;
@@ -58,6 +62,8 @@ struct CounterEntry {
     was_contended: bool,
     /// The current adaptive number of values to log at a time.
     log_ahead: u64,
+    /// Monotonic time until which the logged values should last.
+    lasts_until_nanos: u64,
     /// Monotonic time of the latest cache lease.
     cached_nanos: Option<u64>,
     /// Accessed since the last eviction.
@@ -169,7 +175,9 @@ impl Leaseholder {
         if let Some(response) = from_memory() {
             return Ok(Some(response));
         }
-        let ahead = self.sequences.with(sequence.id, |entry| entry.next_log_ahead(sequence, count));
+        let start_nanos = self.store.env().clock.monotonic_nanos();
+        let ahead =
+            self.sequences.with(sequence.id, |entry| entry.next_log_ahead(sequence, count, start_nanos));
         let mut counter = match self.log_values(sequence, ahead, cancel).await {
             Err(TxnError::LockTimeout) => return Ok(None),
             // If the commit took effect, its values are skipped.
@@ -179,7 +187,10 @@ impl Leaseholder {
             }
             logged => logged?,
         };
+        let waited_nanos =
+            if self.store.is_alone() { 0 } else { self.store.env().clock.monotonic_nanos() - start_nanos };
         Ok(self.sequences.with(sequence.id, |entry| {
+            entry.lasts_until_nanos = start_nanos + LOG_INTERVAL_FACTOR * waited_nanos;
             if let Some(old) = entry.counter.take().filter(|old| old.logged == counter.available.position) {
                 let count = old.available.count.saturating_add(counter.available.count);
                 counter.available = Block { count, ..old.available };
@@ -273,11 +284,11 @@ impl CounterEntry {
 
     /// Chooses how many values to log for a request of `count`. The surplus, which a crash skips,
     /// stays a small part of the sequence's range.
-    fn next_log_ahead(&mut self, sequence: &Sequence, count: u64) -> u64 {
+    fn next_log_ahead(&mut self, sequence: &Sequence, count: u64, now_nanos: u64) -> u64 {
         let range = sequence.max.abs_diff(sequence.min) / sequence.increment.unsigned_abs();
         let limit = (range / MAX_LOG_AHEAD).clamp(MIN_LOG_AHEAD, MAX_LOG_AHEAD);
-        let adapted =
-            if std::mem::take(&mut self.was_contended) { self.log_ahead * 4 } else { self.log_ahead / 2 };
+        let is_busy = std::mem::take(&mut self.was_contended) || now_nanos < self.lasts_until_nanos;
+        let adapted = if is_busy { self.log_ahead * 4 } else { self.log_ahead / 2 };
         self.log_ahead = adapted.clamp(MIN_LOG_AHEAD, limit);
         // A second batch lets a retry of the statement use values logged before its snapshot
         // (invariant `commit-after-allocation`).
