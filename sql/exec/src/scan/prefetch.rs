@@ -12,12 +12,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::TableDesc;
-use cairn_sql_catalog::rowenc::bucket::{BUCKETS, BucketRule};
+use cairn_sql_catalog::rowenc::bucket::BUCKETS;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_planner::plan::access::AccessPlan;
-use cairn_sql_planner::plan::physical::{AccessPath, Node, Op, children};
+use cairn_sql_planner::plan::physical::{Node, Op, children};
 use cairn_sql_types::Result;
 use cairn_sql_types::batch::Batch;
 use cairn_txn::{Purpose, Read, Scan, Txn};
@@ -121,12 +121,8 @@ impl IndexLookup {
                 Op::TableScan { table, access, columns, limit, .. }
                     if access.is_keyed() && access.nearest_to().is_none() =>
                 {
-                    let is_with_rows = needs_rows
-                        && access.buckets.is_some()
-                        && table.bucket_rule(&table.indexes[access.index]) == Some(BucketRule::Row);
-                    let rows =
-                        || AccessPath { buckets: access.buckets.clone(), ..AccessPath::whole_index(0) };
-                    let row_buckets = is_with_rows.then(|| AccessPlan::new(&rows())).transpose()?;
+                    let rows = access.row_buckets(table).filter(|_| needs_rows);
+                    let row_buckets = rows.as_ref().map(AccessPlan::new).transpose()?;
                     let spans_buckets = access.spans_buckets(table);
                     let (access, layout) = (AccessPlan::new(access)?, Arc::new(TableLayout::new(table)));
                     if access.search().is_none() {

@@ -84,6 +84,24 @@ impl AccessPath {
         self.prefix.iter().any(|value| value.any(&mut is_outer))
     }
 
+    /// Returns an access to the buckets of the primary index that have the rows of these entries,
+    /// if they are known.
+    pub fn row_buckets(&self, table: &TableDesc) -> Option<AccessPath> {
+        let index = &table.indexes[self.index];
+        // An index with another collation may hash the same column differently.
+        if self.index == 0 || table.bucket_column(index)? != table.bucket_column(&table.indexes[0])? {
+            return None;
+        }
+        let buckets = match table.bucket_rule(index)? {
+            BucketRule::Element(position) if position < self.prefix.len() => {
+                let value = self.prefix[position].clone();
+                Box::new(KeyCondition::Compare { column: 0, comparison: Comparison::Eq, value })
+            }
+            _ => self.buckets.clone()?,
+        };
+        Some(AccessPath { buckets: Some(buckets), ..AccessPath::whole_index(0) })
+    }
+
     /// Returns whether the access may read several buckets of a distributed table.
     pub fn spans_buckets(&self, table: &TableDesc) -> bool {
         match table.bucket_rule(&table.indexes[self.index]) {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use cairn_raft::{Ranges, ShardId};
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::inheritance_tree::{InheritanceTree, PartitionNode, Partitions};
-use cairn_sql_catalog::rowenc::bucket::{BUCKET_BYTES, BucketRule};
+use cairn_sql_catalog::rowenc::bucket::BUCKET_BYTES;
 use cairn_sql_catalog::rowenc::key;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::func::{Comparison, Volatility};
@@ -125,11 +125,9 @@ impl FootprintPlan {
                 if !is_keyed {
                     self.probed.push(index_span(table, access.index));
                 }
-                // Such entries lead to rows of the same buckets.
-                let is_with_rows = access.buckets.is_some()
-                    && table.bucket_rule(&table.indexes[access.index]) == Some(BucketRule::Row);
-                let rows = || AccessPath { buckets: access.buckets.clone(), ..AccessPath::whole_index(0) };
-                if access.index != 0 && !(is_with_rows && self.add_keyed(table, &rows())) {
+                if access.index != 0
+                    && !access.row_buckets(table).is_some_and(|rows| self.add_keyed(table, &rows))
+                {
                     self.probed.push(index_span(table, 0));
                 }
             }
@@ -240,9 +238,7 @@ impl Footprint<'_> {
         let ranges = &db.store().cached_ranges();
         let common_len = |(start, end): &Span| start.iter().zip(end).take_while(|(a, b)| a == b).count();
         // A query runs best beside its tenant's rows, where nodes keep copies of shared tables.
-        let is_tenants = |(start, end): &Span| {
-            !self.plan.writes && BUCKET_BYTES.contains(&start[0]) && start.first() == end.first()
-        };
+        let is_tenants = |span: &Span| !self.plan.writes && is_in_one_bucket(span);
         // Of equally narrow spans, take the first.
         let narrowest = self.spans.iter().rev().max_by_key(|span| {
             (!db.has_read_lease(&span.0), !db.is_distant(&span.0), is_tenants(span), common_len(span))
@@ -272,6 +268,13 @@ impl Footprint<'_> {
     pub fn declare_scope(self, txn: &mut Txn, db: &Db, may_restart: bool) {
         if may_restart && self.plan.is_restartable && self.may_be_in_one_shard(db) && txn.expect_one_shard() {
             return;
+        }
+        if !self.plan.writes && self.plan.is_restartable && self.spans.iter().any(is_in_one_bucket) {
+            // With copies of the shared tables, a tenant's query would need only its own shard.
+            self.spans
+                .iter()
+                .chain(&*self.probed)
+                .for_each(|(start, _)| txn.db.want_read_lease(start, || true));
         }
         if let Some(others) = &self.plan.others {
             txn.limit_reads([&self.spans[..], &self.probed[..], others].concat());
@@ -305,6 +308,10 @@ impl ShardPredictor {
     pub fn record_restart(&self) {
         self.backoff.store(RESTART_BACKOFF, Ordering::Relaxed);
     }
+}
+
+fn is_in_one_bucket((start, end): &Span) -> bool {
+    BUCKET_BYTES.contains(&start[0]) && start.first() == end.first()
 }
 
 fn is_in_tablespaces(tree: &InheritanceTree) -> bool {

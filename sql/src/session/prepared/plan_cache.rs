@@ -178,6 +178,20 @@ impl Executable {
         self.calls_routines || self.plan.reads_with_side_effects
     }
 
+    /// Returns whether it only computes one row by calling functions, like `PERFORM f()`.
+    pub fn is_single_call(&self) -> bool {
+        fn is_one_row(node: &Node) -> bool {
+            match &node.op {
+                Op::Values { rows } => rows.len() == 1,
+                Op::Project { input, .. } | Op::Conditional { input, .. } | Op::Apply { input, .. } => {
+                    is_one_row(input)
+                }
+                _ => false,
+            }
+        }
+        self.tables.is_empty() && self.may_leak() && is_one_row(&self.plan.root)
+    }
+
     /// Returns whether it needs no snapshot, because all its tables, if any, are temporary.
     pub fn reads_only_temporary_keys(&self) -> bool {
         !(self.may_leak() || self.reads_catalog || self.reads_other_keys)

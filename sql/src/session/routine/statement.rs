@@ -246,7 +246,8 @@ impl Session {
             done: false,
             view: None,
         });
-        if !plan.changes_rows {
+        // A view would take a snapshot at all nodes, which a mere call may never use.
+        if !plan.changes_rows && (is_cursor || plan.is_cursor || !executable.is_single_call()) {
             // Without this, a long loop would accumulate read points in the transaction.
             self.prune_read_points(None);
             let txn = self.txn.as_deref_mut().expect("routines run in transactions");
@@ -258,7 +259,7 @@ impl Session {
             running.view = Some(view);
             return Ok((NestedRows { columns, running: Some(running), _point, ..NestedRows::empty() }, 0));
         }
-        // A data-modifying statement runs to completion.
+        // Other statements run to completion.
         let (mut count, mut rows) = (0, VecDeque::new());
         while let Some(batch) = self.next_checked_batch(&mut running).await? {
             count += batch.len() as u64;

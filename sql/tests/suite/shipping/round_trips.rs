@@ -118,9 +118,8 @@ fn a_tenant_transaction_uses_leased_copies_and_cached_sequence_values() {
                 fixture.trips(&mut client, &block).await;
             }
             let trips = fixture.trips(&mut client, &block).await;
-            // The read of `kind` takes its table lock with a request of its own.
             assert!(
-                trips.iter().zip([0, 1, 2, 1, 1, 1, 2]).all(|(trips, budget)| *trips <= budget),
+                trips.iter().zip([0, 1, 1, 1, 1, 1, 2]).all(|(trips, budget)| *trips <= budget),
                 "{size} nodes: {trips:?}"
             );
         });
@@ -164,8 +163,7 @@ fn a_local_leaseholder_confirms_the_catalog_for_a_routine() {
         fixture.cluster.network.set_link(id(fixture.third), id(fixture.leaseholder), link);
         let start_ms = fixture.cluster.now_ms();
         local.sql("SELECT f()").await;
-        // PERFORM runs a query, which would ask all nodes for its snapshot.
-        local.sql("DO 'BEGIN ASSERT f() = 2; END'").await;
+        local.sql("DO 'BEGIN PERFORM f(); END'").await;
         assert!(fixture.cluster.now_ms() - start_ms < 10);
     });
 }

@@ -316,7 +316,7 @@ impl RemoteParticipant {
         keys: Vec<Bytes>,
         at: ReadTime,
     ) -> Result<GetResponse, TxnError> {
-        let read_ts = at.to_wire();
+        let (read_ts, has_keys) = (at.to_wire(), !keys.is_empty());
         if locks.is_none()
             && let Some(admitted) = self.admitted_index(ctx, &keys[0], at).await?
             && let Some(points) = self.client().read_local_points(&admitted, &keys)?
@@ -326,13 +326,13 @@ impl RemoteParticipant {
         let (own, is_skip_locked_scan) = (self.own_view(ctx, ctx.seq), ctx.skips_locked);
         let request = RequestBody::Get(GetRequest { keys, read_ts, own, is_skip_locked_scan });
         let response = self.send_read(ctx, locks, request, at).await?;
-        self.accept_points(response)
+        self.accept_points(response, has_keys)
     }
 
     /// Unpacks the response to a [`GetRequest`], and records the lease of its slot versions.
-    fn accept_points(&mut self, response: Reply) -> Result<GetResponse, TxnError> {
+    fn accept_points(&mut self, response: Reply, has_keys: bool) -> Result<GetResponse, TxnError> {
         let ResponseBody::Get(found) = response.body else { return Err(malformed()) };
-        if found.points.is_empty() {
+        if has_keys && found.points.is_empty() {
             return Err(malformed());
         }
         if found.points.iter().any(|point| !point.is_own) {
@@ -535,7 +535,7 @@ impl RemoteParticipant {
             let response = self.send_with_catalog_check(ctx, locks, RequestBody::Get(get), planned).await?;
             // The leaseholder has issued this timestamp for these keys, and it does not become the
             // snapshot.
-            let found = self.accept_points(response)?;
+            let found = self.accept_points(response, true)?;
             cache.add_points(self.visibility(ctx, Timestamp(found.read_ts)), keys.to_vec(), found.points);
             return Ok(Some(Timestamp(found.read_ts)));
         }

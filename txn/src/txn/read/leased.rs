@@ -13,6 +13,7 @@ use crate::gateway::read_leases::{LeasedReads, ReadLease, install_lease, request
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
+use crate::txn::routing::TxnParts;
 use crate::{CancelToken, Db, LockStrength, Purpose, Read, Scan, Txn, TxnError};
 
 impl Txn {
@@ -38,6 +39,14 @@ impl Txn {
             .is_some_and(|scan| scan.end.is_empty() || scan.end > prefix_end(&scan.start[..INDEX_PREFIX_LEN]))
         {
             return Ok(false);
+        }
+        if self.snapshot.is_pending() && self.locks.precede_reads() {
+            // An empty batch takes the table locks and the snapshot with one request.
+            if let (handle, at, true) = self.begin_batch(&[self.last_used().shard_id()]).await? {
+                let TxnParts { participant, ctx, locks, .. } = self.parts(handle);
+                let issued = participant.get_batch(&ctx, Some(locks), Vec::new(), at).await?;
+                self.confirm(handle, Purpose::Result, issued).await?;
+            }
         }
         if self.snapshot.is_pending() {
             self.snapshot(self.last_used()).await?;
@@ -78,23 +87,11 @@ impl Txn {
     /// Counts a read of `key` without a lease, and asks for one if such reads are frequent.
     #[inline]
     pub(crate) fn note_unleased_read(&self, key: &[u8]) {
-        if self.db.is_multi_shard()
-            && self.db.config.user_data_start.as_ref().is_some_and(|start| *start <= key)
-            // A bucket has only a part of a table, and belongs with the transactions that write it.
-            && !self.db.config.buckets.contains(&key[0])
-        {
+        self.db.want_read_lease(key, || {
             let shard_id = self.shard_of(key);
             let mut others = self.participants.iter().filter(|state| state.shard_id != shard_id);
-            let is_useful = match self.db.is_distant(key) {
-                // Writers in a tablespace must not have to recall a lease from another region.
-                true => self.db.tablespace_of(key) == 0,
-                false => others.any(|state| state.has_locks() || state.participant.has_begun()),
-            };
-            if is_useful && let Some(start) = self.db.count_foreign_read(key) {
-                let task = obtain_lease(Arc::downgrade(&self.db), start);
-                self.db.store().env().runtime.spawn("request a read lease", task);
-            }
-        }
+            others.any(|state| state.has_locks() || state.participant.has_begun())
+        });
     }
 
     /// Turns the reads and locks under the leases that match `condition` into ordinary ones.
@@ -133,6 +130,26 @@ impl Txn {
         let now = self.db.store().hlc().reading();
         // The commit may write the leased span, and its recall would wait for the commit.
         self.surrender_leases(|lease| lease.shard_id == shard_id || !lease.is_valid_at(now)).await
+    }
+}
+
+impl Db {
+    /// Counts a read of `key` toward a lease, if the key is distant or the reader `uses_other_shard`.
+    #[inline]
+    pub fn want_read_lease(self: &Arc<Db>, key: &[u8], uses_other_shard: impl FnOnce() -> bool) {
+        if self.is_multi_shard()
+            && self.config.user_data_start.as_ref().is_some_and(|start| *start <= key)
+            // A bucket has only a part of a table, and belongs with the transactions that write it.
+            && !self.config.buckets.contains(&key[0])
+            // Writers in a tablespace must not have to recall a lease from another region.
+            && (if self.is_distant(key) { self.tablespace_of(key) == 0 } else { uses_other_shard() })
+            && let Some(start) = self.count_foreign_read(key)
+        {
+            self.store()
+                .env()
+                .runtime
+                .spawn("request a read lease", obtain_lease(Arc::downgrade(self), start));
+        }
     }
 }
 
