@@ -324,14 +324,22 @@ impl Store {
     /// (invariant `clock-bound`).
     pub async fn now(&self) -> Result<Timestamp, ProposeError> {
         loop {
-            if let Some(now) = self.inner.hlc.try_now() {
-                if self.inner.bound_is_near_to(now) {
-                    self.inner.raise_bound_in_background();
-                }
+            if let Some(now) = self.try_now() {
                 return Ok(now);
             }
             Box::pin(self.inner.submit(|reply| WorkItem::RaiseBound { reply })).await?;
         }
+    }
+
+    /// Like [`Store::now`], but returns `None` instead of waiting. Raises the bound in the
+    /// background if the clock is about to reach it.
+    #[inline]
+    pub fn try_now(&self) -> Option<Timestamp> {
+        let now = self.inner.hlc.try_now()?;
+        if self.inner.bound_is_near_to(now) {
+            self.inner.raise_bound_in_background();
+        }
+        Some(now)
     }
 
     pub fn hlc(&self) -> &Hlc {

@@ -322,6 +322,7 @@ pub(crate) struct DerivedState {
     text: Arc<TextContext>,
     /// Part of the plan cache's key.
     environment: Arc<str>,
+    resolved: Arc<prepared::compile::ResolvedSettings>,
     /// See [`Session::detached_partitions`].
     detached: Vec<Oid>,
 }
@@ -409,6 +410,7 @@ impl Session {
             },
         );
         let mut session = Session::assemble(node, id, login, database, settings, cancel, recent_writes);
+        session.reported = ReportedSettings::new(&session.settings);
         session.walsender = client.is_replication.then(Box::default);
         session.monitoring.stats.sessions.add(1);
         session.log_connection();
@@ -424,7 +426,6 @@ impl Session {
         cancel: CancelToken,
         recent_writes: Arc<RecentWrites>,
     ) -> Session {
-        let reported = ReportedSettings::new(&settings);
         let notifications = Notifications::new(database.id);
         let stats = node.statistics.database(database.id);
         Session {
@@ -447,7 +448,7 @@ impl Session {
             copy: None,
             walsender: None,
             batch: QueryString::default(),
-            reported,
+            reported: ReportedSettings::default(),
             derived: None,
             private_plans: PlanCache::default(),
             effects: Arc::default(),

@@ -5,6 +5,7 @@ use cairn_sql_catalog::settings::Settings;
 use super::{ResultSink, SqlNode};
 
 /// The values of the reported settings as the client last saw them.
+#[derive(Default)]
 pub(super) struct ReportedSettings {
     /// In the order of [`Settings::reported`].
     values: Vec<String>,

@@ -43,6 +43,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, mpsc, oneshot};
 
+use super::handoff::Handoffs;
 use super::inline_tasks::{InlineSpawner, InlineTaskQueue};
 use super::{CallError, NodeId, Reads, Request, RequestBody, RpcClient, relay};
 use crate::proto::{AbandonableRequest, Frame, FrameKind};
@@ -102,6 +103,8 @@ enum ExecutionMode {
     Inline,
     /// On the receive thread, with a piggybacked response.
     InlinePiggybacked,
+    /// On the receive thread, and then on the thread that has its result ([`super::handoff`]).
+    HandedOff,
 }
 
 /// An event for a waiting call.
@@ -127,6 +130,7 @@ pub struct RpcEndpoint {
     /// Notified when `waiting` becomes non-empty.
     first_call: Arc<Notify>,
     served: Mutex<ServedCalls>,
+    handoffs: Arc<Handoffs>,
     /// Responses waiting to be piggybacked, by destination.
     piggybacked: Mutex<BTreeMap<NodeId, Vec<Frame>>>,
     server: OnceLock<Weak<dyn RpcServer>>,
@@ -187,6 +191,7 @@ impl RpcEndpoint {
             abandoned: Mutex::default(),
             first_call: Arc::default(),
             served: Mutex::default(),
+            handoffs: Arc::default(),
             piggybacked: Mutex::default(),
             server: OnceLock::new(),
             routes,
@@ -285,7 +290,9 @@ impl RpcEndpoint {
                 }
             }
             FrameKind::Response if frame.incarnation == self.incarnation => {
-                if let Some(waiting) = self.waiting.lock().get(&frame.call) {
+                // The caller needs the lock as soon as it wakes.
+                let waiting = self.waiting.lock().remove(&frame.call);
+                if let Some(waiting) = waiting {
                     let _ = waiting.sender.send(CallEvent::Response(frame.body));
                 }
             }
@@ -362,6 +369,7 @@ impl RpcEndpoint {
         };
         Some(match mode {
             ExecutionMode::Abandonable => (self.until_abandoned(call, Box::pin(task)), false),
+            ExecutionMode::HandedOff => (self.handoffs.allow(Box::pin(task)), true),
             _ => (Box::pin(task), mode != ExecutionMode::Worker),
         })
     }
@@ -438,7 +446,7 @@ impl RpcEndpoint {
                 node,
                 Frame { traceparent, ..Frame::of_call(FrameKind::Request, call_id, request.clone()) },
             );
-            match events.recv().await.expect("the sender stays registered during the call") {
+            match events.recv().await.expect("the sender stays registered until the response") {
                 CallEvent::Response(response) => {
                     guard.unanswered.take();
                     return Ok(response);
@@ -491,6 +499,7 @@ async fn receive(env: Env, calls: Weak<RpcEndpoint>, mut inline_queue: InlineTas
             Ok(frame) => calls.handle_frame(from, frame),
             Err(error) => tracing::warn!(from, %error, "failed to decode an RPC frame"),
         }
+        calls.handoffs.wake_tasks();
     }
 }
 
@@ -502,6 +511,7 @@ fn prepare_request(server: Arc<dyn RpcServer>, request: Bytes) -> (BoxFuture<'st
         Some(Request { body: Some(RequestBody::End(end)), .. }) if end.is_unawaited => {
             ExecutionMode::InlinePiggybacked
         }
+        Some(Request { body: Some(RequestBody::Execute(_)), .. }) => ExecutionMode::HandedOff,
         Some(request) if is_cheap(request) => ExecutionMode::Inline,
         _ if is_abandonable(&request) && !server.keeps_abandoned_calls() => ExecutionMode::Abandonable,
         _ => ExecutionMode::Worker,
@@ -522,8 +532,7 @@ fn is_cheap(request: &Request) -> bool {
         Some(RequestBody::Commit(commit)) => are_points(&commit.reads),
         Some(RequestBody::Prepare(prepare)) => are_points(&prepare.commit.reads),
         Some(RequestBody::Vote(vote)) => vote.is_cheap,
-        // The statement itself runs on a thread of its own.
-        Some(RequestBody::Execute(_) | RequestBody::PollStatement(_)) => true,
+        Some(RequestBody::PollStatement(_)) => true,
         Some(RequestBody::AddReads(stage)) => are_points(&stage.reads),
         Some(
             RequestBody::Lock(_)

@@ -119,6 +119,7 @@
 pub(crate) mod convert;
 pub mod endpoint;
 mod error;
+pub(crate) mod handoff;
 pub(crate) mod inline_tasks;
 mod message;
 pub(crate) mod relay;

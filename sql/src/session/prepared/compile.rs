@@ -7,19 +7,19 @@
 use std::sync::Arc;
 
 use cairn_kv::boxed;
-use cairn_sql_catalog::Descriptor;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::read_set::CatalogReadSet;
-use cairn_sql_catalog::role::Role;
+use cairn_sql_catalog::role::{Role, SessionRoles};
+use cairn_sql_catalog::{Catalog, Descriptor};
 use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_parser::ast::Statement;
 use cairn_sql_planner::plan::assumptions::{AssumptionRecorder, Assumptions};
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_planner::plan::{self, PlanSettings, PlannedStatement, RowSecurity, Variables};
 use cairn_sql_types::memory::thread_balance;
-use cairn_sql_types::{Datum, Type};
+use cairn_sql_types::{Datum, Oid, TextContext, Type};
 
 use super::plan_cache::{Compiled, PlanCache, PlanKey};
 use crate::Result;
@@ -27,6 +27,15 @@ use crate::session::commands::historical_source::has_historical_source;
 use crate::session::context::SessionContext;
 use crate::session::identity::resolve_roles;
 use crate::session::{DerivedState, Session};
+
+/// What the settings mean under one version of the catalog. It refers to no session or node.
+pub(crate) struct ResolvedSettings {
+    version: u64,
+    acting: SessionRoles,
+    search_path: Arc<[String]>,
+    text: TextContext,
+    environment: Arc<str>,
+}
 
 impl Session {
     /// Returns the session view, text context and cache key for the current settings and catalog.
@@ -49,69 +58,10 @@ impl Session {
             let node_version = base;
             let base = self.node.catalog_of(self.database.id);
             let catalog = historical.unwrap_or_else(|| self.local_changes().apply(&base));
-            let present = self.current_catalog();
-            let mut acting = resolve_roles(&self.settings, &self.login, &present.roles);
-            if let Some(definer) = self.definer {
-                let dropped_role = || Arc::new(Role::new(definer, ""));
-                acting.current = present.roles.get(definer).cloned().unwrap_or_else(dropped_role);
-            }
-            let mut search_path = self.settings.search_path(&acting.current.name);
-            if !search_path.iter().any(|schema| schema == "pg_temp") {
-                search_path.insert(0, "pg_temp".into());
-            }
-            search_path.retain(|name| {
-                // Keep `pg_temp` even if it does not exist yet. It is created with the first
-                // temporary relation, which may be looked up during its own creation.
-                if name == "pg_temp" {
-                    return true;
-                }
-                let schema = catalog.schema_named(name);
-                let has_usage = |schema: &Descriptor| {
-                    let schema = present.get(schema.id).unwrap_or(schema);
-                    !present
-                        .privileges(acting.current.id, schema, Part::Whole)
-                        .intersection(Privileges::USAGE)
-                        .is_empty()
-                };
-                schema.is_some_and(|schema| catalog.get(schema).is_none_or(has_usage))
-            });
-            let search_path: Arc<[String]> = match self.stored_call_owner {
-                Some(owner) => catalog.stored_search_path(self.settings.search_path(""), owner),
-                None => search_path.into(),
-            };
-            let mut text = self.settings.text_context();
-            let flags =
-                ["enable_seqscan", "enable_indexscan", "enable_hashjoin", "enable_nestloop", "row_security"];
-            let flags = flags
-                .iter()
-                .map(|flag| self.settings.flag(flag))
-                .chain([self.settings.is_replica(), self.settings.changes_search_configuration()]);
-            let flags: String = flags.map(|is_on| if is_on { '1' } else { '0' }).collect();
-            let rules = self.settings.disabled_optimizer_rules();
             let detached = self.detached_partitions(catalog.detach_pending());
-            // The planner parses constants, so the formats and the time zone are part of the key.
-            // So are the role ids: privileges are not checked again on a cache hit, so a new role
-            // that reuses a name must not get the old role's plans.
-            let mut environment = format!(
-                "{}\0{}\0{flags}{rules:?}{detached:?}\0{} {}\0{} {}\0{text:?}",
-                self.database.id,
-                search_path.join("\0"),
-                acting.current.id,
-                acting.current.name,
-                acting.session.id,
-                acting.session.name
-            );
-            if self.is_unattended {
-                // Only the binder checks the authors of stored code, and any change may add one.
-                environment += &format!("\0unattended {node_version} {}", self.apply_settings.is_some());
-            }
-            // Reuse the existing `Arc` for an equal string, because prepared statements compare
-            // environments by address. This must also work after a call to a function with its own
-            // SET clause, or every routine would be recompiled.
-            let last = self.derived.as_ref().map(|old| &old.environment);
-            let mut existing = last.into_iter().chain(self.routines.environment());
-            let existing = existing.find(|existing| ***existing == *environment).cloned();
-            let environment = existing.unwrap_or_else(|| environment.into());
+            let known = self.shipping.resolved.take().filter(|known| known.version == catalog.version);
+            let resolved = known.unwrap_or_else(|| self.resolve_settings(&catalog, &detached, node_version));
+            let ResolvedSettings { acting, search_path, text, environment, .. } = &*resolved;
             let view = Arc::new(SessionContext {
                 node: self.node.clone(),
                 catalog: catalog.clone(),
@@ -133,18 +83,90 @@ impl Session {
                 temp_space: self.temp_space.clone(),
                 cancel: self.cancel.clone(),
             });
-            text.names = Some(view.names());
+            let text = TextContext { names: Some(view.names()), ..text.clone() };
             self.derived = Some(DerivedState {
                 generation,
                 version: catalog.version,
                 node_version,
                 view,
                 text: Arc::new(text),
-                environment,
+                environment: environment.clone(),
+                resolved,
                 detached,
             });
         }
         self.derived.as_ref().expect("just made")
+    }
+
+    fn resolve_settings(
+        &self,
+        catalog: &Arc<Catalog>,
+        detached: &[Oid],
+        node_version: u64,
+    ) -> Arc<ResolvedSettings> {
+        let present = self.current_catalog();
+        let mut acting = resolve_roles(&self.settings, &self.login, &present.roles);
+        if let Some(definer) = self.definer {
+            let dropped_role = || Arc::new(Role::new(definer, ""));
+            acting.current = present.roles.get(definer).cloned().unwrap_or_else(dropped_role);
+        }
+        let mut search_path = self.settings.search_path(&acting.current.name);
+        if !search_path.iter().any(|schema| schema == "pg_temp") {
+            search_path.insert(0, "pg_temp".into());
+        }
+        search_path.retain(|name| {
+            // Keep `pg_temp` even if it does not exist yet. It is created with the first
+            // temporary relation, which may be looked up during its own creation.
+            if name == "pg_temp" {
+                return true;
+            }
+            let schema = catalog.schema_named(name);
+            let has_usage = |schema: &Descriptor| {
+                let schema = present.get(schema.id).unwrap_or(schema);
+                !present
+                    .privileges(acting.current.id, schema, Part::Whole)
+                    .intersection(Privileges::USAGE)
+                    .is_empty()
+            };
+            schema.is_some_and(|schema| catalog.get(schema).is_none_or(has_usage))
+        });
+        let search_path: Arc<[String]> = match self.stored_call_owner {
+            Some(owner) => catalog.stored_search_path(self.settings.search_path(""), owner),
+            None => search_path.into(),
+        };
+        let text = self.settings.text_context();
+        let flags =
+            ["enable_seqscan", "enable_indexscan", "enable_hashjoin", "enable_nestloop", "row_security"];
+        let flags = flags
+            .iter()
+            .map(|flag| self.settings.flag(flag))
+            .chain([self.settings.is_replica(), self.settings.changes_search_configuration()]);
+        let flags: String = flags.map(|is_on| if is_on { '1' } else { '0' }).collect();
+        let rules = self.settings.disabled_optimizer_rules();
+        // The planner parses constants, so the formats and the time zone are part of the key.
+        // So are the role ids: privileges are not checked again on a cache hit, so a new role
+        // that reuses a name must not get the old role's plans.
+        let mut environment = format!(
+            "{}\0{}\0{flags}{rules:?}{detached:?}\0{} {}\0{} {}\0{text:?}",
+            self.database.id,
+            search_path.join("\0"),
+            acting.current.id,
+            acting.current.name,
+            acting.session.id,
+            acting.session.name
+        );
+        if self.is_unattended {
+            // Only the binder checks the authors of stored code, and any change may add one.
+            environment += &format!("\0unattended {node_version} {}", self.apply_settings.is_some());
+        }
+        // Reuse the existing `Arc` for an equal string, because prepared statements compare
+        // environments by address. This must also work after a call to a function with its own
+        // SET clause, or every routine would be recompiled.
+        let last = self.derived.as_ref().map(|old| &old.environment);
+        let mut existing = last.into_iter().chain(self.routines.environment());
+        let existing = existing.find(|existing| ***existing == *environment).cloned();
+        let environment = existing.unwrap_or_else(|| environment.into());
+        Arc::new(ResolvedSettings { version: catalog.version, acting, search_path, text, environment })
     }
 
     /// Returns the session-local catalog changes: those of the open transaction, and temporary

@@ -1,6 +1,6 @@
 //! Converts rows, errors and session state to the messages of statement shipping, and back.
 
-use std::fmt::Write;
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -285,32 +285,32 @@ pub(super) fn import_values(effects: &mut SessionEffects, values: &SessionValues
 }
 
 /// Returns the columns of the rows that a shippable statement returns.
-pub(super) fn result_columns(compiled: &Compiled) -> Vec<OutputColumn> {
+pub(super) fn result_columns(compiled: &Compiled) -> Cow<'_, [OutputColumn]> {
     match &compiled.planned {
-        PlannedStatement::Query(plan) => plan.columns.clone(),
+        PlannedStatement::Query(plan) => Cow::Borrowed(&plan.columns[..]),
         PlannedStatement::Utility(utility) => match &**utility {
-            Utility::Call { columns, .. } => columns.clone(),
-            Utility::Explain { options, .. } => vec![plan_column(*options)],
-            _ => Vec::new(),
+            Utility::Call { columns, .. } => Cow::Borrowed(&columns[..]),
+            Utility::Explain { options, .. } => Cow::Owned(vec![plan_column(*options)]),
+            _ => Cow::default(),
         },
     }
 }
 
 /// Describes what the plans of the gateway and the worker must have in common.
-pub(super) fn signature(compiled: &Compiled) -> String {
-    let (mut text, columns) = (String::new(), result_columns(compiled));
+pub(super) fn signature(compiled: &Compiled) -> Bytes {
+    let (mut encoded, columns) = (Vec::<u8>::with_capacity(128), result_columns(compiled));
     let params = compiled.parameter_types().iter().map(|ty| ("", *ty));
     for (name, ty) in params.chain(columns.iter().map(|column| (column.name.as_str(), column.ty))) {
-        write!(text, "{name} {} ", ty.oid()).expect("a string grows as needed");
+        encoded.extend_from_slice(&ty.oid().to_be_bytes());
+        encoded.extend_from_slice(name.as_bytes());
+        encoded.push(0);
     }
-    text
+    encoded.into()
 }
 
 /// Describes the roles of a session. Its settings have only their names, which can be reused.
-pub(super) fn identity(session: &mut Session) -> String {
+pub(super) fn identity(session: &mut Session) -> Bytes {
     let view = &session.derived().view;
-    format!(
-        "{} {} {} {}",
-        view.login.is_superuser, view.acting.session.id, view.acting.current.id, view.database
-    )
+    let roles = [u32::from(view.login.is_superuser), view.acting.session.id, view.acting.current.id];
+    [roles.map(u32::to_be_bytes).as_flattened(), view.database.as_bytes()].concat().into()
 }

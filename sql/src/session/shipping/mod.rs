@@ -24,6 +24,7 @@ use bytes::Bytes;
 use cairn_txn::shipping::{Attempt, DeclineReason};
 
 use super::Session;
+use super::prepared::compile::ResolvedSettings;
 use crate::Result;
 pub(super) use codec::malformed;
 pub(super) use policy::History;
@@ -37,6 +38,8 @@ pub(super) const MAX_SEQUENCE_VALUES: usize = 1 << 17;
 pub(super) struct ShippingState {
     /// Set in a worker session.
     pub attempt: Option<Arc<Attempt>>,
+    /// What an earlier worker session has derived from the same settings, until its first use.
+    pub resolved: Option<Arc<ResolvedSettings>>,
     /// The worker session runs at the gateway, and only until the statement needs a table.
     is_probe: bool,
     /// The key at which a probe has stopped.

@@ -57,10 +57,12 @@ async fn run_worker(
             node.db().store().env().runtime.begin_request();
             cairn_sql_types::memory::begin_statement();
             let span = statement.trace_span();
-            cairn_raft::trace::within(span, worker::serve(&node, &mut cache, &mut statement)).await;
+            let session =
+                cairn_raft::trace::within(span, worker::serve(&node, &mut cache, &mut statement)).await;
             // Become idle before responding, so that the session's next statement finds this cache.
             idle.lock().push(sender);
-            drop(statement);
+            statement.respond();
+            drop(session);
         }
         let Ok(next) = next.await else { return };
         statement = next;

@@ -27,6 +27,7 @@ use crate::proto::{OutputItem, QueuedNotification, SequenceValues, StatementRequ
 use crate::session::commands::constraints::check_all_deferred;
 use crate::session::commands::notify::message_of;
 use crate::session::commands::run_utility;
+use crate::session::prepared::compile::ResolvedSettings;
 use crate::session::prepared::plan_cache::{Compiled, Executable};
 use crate::session::prepared::portal::Prepared;
 use crate::session::prepared::statements::PreparedInfo;
@@ -49,6 +50,7 @@ struct CachedClient {
     /// The database, the authenticated role and the encoded settings.
     key: (Oid, Oid, Vec<u8>),
     settings: Settings,
+    resolved: Option<Arc<ResolvedSettings>>,
     routines: RoutineState,
 }
 
@@ -63,22 +65,27 @@ struct WorkerSink {
 /// Lets the gateway show the notices of a long statement before it ends.
 struct NoticeForwarder(Arc<Attempt>);
 
-/// Runs a statement and sets its response.
+/// Runs a statement and sets its response. Returns its session, which the caller drops after it has
+/// responded.
 #[boxed]
-pub(super) async fn serve(node: &Arc<SqlNode>, cache: &mut WorkerCache, shipped: &mut ShippedStatement) {
+pub(super) async fn serve(
+    node: &Arc<SqlNode>,
+    cache: &mut WorkerCache,
+    shipped: &mut ShippedStatement,
+) -> Option<Box<Session>> {
     let attempt = shipped.attempt().clone();
     let start_nanos = node.db().store().env().clock.monotonic_nanos();
-    let Ok(request) = StatementRequest::decode(shipped.statement()) else { return };
+    let request = StatementRequest::decode(shipped.statement()).ok()?;
     let modes = TxnModes::unpack(request.modes as u8);
-    let Ok(txn) = shipped.begin(txn_options(modes)) else { return };
+    let txn = shipped.begin(txn_options(modes)).ok()?;
     // This node does not know when the tables that it loaded at startup last changed.
     let known_since = node.started + node.db().store().max_offset().as_micros() as u64;
     if txn.snapshot.current().is_some_and(|ts| ts.micros() < known_since)
         || node.refresh_catalog_for(&txn).await.is_err()
     {
-        return;
+        return None;
     }
-    let Some(mut session) = cache.open_session(node, &request, modes, (txn, &attempt)) else { return };
+    let mut session = cache.open_session(node, &request, modes, (txn, &attempt))?;
     session.effects.lock().sequences.borrow_values(&request.cached_values, start_nanos);
     session.observe_notices(Arc::new(NoticeForwarder(attempt.clone())));
     let (mut sink, version) = (WorkerSink::new(&attempt), session.derived().node_version);
@@ -111,6 +118,7 @@ pub(super) async fn serve(node: &Arc<SqlNode>, cache: &mut WorkerCache, shipped:
     let mut txn = cache.close_session(&mut session);
     txn.writes.commit_no_earlier_than(allocated_at);
     shipped.finish(txn, ending, result.encode_to_vec().into(), if_declined).await;
+    Some(session)
 }
 
 /// Runs a statement on this node until it needs a table or would wait, and returns a key that it
@@ -162,6 +170,7 @@ impl WorkerCache {
             None => CachedClient {
                 settings: codec::decode_settings(&key.2)?,
                 key,
+                resolved: None,
                 routines: RoutineState::default(),
             },
         };
@@ -177,6 +186,7 @@ impl WorkerCache {
         ));
         (session.routines, session.shipping.attempt) =
             (cached.routines.take_compiled(), Some(attempt.clone()));
+        session.shipping.resolved = cached.resolved.take().filter(|_| request.uncommitted.is_empty());
         if self.0.len() == MAX_CACHED_CLIENTS {
             self.0.remove(0);
         }
@@ -186,6 +196,9 @@ impl WorkerCache {
             .ok()?;
         attempt.lend_row_ids(request.first_row_id..request.first_row_id.checked_add(request.row_id_count)?);
         let is_detaching = !session.derived().view.catalog.detach_pending().is_empty();
+        if request.uncommitted.is_empty() {
+            self.0.last_mut()?.resolved = Some(session.derived().resolved.clone());
+        }
         (!is_detaching && codec::identity(&mut session) == request.identity).then_some(session)
     }
 

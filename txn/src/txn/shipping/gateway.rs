@@ -148,7 +148,16 @@ impl Txn {
         self.begin_statement().await?;
         let home =
             if self.moves.ranges.has_shard(home) { self.route_to_shard(home)? } else { self.last_used() };
-        self.ensure_pinned(home).await.map(|()| home)
+        if self.participants[home].pin.is_none() {
+            // Nothing is read at this timestamp, so the clock's durable bound need not cover it.
+            let hlc = self.db.store().hlc();
+            let pinned = self.snapshot_registry(home).pin_new(|| {
+                hlc.observe(hlc.reading());
+                Some(hlc.last())
+            });
+            self.participants[home].pin = pinned.map(|(pin, _)| pin);
+        }
+        Ok(home)
     }
 
     fn execute_request(

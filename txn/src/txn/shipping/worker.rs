@@ -16,7 +16,7 @@ use crate::gateway::participant::Participant;
 use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
 use crate::leaseholder::serve::execute::{MAX_KEPT_RESULT_BYTES, StatementWork, WorkResult};
 use crate::rpc::convert::malformed;
-use crate::rpc::{ExecuteResponse, MAX_MESSAGE_BYTES};
+use crate::rpc::{ExecuteResponse, MAX_MESSAGE_BYTES, handoff};
 use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::HeldLocks;
 use crate::{Db, Participants, Txn, TxnError, TxnOptions};
@@ -189,6 +189,21 @@ impl ShippedStatement {
         self.result = Some(Box::new(result));
     }
 
+    /// Sends the response from the calling thread, which must hold no lock.
+    pub fn respond(mut self) {
+        handoff::continue_here(|| self.send_result());
+        // The next statement then need not wait for a log write before it takes its snapshot.
+        self.db.store().try_now();
+    }
+
+    fn send_result(&mut self) {
+        let Some(sender) = self.sender.take() else { return };
+        let result = self.result.take().map_or_else(|| Ok((self.decline_response(), None)), |result| *result);
+        if let Err(Ok((_, Some(locks)))) = sender.send(result) {
+            self.work.leaseholder.reduce_locks(self.work.requester.owner, &locks, &self.work.locks);
+        }
+    }
+
     /// Any error except [`TxnError::Ambiguous`] declines the attempt.
     async fn conclude(&self, txn: &mut Txn, ending: Ending, output: Bytes) -> WorkResult {
         cairn_kv::safeguard!(s47_conclude, self.check_attempt())?;
@@ -271,12 +286,7 @@ impl ShippedStatement {
 
 impl Drop for ShippedStatement {
     fn drop(&mut self) {
-        let result = self.result.take().map_or_else(|| Ok((self.decline_response(), None)), |result| *result);
-        if let Some(sender) = self.sender.take()
-            && let Err(Ok((_, Some(locks)))) = sender.send(result)
-        {
-            self.work.leaseholder.reduce_locks(self.work.requester.owner, &locks, &self.work.locks);
-        }
+        self.send_result();
     }
 }
 
