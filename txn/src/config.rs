@@ -264,6 +264,12 @@ pub struct TestingKnobs {
     pub forget_shipped_locks: bool,
     /// Hides a transaction's intents from its shipped statements.
     pub hide_intents_from_worker: bool,
+    /// Grants a shipped statement an advisory lock without taking it.
+    pub skip_shipped_advisory_lock: bool,
+    /// Keeps the cached sequence values that a shipped statement has used.
+    pub reuse_lent_values: bool,
+    /// Omits the locks of a state that has returned in pages from the report to a new leaseholder.
+    pub forget_paged_locks: bool,
     /// Commits a shipped statement although its gateway has revoked the permission.
     pub commit_after_revocation: bool,
     /// Does not verify the keys that a shipped statement has assumed to exist.

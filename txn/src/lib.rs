@@ -40,6 +40,7 @@ pub mod state;
 mod temporary;
 pub mod txn;
 
+pub use cairn_raft::injected;
 pub use cairn_txn_types::{
     DeadlockCycle, FOLLOWER_READ_LAG, LockEntry, LockStrength, RetryReason, TxnError, UnavailableCause,
     strength,

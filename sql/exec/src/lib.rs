@@ -9,6 +9,7 @@
 //! so a suspended portal can keep its operator tree between calls. Statements that access a single
 //! row by key bypass the operators and use the fast path in [`point`].
 
+pub mod advisory;
 mod aggregate;
 pub mod background;
 mod compile;

@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::rowenc::ADVISORY_LOCK;
+use cairn_sql_exec::advisory::{AdvisoryKey, encode_key, strength};
 use cairn_sql_expr::func::AsyncOp;
 use cairn_sql_types::Datum;
 use cairn_txn::cluster_version::COMBINED_LOCK_REQUESTS;
@@ -40,10 +41,6 @@ use cairn_txn::{LockStrength, Txn, TxnError};
 use super::Session;
 use crate::proto::AdvisoryLock;
 use crate::{Result, SqlError, SqlState};
-
-/// Lock table key of an advisory lock. One `int8` and two `int4` arguments form separate key
-/// spaces.
-type AdvisoryKey = [u8; 10];
 
 /// The key of the commit fence. No function has 0 arguments.
 const FENCE: AdvisoryKey = [ADVISORY_LOCK, 0, 0, 0, 0, 0, 0, 0, 0, 0];
@@ -88,31 +85,11 @@ impl AdvisoryCounts {
     }
 }
 
-/// Builds the lock key from the arguments of an advisory lock function.
-fn encode_key(args: &[Datum]) -> AdvisoryKey {
-    let mut key = [0; 10];
-    key[0] = ADVISORY_LOCK;
-    key[1] = args.len() as u8;
-    match args {
-        [Datum::Int4(class), Datum::Int4(object)] => {
-            key[2..6].copy_from_slice(&class.to_be_bytes());
-            key[6..].copy_from_slice(&object.to_be_bytes());
-        }
-        [number] => key[2..].copy_from_slice(&number.as_i64().unwrap_or_default().to_be_bytes()),
-        _ => unreachable!("the functions take one int8 or two int4"),
-    }
-    key
-}
-
 /// Formats a lock key as the function arguments it was built from.
 pub(super) fn format_advisory_key(key: &[u8]) -> Option<String> {
     let [_, count, number @ ..] = AdvisoryKey::try_from(key).ok()?;
     let number = i64::from_be_bytes(number);
     Some(if count == 1 { number.to_string() } else { format!("({}, {})", number >> 32, number as i32) })
-}
-
-fn strength(shared: bool) -> LockStrength {
-    if shared { LockStrength::Share } else { LockStrength::Exclusive }
 }
 
 impl AdvisoryLocks {

@@ -106,6 +106,7 @@ impl RemoteTxnHandle {
         &mut self,
         request: ExecuteRequest,
         on_progress: &mut ProgressCallback<'_>,
+        forgets_paged_locks: bool,
         cancel: &CancelToken,
     ) -> Result<ExecuteStatus, TxnError> {
         let (is_whole_txn, mut may_commit) = (request.is_whole_txn, request.commit_as.is_some());
@@ -121,6 +122,9 @@ impl RemoteTxnHandle {
         if matches!(&reply, Ok(Reply { body: ResponseBody::Executed(first), .. }) if !first.page.is_empty()) {
             may_commit = false;
             reply = self.fetch_pages(reply, cancel).await;
+            if forgets_paged_locks {
+                self.forget_locks();
+            }
         }
         match &reply {
             Ok(Reply { body: ResponseBody::Executed(response), .. }) if response.has_ended => self.reset(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use crate::{CancelToken, TxnError};
 
 /// A worker writes no intents. It may instead exceed [`crate::DbConfig::max_buffer_bytes`] and
 /// [`crate::DbConfig::max_locks`] by these factors. Its locks must still fit in a handover.
-pub(crate) const WORKER_BUFFER_FACTOR: usize = 8;
+const WORKER_BUFFER_FACTOR: usize = 8;
 pub(crate) const WORKER_LOCKS_FACTOR: usize = 2;
 
 /// Maximum size of [`Progress::messages`].
@@ -37,6 +37,12 @@ pub(crate) struct Progress {
 #[derive(Default)]
 pub struct Attempt {
     pub cancel: CancelToken,
+    /// The statement may take advisory locks as locks of its transaction.
+    pub takes_advisory_locks: AtomicBool,
+    /// It has done so.
+    pub has_advisory_locks: AtomicBool,
+    /// The gateway batches this statement well, so it is declined once it has filled the buffer.
+    pub is_batchable: AtomicBool,
     /// The node of the client's session.
     pub(crate) gateway: NodeId,
     /// The only shard at which the statement may take locks. `None` for a probe.
@@ -89,6 +95,17 @@ impl Attempt {
             Ok(1) => Err(self.decline(DeclineReason::Random)),
             _ => Ok(()),
         }
+    }
+
+    /// Records that the statement has met a row that changed after its snapshot. Another attempt
+    /// would see that commit from the start, so a test could not compare the results.
+    pub(crate) fn end_random_declines(&self) {
+        self.checkpoints_left.store(0, Ordering::Relaxed);
+    }
+
+    /// Returns how many times over the worker may fill the write buffer.
+    pub(crate) fn buffer_factor(&self) -> usize {
+        if self.is_batchable.load(Ordering::Relaxed) { 1 } else { WORKER_BUFFER_FACTOR }
     }
 
     /// Provides row identifiers that the gateway has allocated. Each node has its own range, so

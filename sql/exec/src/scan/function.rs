@@ -125,7 +125,14 @@ impl FunctionScan {
                     let is_null = function.strict && args.iter().any(Datum::is_null);
                     // The function may wait (invariant `no-wait-with-unused-locks`).
                     cx.txn.release_unused_locks().await?;
-                    if is_null { Datum::Null } else { cx.eval.session.wait(*wait, &args).await? }
+                    if is_null {
+                        Datum::Null
+                    } else if let Some(result) = crate::advisory::lock_in_worker(cx.txn, *wait, &args).await?
+                    {
+                        result
+                    } else {
+                        cx.eval.session.wait(*wait, &args).await?
+                    }
                 }
                 FunctionSource::Routine(called, args, expands) => {
                     let args = values(args, cx)?;

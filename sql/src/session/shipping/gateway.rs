@@ -1,10 +1,11 @@
 //! Sends a statement to a leaseholder, and applies its result to the session.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
-use cairn_raft::ShardId;
+use cairn_raft::{ShardId, injected};
 use cairn_sql_catalog::notify::NotifyMessage;
 use cairn_sql_exec::copy::Format;
 use cairn_sql_expr::func::AsyncOp;
@@ -335,6 +336,8 @@ impl Session {
             is_shared: txn.shared,
             locked: codec::encode_locks(&txn.locked),
             uncommitted,
+            fenced_lease: self.node.fenced_lease.load(Ordering::SeqCst),
+            is_listening: self.notifications.listener().is_listening(),
             ..StatementRequest::default()
         })
     }
@@ -399,7 +402,20 @@ impl Session {
         });
         let (shipped, result) = decoded.inspect_err(|_| self.effects.lock().sequences.discard_cached())?;
         let values = if shipped.declined.is_some() { &result.unspent_values } else { &result.cached_values };
-        self.effects.lock().sequences.replace_cached(values, start_nanos);
+        if !injected!(self.node.db().faults(), reuse_lent_values) {
+            self.effects.lock().sequences.replace_cached(values, start_nanos);
+        }
+        let is_interrupted = matches!(
+            shipped.declined,
+            Some(DeclineReason::Failed | DeclineReason::Moved | DeclineReason::StaleCatalog)
+        );
+        if is_interrupted && shipped.was_sent && self.is_whole_txn(candidate) {
+            // The transaction may have adopted advisory locks, for which the session would wait.
+            self.restart_transaction().await;
+        } else if result.has_advisory_locks && !shipped.has_ended {
+            // So would a retry that keeps its locks.
+            self.journal.disable();
+        }
         let repaid_bytes = MAX_STATE_BYTES.saturating_mul(result.table_plans as usize);
         if shipped.state_bytes > repaid_bytes.max(MAX_STATE_BYTES_FOR_ROUTINES)
             || has_routines && shipped.declined == Some(DeclineReason::LargeState)

@@ -6,6 +6,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Waker};
 
 use bytes::Bytes;
@@ -15,11 +16,11 @@ use cairn_sql_catalog::settings::{Settings, TxnModes};
 use cairn_sql_exec::copy::Format;
 use cairn_sql_parser::ast::{self, Statement};
 use cairn_sql_parser::parse;
-use cairn_sql_planner::plan::OutputColumn;
+use cairn_sql_planner::plan::{OutputColumn, QueryKind};
 use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql_types::{Datum, Oid, TextContext, Type};
 use cairn_txn::shipping::{Attempt, DeclineReason, Ending, ShippedStatement};
-use cairn_txn::{CancelToken, Savepoint, Txn, TxnOptions};
+use cairn_txn::{CancelToken, Savepoint, ShippingMode, Txn, TxnOptions};
 use prost::Message;
 
 use super::{codec, policy};
@@ -90,7 +91,17 @@ pub(super) async fn serve(
     session.observe_notices(Arc::new(NoticeForwarder(attempt.clone())));
     let (mut sink, version) = (WorkerSink::new(&attempt), session.derived().node_version);
     let generation = session.settings.generation();
+    // The first shard has the advisory locks and the notification queue.
+    let lease = shipped.first_shard_lease().filter(|_| shipped.is_whole_txn() && !modes.read_only);
+    attempt.takes_advisory_locks.store(lease == Some(request.fenced_lease), Ordering::Relaxed);
     let outcome = session.run_request(&request, shipped.is_whole_txn(), &mut sink).await;
+    if outcome.is_ok()
+        && lease.is_some()
+        && !request.is_listening
+        && session.write_notifications().await.is_err()
+    {
+        attempt.decline(DeclineReason::Failed);
+    }
     session.flush_notices(&mut sink);
     if session.settings.generation() != generation
         && codec::encode_settings(&session.settings) != request.settings
@@ -258,7 +269,12 @@ impl Session {
         let planned = self.plan_request(request).await;
         let (prepared, compiled, params) =
             planned.map_err(|_| sink.attempt.decline(DeclineReason::StaleCatalog))?;
-        if compiled.query.is_some() {
+        if let Some(query) = &compiled.query {
+            // The planner cannot tell how many rows a set-returning function will insert.
+            let is_load = query.plan.kind == QueryKind::Insert && !query.calls_routines;
+            sink.attempt
+                .is_batchable
+                .store(is_load && self.shipping_mode() == ShippingMode::Auto, Ordering::Relaxed);
             let fetch = FetchOptions { read_point: request.read_point.map(Savepoint), ..FetchOptions::ALL };
             let (tag, _) = self.run_query(&compiled, &prepared, params, fetch, sink).await?;
             sink.tag = tag.unwrap_or_default();
@@ -341,6 +357,15 @@ impl Session {
             .collect()
     }
 
+    /// Adds the queued notifications to the transaction's writes. Only its commit may follow.
+    async fn write_notifications(&mut self) -> Result<()> {
+        if self.queued_notifications().is_none_or(|queued| queued.is_empty()) {
+            return Ok(());
+        }
+        let txn = &mut self.txn.as_deref_mut().expect("a worker never ends it").txn;
+        self.notifications.pre_commit(&self.node, self.id, self.database.id, txn).await
+    }
+
     /// Returns the part of the result that also matters after a decline.
     async fn export_consumed(&mut self) -> StatementResult {
         let wanted_lock = self.advisory.lock().await.wanted.take();
@@ -370,6 +395,7 @@ impl Session {
         is_whole_txn: bool,
         result: &mut StatementResult,
     ) -> Result<Ending, DeclineReason> {
+        result.has_advisory_locks = sink.attempt.has_advisory_locks.load(Ordering::Relaxed);
         result.is_cross_shard = self.cross_shard_accesses() > 0;
         result.taken_locks = self.advisory.lock().await.xact_locks();
         let mut effects = self.effects.lock();
@@ -385,9 +411,15 @@ impl Session {
         result.locked = codec::encode_locks(&self.txn.as_deref().expect("a worker never ends it").locked);
         (result.output, result.tag, result.table_plans) = (sink.items, sink.tag, self.shipping.table_plans);
         let Err(error) = outcome else {
-            result.notifications = self.queued_notifications().ok_or(DeclineReason::DeferredCheck)?;
+            if !self.notifications.is_committing() {
+                result.notifications = self.queued_notifications().ok_or(DeclineReason::DeferredCheck)?;
+            }
             return Ok(if result.notifications.is_empty() { Ending::Commit } else { Ending::Continue });
         };
+        if error.fields().retryable && result.has_advisory_locks {
+            // A retry at the gateway would ask for them under another owner.
+            return Err(DeclineReason::Failed);
+        }
         // The gateway may have the resources or the intact data that this node lacks.
         let is_local = matches!(&error.state().0[..2], b"53" | b"58" | b"72" | b"XX")
             || error.state().0.starts_with(b"57P")

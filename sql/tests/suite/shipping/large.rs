@@ -65,3 +65,17 @@ fn a_large_statement_survives_the_end_of_the_lease_at_each_trip() {
         });
     }
 }
+
+#[test]
+fn the_locks_of_a_paged_state_survive_a_crash() {
+    for forget_paged_locks in [false, true] {
+        let faults = TestingKnobs { forget_paged_locks, ..TestingKnobs::default() };
+        with_cluster(NODES, DbConfig { faults, ..small_buffer() }, async |fixture, mut client, mut other| {
+            client.sql("BEGIN").await;
+            let work = "DO $$ BEGIN PERFORM FROM kind FOR UPDATE; PERFORM pay(id) FROM account; END $$";
+            fixture.shipped(&mut client, work).await;
+            fixture.cluster.crash(fixture.leaseholder);
+            assert_eq!(other.run("SELECT FROM kind FOR UPDATE NOWAIT").await.is_ok(), forget_paged_locks);
+        });
+    }
+}

@@ -199,3 +199,18 @@ fn a_read_of_another_shard_counts_as_cross_shard() {
         assert_eq!(entries[0].1.cross_shard_calls, 1);
     });
 }
+
+#[test]
+fn a_function_takes_an_advisory_lock_and_notifies_without_further_trips() {
+    with_fixture(async |fixture, mut client, mut other| {
+        other.sql("LISTEN jobs").await;
+        fixture.add_delay();
+        let work =
+            "DO $$ BEGIN PERFORM pg_advisory_xact_lock(1); PERFORM pg_notify('jobs', pay(1)::text); END $$";
+        assert_eq!(fixture.trips(&mut client, &[work]).await, [2]);
+        fixture.cluster.sleep_ms(200).await;
+        let mut output = crate::sink::TextSink::default();
+        other.0.send_notifications(&mut output);
+        assert_eq!(output.notifications, ["1", "2", "3"]);
+    });
+}

@@ -205,3 +205,51 @@ fn a_worker_uses_the_cached_sequence_values_of_its_client() {
         assert_eq!(client.sql("SELECT nextval('audit_id_seq')").await, ["502"]);
     });
 }
+
+#[test]
+fn a_lent_sequence_value_is_used_once() {
+    for reuse_lent_values in [false, true] {
+        with_faults(
+            TestingKnobs { reuse_lent_values, ..TestingKnobs::default() },
+            async |fixture, mut client, mut other| {
+                other.sql("ALTER SEQUENCE audit_id_seq CACHE 100").await;
+                assert_eq!(client.sql("SELECT nextval('audit_id_seq')").await, ["1"]);
+                assert_eq!(
+                    fixture.shipped(&mut client, "INSERT INTO audit DEFAULT VALUES RETURNING id").await,
+                    ["2"]
+                );
+                assert_eq!(client.sql("SELECT nextval('audit_id_seq')").await == ["2"], reuse_lent_values);
+            },
+        );
+    }
+}
+
+#[test]
+fn a_worker_holds_its_advisory_lock_until_the_commit() {
+    // A wait of over 1 s leaves the commit to the gateway, and a lease transfer repeats the attempt.
+    for (skip_shipped_advisory_lock, wait_ms, transfers) in
+        [(false, 50, false), (false, 1_500, false), (false, 50, true), (true, 50, false)]
+    {
+        with_faults(
+            TestingKnobs { skip_shipped_advisory_lock, ..TestingKnobs::default() },
+            async |fixture, mut client, mut other| {
+                let try_lock = "SELECT pg_try_advisory_xact_lock(1)";
+                client.sql(try_lock).await;
+                other.sql("BEGIN; SELECT pay(2)").await;
+                let work =
+                    "DO $$ BEGIN PERFORM pay(1); PERFORM pg_advisory_xact_lock(1); PERFORM pay(2); END $$";
+                let check = async {
+                    fixture.cluster.sleep_ms(wait_ms).await;
+                    assert_eq!(other.sql(try_lock).await == ["t"], skip_shipped_advisory_lock);
+                    if transfers {
+                        assert!(fixture.cluster.transfer_lease(fixture.leaseholder, fixture.third).await);
+                    }
+                    other.sql("ROLLBACK").await;
+                };
+                assert!(join!(fixture.run(&mut client, work), check).0.1.is_none() || transfers);
+                assert_eq!(other.sql(try_lock).await, ["t"]);
+                assert_eq!(other.sql("SELECT sum(balance) FROM account").await, ["2"]);
+            },
+        );
+    }
+}

@@ -220,6 +220,7 @@ impl Txn {
             if found.newer && accepts_newer {
                 later = self.db.now().await?.max(found.ts);
                 self.snapshot.note_later_read(later);
+                self.options.attempt.iter().for_each(|attempt| attempt.end_random_declines());
                 if strength == LockStrength::KEY_SHARE {
                     break found;
                 }

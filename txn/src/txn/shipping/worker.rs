@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicU32;
 use bytes::Bytes;
 use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{injected, trace};
 use prost::Message;
 use tokio::sync::oneshot;
@@ -110,6 +111,11 @@ impl ShippedStatement {
     /// Returns whether [`ShippedStatement::finish`] may end the transaction.
     pub fn is_whole_txn(&self) -> bool {
         self.work.request.is_whole_txn
+    }
+
+    /// Returns the sequence number of the home shard's lease, if that is the first shard.
+    pub fn first_shard_lease(&self) -> Option<u64> {
+        (self.work.leaseholder.shard_id == FIRST_SHARD).then_some(self.work.leaseholder.lease.sequence)
     }
 
     /// Returns the copy of the transaction. Call it once. The session, the token and the attempt in

@@ -39,7 +39,7 @@ use crate::gateway::participant::set::ParticipantHandle;
 use crate::leaseholder::commands::write_blocks::MAX_PIPELINED_COMMANDS;
 use crate::leaseholder::commands::write_intents::intent_bytes;
 use crate::leaseholder::concurrency::admit::next_key;
-use crate::state::attempt::{DeclineReason, WORKER_BUFFER_FACTOR};
+use crate::state::attempt::DeclineReason;
 use crate::state::buffer::{BufferEntry, BufferedValue, Values};
 use crate::state::held_locks::{HeldLock, LockRelease};
 use crate::state::key_hash::KeyHash;
@@ -74,8 +74,9 @@ impl Txn {
     /// values can be dropped.
     #[boxed]
     pub(crate) async fn flush_buffer(&mut self, is_last: bool) -> Result<(), TxnError> {
-        let is_left_to_gateway = self.options.attempt.is_some()
-            && self.writes.buffer.bytes() / WORKER_BUFFER_FACTOR < self.db.config.max_buffer_bytes;
+        let is_left_to_gateway = self.options.attempt.as_ref().is_some_and(|attempt| {
+            self.writes.buffer.bytes() / attempt.buffer_factor() < self.db.config.max_buffer_bytes
+        });
         if self.writes.buffer.is_empty() || is_left_to_gateway {
             return Ok(());
         }

@@ -25,7 +25,8 @@ impl Participant {
         on_progress: &mut ProgressCallback<'_>,
     ) -> Result<ExecuteStatus, TxnError> {
         let remote = self.as_remote().expect("the participant has a client");
-        let status = remote.handle.execute(request, on_progress, &ctx.options.cancel).await?;
+        let forgets_locks = injected!(ctx.db.faults(), forget_paged_locks);
+        let status = remote.handle.execute(request, on_progress, forgets_locks, &ctx.options.cancel).await?;
         if let ExecuteStatus::Answered(_, Some(version)) = &status {
             (remote.catalog_version, remote.is_catalog_version_fresh) = (Some(*version), true);
         }
