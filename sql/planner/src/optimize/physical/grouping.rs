@@ -15,6 +15,9 @@ impl PhysicalPlanner<'_> {
             unreachable!("the plan is an aggregation")
         };
         let all = self.build(input, &RequiredProperties::default());
+        if let Some(presorted) = self.aggregate_presorted(plan, &all) {
+            return presorted;
+        }
         let input_rows = all.node.rows;
         let streams = empty_sets.is_empty() && self.should_stream_groups(&all, keys);
         let unordered = self.add_aggregate(plan, all, streams);

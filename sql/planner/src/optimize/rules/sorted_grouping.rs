@@ -9,9 +9,10 @@ use cairn_sql_expr::Scalar;
 use crate::optimize::access::{OrderedColumn, RequiredProperties, SortOrder, is_same_sort_key};
 use crate::optimize::columns::{ColumnId, IdPlan};
 use crate::optimize::cost::operators::limit_fraction;
-use crate::optimize::physical::{Path, PhysicalPlanner};
+use crate::optimize::physical::{Path, PhysicalPlanner, order_of};
 use crate::optimize::properties::{Properties, plain_column};
 use crate::plan::logical::Op;
+use crate::plan::physical;
 
 /// With fewer groups, the hash table stays in the CPU cache, and workers can share the hashing.
 const MIN_STREAMED_GROUPS: f64 = 50_000.0;
@@ -41,6 +42,31 @@ impl PhysicalPlanner<'_> {
         }
         let sorted = self.sorted_group_input(input, input_rows, (keys, &plan.schema), required)?;
         Some(self.add_aggregate(plan, sorted, true).with_order(&required.order))
+    }
+
+    /// Plans a lone aggregate with ORDER BY without a sort, if its input is best read by `scan`, a
+    /// table scan that happens to have that order.
+    pub fn aggregate_presorted(&self, plan: &IdPlan, scan: &Path) -> Option<Path> {
+        let Op::Aggregate { input, keys, calls, .. } = &plan.op else { return None };
+        let ([], [call]) = (&keys[..], &calls[..]) else { return None };
+        let required = RequiredProperties { order: order_of(&call.order), limit: None };
+        let is_plain =
+            !call.distinct && call.function.direct().is_none() && !call.scalars().any(Scalar::is_volatile);
+        if !is_plain
+            || required.order.is_empty()
+            || !matches!(scan.node.op, physical::Op::TableScan { .. })
+            || !scan.is_sorted_by(&required.order)
+            || !self.may_try(OptimizerRule::SortedGrouping)
+        {
+            return None;
+        }
+        // Only a scan that was asked for its order promises to keep it.
+        let sorted = Some(self.build(input, &required)).filter(|path| path.is_sorted_by(&required.order))?;
+        let mut path = self.add_aggregate(plan, sorted, false);
+        if let physical::Op::Aggregate { calls, .. } = &mut path.node.op {
+            calls[0].order.clear();
+        }
+        Some(path)
     }
 
     /// Like [`PhysicalPlanner::aggregate_in_order`], for DISTINCT.
