@@ -12,6 +12,8 @@ import time
 import psycopg
 
 ORGS, TICKETS = 60, 400
+# Unmeasured requests of each kind per connection. psycopg prepares a statement at its sixth use.
+WARM_UP = 10
 TABLES = """
 create table priorities (id int primary key, label text, hours int);
 create table orgs (org int primary key, open_tickets int not null default 0, next_number int not null);
@@ -111,18 +113,18 @@ def run_request(conn, statements, values):
     return time.monotonic() - start, answers
 
 
-def measure_latency(servers, count):
+def measure_latency(servers, count, requests=REQUESTS):
     """Returns the mean seconds by request and server, without the slowest 5%. The answers must agree."""
     conns, means = {name: [connect(port) for port in ports] for name, ports in servers.items()}, {}
-    for request, statements in REQUESTS.items():
+    for request, statements in requests.items():
         rng, turns = random.Random(request), []
-        for turn in range(count):
+        for turn in range(WARM_UP * len(conns["cairn"]) + count):
             values = draw_values(rng)
             times, answers = zip(*(run_request(own[turn % len(own)], statements, values) for own in conns.values()))
             if answers[0] != answers[1]:
                 sys.exit(f"{request} with {values}: the answers differ: {answers}")
             turns.append(times)
-        means[request] = {name: statistics.mean(sorted(own)[: count - count // 20]) for name, own in zip(servers, zip(*turns))}
+        means[request] = {name: statistics.mean(sorted(own)[: count - count // 20]) for name, own in zip(servers, zip(*turns[-count:]))}
     return means
 
 

@@ -18,6 +18,7 @@ import tempfile
 
 import everyday
 import helpdesk
+import job_queue
 from launcher import Cluster, free_port
 from peers import Cairn, Peer
 from replicated import ReplicatedPostgres
@@ -56,7 +57,7 @@ def start_servers(args, cleanup):
 
 def check_leases(args, nodes):
     """Ends the run if the leases are not where the comparison assumes."""
-    table = "events" if args.workload == "everyday" else "helpdesk.tickets"
+    table = {"everyday": "events", "queue": "jobs"}.get(args.workload, "helpdesk.tickets")
     holders = list({row["shard_id"]: row["lease_holder"] for row in nodes[0].ranges(table)}.values())
     counts = [holders.count(str(node.number)) for node in nodes]
     if max(counts) - min(counts) > 1 if args.distribute else counts[0] < len(holders):
@@ -68,6 +69,10 @@ def measure(args, servers):
     if args.workload == "everyday":
         return everyday.run_steps({name: zones[-1] for name, zones in servers.items()}, everyday.STEPS)
     ports = {name: [peer.port for peer in zones] for name, zones in servers.items()}
+    if args.workload == "queue":
+        for own in ports.values():
+            job_queue.load(own[0])
+        return helpdesk.measure_latency(ports, args.count, job_queue.REQUESTS)
     for name, own in ports.items():
         helpdesk.load(own[0], args.distribute and name == "cairn")
     if args.workload == "helpdesk":
@@ -82,14 +87,14 @@ def measure(args, servers):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("workload", nargs="?", default="helpdesk", choices=["helpdesk", "mix", "everyday"], help="mix runs the help desk with concurrent clients")
+    parser.add_argument("workload", nargs="?", default="helpdesk", choices=["helpdesk", "mix", "everyday", "queue"], help="mix runs the help desk with concurrent clients")
     parser.add_argument("--cairn", required=True, help="the binary")
     parser.add_argument("--zone", choices=ZONES, default="far", help="where the clients are; near is at the leaseholder and the primary")
     parser.add_argument("--rtt", type=float, default=1, help="round trip between zones, in ms")
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--cache-mib", type=int, default=1024)
     parser.add_argument("--distribute", action="store_true", help="distribute the help desk by tenant")
-    parser.add_argument("--count", type=int, default=180, help="helpdesk: requests of each kind")
+    parser.add_argument("--count", type=int, default=180, help="helpdesk and queue: requests of each kind")
     parser.add_argument("--clients", type=int, default=16, help="for mix")
     parser.add_argument("--seconds", type=float, default=20, help="for mix")
     parser.add_argument("--min-speedup", type=float, default=0, help="fail if the geometric mean is lower")
