@@ -1,5 +1,5 @@
-//! What a worker for shipped statements needs from its process: interrupts, the memory budget and
-//! the early delivery of notices.
+//! What a worker for shipped statements needs from its process: interrupts, the memory budget,
+//! admission control and the early delivery of notices.
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{AsyncMessage, Client, NoTls};
 
+use crate::monitoring::{self, metric, wait_until};
 use crate::process::{Node, free_port};
 
 async fn explain(client: &Client, sql: &str) -> String {
@@ -59,4 +60,26 @@ async fn a_worker_forwards_notices_and_obeys_timeouts_and_the_memory_budget() {
     let plan = explain(&gateway.connect().await, "SELECT run(false, 70000000)").await;
     assert!(plan.contains("Not Shipped: failed at the leaseholder"), "{plan}");
     assert_eq!(other.query_one("SELECT v FROM t", &[]).await.unwrap().get::<_, i32>(0), 2);
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn workers_take_part_in_admission_control() {
+    let root = tempfile::tempdir().unwrap();
+    let (leaseholder, http) = monitoring::start(&root.path().join("a"), &[], &[]);
+    let (gateway, _) = monitoring::start(&root.path().join("b"), &[leaseholder.rpc_port], &[]);
+    gateway.connect().await.batch_execute("CREATE TABLE t (id int PRIMARY KEY)").await.unwrap();
+    let mut clients = Vec::new();
+    for _ in 0..(12 * std::thread::available_parallelism().unwrap().get()).min(90) {
+        let client = gateway.connect().await;
+        client.batch_execute("SET cairn.statement_shipping = force").await.unwrap();
+        clients.push(client);
+    }
+    for client in clients {
+        tokio::spawn(async move { while client.batch_execute(&"TABLE t;".repeat(100)).await.is_ok() {} });
+    }
+    // The leaseholder has no clients. A thread that reports its requests also pays for long ones, but
+    // whether it then waits depends on the share of the CPUs that other processes leave it.
+    wait_until("an overload", async || metric(http, "cairn_admission_overloaded") == Some(1.0)).await;
 }
