@@ -59,6 +59,29 @@ pub(super) fn catalog_for_privileges(node: &SqlNode, catalog: &Arc<Catalog>) -> 
     if catalog.is_historical() { node.catalog_of(catalog.database) } else { Arc::clone(catalog) }
 }
 
+/// The catalog and the plans of a session's follower reads at one timestamp.
+pub(super) struct FollowerReadCache {
+    /// The timestamp, the version of the node's catalog, and the generation of the settings.
+    key: (Timestamp, u64, u64),
+    catalog: Arc<Catalog>,
+    /// Plans for the present, each with its counterpart under `catalog`.
+    plans: Vec<(Arc<Compiled>, Arc<Compiled>)>,
+}
+
+impl FollowerReadCache {
+    const MAX_PLANS: usize = 16;
+
+    pub(super) fn plan_for(&self, present: &Arc<Compiled>) -> Option<Arc<Compiled>> {
+        self.plans.iter().find(|(known, _)| Arc::ptr_eq(known, present)).map(|(_, past)| past.clone())
+    }
+
+    pub(super) fn add_plan(&mut self, present: &Arc<Compiled>, past: &Arc<Compiled>) {
+        if self.plans.len() < Self::MAX_PLANS {
+            self.plans.push((present.clone(), past.clone()));
+        }
+    }
+}
+
 /// Loads a database's catalog as of `ts`.
 async fn catalog_at(node: Arc<SqlNode>, ts: Timestamp, database: Oid) -> Result<Arc<Catalog>> {
     let mut catalog = node.database_catalog_at(ts, database).await?;
@@ -133,6 +156,34 @@ impl Session {
         })
     }
 
+    /// Like [`Session::begin_historical_read`], for a result of [`Session::follower_read_time`].
+    #[boxed]
+    pub(super) async fn begin_follower_read(&mut self, ts: Timestamp) -> Result<()> {
+        let key = (ts, self.node.catalog_version(), self.settings.generation());
+        let cache = match self.follower_reads.take().filter(|cache| cache.key == key) {
+            Some(cache) => cache,
+            None => {
+                let catalog = catalog_at(self.node.clone(), ts, self.database.id).await?;
+                Box::new(FollowerReadCache { key, catalog, plans: Vec::new() })
+            }
+        };
+        self.enter_history(ts, cache.catalog.clone(), self.is_recent(ts));
+        self.follower_reads = Some(cache);
+        Ok(())
+    }
+
+    /// Returns the cache if it is valid for the running statement.
+    pub(super) fn follower_read_cache(&mut self) -> Option<&mut FollowerReadCache> {
+        let txn = self.txn.as_deref().filter(|_| !self.routines.is_nested())?;
+        let (key, catalog) = (
+            (txn.options.as_of?, self.node.catalog_version(), self.settings.generation()),
+            txn.historical_catalog.as_ref()?,
+        );
+        self.follower_reads
+            .as_deref_mut()
+            .filter(|cache| cache.key == key && Arc::ptr_eq(&cache.catalog, catalog))
+    }
+
     /// Makes the transaction a historical read at `ts`. It must already be at `ts`, or have run no
     /// statement.
     #[boxed]
@@ -146,13 +197,17 @@ impl Session {
         }
         let is_recent = self.is_recent(ts);
         let catalog = catalog_at(self.node.clone(), ts, self.database.id).await?;
+        self.enter_history(ts, catalog, is_recent);
+        Ok(())
+    }
+
+    fn enter_history(&mut self, ts: Timestamp, catalog: Arc<Catalog>, is_recent: bool) {
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.options.as_of = Some(ts);
         (txn.options.read_only, txn.modes.read_only) = (true, true);
         self.settings.publish_modes(txn.modes);
         (txn.historical_catalog, txn.is_recent_history) = (Some(catalog), is_recent);
         txn.replace_txn(self.node.db().begin(txn.options.clone()));
-        Ok(())
     }
 
     /// Adopts an exported snapshot. The transaction becomes a historical read, unless it is READ

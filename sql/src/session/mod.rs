@@ -262,6 +262,7 @@ pub struct Session {
     derived: Option<DerivedState>,
     /// Plans made against a catalog version that only this session sees.
     private_plans: PlanCache,
+    follower_reads: Option<Box<historical_read::FollowerReadCache>>,
     effects: Arc<Mutex<SessionEffects>>,
     advisory: Arc<tokio::sync::Mutex<AdvisoryLocks>>,
     /// Whether the session may hold advisory locks.
@@ -309,7 +310,7 @@ cairn_txn::shipped_fields! {
         stored_call_owner, apply_settings, historical_rows, temp_guard, notifications;
     unobserved: node, settings_version, monitoring, portals, last_portal, journal, recent_writes,
         copy, reported, private_plans, scratch, temp_space, saved_roles, defers_post_commit,
-        shipping, sync_follows, last_commit, post_commit;
+        shipping, sync_follows, last_commit, post_commit, follower_reads;
 }
 
 /// State computed from the settings and the catalog. Cached until either changes.
@@ -451,6 +452,7 @@ impl Session {
             reported: ReportedSettings::default(),
             derived: None,
             private_plans: PlanCache::default(),
+            follower_reads: None,
             effects: Arc::default(),
             advisory: Arc::new(AdvisoryLocks::new(node.fenced_lease.clone()).into()),
             has_advisory: false,

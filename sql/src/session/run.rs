@@ -334,7 +334,7 @@ impl Session {
         loop {
             self.ensure_transaction();
             if let Some(ts) = self.follower_read_time(&compiled) {
-                self.begin_historical_read(ts).await?;
+                self.begin_follower_read(ts).await?;
             }
             // Fix the snapshot up front in two cases. A cursor cannot be retried. A retried query
             // could fail at every new shard again if writers are active there.
@@ -476,6 +476,9 @@ impl Session {
         let footprint = if self.txn.as_ref().is_some_and(|t| t.historical_catalog.is_some()) {
             if prepared.original_text.is_some() {
                 *compiled = self.replan_stale(prepared, params).await?;
+            } else if let Some(past) = self.follower_read_cache().and_then(|cache| cache.plan_for(compiled)) {
+                prepared.check_columns(&past)?;
+                *compiled = past;
             } else if compiled.version != self.derived().version {
                 let statement = prepared.statement.as_ref().expect("it is not fingerprinted");
                 let mut replanned = self.compile_statement(statement, &prepared.declared_types, None).await?;
@@ -485,6 +488,9 @@ impl Session {
                     replanned = self.compile_with_types(statement, types).await?;
                 }
                 prepared.check_columns(&replanned)?;
+                if let Some(cache) = self.follower_read_cache() {
+                    cache.add_plan(compiled, &replanned);
+                }
                 *compiled = replanned;
             }
             let executable = compiled.query.as_ref().expect("a query");
