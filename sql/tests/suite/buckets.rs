@@ -78,6 +78,7 @@ fn a_statement_for_one_tenant_uses_one_shard() {
             "SELECT post FROM reply WHERE org = 1 AND id = 21 => 21",
             "SELECT r.id FROM post p LEFT JOIN reply r ON (r.org, r.post) = (p.org, p.id) WHERE p.org = 1 AND at = 41 => 41",
             "UPDATE reply SET post = post WHERE org = 1 AND id = 21",
+            "INSERT INTO visit VALUES (1, 0)",
             "SET enable_seqscan = off",
             "SELECT count(*) FROM post WHERE org = 1 AND tags @> '{1}' => 6",
             "SELECT id FROM post WHERE org = 1 ORDER BY e <-> '[45,0]' LIMIT 2 => 41,61",

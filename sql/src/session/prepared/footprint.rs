@@ -158,7 +158,10 @@ impl FootprintPlan {
                     return;
                 }
                 let columns = table.indexes[0].columns.iter();
-                let prefix: Vec<_> = columns.map_while(|column| value_of(column.column()?)).collect();
+                // The plan has NULL for a hidden row id, which would hide the bucket or tablespace.
+                let is_given = |at: &usize| !table.columns[*at].hidden || !table.row_storage().is_bucketed;
+                let prefix: Vec<_> =
+                    columns.map_while(|part| value_of(part.column().filter(is_given)?)).collect();
                 let equality =
                     |value| Box::new(KeyCondition::Compare { column: 0, comparison: Comparison::Eq, value });
                 let column = table.bucket_column(&table.indexes[0]).and_then(|part| part.column());
