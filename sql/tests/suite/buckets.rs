@@ -121,6 +121,8 @@ fn a_search_of_all_buckets_takes_few_requests() {
             "SELECT at FROM post WHERE at IN (1, 3, 5, 7, 9, 11, 13, 15, 17, 19, 21, 23) ORDER BY at OFFSET 11 => 23",
             "SELECT at FROM post ORDER BY at DESC OFFSET 500 LIMIT 1 => 100",
             "SELECT sum((SELECT id FROM post WHERE topic = g ORDER BY id DESC LIMIT 1)) FROM generate_series(1, 20) g => 10210",
+            "SELECT sum(CASE WHEN g > 1 THEN (SELECT id FROM post WHERE at = g) END) FROM generate_series(1, 20) g => 209",
+            "SELECT sum((SELECT count(*) FROM post WHERE topic = g)) FROM generate_series(1, 20) g => 120",
             "SELECT count(*) FROM post WHERE tags && '{1,2}' => 24",
             "SELECT id FROM post ORDER BY e <-> '[45.1,0]' LIMIT 2 => 45,46",
         ] {

@@ -14,6 +14,7 @@ use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{Datum, Result};
 
 use super::apply::{CachedSubqueryResult, InputReader, Subquery};
+use crate::scan::prefetch::{PrefetchProgress, prefetch_correlated};
 use crate::scan::read_row;
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
 
@@ -57,6 +58,19 @@ pub async fn evaluate(
     exec_state: &ExecState,
     cx: &mut Context<'_>,
 ) -> Result<Datum> {
+    evaluate_in_batch((expression, subqueries), cached, row, None, exec_state, cx).await
+}
+
+/// Like [`evaluate`]. `upcoming` is the batch, the position of `row` in it, and the progress of each
+/// subquery. One that searches all buckets prefetches for the later rows once it is reached.
+async fn evaluate_in_batch(
+    (expression, subqueries): (&Program, &[Subquery]),
+    cached: &mut [CachedSubqueryResult],
+    row: &[Datum],
+    mut upcoming: Option<(&Batch, usize, &mut [PrefetchProgress])>,
+    exec_state: &ExecState,
+    cx: &mut Context<'_>,
+) -> Result<Datum> {
     let memo = Arc::new(EvalMemo::default());
     loop {
         cx.eval.reserve_sequences(expression.sequences(), 1).await?;
@@ -69,6 +83,16 @@ pub async fn evaluate(
         memo.save(match memo.take_request() {
             None => return value,
             Some(EvalRequest::Subquery { number, left }) => {
+                let Subquery { lookups, slots, .. } = &subqueries[number];
+                let spans_buckets = lookups.iter().any(|lookup| lookup.spans_buckets);
+                if let Some((batch, at, progress)) = &mut upcoming
+                    && spans_buckets
+                    && progress[number].is_due(*at, cx.txn)
+                {
+                    let end =
+                        Box::pin(prefetch_correlated(cx, (&lookups[..], &slots[..]), batch, *at)).await?;
+                    progress[number].end = end;
+                }
                 subqueries[number].evaluate(&mut cached[number], left, row, exec_state, cx).await?
             }
             Some(EvalRequest::Routine(called, args)) => cx.call(called, args).await?,
@@ -83,10 +107,12 @@ impl Operator for Conditional {
             let mut column = Column::new(self.plan.value.ty().kind, batch.rows);
             let mut row = Vec::new();
             let Conditional { plan, exec_state, cached_results, .. } = self;
+            let mut progress = Vec::from_iter(plan.subqueries.iter().map(|_| PrefetchProgress::default()));
             for i in 0..batch.rows {
                 read_row(&batch, i, &mut row);
-                let value =
-                    evaluate(&plan.value, &plan.subqueries, cached_results, &row, exec_state, cx).await?;
+                let (source, upcoming) =
+                    ((&plan.value, &plan.subqueries[..]), Some((&batch, i, &mut progress[..])));
+                let value = evaluate_in_batch(source, cached_results, &row, upcoming, exec_state, cx).await?;
                 column.push(&value);
             }
             batch.columns.push(Arc::new(column));

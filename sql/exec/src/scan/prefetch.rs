@@ -65,7 +65,7 @@ pub(crate) struct IndexLookup {
     max_entries: u32,
     /// Whether to fetch the table rows too.
     fetches_rows: bool,
-    spans_buckets: bool,
+    pub(crate) spans_buckets: bool,
     /// The buckets of those rows, if they are known and [`IndexLookup::find_in`] needs rows.
     row_buckets: Option<AccessPlan>,
 }

@@ -49,7 +49,9 @@ impl PhysicalPlanner<'_> {
             // The statistics do not show that a condition leaves only one value of a column.
             let mut varying = prefix.clone();
             varying.retain(|key| !columns_of([key]).into_iter().all(|id| properties.is_constant(id)));
-            let rows = estimate + all_rows / self.cx.group_count(&varying, all_rows);
+            let average = all_rows / self.cx.group_count(&varying, all_rows);
+            let rows =
+                estimate + average.max(all_rows * self.largest_distributed_group(&varying).unwrap_or(0.0));
             let is_promising =
                 rows * MIN_REDUCTION < best.node.rows && startup_cost(&best.node) > sort_cost(rows, None);
             if !is_promising || !self.may_try(OptimizerRule::IncrementalSort) {
@@ -70,5 +72,15 @@ impl PhysicalPlanner<'_> {
             }
         }
         best
+    }
+
+    /// Returns the fraction of rows with the most common value, if `keys` is one column of a
+    /// distributed table. Its ties come from all shards, so an underestimate is far more costly.
+    fn largest_distributed_group(&self, keys: &[Scalar]) -> Option<f64> {
+        let [key] = keys else { return None };
+        let origin = self.cx.single_origin(key)?;
+        origin.table.distribution_column()?;
+        let stats = origin.table.statistics()?;
+        stats.columns.get(origin.position)?.common.first().map(|(_, fraction)| *fraction)
     }
 }
