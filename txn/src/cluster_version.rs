@@ -49,6 +49,10 @@ pub const CHANGE_SUMMARIES: ClusterVersion = 4;
 /// From this version on, a key can have `WITHOUT OVERLAPS`, and a foreign key `PERIOD`.
 pub const TEMPORAL_KEYS: ClusterVersion = 4;
 
+/// From this version on, extension files can be installed, and an extension can run scripts and
+/// have member objects.
+pub const EXTENSION_SCRIPTS: ClusterVersion = 4;
+
 /// From this version on, a stored definition can cast to and from `cstring`.
 pub const CSTRING_CASTS: ClusterVersion = 4;
 

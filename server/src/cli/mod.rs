@@ -6,6 +6,7 @@ mod backup;
 mod check;
 pub mod config;
 pub mod demo;
+mod extension;
 mod generate;
 pub mod launcher;
 mod migrate;
@@ -90,6 +91,9 @@ enum Command {
     Backup(backup::BackupCommand),
     /// Move a live database from PostgreSQL to Cairn, or back.
     Migrate(Box<migrate::MigrateArgs>),
+    /// Install extensions that are written in SQL.
+    #[command(subcommand)]
+    Extension(extension::ExtensionCommand),
     /// Create and revoke certificates for --certs-dir.
     #[command(subcommand)]
     Cert(CertCommand),
@@ -439,6 +443,7 @@ pub fn main(versions: VersionRange) -> ExitCode {
             run_admin_command(certs_dir.as_deref(), |links| async move { backup::run(command, &links).await })
         }
         Command::Migrate(args) => run_admin_command(None, |_| migrate::run(*args)),
+        Command::Extension(command) => run_admin_command(None, |_| extension::run(command)),
         Command::Cert(command) => create_certificate(command),
         Command::Demo(args) => demo::run(&args),
         Command::Debug(command) => run_debug(command),

@@ -33,7 +33,7 @@ impl Dsn {
         &self.text
     }
 
-    pub(super) async fn connect(&self) -> Result<Client, String> {
+    pub(crate) async fn connect(&self) -> Result<Client, String> {
         let (parsed, mut config) = (&self.parsed, Config::new());
         for (host, port) in &parsed.hosts {
             config.host(host).port(*port);

@@ -23,6 +23,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use self::connection::Connection;
+pub(crate) use self::connection::describe as describe_client_error;
 pub use self::dsn::Dsn;
 use crate::error::{Error, Result};
 

@@ -473,7 +473,7 @@ impl Catalog {
             }
             // These need no name index: there are few, and their names may equal those of
             // relations.
-            Descriptor::Extension(_) | Descriptor::Tablespace(_) => {}
+            Descriptor::Extension(_) | Descriptor::Tablespace(_) | Descriptor::ExtensionFile(_) => {}
         }
         if let Some(dependents) = self.dependents.get_mut() {
             add_dependent(dependents, &object);
@@ -542,6 +542,7 @@ impl Catalog {
             }
             Descriptor::Cast(_)
             | Descriptor::Extension(_)
+            | Descriptor::ExtensionFile(_)
             | Descriptor::RoleSettings(_)
             | Descriptor::Tablespace(_) => {}
         }

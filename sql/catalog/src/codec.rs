@@ -34,6 +34,8 @@ use prost::Message;
 use self::partition::{decode_key, encode_bound, encode_key};
 use crate::change_log::{LogLevel, LogScope};
 use crate::dependency::Part;
+use crate::descriptor::extension::ExtensionMembership;
+use crate::descriptor::extension_package::ExtensionFileDesc;
 use crate::descriptor::role_settings::RoleSettingsDesc;
 use crate::descriptor::tablespace::{MAX_TABLESPACES, Placement, TablespaceDesc};
 use crate::descriptor::text_search::TextSearchDesc;
@@ -42,8 +44,8 @@ pub use crate::proto::StoredStats;
 use crate::proto::{
     StoredAcl, StoredAclItem, StoredCheck, StoredColumn, StoredColumnStats, StoredComment, StoredDatabase,
     StoredDefaultPrivileges, StoredDomainCheck, StoredEventTrigger, StoredExpression, StoredFkTriggerState,
-    StoredForeignKey, StoredIndex, StoredIndexColumn, StoredIndexStats, StoredLabel, StoredPart,
-    StoredPartitionFkName, StoredPolicy, StoredRule, StoredSequence, StoredSetting, StoredTable,
+    StoredForeignKey, StoredIndex, StoredIndexColumn, StoredIndexStats, StoredLabel, StoredMember,
+    StoredPart, StoredPartitionFkName, StoredPolicy, StoredRule, StoredSequence, StoredSetting, StoredTable,
     StoredTrigger, StoredType, StoredView,
 };
 use crate::rowenc::value;
@@ -73,7 +75,8 @@ use crate::{
 ///   NOT VALID or NO INHERIT
 /// - 13: distributed schemas, and tables that were distributed from cluster version 4 on
 /// - 14: tablespaces, and the objects in them
-pub const FORMAT: u32 = 14;
+/// - 15: extension files, extensions with scripts, and their members
+pub const FORMAT: u32 = 15;
 
 /// Set for a deferrable unique constraint or an exclusion constraint.
 const FLAG_DEFERRED_KEY: u32 = 1;
@@ -169,7 +172,10 @@ pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
             survives_region: tablespace.placement.survives_region,
             ..common
         },
-        Descriptor::Extension(_) => common,
+        Descriptor::Extension(extension) => {
+            StoredTable { installed_version: extension.installed.clone(), ..common }
+        }
+        Descriptor::ExtensionFile(file) => StoredTable { contents: file.contents.clone(), ..common },
         Descriptor::Schema(schema) => StoredTable {
             next_attnum: (schema.id >= FIRST_USER_OID && !schema.is_initial).into(),
             bucket: schema.bucket.map(u32::from),
@@ -232,11 +238,17 @@ fn encode_header(header: &ObjectHeader) -> StoredTable {
             DescriptorKind::Publication => 11,
             DescriptorKind::RoleSettings => 12,
             DescriptorKind::Tablespace => 13,
+            DescriptorKind::ExtensionFile => 14,
         },
         version: header.version,
         owner: header.owner,
         comments: header.comments.iter().map(comment).collect(),
         grants: header.grants.iter().map(acl).collect(),
+        membership: header.membership.as_ref().map(|membership| StoredMember {
+            extension: membership.extension,
+            initial_grants: membership.initial_grants.iter().map(acl).collect(),
+            dump_condition: membership.dump_condition.clone(),
+        }),
         ..StoredTable::default()
     }
 }
@@ -508,6 +520,8 @@ fn decode_inherited(stored: u32) -> Inherited {
 /// Returns the oldest format that can represent the descriptor.
 fn required_format(object: &Descriptor) -> u32 {
     match object {
+        Descriptor::ExtensionFile(_) => 15,
+        _ if object.needs_extension_scripts() => 15,
         Descriptor::Tablespace(_) => 14,
         _ if object.tablespace() != 0 => 14,
         _ if object.needs_bucket_layouts() => 13,
@@ -934,7 +948,8 @@ pub fn decode_unregistered(bytes: &[u8]) -> Result<Descriptor> {
         DescriptorKind::Cast => {
             CastDesc { header, definition: stored.cast.ok_or_else(missing)?.try_into()? }.into()
         }
-        DescriptorKind::Extension => ExtensionDesc { header }.into(),
+        DescriptorKind::Extension => ExtensionDesc { header, installed: stored.installed_version }.into(),
+        DescriptorKind::ExtensionFile => ExtensionFileDesc { header, contents: stored.contents }.into(),
         DescriptorKind::Schema => {
             let default_privileges = decode_default_privileges(stored.default_privileges)?;
             if stored.bucket.is_some_and(|bucket| bucket >= u32::from(crate::rowenc::bucket::BUCKETS)) {
@@ -977,6 +992,7 @@ fn take_header(stored: &mut StoredTable) -> Result<ObjectHeader> {
         11 => DescriptorKind::Publication,
         12 => DescriptorKind::RoleSettings,
         13 => DescriptorKind::Tablespace,
+        14 => DescriptorKind::ExtensionFile,
         _ => return Err(corrupt("unknown kind of relation")),
     };
     let comment = |comment: StoredComment| Ok((decode_part(comment.part)?, comment.text));
@@ -991,6 +1007,14 @@ fn take_header(stored: &mut StoredTable) -> Result<ObjectHeader> {
         owner: if stored.owner == 0 { oids::POSTGRES_ROLE } else { stored.owner },
         comments: stored.comments.drain(..).map(comment).collect::<Result<_>>()?,
         grants: stored.grants.drain(..).map(acl).collect::<Result<_>>()?,
+        membership: match stored.membership.take() {
+            Some(membership) => Some(Box::new(ExtensionMembership {
+                extension: membership.extension,
+                initial_grants: membership.initial_grants.into_iter().map(acl).collect::<Result<_>>()?,
+                dump_condition: membership.dump_condition,
+            })),
+            None => None,
+        },
         uses_temp_objects: false,
         changed_at: cairn_kv::Timestamp::ZERO,
     })

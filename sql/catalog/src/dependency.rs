@@ -112,8 +112,12 @@ impl Descriptor {
                     Dependency::normal(Part::Trigger(trigger.id), ObjectRef::whole(trigger.function))
                 }));
             }
+            Descriptor::Extension(extension) => {
+                let required = extension.installed.iter().flat_map(|version| &version.requires);
+                deps.extend(required.map(|id| Dependency::normal(Part::Whole, ObjectRef::whole(*id))));
+            }
             Descriptor::Schema(_)
-            | Descriptor::Extension(_)
+            | Descriptor::ExtensionFile(_)
             | Descriptor::RoleSettings(_)
             | Descriptor::Tablespace(_) => {}
         }

@@ -244,7 +244,11 @@ pub enum DescriptorKind {
     Schema,
     /// A database. It has no containing object.
     Database,
+    /// An extension. If it is in `pg_catalog`, the descriptor's `schema` field holds the OID of its
+    /// database.
     Extension,
+    /// A control file or script of an extension. It has no containing object.
+    ExtensionFile,
     Collation,
     Operator,
     /// A cast. The descriptor's `schema` field holds the OID of its database.
@@ -271,6 +275,7 @@ impl DescriptorKind {
             DescriptorKind::Schema => "schema",
             DescriptorKind::Database => "database",
             DescriptorKind::Extension => "extension",
+            DescriptorKind::ExtensionFile => "extension file",
             DescriptorKind::Collation => "collation",
             DescriptorKind::Operator => "operator",
             DescriptorKind::Cast => "cast",
@@ -282,7 +287,7 @@ impl DescriptorKind {
 
     /// Returns whether objects of this kind belong to the cluster, and not to a database.
     pub fn is_shared(self) -> bool {
-        matches!(self, DescriptorKind::Database | DescriptorKind::Tablespace)
+        matches!(self, DescriptorKind::Database | DescriptorKind::Tablespace | DescriptorKind::ExtensionFile)
     }
 
     /// Returns whether objects of this kind are relations, which have their own row in `pg_class`.

@@ -36,6 +36,8 @@ pub enum ObjectKey {
     IndirectUser(Oid),
     /// The tables with an index, partition key or generated column whose functions use objects.
     CallsFunctions,
+    /// The members of this extension.
+    MemberOf(Oid),
     /// Extensions, collations and text search objects, of which a catalog has few.
     Auxiliary,
 }
@@ -45,6 +47,7 @@ impl Descriptor {
     pub(crate) fn object_keys(&self) -> Vec<ObjectKey> {
         let named = |name: &str| ObjectKey::Name(name.into(), self.schema);
         let mut keys = vec![ObjectKey::Container(self.schema)];
+        keys.extend(self.member_of().map(ObjectKey::MemberOf));
         match self {
             Descriptor::Relation(table) => {
                 keys.push(named(&table.name));

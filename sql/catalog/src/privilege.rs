@@ -116,7 +116,7 @@ impl Privileges {
                 Privileges::CREATE.union(Privileges::TEMPORARY).union(Privileges::CONNECT)
             }
             DescriptorKind::Tablespace => Privileges::CREATE,
-            DescriptorKind::TextSearch(_) => Privileges::NONE,
+            DescriptorKind::ExtensionFile | DescriptorKind::TextSearch(_) => Privileges::NONE,
             DescriptorKind::Extension | DescriptorKind::Operator | DescriptorKind::Cast => Privileges::NONE,
         }
     }
@@ -138,6 +138,7 @@ impl Privileges {
             | DescriptorKind::Tablespace
             | DescriptorKind::TextSearch(_)
             | DescriptorKind::Extension
+            | DescriptorKind::ExtensionFile
             | DescriptorKind::Operator
             | DescriptorKind::Cast => Privileges::NONE,
         }

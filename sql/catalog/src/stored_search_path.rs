@@ -12,7 +12,8 @@ impl Catalog {
     /// Returns the `search_path` with which a stored call of a routine starts: its own schema,
     /// `public`, and the schemas of the extensions.
     pub fn default_stored_search_path(&self, routine: &crate::RoutineDesc) -> Vec<String> {
-        let extensions = self.extensions().map(|extension| self.schema_name(extension.schema));
+        let extensions = self.extensions().filter(|extension| extension.schema != self.database);
+        let extensions = extensions.map(|extension| self.schema_name(extension.schema));
         let mut path = Vec::new();
         for schema in [self.schema_name(routine.schema), "public"].into_iter().chain(extensions) {
             // If `pg_catalog` is not listed, it comes first.

@@ -72,6 +72,7 @@ impl Ddl<'_> {
             if !if_not_exists {
                 return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
             }
+            self.check_may_reuse(self.catalog().find_collation(schema, &name.name).map(|found| found.id))?;
             self.notice(SqlState::DUPLICATE_OBJECT, format!("{message}, skipping"));
             return Ok(());
         }

@@ -45,8 +45,8 @@ struct DropTarget {
 }
 
 /// Returns everything that must be dropped with `roots`. Each object comes before the objects that
-/// it depends on.
-fn find_drop_targets(catalog: &Catalog, roots: &[ObjectRef]) -> Vec<DropTarget> {
+/// it depends on. `updated` is the extension whose script is running, and may drop its members.
+fn find_drop_targets(catalog: &Catalog, roots: &[ObjectRef], updated: Option<Oid>) -> Vec<DropTarget> {
     // Caches the dependencies of the objects visited so far.
     let mut dep_cache: BTreeMap<Oid, Vec<(ObjectRef, Dependency)>> = BTreeMap::new();
     // Returns the dependents of an object or part. The last element is visited first.
@@ -76,8 +76,16 @@ fn find_drop_targets(catalog: &Catalog, roots: &[ObjectRef]) -> Vec<DropTarget> 
                     .into_iter()
                     .map(|dependent| (dependent, DependencyType::Normal)),
             );
-            let domain = catalog.extension_domain(&extension.name);
-            found.extend(domain.map(|domain| (ObjectRef::whole(domain.id), DependencyType::Auto)));
+            let domain = catalog.extension_domain(&extension.name).map(|domain| domain.id);
+            let members = catalog.extension_members(extension.id).map(|member| member.id).chain(domain);
+            found.extend(members.map(|id| (ObjectRef::whole(id), DependencyType::Auto)));
+        }
+        // A member can be dropped only with its whole extension.
+        for entry in found.iter_mut().filter(|(dependent, _)| dependent.part == Part::Whole) {
+            let extension = catalog.get(entry.0.object).and_then(|dependent| dependent.member_of());
+            if let Some(id) = extension.filter(|id| *id != object.object && Some(*id) != updated) {
+                *entry = (ObjectRef::whole(id), DependencyType::Normal);
+            }
         }
         // A column can depend on a column or a routine only through its generation expression.
         let is_used_in_expression = matches!(object.part, Part::Column(_))
@@ -286,7 +294,8 @@ impl Ddl<'_> {
         let mut locked = BTreeSet::new();
         loop {
             let catalog = self.catalog();
-            let targets = find_drop_targets(&catalog, roots);
+            self.check_no_members(roots)?;
+            let targets = find_drop_targets(&catalog, roots, self.extension);
             let found = targets.iter().flat_map(|found| {
                 let parents = affected_tables(&catalog, found.object);
                 parents.into_iter().chain([found.object.object])
@@ -348,6 +357,10 @@ impl Ddl<'_> {
 
     /// Removes a locked object and its data.
     pub(crate) async fn remove_object(&mut self, object: &Descriptor) -> Result<()> {
+        if self.extension == Some(object.id) {
+            let message = format!("cannot drop extension \"{}\" because it is being modified", object.name);
+            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message));
+        }
         self.check_not_in_use(object)?;
         self.remove(object).await?;
         let Some(table) = object.as_table() else { return Ok(()) };
@@ -571,7 +584,7 @@ pub(crate) fn remove_orphans(catalog: &mut Catalog, temporary: &TempRelations) {
         roots.extend(broken.map(|dep| ObjectRef { object: object.id, part: dep.dependent }));
     }
     while !roots.is_empty() {
-        let parts = by_object(&find_drop_targets(catalog, &std::mem::take(&mut roots)));
+        let parts = by_object(&find_drop_targets(catalog, &std::mem::take(&mut roots), None));
         for (id, parts) in parts {
             let Some(old) = catalog.get(id).cloned() else { continue };
             if parts.contains(&Part::Whole) {

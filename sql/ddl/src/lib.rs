@@ -77,6 +77,7 @@ use parking_lot::Mutex;
 
 pub use call::DdlRoutineInvoker;
 pub use database::SessionRegistry;
+pub use extension::script::PendingScript;
 
 /// A transaction's uncommitted changes to the catalog.
 #[derive(Clone, Debug, Default)]
@@ -323,6 +324,8 @@ pub struct Ddl<'a> {
     pub acting: SessionRoles,
     /// The schemas in which unqualified names are resolved.
     pub search_path: Arc<[String]>,
+    /// The extension whose script is running. New objects become its members.
+    pub extension: Option<Oid>,
     /// The transaction's isolation level.
     pub isolation: cairn_txn::Isolation,
     /// Whether a savepoint or a block with an exception handler is open.
@@ -411,6 +414,7 @@ impl Ddl<'_> {
             self.pause_jobs_that_use(old, object.owner).await?;
         }
 
+        self.record_membership(&mut object)?;
         version_gate::check_object(self.node, &object)?;
         self.check_type_usage(&object)?;
         self.lock_new_references(&object).await?;

@@ -59,7 +59,12 @@ impl Ddl<'_> {
 
     /// Locks an operator symbol in a schema. Fails if an operator with these operand types already
     /// has it.
-    async fn claim_operator_name(&mut self, schema: Oid, symbol: &str, operands: &[Type]) -> Result<()> {
+    pub(crate) async fn claim_operator_name(
+        &mut self,
+        schema: Oid,
+        symbol: &str,
+        operands: &[Type],
+    ) -> Result<()> {
         self.lock_name(schema, symbol).await?;
         let catalog = self.catalog();
         match find_by_operands(catalog.find_operators(schema, symbol), operands) {

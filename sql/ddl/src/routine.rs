@@ -86,6 +86,7 @@ impl Ddl<'_> {
                 return Err(SqlError::new(DUPLICATE_FUNCTION, message));
             }
             let Some(old) = self.lock_owned_as(old.id, Descriptor::as_routine).await? else { continue };
+            self.check_may_replace(&old)?;
             self.check_replacement(&old, &routine)?;
             self.check_stored_results(&old, &routine)?;
             return self.put_object(RoutineDesc { header: old.header.clone(), definition: routine }).await;
@@ -287,7 +288,12 @@ impl Ddl<'_> {
     }
 
     /// Locks a routine name in a schema. Fails if a routine with this signature already has it.
-    async fn claim_routine_name(&mut self, schema: Oid, name: &str, signature: &[Type]) -> Result<()> {
+    pub(crate) async fn claim_routine_name(
+        &mut self,
+        schema: Oid,
+        name: &str,
+        signature: &[Type],
+    ) -> Result<()> {
         self.lock_name(schema, name).await?;
         let catalog = self.catalog();
         if find_by_signature(catalog.find_routines(schema, name), signature).is_none() {

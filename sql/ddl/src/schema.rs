@@ -30,6 +30,7 @@ impl Ddl<'_> {
         if !self.lock_name(database, &name).await? || self.catalog().schema_named(&name).is_some() {
             let message = format!("schema \"{name}\" already exists");
             if new.if_not_exists {
+                self.check_may_reuse(self.catalog().schema_named(&name))?;
                 self.notice(SqlState(*b"42P06"), message + ", skipping");
                 return Ok(());
             }
@@ -206,7 +207,7 @@ impl Ddl<'_> {
         let mut changed = object.clone();
         let header = changed.header_mut();
         header.owner = owner.id;
-        for acl in header.grants.values_mut() {
+        for acl in header.acls_mut() {
             let mut moved = Vec::new();
             for item in acl.drain(..) {
                 let remap = |role: Oid| if role == object.owner { owner.id } else { role };

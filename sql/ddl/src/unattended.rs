@@ -23,6 +23,7 @@ impl Ddl<'_> {
                     self.pause_row_ttl(table, "Its triggers would run with the privileges of the new owner.");
                 }
             }
+            None if self.extension.is_some() => {}
             // pg_dump and pg_restore turn this off because objects arrive before those that they
             // need. The foreign keys and triggers that protect rows come last.
             None if self.eval.session.setting("check_function_bodies").as_deref() == Some("off") => {

@@ -7,7 +7,7 @@ use cairn_sql_exec::ExecEnv;
 use cairn_sql_expr::func::first_cluster_version;
 use cairn_sql_types::{Result, SqlError, TypeKind};
 use cairn_txn::cluster_version::{
-    BINARY_VERSIONS, CSTRING_CASTS, ClusterVersion, TABLESPACES, TEMPORAL_KEYS,
+    BINARY_VERSIONS, CSTRING_CASTS, ClusterVersion, EXTENSION_SCRIPTS, TABLESPACES, TEMPORAL_KEYS,
 };
 
 /// Fails with 0A000, naming `feature`, unless the cluster has reached `version`.
@@ -23,6 +23,9 @@ pub(crate) fn require_version(node: &ExecEnv, version: ClusterVersion, feature: 
 pub(crate) fn check_object(node: &ExecEnv, object: &Descriptor) -> Result<()> {
     if node.db().cluster_version() >= BINARY_VERSIONS.max {
         return Ok(());
+    }
+    if object.needs_extension_scripts() {
+        require_version(node, EXTENSION_SCRIPTS, "an extension with scripts or members")?;
     }
     // A foreign key with PERIOD requires such a key.
     if object

@@ -44,6 +44,7 @@ impl Ddl<'_> {
         let mut columns = new.columns.clone();
         let view = match &old {
             Some(old) => {
+                self.check_may_replace(old)?;
                 check_columns(&old.columns, &columns, self)?;
                 if columns.len() > old.columns.len() {
                     self.check_row_type_unused(old)?;

@@ -79,6 +79,10 @@ pub trait SessionView: Send + Sync {
         let _ = (role, database, statement);
         Err(SqlError::unsupported("pg_stat_statements_reset in this context"))
     }
+    /// Marks a member of the extension whose script is running as a configuration table.
+    fn mark_config_table(&self, _table: Oid, _condition: &str) -> Result<()> {
+        Err(SqlError::unsupported("pg_extension_config_dump in this context"))
+    }
     /// Returns the data of the running event trigger, if any.
     fn event_trigger_data(&self) -> Option<Arc<EventTriggerData>> {
         None

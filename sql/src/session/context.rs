@@ -100,6 +100,10 @@ pub struct SessionEffects {
     pub objects: Arc<Mutex<LargeObjectFds>>,
     /// The keys that `ctid`s stand for. `None` until the session needs one.
     pub ctids: Option<SharedCtidTable>,
+    /// The extension whose script is running.
+    pub extension: Option<Oid>,
+    /// The arguments of that script's calls of `pg_extension_config_dump`.
+    pub config_tables: Vec<(Oid, String)>,
     /// The data for the running event trigger.
     pub event_data: Option<Arc<EventTriggerData>>,
     /// Set while the query of a materialized view runs. The query may belong to another role, so it
@@ -114,7 +118,7 @@ cairn_txn::shipped_fields! {
     copied: counters, sequences, uses_advisory, notices, notifications, volatile_log,
         min_clock_micros, last_clock_nanos;
     refused: setvals, settings, has_temporary_slots, effect_log, temporary_activity, timing,
-        objects, ctids, is_restricted, isolates_triggers;
+        objects, ctids, is_restricted, extension, config_tables, isolates_triggers;
     unobserved: trigger_depth, before_transaction, before_statement, missing_sequences, event_data;
 }
 
@@ -593,6 +597,27 @@ impl SessionView for SessionContext {
         }
         self.effects.lock().volatile_log.mark_unrepeatable();
         self.node.reload_configuration();
+        Ok(())
+    }
+
+    fn mark_config_table(&self, table: Oid, condition: &str) -> Result<()> {
+        self.require_gateway()?;
+        let mut effects = self.effects.lock();
+        if effects.extension.is_none() {
+            let message = "pg_extension_config_dump() can only be called from an SQL script executed by CREATE EXTENSION";
+            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+        }
+        let Some(found) = self.catalog.table(table) else {
+            return Err(SqlError::new(
+                SqlState::UNDEFINED_TABLE,
+                format!("OID {table} does not refer to a table"),
+            ));
+        };
+        if found.member_of() != effects.extension {
+            let message = format!("table \"{}\" is not a member of the extension being created", found.name);
+            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message));
+        }
+        effects.config_tables.push((table, condition.to_owned()));
         Ok(())
     }
 

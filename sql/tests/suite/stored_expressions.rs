@@ -110,7 +110,7 @@ fn with_all_extensions() -> CatalogView {
     catalog.put(SchemaDesc::new(oids::PUBLIC, catalog.database, "public", 0));
     for (id, extension) in (FIRST_USER_OID..).zip(&extension::AVAILABLE) {
         let header = ObjectHeader::new(DescriptorKind::Extension, id, oids::PUBLIC, extension.name);
-        catalog.put(ExtensionDesc { header });
+        catalog.put(ExtensionDesc { header, installed: None });
     }
     CatalogView { catalog: catalog.into(), search_path: ["public".to_owned()].into() }
 }

@@ -58,6 +58,8 @@ impl Renumbering {
         self.map_object_oid(&mut stored.schema);
         stored.version = 1;
         self.map_oids(stored.subscriptions.iter_mut().map(|subscription| &mut subscription.id));
+        self.map_oids(stored.membership.iter_mut().map(|membership| &mut membership.extension));
+        self.map_oids(stored.installed_version.iter_mut().flat_map(|version| &mut version.requires));
         self.map_table_structure(&mut stored);
         self.map_attachments(&mut stored)?;
         if let Some(sequence) = &mut stored.sequence {

@@ -1,4 +1,5 @@
-//! The PostgreSQL extensions that Cairn has built in.
+//! The descriptors of extensions, and the PostgreSQL extensions that Cairn has built in. For those
+//! written in SQL, see [`super::extension_package`].
 //!
 //! CREATE EXTENSION creates a descriptor that records the extension and its schema, because clients
 //! query `pg_extension` and pg_dump restores from it. Types, and the functions that an
@@ -6,7 +7,7 @@
 //! function that names its extension itself exists only where that is installed, so it cannot take
 //! over the calls of a core operator or of a user's function elsewhere.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cairn_sql_expr::func::{function_by_oid, lookup_function, routine_by_oid};
@@ -15,14 +16,29 @@ use cairn_sql_types::{Oid, Repr, StoredDefinition, TypeKind};
 use crate::dependency::{ObjectRef, Part};
 use crate::object_index::ObjectKey;
 use crate::operator_class::extension_of_class;
+use crate::privilege::AclItem;
+pub use crate::proto::InstalledVersion;
 use crate::read_set::{Lookup, record};
 use crate::tree::{Definition, Expr, Form, Function};
 use crate::{Catalog, Descriptor, IndexColumn, IndexMethod, ObjectHeader, TableDesc, TypeDesc};
 
-/// The descriptor of an installed extension. Its name identifies the [`Extension`].
+/// The descriptor of an installed extension.
 #[derive(Clone, Debug)]
 pub struct ExtensionDesc {
     pub header: ObjectHeader,
+    /// `None` for a built-in [`Extension`] without a script, which its name determines.
+    pub installed: Option<InstalledVersion>,
+}
+
+/// Ties an object to an extension. The member is dropped only with the extension, and pg_dump omits
+/// its definition.
+#[derive(Clone, Debug, Default)]
+pub struct ExtensionMembership {
+    pub extension: Oid,
+    /// The ACLs that the extension has given it (`pg_init_privs`). They may name dropped roles.
+    pub initial_grants: BTreeMap<Part, Vec<AclItem>>,
+    /// Set for a configuration table: the WHERE clause of the rows to dump, or an empty string.
+    pub dump_condition: Option<String>,
 }
 
 /// A built-in extension.
@@ -72,7 +88,7 @@ pub static BUILT_IN: Extension = Extension {
     views: &[],
 };
 
-/// The extensions that CREATE EXTENSION accepts.
+/// The built-in extensions that CREATE EXTENSION accepts.
 pub static AVAILABLE: [Extension; 16] = [
     Extension {
         name: "btree_gin",
@@ -294,7 +310,35 @@ const UNSUPPORTED_FUNCTIONS: [&str; 28] = [
     "vector_to_",
 ];
 
+impl ExtensionDesc {
+    /// Returns `pg_extension.extversion`.
+    pub fn version_name(&self) -> &str {
+        match &self.installed {
+            Some(version) => &version.name,
+            None => Extension::named(&self.name).map_or("", |extension| extension.version),
+        }
+    }
+
+    pub fn is_relocatable(&self) -> bool {
+        self.installed.as_ref().is_none_or(|version| version.is_relocatable)
+    }
+}
+
+impl Descriptor {
+    /// Returns whether this is an extension file, an extension with scripts, or a member.
+    pub fn needs_extension_scripts(&self) -> bool {
+        self.membership.is_some()
+            || self.as_extension_file().is_some()
+            || self.as_extension().is_some_and(|extension| extension.installed.is_some())
+    }
+}
+
 impl Extension {
+    /// Returns the script that creates its member objects. Most have none, and an empty script.
+    pub fn script(&self) -> &'static str {
+        ""
+    }
+
     /// Finds an available extension by name.
     pub fn named(name: &str) -> Option<&'static Extension> {
         AVAILABLE.iter().find(|extension| extension.name == name)
@@ -450,6 +494,16 @@ impl Catalog {
         record(|| Lookup::Extensions);
         self.unrecorded_between(ObjectKey::Auxiliary, ObjectKey::Auxiliary)
             .filter_map(Descriptor::as_extension)
+    }
+
+    /// Returns `pg_extension.extnamespace` for an extension of the current database.
+    pub fn extension_schema(&self, extension: &ExtensionDesc) -> Oid {
+        if extension.schema == self.database { crate::oids::PG_CATALOG } else { extension.schema }
+    }
+
+    /// Returns the members of an extension in OID order.
+    pub fn extension_members(&self, extension: Oid) -> impl Iterator<Item = &Descriptor> {
+        self.objects_with(ObjectKey::MemberOf(extension))
     }
 
     /// Returns the domain of an installed extension.

@@ -7,6 +7,7 @@ pub(crate) mod constraint;
 pub mod distribution;
 pub mod event_trigger;
 pub mod extension;
+pub mod extension_package;
 pub mod function_ref;
 pub(crate) mod index;
 pub mod inheritance;

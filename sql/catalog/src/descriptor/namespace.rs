@@ -193,16 +193,16 @@ impl Catalog {
             | DescriptorKind::Cast
             | DescriptorKind::Publication
             | DescriptorKind::RoleSettings => object.schema,
+            DescriptorKind::Extension if self.database_by_id(object.schema).is_some() => object.schema,
             _ => self.get(object.schema).map_or(0, |schema| schema.schema),
         }
     }
 
     /// Returns whether an object belongs to `database` or is shared by all databases.
     fn is_visible_in(&self, found: &ObjectHeader, database: Oid) -> bool {
-        matches!(
-            found.kind,
-            DescriptorKind::Database | DescriptorKind::RoleSettings | DescriptorKind::Tablespace
-        ) || self.database_of(found) == database
+        found.kind.is_shared()
+            || found.kind == DescriptorKind::RoleSettings
+            || self.database_of(found) == database
     }
 
     /// Returns whether an object can stay in the catalog of `database` without affecting it.

@@ -11,6 +11,8 @@ use cairn_kv::Timestamp;
 use cairn_sql_types::Oid;
 
 use crate::dependency::Part;
+use crate::descriptor::extension::ExtensionMembership;
+use crate::descriptor::extension_package::ExtensionFileDesc;
 use crate::descriptor::publication::PublicationDesc;
 use crate::descriptor::role_settings::RoleSettingsDesc;
 use crate::descriptor::tablespace::TablespaceDesc;
@@ -36,6 +38,7 @@ pub enum Descriptor {
     Operator(Arc<OperatorDesc>),
     Cast(Arc<CastDesc>),
     Extension(Arc<ExtensionDesc>),
+    ExtensionFile(Arc<ExtensionFileDesc>),
     Schema(Arc<SchemaDesc>),
     Database(Arc<DatabaseDesc>),
     Publication(Arc<PublicationDesc>),
@@ -61,6 +64,8 @@ pub struct ObjectHeader {
     pub grants: BTreeMap<Part, Vec<AclItem>>,
     /// Comments on the object and on its parts (COMMENT ON).
     pub comments: BTreeMap<Part, String>,
+    /// Set if the object is a member of an extension.
+    pub membership: Option<Box<ExtensionMembership>>,
     /// True for a routine whose arguments or bound body use a temporary object. It is temporary in
     /// any schema, because no other session could call it.
     pub uses_temp_objects: bool,
@@ -79,6 +84,18 @@ impl ObjectHeader {
     /// Returns the header with this owner.
     pub fn owned_by(self, owner: Oid) -> ObjectHeader {
         ObjectHeader { owner, ..self }
+    }
+
+    /// Returns the OID of the extension of which the object is a member.
+    pub fn member_of(&self) -> Option<Oid> {
+        self.membership.as_ref().map(|membership| membership.extension)
+    }
+
+    /// Returns the ACLs of the object and its columns, including the initial ones of a member.
+    pub fn acls_mut(&mut self) -> impl Iterator<Item = &mut Vec<AclItem>> {
+        let initial =
+            self.membership.iter_mut().flat_map(|membership| membership.initial_grants.values_mut());
+        self.grants.values_mut().chain(initial)
     }
 
     /// Returns whether the object is visible only to the session that created it.
@@ -224,6 +241,7 @@ descriptor_kinds! {
     Operator(OperatorDesc), as_operator, [DescriptorKind::Operator];
     Cast(CastDesc), as_cast, [DescriptorKind::Cast];
     Extension(ExtensionDesc), as_extension, [DescriptorKind::Extension];
+    ExtensionFile(ExtensionFileDesc), as_extension_file, [DescriptorKind::ExtensionFile];
     Schema(SchemaDesc), as_schema, [DescriptorKind::Schema];
     Database(DatabaseDesc), as_database, [DescriptorKind::Database];
     Publication(PublicationDesc), as_publication, [DescriptorKind::Publication];

@@ -117,6 +117,7 @@ impl ChangedCode {
                     DescriptorKind::Database
                     | DescriptorKind::Publication
                     | DescriptorKind::RoleSettings
+                    | DescriptorKind::ExtensionFile
                     | DescriptorKind::Tablespace => false,
                     kind => kind == DescriptorKind::Cast || is_named(&object.name),
                 });

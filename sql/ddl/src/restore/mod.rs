@@ -156,6 +156,7 @@ impl Selection {
                     return Err(SqlError::unsupported(feature).hint("Restore the parent or the database."));
                 }
                 remove_external_foreign_keys(table, &source, &ids, &mut warnings);
+                table.membership = None;
             }
             objects.insert(object.id, object);
         }

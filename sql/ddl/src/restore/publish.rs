@@ -214,7 +214,7 @@ impl RestorePlan {
         };
         let header = object.header_mut();
         map(&mut header.owner);
-        header.grants.values_mut().flatten().for_each(map_item);
+        header.acls_mut().flatten().for_each(map_item);
         for defaults in object.default_privileges_mut().into_iter().flatten() {
             map(&mut defaults.role);
             defaults.acl.iter_mut().for_each(map_item);

@@ -490,7 +490,7 @@ impl Ddl<'_> {
         self.put_object(changed).await
     }
 
-    fn comment_target(&self, on: &CommentTarget) -> Result<ObjectRef> {
+    pub(crate) fn comment_target(&self, on: &CommentTarget) -> Result<ObjectRef> {
         match on {
             CommentTarget::Object(ObjectKind::Index, name) => {
                 self.check_schema_usage(name.schema.as_deref())?;

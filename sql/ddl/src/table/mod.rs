@@ -71,6 +71,7 @@ impl Ddl<'_> {
         let name = &new.name.name;
         if !self.lock_name(schema, name).await? {
             if new.if_not_exists {
+                self.check_may_reuse(self.catalog().find(schema, name).map(|found| found.id))?;
                 let message = format!("relation \"{name}\" already exists, skipping");
                 self.notice(SqlState::DUPLICATE_TABLE, message);
                 return Ok(None);

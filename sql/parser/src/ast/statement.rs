@@ -70,6 +70,7 @@ pub enum Statement {
     CreateExtension(CreateExtension),
     AlterExtension(AlterExtension),
     DropExtension(DropExtension),
+    ExtensionFile(super::ExtensionFileStatement),
     CreateSchema(CreateSchema),
     AlterSchema(AlterSchema),
     DropSchema(Drop),

@@ -47,6 +47,9 @@ impl Parser<'_> {
         if !temporary && !or_replace && self.eat_words(&["event", "trigger"])? {
             return self.create_event_trigger();
         }
+        if !temporary && self.eat_extension_file()? {
+            return self.create_extension_file(or_replace);
+        }
         if !temporary && self.is_word("rule") {
             return self.create_rule(or_replace);
         }
@@ -703,6 +706,9 @@ impl Parser<'_> {
         }
         if let Some(kind) = self.text_search_kind()? {
             return self.drop_text_search(kind);
+        }
+        if self.eat_extension_file()? {
+            return self.drop_extension_file();
         }
         if self.eat_word("extension")? {
             return self.drop_extension();

@@ -145,7 +145,7 @@ impl Parser<'_> {
     }
 
     /// Parses a routine keyword and signature, such as `FUNCTION f(integer)`, if present.
-    fn optional_routine(&mut self) -> Result<Option<(RoutineKind, RoutineName)>> {
+    pub(super) fn optional_routine(&mut self) -> Result<Option<(RoutineKind, RoutineName)>> {
         let Some(kind) = self.routine_kind() else { return Ok(None) };
         self.advance()?;
         Ok(Some((kind, self.routine_name_of(kind)?)))
@@ -227,11 +227,20 @@ impl Parser<'_> {
     pub(super) fn comment(&mut self) -> Result<Statement> {
         self.advance()?;
         self.expect_word("on")?;
-        let position = self.token.start;
         if let Some((kind, routine)) = self.optional_routine()? {
             let change = RoutineChange::Comment(self.comment_text()?);
             return Ok(Statement::AlterRoutine(Box::new(AlterRoutine { kind, routine, change })));
         }
+        if self.eat_word("publication")? {
+            return self.comment_on_publication();
+        }
+        let target = self.object_with_kind("COMMENT ON")?;
+        Ok(Statement::Comment(Box::new(Comment { target, text: self.comment_text()? })))
+    }
+
+    /// Parses the kind and name of an object other than a routine. `command` is for errors.
+    pub(super) fn object_with_kind(&mut self, command: &str) -> Result<CommentTarget> {
+        let position = self.token.start;
         let word = self.label()?.name;
         let kind = match word.as_str() {
             "table" => Some(ObjectKind::Table),
@@ -252,7 +261,6 @@ impl Parser<'_> {
         };
         let target = match (kind, word.as_str()) {
             (Some(kind), _) => CommentTarget::Object(kind, self.object_name()?),
-            (None, "publication") => return self.comment_on_publication(),
             (None, "role") => CommentTarget::Role(self.role_name()?),
             (None, "statistics") => CommentTarget::Statistics(self.object_name()?),
             (None, "column") => {
@@ -291,17 +299,17 @@ impl Parser<'_> {
             }
             (None, "large") => {
                 self.expect_word("object")?;
-                return Err(SqlError::unsupported("COMMENT ON LARGE OBJECT").at(position));
+                return Err(SqlError::unsupported(format!("{command} LARGE OBJECT")).at(position));
             }
             (None, word)
                 if unsupported::is_unsupported_object(word)
-                    || matches!(word, "operator" | "rule" | "subscription") =>
+                    || matches!(word, "operator" | "publication" | "rule" | "subscription") =>
             {
-                return Err(SqlError::unsupported(format!("COMMENT ON {}", word.to_uppercase())).at(position));
+                return Err(SqlError::unsupported(format!("{command} {}", word.to_uppercase())).at(position));
             }
             (None, _) => return Err(lex::error_at(self.sql, position, self.previous_end, "syntax error")),
         };
-        Ok(Statement::Comment(Box::new(Comment { target, text: self.comment_text()? })))
+        Ok(target)
     }
 
     /// Parses `IS 'text'` or `IS NULL`. An empty string counts as NULL.

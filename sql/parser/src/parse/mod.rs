@@ -64,6 +64,7 @@ use crate::ast::{Expr, ExprKind, Ident, ObjectName, Query, Statement, TypeName};
 use lex::{Token, TokenKind};
 use view::IntoClause;
 
+pub use extension::defines_c_routine;
 pub use fingerprint::{Fingerprint, fingerprint, strip_explain, strip_type_suffix};
 pub use normalize::normalize_query;
 

@@ -138,6 +138,7 @@ impl Binder<'_> {
             }
             Statement::CreateExtension(create) => Utility::CreateExtension(create.clone()),
             Statement::AlterExtension(alter) => Utility::AlterExtension(alter.clone()),
+            Statement::ExtensionFile(statement) => Utility::ExtensionFile(statement.clone()),
             Statement::DropExtension(drop) => Utility::DropExtension(drop.clone()),
             Statement::CreateSchema(schema) => Utility::CreateSchema(schema.clone()),
             Statement::AlterSchema(alter) => Utility::AlterSchema(alter.clone()),

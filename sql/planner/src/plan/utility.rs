@@ -77,6 +77,7 @@ pub enum Utility {
     CreateExtension(ast::CreateExtension),
     AlterExtension(ast::AlterExtension),
     DropExtension(ast::DropExtension),
+    ExtensionFile(ast::ExtensionFileStatement),
     CreateSchema(ast::CreateSchema),
     AlterSchema(ast::AlterSchema),
     DropSchema(ast::Drop),

@@ -49,6 +49,7 @@ pub(crate) struct DdlEnvironment {
     memory: usize,
     account: cairn_sql_exec::MemoryAccount,
     is_subtransaction: bool,
+    extension: Option<Oid>,
 }
 
 impl DdlEnvironment {
@@ -58,7 +59,16 @@ impl DdlEnvironment {
         let memory = (session.settings.number("maintenance_work_mem") as usize).saturating_mul(1024);
         let is_subtransaction = session.txn.as_ref().is_some_and(|txn| txn.savepoint_count() > 0);
         let account = session.memory();
-        DdlEnvironment { database: session.database.id, view, eval, memory, account, is_subtransaction }
+        let extension = session.effects.lock().extension;
+        DdlEnvironment {
+            database: session.database.id,
+            extension,
+            view,
+            eval,
+            memory,
+            account,
+            is_subtransaction,
+        }
     }
 
     /// Builds a [`Ddl`] that runs in `txn`.
@@ -89,6 +99,7 @@ impl DdlEnvironment {
             txn,
             changes,
             database: self.database,
+            extension: self.extension,
             acting: self.view.acting.clone(),
             search_path: self.view.search_path.clone(),
             eval: &self.eval,
@@ -326,6 +337,7 @@ async fn try_schema_change(
     ddl.strength = ddl_lock_strength(utility);
     (ddl.tables_in_use, ddl.queried_tables) = (tables_in_use, queried_tables);
     let (mut created, mut refreshed) = (None, None);
+    let mut scripts = Vec::new();
     let outcome = match utility {
         Utility::CreateTable(new) => ddl.create_table(new).await.map(|table| {
             created = table.zip(new.query.clone()).filter(|_| !new.no_data);
@@ -347,8 +359,9 @@ async fn try_schema_change(
         Utility::DropType(drop) => ddl.drop_types(drop, false).await,
         Utility::CreateDomain { name, domain } => ddl.create_domain(name, domain).await,
         Utility::DropDomain(drop) => ddl.drop_types(drop, true).await,
-        Utility::CreateExtension(create) => ddl.create_extension(create).await,
-        Utility::AlterExtension(alter) => ddl.alter_extension(alter).await,
+        Utility::CreateExtension(create) => ddl.create_extension(create, &[]).await.map(|all| scripts = all),
+        Utility::AlterExtension(alter) => ddl.alter_extension(alter).await.map(|all| scripts = all),
+        Utility::ExtensionFile(statement) => ddl.change_extension_file(statement).await,
         Utility::DropExtension(drop) => ddl.drop_extension(drop).await,
         Utility::CreateSchema(new) => ddl.create_schema(new).await,
         Utility::AlterSchema(alter) => ddl.alter_schema(alter).await,
@@ -418,6 +431,10 @@ async fn try_schema_change(
     send_ddl_notices(session, &notices, sink);
     if let Utility::Truncate(truncate) = utility {
         fire_truncate(session, truncate, TriggerTiming::After).await?;
+    }
+    for script in scripts {
+        let notices = session.run_extension_script(&script, ddl_command_tag(utility)).await?;
+        send_ddl_notices(session, &notices, sink);
     }
     if let (Some(view), Utility::RefreshView(refresh)) = (&refreshed, utility) {
         fill_view(session, view, ViewFill::Refresh { concurrently: refresh.concurrently }).await?;
@@ -562,6 +579,7 @@ pub(crate) fn ddl_command_tag(utility: &Utility) -> &'static str {
         Utility::CreateExtension(_) => "CREATE EXTENSION",
         Utility::AlterExtension(_) => "ALTER EXTENSION",
         Utility::DropExtension(_) => "DROP EXTENSION",
+        Utility::ExtensionFile(statement) => statement.tag(),
         Utility::CreateSchema(_) => "CREATE SCHEMA",
         Utility::AlterSchema(_) => "ALTER SCHEMA",
         Utility::DropSchema(_) => "DROP SCHEMA",

@@ -16,6 +16,9 @@ use super::ddl::ddl_command_tag;
 use crate::Result;
 use crate::session::Session;
 
+/// The position of `in_extension` in a row of `pg_event_trigger_ddl_commands`.
+const IN_EXTENSION: usize = 7;
+
 /// An object as event triggers describe it.
 struct EventObject {
     class: u32,
@@ -188,11 +191,17 @@ pub(crate) async fn fire_ddl_end_triggers(
     });
     touched.extend(refreshed.filter(|view| !touched.contains(view)));
     let dropped = dropped_rows(&touched, before, &now, tag);
-    if !dropped.is_empty() {
+    if !dropped.is_empty() && !matches!(utility, Utility::AlterExtension(_)) {
         session.fire_event(CommandEvent::Drop, tag, dropped).await?;
     }
-    let commands =
+    // The statements of an extension's script have been reported already.
+    if matches!(utility, Utility::CreateExtension(_) | Utility::AlterExtension(_)) {
+        touched.retain(|id| now.get(*id).is_some_and(|object| object.membership.is_none()));
+    }
+    let mut commands =
         if tag.starts_with("DROP ") { Vec::new() } else { command_rows(&touched, before, &now, tag) };
+    let in_extension = session.effects.lock().extension.is_some();
+    commands.iter_mut().for_each(|row| row[IN_EXTENSION] = Datum::Bool(in_extension));
     session.fire_event(CommandEvent::End, tag, commands).await
 }
 

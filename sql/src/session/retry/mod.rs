@@ -326,6 +326,7 @@ fn is_repeatable(statement: &Statement) -> bool {
             | S::CreateExtension(_)
             | S::AlterExtension(_)
             | S::DropExtension(_)
+            | S::ExtensionFile(_)
             | S::CreatePolicy(_)
             | S::AlterPolicy(_)
             | S::DropPolicy(_)

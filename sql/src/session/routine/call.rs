@@ -31,7 +31,7 @@ use crate::session::{ResultSink, Session};
 use crate::{Result, SqlError, SqlState};
 
 /// The transaction state to restore when a nested call returns.
-struct OuterState {
+pub(super) struct OuterState {
     statements: u64,
     shared: bool,
     savepoints: usize,
@@ -53,7 +53,7 @@ impl Session {
         std::mem::swap(&mut own.changes, changes);
     }
 
-    fn enter_nested(&mut self, uses_caller_snapshot: bool) -> Result<OuterState> {
+    pub(super) fn enter_nested(&mut self, uses_caller_snapshot: bool) -> Result<OuterState> {
         if self.routines.depth >= MAX_DEPTH {
             let hint = "Function calls and triggers are nested too deeply. Check for unbounded recursion.";
             return Err(
@@ -135,7 +135,7 @@ impl Session {
         self.cursors.close_after(last_portal);
     }
 
-    fn leave_nested(&mut self, before: OuterState) {
+    pub(super) fn leave_nested(&mut self, before: OuterState) {
         self.routines.depth -= 1;
         self.release_savepoints_from(before.savepoints);
         let txn = self.txn.as_deref_mut().expect("routines run in transactions");

@@ -13,6 +13,7 @@
 mod call;
 mod cursors;
 mod event;
+mod extension;
 mod frame;
 mod prepare;
 mod rows;

@@ -808,7 +808,7 @@ const STACK_RED_ZONE: usize = cairn_sql_planner::plan::PLANNER_STACK_BYTES;
 const STACK_GROWTH: usize = 2 * STACK_RED_ZONE;
 
 /// Polls a future that may run nested statements, and grows the stack if needed.
-async fn with_growing_stack<F: Future + ?Sized>(mut future: Pin<Box<F>>) -> F::Output {
+pub(super) async fn with_growing_stack<F: Future + ?Sized>(mut future: Pin<Box<F>>) -> F::Output {
     std::future::poll_fn(move |cx| {
         stacker::maybe_grow(STACK_RED_ZONE, STACK_GROWTH, || future.as_mut().poll(cx))
     })

@@ -4,6 +4,7 @@ mod catalog;
 mod check_function;
 mod citus;
 mod collation;
+mod extension;
 mod identify;
 mod index_property;
 mod information_schema;
@@ -30,6 +31,8 @@ static CATALOG_ROUTINES: &[RoutineList] = &[
     RoutineList::Scalar(catalog::LISTS),
     RoutineList::Scalar(citus::LISTS),
     RoutineList::Scalar(collation::LISTS),
+    RoutineList::Table(&[extension::AVAILABLE]),
+    RoutineList::Since(4, &[RoutineList::Scalar(extension::LISTS), RoutineList::Table(&[extension::SETS])]),
     RoutineList::Scalar(privileges::LISTS),
     RoutineList::Scalar(replication::LISTS),
     RoutineList::Table(&[replication::SETS]),

@@ -1,7 +1,6 @@
 //! Session and server information functions, configuration functions, sequence functions and the
 //! `to_reg*` lookups.
 
-use cairn_sql_catalog::descriptor::extension::{AVAILABLE, BUILT_IN, Extension};
 use cairn_sql_catalog::session::CatalogSession;
 use cairn_sql_catalog::settings;
 use cairn_sql_expr::func::args::*;
@@ -325,15 +324,6 @@ fn reset_statements(c: &EvalContext, a: &[Datum]) -> Result<Datum> {
 pub(super) static LISTS: &[&[Builtin]] = &[FUNCTIONS, RESETS];
 
 pub(super) static SETS: &[TableFunction] = &[
-    TableFunction::new(
-        "pg_available_extensions",
-        &[],
-        &[("name", Name), ("default_version", Text), ("comment", Text)],
-        |_, _| {
-            let row = |own: &Extension| Ok([own.name, own.version, own.comment].map(Datum::text).to_vec());
-            Ok(Box::new([&BUILT_IN].into_iter().chain(&AVAILABLE).map(row)))
-        },
-    ),
     TableFunction::new("pg_show_all_settings", &[], pg_settings::VIEW.columns, |c, _| {
         Ok(Box::new(pg_settings::rows(&*catalog_source(c)?).into_iter().map(Ok)))
     }),

@@ -91,7 +91,9 @@ fn candidates<'a>(source: &dyn CatalogSource, catalog: &'a Catalog) -> Vec<&'a D
         let mut ids = holders(catalog, id);
         for holder in ids.clone() {
             ids.extend(catalog.possible_dependents(holder));
-            for key in [ObjectKey::Container(holder), ObjectKey::IndirectUser(holder)] {
+            for key in
+                [ObjectKey::Container(holder), ObjectKey::IndirectUser(holder), ObjectKey::MemberOf(holder)]
+            {
                 ids.extend(catalog.objects_with(key).map(|object| object.id));
             }
         }
@@ -388,6 +390,12 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         );
     }
     // Mark extension members, so that pg_dump does not dump them separately.
+    for object in &objects {
+        let address = (super::pg_description::class_of(object.kind), object.id);
+        // The catalog may also have the schemas of other databases.
+        let extension = object.member_of().filter(|id| catalog.get(*id).is_some());
+        rows.extend(extension.map(|id| dep_row(address, (EXTENSIONS, id), 0, b'e')));
+    }
     let types = TYPES.iter().filter(|info| !info.kind.is_array());
     rows.extend(types.filter_map(|info| {
         let extension = crate::extension_of(source, info.kind)?;
@@ -397,6 +405,9 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     for extension in &extensions {
         let (address, domain) = ((EXTENSIONS, extension.id), catalog.extension_domain(&extension.name));
         rows.extend(domain.map(|domain| dep_row((TYPE_CATALOG, domain.id), address, 0, b'e')));
+        if let Some(version) = &extension.installed {
+            rows.extend(version.requires.iter().map(|id| dep_row(address, (EXTENSIONS, *id), 0, b'n')));
+        }
         let required = Extension::named(&extension.name).and_then(Extension::requires);
         let required = extensions.iter().find(|other| Some(other.name.as_str()) == required);
         rows.extend(required.map(|other| dep_row(address, (EXTENSIONS, other.id), 0, b'n')));
