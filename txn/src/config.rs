@@ -316,6 +316,8 @@ pub struct TestingKnobs {
     pub no_read_lease_recall: bool,
     /// Omits deleted keys when an incremental backup patches a segment.
     pub patch_without_deletions: bool,
+    /// Runs the command of a `pg_cron` job again after its node has failed.
+    pub repeat_cron_run: bool,
 }
 
 /// Returns whether the keys from `first` to `last` overlap `span`, if there is one. An empty end

@@ -408,6 +408,7 @@ impl Ddl<'_> {
             self.check_placement(table)?;
             if !table.options.is_empty() {
                 self.check_row_ttl(table)?;
+                self.check_cron_option(table)?;
             }
         }
         if let Some(old) = self.catalog().get(object.id).filter(|old| old.owner != object.owner) {

@@ -110,6 +110,9 @@ impl Ddl<'_> {
         let mut indexes = BTreeMap::from([(large_object::storage_index_id(id), large_objects)]);
         for object in &objects {
             let mut copy = renumbering.copy(object)?;
+            if catalog.is_cron_job_table(object) {
+                self.pause_cron(&mut copy, "They were copied from the template.");
+            }
             if copy.tablespace() == source.tablespace() {
                 copy.set_tablespace(database.tablespace);
                 copy.as_table().map_or(Ok(()), |table| table.check_distribution())?;

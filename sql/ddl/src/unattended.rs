@@ -1,5 +1,5 @@
-//! Pauses row TTL and subscriptions when a schema change would let them do what nobody has asked
-//! for.
+//! Pauses row TTL, subscriptions and `pg_cron` when a schema change would let them do what nobody
+//! has asked for.
 
 use std::collections::BTreeSet;
 
@@ -89,6 +89,24 @@ impl Ddl<'_> {
             self.notices.extend(desc.paused_error(SqlState::WARNING));
         }
         self.put_subscriptions(all).await
+    }
+
+    /// Fails with 22023 if a table other than `cron.job` gets `cron_paused`.
+    pub(crate) fn check_cron_option(&self, table: &TableDesc) -> Result<()> {
+        let catalog = self.catalog();
+        let was_paused = catalog.table(table.id).is_some_and(|old| old.is_cron_paused());
+        if table.is_cron_paused() && !was_paused && !catalog.is_cron_job_table(table) {
+            let message = "parameter \"cron_paused\" applies only to the table cron.job";
+            return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
+        }
+        Ok(())
+    }
+
+    /// Pauses a copy of `cron.job`. Its rows name the original database, where they may still run.
+    pub(crate) fn pause_cron(&mut self, copy: &mut Descriptor, reason: &str) {
+        copy.as_table_mut().into_iter().for_each(TableDesc::pause_cron);
+        let warning = SqlError::new(SqlState::WARNING, "the jobs of pg_cron are paused").detail(reason);
+        self.notices.push(warning.hint("To resume them, use ALTER TABLE cron.job RESET (cron_paused)."));
     }
 
     /// Warns if a role that loses LOGIN has tables whose rows now stop expiring.

@@ -8,6 +8,7 @@
 //! This file has the operations on jobs. `store` reads and writes their rows, `owner` runs one job,
 //! and `scheduler` adopts and creates jobs.
 
+mod cron;
 pub(crate) mod maintenance;
 pub(crate) mod owner;
 pub(crate) mod pin_limits;
@@ -258,6 +259,7 @@ impl JobKind {
             JobKind::Restore => "restore",
             JobKind::Subscription => "subscription",
             JobKind::RowTtl => "row ttl",
+            JobKind::Cron => "cron",
         }
     }
 }

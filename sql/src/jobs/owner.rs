@@ -15,6 +15,7 @@ use cairn_sql_types::Oid;
 use cairn_txn::{CancelToken, Txn, TxnError, unless_canceled};
 use prost::Message;
 
+use super::cron::CronJob;
 use super::row_ttl::RowTtlJob;
 use super::store::{self, retry_conflicts};
 use super::{FORMAT, env, now};
@@ -75,6 +76,7 @@ pub(super) fn handler(spec: &JobSpec) -> Option<&'static dyn JobHandler> {
         JobKind::Restore => Some(&RestoreJob),
         JobKind::Subscription => Some(&SubscriptionJob),
         JobKind::RowTtl => Some(&RowTtlJob),
+        JobKind::Cron => Some(&CronJob),
     }
 }
 

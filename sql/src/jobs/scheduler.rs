@@ -17,7 +17,7 @@ use cairn_sql_exec::background::catch_panic;
 use cairn_txn::{Txn, TxnError};
 
 use super::row_ttl::RowTtlScheduler;
-use super::{now, owner, pin_limits, schedule, store};
+use super::{cron, now, owner, pin_limits, schedule, store};
 use crate::Result;
 use crate::backup::{archive_lag, refresh_backup_metric, set_archive_metric};
 use crate::proto::{JobKind, JobRecord, JobState, Schedule};
@@ -116,7 +116,8 @@ async fn run_round(node: &Arc<SqlNode>, row_ttl: &mut RowTtlScheduler, ticks: u6
             schedule::run_if_due(node, schedule.id).await?;
         }
     }
-    row_ttl.create_due_jobs(node, &jobs).await
+    row_ttl.create_due_jobs(node, &jobs).await?;
+    cron::create_due_jobs(node, &jobs).await
 }
 
 /// Returns whether the local replica has any row in this range of tables. A transaction would

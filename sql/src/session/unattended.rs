@@ -12,7 +12,7 @@ use cairn_sql_catalog::Catalog;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_parser::ast::AlterAction;
+use cairn_sql_parser::ast::{AlterAction, Constraint};
 use cairn_sql_planner::plan::Utility;
 use cairn_sql_types::{Oid, StoredCode};
 
@@ -40,7 +40,12 @@ impl Session {
             | Utility::DropIndex(_)
             | Utility::Reindex(_) => true,
             Utility::AlterTable(alter) => alter.actions.iter().all(|action| {
-                matches!(action, AlterAction::AttachPartition { .. } | AlterAction::DetachPartition { .. })
+                matches!(
+                    action,
+                    AlterAction::AddConstraint(Constraint::Key(_))
+                        | AlterAction::AttachPartition { .. }
+                        | AlterAction::DetachPartition { .. }
+                )
             }),
             _ => false,
         };

@@ -89,7 +89,7 @@ pub static BUILT_IN: Extension = Extension {
 };
 
 /// The built-in extensions that CREATE EXTENSION accepts.
-pub static AVAILABLE: [Extension; 16] = [
+pub static AVAILABLE: [Extension; 17] = [
     Extension {
         name: "btree_gin",
         version: "1.3",
@@ -187,6 +187,13 @@ pub static AVAILABLE: [Extension; 16] = [
         name: "ltree",
         version: "1.3",
         comment: "data type for hierarchical tree-like structures",
+        functions: &[],
+        views: &[],
+    },
+    Extension {
+        name: "pg_cron",
+        version: "1.6",
+        comment: "Job scheduler for PostgreSQL",
         functions: &[],
         views: &[],
     },
@@ -336,7 +343,10 @@ impl Descriptor {
 impl Extension {
     /// Returns the script that creates its member objects. Most have none, and an empty script.
     pub fn script(&self) -> &'static str {
-        ""
+        match self.name {
+            "pg_cron" => include_str!("pg_cron.sql"),
+            _ => "",
+        }
     }
 
     /// Finds an available extension by name.

@@ -174,7 +174,7 @@ impl<'a> ExtensionPackage<'a> {
 
     fn built_in(extension: &Extension) -> ExtensionPackage<'a> {
         let (name, sql) = (extension.name, extension.script());
-        let is_in_catalog = name == BUILT_IN.name;
+        let is_in_catalog = name == BUILT_IN.name || name == super::pg_cron::NAME;
         let control = ExtensionControl {
             default_version: Some(extension.version.to_owned()),
             comment: Some(extension.comment.to_owned()),

@@ -14,6 +14,7 @@ pub mod inheritance;
 pub mod namespace;
 pub(crate) mod object;
 pub mod operator;
+pub mod pg_cron;
 pub mod policy;
 pub mod publication;
 pub mod role_settings;

@@ -59,6 +59,7 @@ const TABLE_OPTIONS: &[(&str, OptionType)] = &[
     ("ttl_expire_after", OptionType::Text),
     ("ttl_job_interval", OptionType::Text),
     ("ttl_paused", OptionType::Bool),
+    ("cron_paused", OptionType::Bool),
     ("user_catalog_table", OptionType::Bool),
     ("vacuum_index_cleanup", OptionType::Auto),
     ("vacuum_truncate", OptionType::Bool),

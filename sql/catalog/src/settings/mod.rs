@@ -706,6 +706,18 @@ fn check_custom_value(name: &str, value: &str) -> Result<()> {
 
 /// Fails if a custom setting's name is not made of identifiers, or uses a reserved prefix.
 fn check_custom_name(name: &str) -> Result<()> {
+    const PG_CRON_SETTINGS: [&str; 10] = [
+        "database_name",
+        "enable_superuser_jobs",
+        "host",
+        "launch_active_jobs",
+        "log_min_messages",
+        "log_run",
+        "log_statement",
+        "max_running_jobs",
+        "timezone",
+        "use_background_workers",
+    ];
     let is_letter = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
     let is_part = |part: &str| {
         part.starts_with(is_letter) && part.chars().all(|c| is_letter(c) || c.is_ascii_digit() || c == '$')
@@ -715,6 +727,12 @@ fn check_custom_name(name: &str) -> Result<()> {
         Some((prefix, rest)) if prefix.eq_ignore_ascii_case("plpgsql") => {
             let is_known = PLPGSQL_SETTINGS.iter().any(|builtin| rest.eq_ignore_ascii_case(builtin));
             (!is_known).then_some("\"plpgsql\" is a reserved prefix.")
+        }
+        Some((prefix, rest))
+            if prefix.eq_ignore_ascii_case("cron")
+                && PG_CRON_SETTINGS.iter().any(|own| rest.eq_ignore_ascii_case(own)) =>
+        {
+            return Err(SqlError::unsupported(format!("configuration parameter \"{name}\"")));
         }
         // A misspelled parameter must not pass for a user-defined one.
         Some((prefix, _)) if prefix.eq_ignore_ascii_case("cairn") => Some("\"cairn\" is a reserved prefix."),

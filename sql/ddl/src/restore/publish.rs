@@ -177,6 +177,10 @@ impl RestorePlan {
         for (id, object) in &self.selection.objects {
             let mut copy = self.placed_copy(object)?;
             self.map_roles(&mut copy);
+            if self.selection.source.is_cron_job_table(object) {
+                copy.as_table_mut().expect("it is a table").pause_cron();
+                warnings.push("the jobs of pg_cron are paused".to_owned());
+            }
             if let Some((bound, table)) = self.bounds.get(id).zip(copy.as_table_mut()) {
                 table.bound = Some(bound.clone());
             }

@@ -41,6 +41,7 @@ static LISTS: &[RoutineList] = &[
     RoutineList::Scalar(bits::LISTS),
     RoutineList::Scalar(range::LISTS),
     RoutineList::Scalar(search::LISTS),
+    RoutineList::Since(4, &[RoutineList::Scalar(super::contrib::pg_cron::LISTS)]),
     RoutineList::Scalar(pg_trgm::LISTS),
     RoutineList::Scalar(unaccent::LISTS),
     RoutineList::Scalar(fuzzystrmatch::LISTS),

@@ -2,6 +2,8 @@
 
 mod backup;
 mod continuous;
+mod cron;
+mod extensions;
 mod faults;
 mod historical_source;
 mod publisher;

@@ -7,6 +7,7 @@ pub(crate) mod fuzzystrmatch;
 pub(crate) mod hstore;
 pub(crate) mod intarray;
 pub(crate) mod ltree;
+pub(crate) mod pg_cron;
 pub mod pg_trgm;
 pub(crate) mod pgcrypto;
 pub(crate) mod unaccent;
