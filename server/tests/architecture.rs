@@ -376,6 +376,8 @@ const FORBIDDEN: &[(&str, &str)] = &[
 const EXCEPTIONS: &[(&str, &[&str])] = &[
     // RocksDB implements `Engine`. It uses real files and its own threads.
     ("kv/rocks/src/lib.rs", &["std::fs"]),
+    // The OpenPGP library needs a generator of this crate. Its seed comes from `Rng`.
+    ("sql/expr/src/func/contrib/pgcrypto/openpgp/mod.rs", &["rand::"]),
     // The part of `DirectoryVolume` that moves a damaged store.
     ("server/src/repair/quarantine.rs", &["std::fs"]),
 ];

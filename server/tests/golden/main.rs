@@ -18,6 +18,7 @@ mod change_stream;
 mod fields;
 mod grammar;
 mod matrix;
+mod pgp;
 mod postgresql;
 #[path = "../node/process.rs"]
 #[allow(dead_code, reason = "shared with tests that need more of it")]

@@ -226,6 +226,9 @@ pub static AVAILABLE: [Extension; 17] = [
             "decrypt",
             "encrypt_iv",
             "decrypt_iv",
+            "pgp_",
+            "armor",
+            "dearmor",
         ],
         views: &[],
     },
@@ -286,16 +289,14 @@ pub static AVAILABLE: [Extension; 17] = [
 
 /// Functions that these extensions have in PostgreSQL but not in Cairn. An entry that ends in `_`
 /// is a prefix.
-const UNSUPPORTED_FUNCTIONS: [&str; 28] = [
+const UNSUPPORTED_FUNCTIONS: [&str; 25] = [
     "alter_distributed_table",
-    "armor",
     "array_to_halfvec",
     "array_to_sparsevec",
     "array_to_vector",
     "citus_",
     "create_distributed_function",
     "create_distributed_table_concurrently",
-    "dearmor",
     "dmetaphone",
     "dmetaphone_alt",
     "halfvec_accum",
@@ -305,7 +306,6 @@ const UNSUPPORTED_FUNCTIONS: [&str; 28] = [
     "halfvec_to_",
     "isolate_tenant_to_new_shard",
     "metaphone",
-    "pgp_",
     "run_command_on_",
     "set_limit",
     "show_limit",

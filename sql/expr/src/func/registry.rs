@@ -46,7 +46,13 @@ static LISTS: &[RoutineList] = &[
     RoutineList::Scalar(unaccent::LISTS),
     RoutineList::Scalar(fuzzystrmatch::LISTS),
     RoutineList::Scalar(pgcrypto::LISTS),
-    RoutineList::Since(4, &[RoutineList::Scalar(&[pgcrypto::cipher::CIPHERS])]),
+    RoutineList::Since(
+        4,
+        &[
+            RoutineList::Scalar(&[pgcrypto::cipher::CIPHERS, pgcrypto::openpgp::FUNCTIONS]),
+            RoutineList::Table(&[pgcrypto::openpgp::SETS]),
+        ],
+    ),
     RoutineList::Scalar(uuid_ossp::LISTS),
     RoutineList::Scalar(super::uuid::LISTS),
     RoutineList::Scalar(super::xml::LISTS),

@@ -1,4 +1,4 @@
-//! The raw encryption functions of `pgcrypto`, with the ciphers AES and Blowfish.
+//! The raw encryption functions of `pgcrypto`, with the ciphers AES, Blowfish, CAST5 and DES.
 //!
 //! The last argument of each has the form `algorithm[-mode][/pad:padding]`.
 
@@ -7,6 +7,8 @@ use aes::{Aes128, Aes192, Aes256};
 use blowfish::Blowfish;
 use cairn_sql_types::builtin::{Bytea, Text};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, interrupt};
+use cast5::Cast5;
+use des::{Des, TdesEde3};
 
 use super::invalid_parameter;
 use crate::func::args::{bytea, text};
@@ -95,9 +97,11 @@ impl Scheme {
             // Blowfish repeats its key, but the library requires 4 bytes.
             ("bf" | "blowfish", length @ 0..=3) => with_key::<Blowfish>(&key.repeat(4), 4 * length.max(1)),
             ("bf" | "blowfish", length) => with_key::<Blowfish>(key, length.min(56)),
-            ("des" | "des3" | "3des" | "cast5", _) => {
-                return Err(SqlError::unsupported(format!("cipher \"{algorithm}\"")));
-            }
+            _ if mode == Mode::Cfb => return Err(unknown()),
+            ("des", _) => with_key::<Des>(key, 8),
+            ("des3" | "3des", _) => with_key::<TdesEde3>(key, 24),
+            // CAST5 pads its key, and uses fewer rounds up to 10 bytes.
+            ("cast5", length) => with_key::<Cast5>(key, length.clamp(5, 16)),
             _ => return Err(unknown()),
         };
         Ok(Scheme { cipher, mode, is_padded: is_padded && mode != Mode::Cfb })
@@ -200,6 +204,23 @@ fn xor(block: &mut [u8], mask: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// OpenSSL 3 omits these by default. The vectors are from RFC 2144 and FIPS 81.
+    #[test]
+    fn cast5_and_des_match_the_published_vectors() {
+        let key = 0x0123_4567_1234_5678_2345_6789_3456_789a_u128.to_be_bytes();
+        let block = 0x0123_4567_89ab_cdef_u64.to_be_bytes();
+        for (name, key, data, expected) in [
+            ("cast5", &key[..], block, 0x238b_4fe5_847e_44b2_u64),
+            ("cast5", &key[..5], block, 0x7ac8_16d1_6e9b_302e),
+            ("des", &block[..], *b"Now is t", 0x3fa4_0e8a_984d_4815),
+        ] {
+            let mut data = data.to_vec();
+            encrypt(&Scheme::new(&format!("{name}-ecb/pad:none"), key).unwrap(), vec![0; 8], &mut data)
+                .unwrap();
+            assert_eq!(data, expected.to_be_bytes(), "{name}");
+        }
+    }
 
     /// OpenSSL 3 omits Blowfish by default, so a recording from PostgreSQL cannot cover it.
     #[test]

@@ -1,8 +1,9 @@
-//! The supported part of the `pgcrypto` extension: digests, HMAC, random bytes, password hashing
-//! and raw encryption.
+//! The `pgcrypto` extension: digests, HMAC, random bytes, password hashing, raw encryption and
+//! OpenPGP.
 
 mod bcrypt;
 pub(crate) mod cipher;
+pub(crate) mod openpgp;
 mod password;
 
 use cairn_sql_types::builtin::{Bytea, Int4, Text};
