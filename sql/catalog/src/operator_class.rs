@@ -58,6 +58,8 @@ static BTREE_CLASSES: &[OpClass] = &[
     OpClass(13808, "btree_hstore_ops", 13809, "btree_hstore_ops", 16102, true, 0),
     OpClass(13820, "ltree_ops", 13821, "ltree_ops", 16104, true, 0),
     OpClass(13822, "cube_ops", 13823, "cube_ops", 16112, true, 0),
+    OpClass(13888, "btree_geometry_ops", 13889, "btree_geometry_ops", 16170, true, 0),
+    OpClass(13890, "btree_geography_ops", 13891, "btree_geography_ops", 16172, true, 0),
     OpClass(13840, "vector_ops", 13841, "vector_ops", 16160, true, 0),
     OpClass(13842, "halfvec_ops", 13843, "halfvec_ops", 16162, true, 0),
     OpClass(13844, "sparsevec_ops", 13845, "sparsevec_ops", 16164, true, 0),
@@ -107,6 +109,7 @@ static HASH_CLASSES: &[OpClass] = &[
     OpClass(10089, "jsonb_ops", 4034, "jsonb_ops", 3802, true, 0),
     OpClass(13810, "citext_ops", 13811, "citext_ops", 16100, true, 0),
     OpClass(13812, "hash_hstore_ops", 13813, "hash_hstore_ops", 16102, true, 0),
+    OpClass(13892, "hash_geometry_ops", 13893, "hash_geometry_ops", 16170, true, 0),
     OpClass(13824, "hash_ltree_ops", 13825, "hash_ltree_ops", 16104, true, 0),
 ];
 
@@ -132,6 +135,8 @@ static GIST_CLASSES: &[OpClass] = &[
     OpClass(13830, "gist__ltree_ops", 13831, "gist__ltree_ops", 16105, true, 0),
     OpClass(13832, "gist__int_ops", 13833, "gist__int_ops", 1007, true, 0),
     OpClass(13834, "gist__intbig_ops", 13835, "gist__intbig_ops", 1007, false, 0),
+    OpClass(13894, "gist_geometry_ops_2d", 13895, "gist_geometry_ops_2d", 16170, true, 0),
+    OpClass(13896, "gist_geography_ops", 13897, "gist_geography_ops", 16172, true, 0),
     OpClass(13836, "gist_cube_ops", 13837, "gist_cube_ops", 16112, true, 0),
 ];
 

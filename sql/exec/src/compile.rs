@@ -60,6 +60,7 @@ use crate::scan::function::{FunctionScanPlan, FunctionSource};
 use crate::scan::inverted::ExactSearch;
 use crate::scan::prefetch::IndexLookup;
 use crate::scan::role_view::RoleViewPlan;
+use crate::scan::spatial::SpatialSearch;
 use crate::scan::system::SystemScanPlan;
 use crate::vector_index::scan::VectorScanPlan;
 use crate::window::{self, WindowPlan};
@@ -478,6 +479,10 @@ impl Compiler<'_> {
                         ExactSearch::new(table, (columns, &unused_columns, self.omitted.of(node)), rest)
                     })
                     .transpose()?;
+                let spatial_search = SpatialSearch::new(table, access, columns, kinds)?;
+                if access.is_by_distance() {
+                    unused_columns.clear();
+                }
                 let access = AccessPlan::new(access)?;
                 let early = filter
                     .as_ref()
@@ -509,6 +514,7 @@ impl Compiler<'_> {
                         pushdown,
                     )
                     .with_role(role)
+                    .with_spatial_search(spatial_search)
                     .with_exact_search(exact_search),
                 ));
                 if follows_session {

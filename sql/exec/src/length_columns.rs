@@ -114,7 +114,7 @@ fn convert(node: &mut Node, output: &[Need]) -> Columns {
 fn has_length(table: &TableDesc, access: &AccessPath, column: usize) -> bool {
     let mut key = table.indexes[0].columns.iter().chain(&table.indexes[access.index].columns);
     table.columns.get(column).is_some_and(|column| is_eligible(column.ty.kind))
-        && access.nearest_to().is_none()
+        && !access.is_by_distance()
         && !key.any(|part| part.column() == Some(column))
 }
 

@@ -143,7 +143,7 @@ fn areas(operands: [&Shape; 2], rule: OverlayRule, fill: FillRule) -> Result<Vec
         all.sort_unstable_by(f64::total_cmp);
         all
     });
-    let error = 4.0 * f64::EPSILON * inputs.iter().flatten().fold(0.0, |max: f64, x| max.max(x.abs()));
+    let error = 2.0 * f64::EPSILON * inputs.iter().flatten().fold(0.0, |max: f64, x| max.max(x.abs()));
     let restore = |all: &[f64], x: f64| {
         let next = all.partition_point(|input| *input < x);
         let near = all[next.max(1) - 1..].iter().take(2).filter(|input| (*input - x).abs() <= error);

@@ -69,7 +69,10 @@ impl Spheroid {
         let geodesic = self.geodesic();
         crate::measure::sum_of_rings(shape, &|ring| {
             let mut area = PolygonArea::new(&geodesic, Winding::CounterClockwise);
-            ring[..ring.len() - 1].iter().inspect(|_| checkpoint()).for_each(|p| area.add_point(p.y, p.x));
+            for point in &ring[..ring.len() - 1] {
+                checkpoint();
+                area.add_point(point.y, point.x);
+            }
             area.compute(true).1
         })
     }

@@ -273,6 +273,23 @@ fn has_method(source: &dyn CatalogSource, method: cairn_sql_catalog::IndexMethod
     !method.is_vector() || extension_of(source, TypeKind::Vector).is_some()
 }
 
+/// Returns whether the catalogs show the types and routines of `postgis`.
+fn has_postgis(source: &dyn CatalogSource) -> bool {
+    extension_of(source, TypeKind::Geometry).is_some()
+}
+
+/// Removes the rows that start with the OID of a routine of `postgis`, unless that is installed.
+fn without_absent_routines(source: &dyn CatalogSource, mut rows: Vec<Row>) -> Vec<Row> {
+    let is_spatial = |row: &Row| {
+        let routine = row[0].as_i64().and_then(|id| cairn_sql_expr::func::routine_by_oid(id as Oid));
+        routine.is_some_and(|routine| routine.is_spatial())
+    };
+    if rows.iter().any(is_spatial) && !has_postgis(source) {
+        rows.retain(|row| !is_spatial(row));
+    }
+    rows
+}
+
 fn schema_of_builtin(source: &dyn CatalogSource, kind: TypeKind) -> Oid {
     extension_of(source, kind).map_or(oids::PG_CATALOG, |extension| extension.schema)
 }

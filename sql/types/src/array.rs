@@ -197,7 +197,11 @@ fn write_level(
 /// Returns the element delimiter (`typdelim`). `box` uses a semicolon because its text contains
 /// commas.
 pub fn delimiter(element: TypeKind) -> u8 {
-    if element == TypeKind::Box { b';' } else { b',' }
+    match element {
+        TypeKind::Box => b';',
+        TypeKind::Geometry | TypeKind::Geography => b':',
+        _ => b',',
+    }
 }
 
 fn check_input_dimensions(count: usize) -> Result<()> {

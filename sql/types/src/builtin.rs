@@ -2,7 +2,7 @@
 //! [`TypeKind`] constant and a [`TypeInfo`] for each type and its array type.
 
 use crate::text_type::TextType;
-use crate::{Repr, TypeKind, citext, cube, hstore, ltree, query_int, snapshot, text_search};
+use crate::{Repr, TypeKind, citext, cube, hstore, ltree, query_int, snapshot, spatial, text_search};
 
 /// PostgreSQL's type categories (`pg_type.typcategory`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,6 +154,12 @@ types! {
     Vector 16160 "vector" "vector" -1 User false Vector, VectorArray 16161;
     HalfVec 16162 "halfvec" "halfvec" -1 User false Vector, HalfVecArray 16163;
     SparseVec 16164 "sparsevec" "sparsevec" -1 User false Vector, SparseVecArray 16165;
+    // Being preferred, `geometry` takes the literals for which PostGIS has overloads on `text`.
+    Geometry 16170 "geometry" "geometry" -1 User true CanonicalText, GeometryArray 16171 => spatial::FUNCTIONS;
+    Geography 16172 "geography" "geography" -1 User false CanonicalText, GeographyArray 16173 => spatial::FUNCTIONS;
+    Box2d 16174 "box2d" "box2d" -1 User false CanonicalText, Box2dArray 16175 => spatial::HELPER_FUNCTIONS;
+    Box3d 16176 "box3d" "box3d" -1 User false CanonicalText, Box3dArray 16177 => spatial::HELPER_FUNCTIONS;
+    Spheroid 16178 "spheroid" "spheroid" -1 User false CanonicalText, SpheroidArray 16179 => spatial::HELPER_FUNCTIONS;
     Date 1082 "date" "date" 4 DateTime false Date, DateArray 1182;
     Time 1083 "time" "time without time zone" 8 DateTime false Time, TimeArray 1183;
     Timestamp 1114 "timestamp" "timestamp without time zone" 8 DateTime false Timestamp, TimestampArray 1115;
@@ -315,6 +321,7 @@ impl TypeKind {
             TypeKind::HalfVec | TypeKind::SparseVec => "vector",
             TypeKind::Lquery | TypeKind::Ltxtquery => "ltree",
             TypeKind::QueryInt => "intarray",
+            _ if base.is_spatial() => spatial::EXTENSION,
             _ => base.name(),
         })
     }
@@ -330,6 +337,9 @@ impl TypeKind {
                     | TypeKind::Lquery
                     | TypeKind::Ltxtquery
                     | TypeKind::QueryInt
+                    | TypeKind::Box2d
+                    | TypeKind::Box3d
+                    | TypeKind::Spheroid
                     | TypeKind::Aclitem
                     | TypeKind::Xid
                     | TypeKind::Cid

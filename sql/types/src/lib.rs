@@ -55,6 +55,7 @@ pub mod regexp;
 pub mod regproc;
 pub mod search_order;
 pub mod snapshot;
+pub mod spatial;
 mod stored_definition;
 pub mod text;
 pub mod text_search;

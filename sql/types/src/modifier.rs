@@ -8,7 +8,7 @@ use crate::datetime::MICROS_PER_SECOND;
 use crate::interval::field;
 use crate::{
     Datum, Interval, Repr, Result, SqlError, SqlState, Type, TypeKind, bits, format_type, interrupt, numeric,
-    vector,
+    spatial, vector,
 };
 
 /// Offset that PostgreSQL adds to character and numeric typmods.
@@ -57,6 +57,7 @@ pub fn parse(kind: TypeKind, arguments: &[i32]) -> Result<i32> {
             _ => invalid("invalid type modifier".into()),
         },
         _ if kind.repr() == Repr::Vector => vector::parse_modifier(kind, arguments),
+        TypeKind::Geometry | TypeKind::Geography => spatial::parse_modifier(kind, arguments),
         TypeKind::Numeric => {
             let (precision, scale) = match *arguments {
                 [p] => (p, 0),
@@ -102,6 +103,7 @@ pub fn validate(kind: TypeKind, modifier: i32) -> Result<i32> {
         TypeKind::Varchar | TypeKind::Bpchar => length(modifier).map_or(Ok(-1), |n| parse(kind, &[n as i32])),
         TypeKind::Numeric => precision_scale(modifier).map_or(Ok(-1), |(p, s)| parse(kind, &[p, s])),
         TypeKind::Interval => parse(kind, &[interval_fields(modifier), modifier & FULL_PRECISION]),
+        TypeKind::Geometry | TypeKind::Geography => parse(kind, &[modifier >> 2 & 63, modifier >> 8]),
         _ => parse(kind, &[modifier]),
     }
 }
@@ -152,6 +154,7 @@ pub fn print(kind: TypeKind, modifier: i32) -> Option<String> {
         TypeKind::Bit | TypeKind::VarBit if modifier > 0 => Some(format!("({modifier})")),
         _ if kind.repr() == Repr::Vector && modifier > 0 => Some(format!("({modifier})")),
         TypeKind::Numeric => precision_scale(modifier).map(|(p, s)| format!("({p},{s})")),
+        TypeKind::Geometry | TypeKind::Geography => spatial::print_modifier(modifier),
         TypeKind::Interval if modifier >= 0 => {
             let fields = match interval_fields(modifier) {
                 field::ALL => String::new(),
@@ -187,6 +190,8 @@ pub fn affects_values(kind: TypeKind) -> bool {
             | TypeKind::Vector
             | TypeKind::HalfVec
             | TypeKind::SparseVec
+            | TypeKind::Geometry
+            | TypeKind::Geography
             | TypeKind::Numeric
             | TypeKind::Time
             | TypeKind::TimeTz
@@ -216,6 +221,7 @@ pub fn coerce(value: Datum, ty: Type, explicit: bool) -> Result<Datum> {
             let is_varying = ty.kind == TypeKind::VarBit;
             Datum::Bits(Arc::new(bits::coerce_length(&b, ty.modifier as usize, is_varying, explicit)?))
         }
+        (TypeKind::Geometry | TypeKind::Geography, value) => spatial::coerce(value, ty)?,
         (_, Datum::Vector(v)) => {
             vector::expect_dimensions(ty.modifier as usize, v.dimensions())?;
             Datum::Vector(v)

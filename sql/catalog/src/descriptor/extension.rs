@@ -89,7 +89,7 @@ pub static BUILT_IN: Extension = Extension {
 };
 
 /// The built-in extensions that CREATE EXTENSION accepts.
-pub static AVAILABLE: [Extension; 17] = [
+pub static AVAILABLE: [Extension; 18] = [
     Extension {
         name: "btree_gin",
         version: "1.3",
@@ -233,6 +233,13 @@ pub static AVAILABLE: [Extension; 17] = [
         views: &[],
     },
     Extension {
+        name: "postgis",
+        version: "3.6.3",
+        comment: "PostGIS geometry and geography spatial types and functions",
+        functions: &[],
+        views: &[],
+    },
+    Extension {
         name: "unaccent",
         version: "1.1",
         comment: "text search dictionary that removes accents",
@@ -345,6 +352,7 @@ impl Extension {
     pub fn script(&self) -> &'static str {
         match self.name {
             "pg_cron" => include_str!("pg_cron.sql"),
+            "postgis" => include_str!("postgis.sql"),
             _ => "",
         }
     }

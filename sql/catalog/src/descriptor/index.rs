@@ -93,12 +93,14 @@ pub const JSONB_PATH_OPS: &str = "jsonb_path_ops";
 /// The trigram operator class, for pattern matching on text.
 pub const TRIGRAM_OPS: &str = "gin_trgm_ops";
 /// GiST operator classes that Cairn implements as inverted indexes, like GIN. Such an index always
-/// records its operator class explicitly. The first four are the defaults for their types.
-pub const INVERTED_GIST_OPS: [&str; 6] = [
+/// records its operator class explicitly. The first six are the defaults for their types.
+pub const INVERTED_GIST_OPS: [&str; 8] = [
     "tsvector_ops",
     "gist_hstore_ops",
     "gist__int_ops",
     "gist__ltree_ops",
+    "gist_geometry_ops_2d",
+    "gist_geography_ops",
     "gist_trgm_ops",
     "gist__intbig_ops",
 ];
@@ -198,7 +200,7 @@ impl IndexColumn {
     /// Returns the operator class to show in an index definition, or `None` if it is the type's
     /// default.
     pub fn explicit_opclass(&self) -> Option<&str> {
-        self.opclass.as_deref().filter(|class| !INVERTED_GIST_OPS[..4].contains(class))
+        self.opclass.as_deref().filter(|class| !INVERTED_GIST_OPS[..6].contains(class))
     }
 
     /// Returns the position of the table column, or `None` for an expression.
@@ -231,6 +233,16 @@ impl IndexColumn {
         Some(IndexColumn { key, ..self.clone() })
     }
 
+    /// Returns the indexed value in terms of the table's columns, unless its expression is unbound.
+    pub fn to_scalar(&self, table: &TableDesc) -> Option<cairn_sql_expr::Scalar> {
+        match &self.key {
+            IndexKey::Column(index) => {
+                Some(cairn_sql_expr::Scalar::Column { index: *index, ty: self.ty(table) })
+            }
+            IndexKey::Expression(_, expression) => expression.to_scalar(table),
+        }
+    }
+
     pub fn ty(&self, table: &TableDesc) -> Type {
         match &self.key {
             IndexKey::Column(position) => table.columns[*position].ty,
@@ -249,6 +261,13 @@ impl IndexDesc {
             IndexMethod::Gist => classes.any(|class| INVERTED_GIST_OPS.contains(&class)),
             _ => false,
         }
+    }
+
+    /// Returns whether this is a GiST index with a `geometry` or `geography` column.
+    pub fn is_spatial(&self) -> bool {
+        self.columns
+            .iter()
+            .any(|part| part.opclass.as_deref().is_some_and(|class| class.starts_with("gist_geo")))
     }
 
     /// Returns the distance by which a vector index orders rows, or `None` for other indexes.

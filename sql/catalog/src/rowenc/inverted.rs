@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use cairn_kv::encoding::{self, Direction};
 use cairn_sql_expr::func::contrib::pg_trgm::{Trigram, like_pattern_trigrams, trigram_sequence};
 use cairn_sql_expr::func::index_support::{Candidates, IndexSupport};
+use cairn_sql_spatial::index::Space;
 use cairn_sql_types::hstore::{Hstore, Pair};
 use cairn_sql_types::jsonb::{self, JsonbRef, JsonbValue};
 use cairn_sql_types::key::put_key;
@@ -51,6 +52,8 @@ pub enum TermKind {
     HstorePairs,
     /// The value itself, for a scalar of this type.
     Scalar(TypeKind),
+    /// The position and bounding box of a shape. This is its only term, and NULL has one too.
+    Spatial(Space),
 }
 
 impl TermKind {
@@ -58,6 +61,8 @@ impl TermKind {
     pub fn for_opclass(class: Option<&str>, kind: TypeKind) -> TermKind {
         match class {
             _ if kind == TypeKind::Hstore => TermKind::HstorePairs,
+            Some("gist_geometry_ops_2d") => TermKind::Spatial(Space::Plane),
+            Some("gist_geography_ops") => TermKind::Spatial(Space::Earth),
             Some(JSONB_PATH_OPS) => TermKind::Values,
             Some(TRIGRAM_OPS | "gist_trgm_ops") => TermKind::Trigrams,
             _ if matches!(kind, TypeKind::Jsonb | TypeKind::TsVector) || kind.is_array() => {
@@ -189,6 +194,9 @@ pub fn extract_terms(value: &Datum, term_kind: TermKind) -> BTreeSet<Vec<u8>> {
 
 /// Passes the terms of a non-NULL value to `found`, in any order and possibly more than once.
 pub(super) fn for_each_term(value: &Datum, term_kind: TermKind, found: &mut dyn FnMut(&[u8])) {
+    if let TermKind::Spatial(space) = term_kind {
+        return found(&space.entry(&cairn_sql_types::spatial::decode(value).shape));
+    }
     found(&[ANY]);
     if let TermKind::Scalar(kind) = term_kind {
         return found(&element_term(value, kind));

@@ -414,8 +414,7 @@ impl IndexLayout {
                 let key = VectorKey::Pending { fingerprint: fingerprint(&value), primary_key }.encode(prefix);
                 return check_key(&key).map(|()| Some(vec![key]));
             }
-            // No search matches a NULL.
-            if value.is_null() {
+            if part.omits(&value) {
                 continue;
             }
             for term in interrupt::catch(|| Ok(extract_terms(&value, part.term_kind)))? {
@@ -449,7 +448,7 @@ impl IndexLayout {
         prefix.extend_from_slice(&self.prefix_for_row(primary_key));
         for (n, part) in self.inverted.iter().flatten().enumerate() {
             let value = part.value(programs, n, row)?;
-            if value.is_null() {
+            if part.omits(&value) {
                 continue;
             }
             interrupt::catch(|| {
@@ -574,6 +573,11 @@ impl IndexLayout {
 }
 
 impl InvertedColumn {
+    /// Returns whether a value has no entries. Only a search by distance returns NULLs.
+    fn omits(&self, value: &Datum) -> bool {
+        value.is_null() && !matches!(self.term_kind, TermKind::Spatial(_))
+    }
+
     /// Returns the indexed value of a row. This is column `n` of the index.
     fn value<'a>(
         &self,

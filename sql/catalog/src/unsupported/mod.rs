@@ -43,6 +43,9 @@ pub fn is_operator(symbol: &str, operands: &[TypeKind]) -> bool {
     {
         return true;
     }
+    if operands.contains(&TypeKind::Geometry) && is_listed("<#> &&& ~~= <<->> |=| &/& <<@ @>> ~==", symbol) {
+        return true;
+    }
     let type_matches = |(name, kind): (&&str, &TypeKind)| match kind.repr() {
         Repr::Record => *name == "record",
         _ => *kind == TypeKind::Unknown || *name == kind.name(),
@@ -59,7 +62,7 @@ pub fn is_operator(symbol: &str, operands: &[TypeKind]) -> bool {
 
 /// Returns whether this is an unsupported cast, that is, one between geometric types.
 pub fn is_cast(from: TypeKind, to: TypeKind) -> bool {
-    [from, to].iter().all(|kind| kind.category() == Category::Geometric)
+    [from, to].iter().all(|kind| kind.category() == Category::Geometric || *kind == TypeKind::Geometry)
 }
 
 /// Returns whether PostgreSQL has this system table or view and Cairn does not.

@@ -18,6 +18,7 @@ pub(crate) mod prefilter;
 pub(crate) mod role_view;
 mod row_group;
 pub(crate) mod runtime_filter;
+pub(crate) mod spatial;
 pub(crate) mod system;
 pub(crate) mod warm;
 pub mod whole_table;
@@ -45,6 +46,7 @@ use self::inverted::{ExactSearch, InvertedIndexScan};
 use self::parallel::{KeySample, ParallelScan, ParallelScanStep, ScanPipeline};
 use self::prefilter::PrefilterPass;
 use self::runtime_filter::RuntimeFilter;
+use self::spatial::{SpatialIndexScan, SpatialSearch};
 use crate::pushdown::rows::{RowPushdown, RowPushdownPlan};
 use crate::spill::optional_sort::KeySorter;
 use crate::statistics::scans::ScanCounter;
@@ -99,6 +101,7 @@ pub struct ScanPlan {
     pushdown: Option<RowPushdownPlan>,
     role: ScanRole,
     exact_search: Option<Box<ExactSearch>>,
+    spatial_search: Option<Arc<SpatialSearch>>,
 }
 
 impl ScanPlan {
@@ -137,6 +140,7 @@ impl ScanPlan {
             pushdown,
             role: ScanRole::Whole,
             exact_search: None,
+            spatial_search: None,
         }
     }
 
@@ -159,6 +163,10 @@ impl ScanPlan {
         matches!(&self.role, ScanRole::Driving(slice) if slice.should_stop(now))
     }
 
+    pub(crate) fn with_spatial_search(self, spatial_search: Option<Arc<SpatialSearch>>) -> ScanPlan {
+        ScanPlan { spatial_search, ..self }
+    }
+
     fn open_cursor(&self, eval: &EvalContext) -> Result<IndexCursor> {
         match &self.role {
             ScanRole::Whole => IndexCursor::open_undivided(&self.access, &self.layout, eval, &[]),
@@ -175,6 +183,9 @@ impl ScanPlan {
 impl Plan for Arc<ScanPlan> {
     fn open(&self, _: &ExecState) -> Box<dyn Operator> {
         if let ScanMethod::Inverted(decoder) = &self.method {
+            if let Some(search) = &self.spatial_search {
+                return Box::new(SpatialIndexScan::new(self.clone(), search.clone(), decoder.clone()));
+            }
             return Box::new(InvertedIndexScan::new(self.clone(), decoder.clone()));
         }
         Box::new(TableScan {

@@ -221,6 +221,7 @@ static CASTS: LazyLock<BTreeMap<(TypeKind, TypeKind), Cast>> = LazyLock::new(|| 
         .chain(super::datetime::CASTS)
         .chain(super::contrib::hstore::CASTS)
         .chain(super::contrib::vector::CASTS)
+        .chain(super::contrib::postgis::formats::CASTS)
     {
         let cast = Cast { context: *context, method: CastMethod::Call(builtin) };
         map.insert((builtin.args[0], builtin.result), cast);

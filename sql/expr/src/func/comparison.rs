@@ -93,6 +93,22 @@ comparisons! {
     Record Record "record_" "record_";
 }
 
+/// These need their extension, because `text` and `bytea` convert to their types implicitly.
+pub(super) static SPATIAL: &[Builtin] = &[
+    one!("geometry_eq", Geometry, Geometry, Eq, "=").of_extension("postgis"),
+    one!("geometry_ne", Geometry, Geometry, Ne, "<>").of_extension("postgis"),
+    one!("geometry_lt", Geometry, Geometry, Lt, "<").of_extension("postgis"),
+    one!("geometry_le", Geometry, Geometry, Le, "<=").of_extension("postgis"),
+    one!("geometry_gt", Geometry, Geometry, Gt, ">").of_extension("postgis"),
+    one!("geometry_ge", Geometry, Geometry, Ge, ">=").of_extension("postgis"),
+    one!("geography_eq", Geography, Geography, Eq, "=").of_extension("postgis"),
+    one!("geography_ne", Geography, Geography, Ne, "<>").of_extension("postgis"),
+    one!("geography_lt", Geography, Geography, Lt, "<").of_extension("postgis"),
+    one!("geography_le", Geography, Geography, Le, "<=").of_extension("postgis"),
+    one!("geography_gt", Geography, Geography, Gt, ">").of_extension("postgis"),
+    one!("geography_ge", Geography, Geography, Ge, ">=").of_extension("postgis"),
+];
+
 static OTHERS: &[Builtin] = &[
     // The pattern operators compare bytewise under every collation.
     one!("text_pattern_lt", Text, Text, Lt, "~<~"),

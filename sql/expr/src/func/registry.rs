@@ -15,7 +15,7 @@ use cairn_sql_types::bootstrap::{FUNCTIONS, OPERATORS};
 use cairn_sql_types::regproc::{self, BuiltinSignatures, FIRST_CAIRN_OID, Signatures};
 use cairn_sql_types::{Oid, Repr, TypeKind};
 
-use super::contrib::{citext, fuzzystrmatch, hstore, pg_trgm, pgcrypto, unaccent, uuid_ossp};
+use super::contrib::{citext, fuzzystrmatch, hstore, pg_trgm, pgcrypto, postgis, unaccent, uuid_ossp};
 use super::support::{EXTENSION_SUPPORT, TypeIoFunction};
 use super::{
     Aggregate, Builtin, TableFunction, WindowFunction, aggregate, array, bits, buckets, comparison, datetime,
@@ -62,6 +62,10 @@ static LISTS: &[RoutineList] = &[
     RoutineList::Scalar(super::contrib::intarray::LISTS),
     RoutineList::Scalar(super::contrib::cube::LISTS),
     RoutineList::Scalar(super::contrib::earthdistance::LISTS),
+    RoutineList::Since(
+        4,
+        &[RoutineList::Scalar(postgis::LISTS), RoutineList::Table(&[postgis::collections::SETS])],
+    ),
     RoutineList::Scalar(super::geometry::LISTS),
     RoutineList::Scalar(misc_types::LISTS),
     RoutineList::Scalar(hash::LISTS),
@@ -151,6 +155,19 @@ impl BuiltinRoutine {
         }
     }
 
+    /// Returns whether the routine belongs to the `postgis` extension.
+    pub fn is_spatial(self) -> bool {
+        match self {
+            BuiltinRoutine::Scalar(function) => function.extension == Some("postgis"),
+            BuiltinRoutine::Aggregate(Aggregate { args, .. })
+            | BuiltinRoutine::Table(TableFunction { args, .. }) => args.contains(&TypeKind::Geometry),
+            BuiltinRoutine::Window(_) => false,
+            BuiltinRoutine::TypeIo(function) => {
+                TypeKind::from_oid(function.result).is_some_and(TypeKind::is_spatial)
+            }
+        }
+    }
+
     /// Returns the OID in `pg_proc`. Panics if the routine is not registered.
     pub fn oid(self) -> Oid {
         oids::lookup(self.name(), &self.arg_oids()).expect("every registered routine has an OID")
@@ -168,6 +185,7 @@ pub fn register(system: &'static [RoutineList]) {
         system.len(),
         "the routine registry was already built with other routines; only cairn_sql_system::install() may build it"
     );
+    cairn_sql_spatial::set_checkpoint(cairn_sql_types::interrupt::checkpoint);
     regproc::register(BuiltinSignatures { functions: &FUNCTION_SIGNATURES, operators: &OPERATOR_SIGNATURES });
     REGISTRY.get_or_init(|| Registry::new(LISTS.iter().chain(system).copied()));
 }

@@ -29,7 +29,7 @@ pub const IO_FUNCTIONS: [(&str, &str); 4] =
     [("typinput", "in"), ("typoutput", "out"), ("typreceive", "recv"), ("typsend", "send")];
 
 /// The extension types, each with the prefix of its I/O function names.
-pub const EXTENSION_PREFIXES: [(TypeKind, &str); 10] = [
+pub const EXTENSION_PREFIXES: [(TypeKind, &str); 15] = [
     (TypeKind::Citext, "citext"),
     (TypeKind::Hstore, "hstore_"),
     (TypeKind::Ltree, "ltree_"),
@@ -40,6 +40,11 @@ pub const EXTENSION_PREFIXES: [(TypeKind, &str); 10] = [
     (TypeKind::Vector, "vector_"),
     (TypeKind::HalfVec, "halfvec_"),
     (TypeKind::SparseVec, "sparsevec_"),
+    (TypeKind::Geometry, "geometry_"),
+    (TypeKind::Geography, "geography_"),
+    (TypeKind::Box2d, "box2d_"),
+    (TypeKind::Box3d, "box3d_"),
+    (TypeKind::Spheroid, "spheroid_"),
 ];
 
 /// Name prefixes of PostgreSQL's selectivity estimators. The last two have no join estimator.

@@ -97,7 +97,8 @@ fn function(name: &'static str, args: Vec<TypeKind>, result: TypeKind) -> Option
         (TypeKind::QueryInt, _) => return None,
         _ => (Body::Typed(send), true),
     };
-    let function = Builtin::new(name, args.leak(), result, body);
+    let extension = (args[0].is_spatial() || result.is_spatial()).then_some("postgis");
+    let function = Builtin { extension, ..Builtin::new(name, args.leak(), result, body) };
     Some(if is_immutable { function } else { function.stable() })
 }
 

@@ -219,6 +219,7 @@ impl<'a> Binder<'a> {
     fn lookup_type(&self, schema: Option<&str>, name: &str) -> Option<Type> {
         if let Some(kind) = type_by_name(name)
             && (schema.is_none_or(|schema| schema == "pg_catalog") || kind.is_extension())
+            && (!kind.is_spatial() || self.has_extension("postgis"))
         {
             // Names such as `vector` are free in PostgreSQL, so a user-defined type has precedence.
             let names = self.settings.text.names.as_ref().filter(|_| kind.is_extension());

@@ -846,6 +846,9 @@ pub(super) fn default_operator_class(
         IndexMethod::Gist | IndexMethod::SpGist if kind.category() == Category::Geometric => {
             Err(SqlError::unsupported(format!("an index of type {} over {ty}", method.name())))
         }
+        IndexMethod::SpGist | IndexMethod::Brin if kind.is_spatial() => {
+            Err(SqlError::unsupported(format!("an index of type {} over {ty}", method.name())))
+        }
         IndexMethod::Gist => {
             let class = default_opclass_name(method, ty).filter(|class| INVERTED_GIST_OPS.contains(class));
             Ok(class.map(str::to_owned))
@@ -870,7 +873,7 @@ pub(super) fn check_operator_class(class: &Ident, ty: Type, method: IndexMethod)
         return Err(SqlError::unsupported(format!("an index of type {} over {ty}", method.name())));
     }
     let name = class.name.as_str();
-    if name == "record_image_ops" {
+    if matches!(name, "record_image_ops" | "gist_geometry_ops_nd") {
         return Err(SqlError::unsupported(format!("operator class \"{name}\"")).at(class.position));
     }
     // The classes of `btree_gist` are named `gist_` followed by the B-tree class.

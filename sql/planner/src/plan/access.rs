@@ -54,6 +54,8 @@ enum CompiledKeyCondition {
     Null(usize, bool),
     Matches(usize, Program, Pattern),
     Terms(usize, Program, SearchStrategy),
+    /// The scan computes its own spans.
+    Spatial,
     All(Vec<CompiledKeyCondition>),
     Any(Vec<CompiledKeyCondition>),
 }
@@ -113,6 +115,7 @@ impl AccessPlan {
     pub fn search(&self) -> Option<SearchStrategy> {
         match self.conditions.as_slice() {
             [CompiledKeyCondition::Terms(_, _, search)] => Some(*search),
+            [CompiledKeyCondition::Spatial] => Some(SearchStrategy::Overlaps),
             _ => None,
         }
     }
@@ -244,7 +247,7 @@ impl AccessPlan {
     }
 
     /// Sets the first byte of each range that is confined to one bucket.
-    fn move_to_buckets(
+    pub fn move_to_buckets(
         &self,
         ranges: &mut KeyRanges,
         index: &IndexLayout,
@@ -326,6 +329,7 @@ impl CompiledKeyCondition {
             KeyCondition::Terms { column, value, search } => {
                 CompiledKeyCondition::Terms(*column, Program::compile(value)?, *search)
             }
+            KeyCondition::Spatial { .. } => CompiledKeyCondition::Spatial,
             // It excludes no key.
             KeyCondition::Nearest { .. } => CompiledKeyCondition::All(Vec::new()),
             KeyCondition::All(items) => CompiledKeyCondition::All(all(items)?),
@@ -340,6 +344,7 @@ impl CompiledKeyCondition {
         };
         let (column, values) = match self {
             CompiledKeyCondition::All(items) => return Ok(RangeCondition::all(all(items)?)),
+            CompiledKeyCondition::Spatial => return Ok(RangeCondition::all(Vec::new())),
             CompiledKeyCondition::Any(items) => return Ok(RangeCondition::any(all(items)?)),
             CompiledKeyCondition::Compare(n, comparison, program) => {
                 let value = program.eval_row_ref(eval, row)?;

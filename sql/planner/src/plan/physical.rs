@@ -121,6 +121,14 @@ impl AccessPath {
         }
     }
 
+    /// Returns whether a vector or spatial index returns the rows in order of distance.
+    pub fn is_by_distance(&self) -> bool {
+        matches!(
+            self.conditions[..],
+            [KeyCondition::Nearest { .. } | KeyCondition::Spatial { nearest: Some(_), .. }]
+        )
+    }
+
     /// Returns true if only a part of the index is visited.
     pub fn is_keyed(&self) -> bool {
         !self.prefix.is_empty() || !self.conditions.is_empty()
@@ -156,6 +164,14 @@ pub enum KeyCondition {
     /// A scan of all rows in a vector index, roughly in order of their distance from `value`. It
     /// must be the only condition.
     Nearest { value: Scalar, metric: cairn_sql_types::vector::distance::Metric },
+    /// A search of a spatial index. It must be the only condition.
+    Spatial {
+        column: usize,
+        /// Nothing, a shape whose box the rows must overlap, or a shape and a margin around it.
+        window: Vec<Scalar>,
+        /// If set, the rows are in order of their distance from this shape.
+        nearest: Option<Scalar>,
+    },
     /// A conjunction.
     All(Vec<KeyCondition>),
     /// A disjunction.

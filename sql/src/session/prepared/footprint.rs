@@ -387,7 +387,7 @@ fn has_known_operands(condition: &KeyCondition) -> bool {
         KeyCondition::OneOf { values, .. } => values.iter().all(is_known),
         KeyCondition::OneOfArray { array, .. } => is_known(array),
         KeyCondition::Null { .. } => true,
-        KeyCondition::Terms { .. } | KeyCondition::Nearest { .. } => false,
+        KeyCondition::Terms { .. } | KeyCondition::Nearest { .. } | KeyCondition::Spatial { .. } => false,
         KeyCondition::All(items) | KeyCondition::Any(items) => items.iter().all(has_known_operands),
     }
 }

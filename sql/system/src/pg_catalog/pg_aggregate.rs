@@ -84,6 +84,10 @@ fn user_aggregate_row(id: u32, aggregate: &AggregateDesc) -> Row {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    crate::without_absent_routines(source, all_rows(source))
+}
+
+fn all_rows(source: &dyn CatalogSource) -> Vec<Row> {
     let bootstrap = bootstrap_filter::aggregates()
         .map(|bootstrap_row| with_bootstrap_row(&VIEW, VIEW.row(&[]), bootstrap_row));
     let builtin = all_aggregates()

@@ -42,6 +42,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let extension_rows = all_casts()
         .filter(|(from, to, _)| from.is_extension() || to.is_extension())
         .enumerate()
+        .filter(|(_, (from, to, _))| !from.is_spatial() && !to.is_spatial() || crate::has_postgis(source))
         .map(|(i, (from, to, cast))| {
             let method = if matches!(cast.method, CastMethod::Relabel) { b'b' } else { b'f' };
             VIEW.row(&[

@@ -35,8 +35,15 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     IndexMethod::ALL
         .iter()
         .filter(|method| crate::has_method(source, **method))
-        .flat_map(|method| classes(*method).iter().map(|class| row(*method, class)))
+        .flat_map(|method| {
+            classes(*method).iter().filter(|class| exists(source, class)).map(|class| row(*method, class))
+        })
         .collect()
+}
+
+fn exists(source: &dyn CatalogSource, class: &OpClass) -> bool {
+    !cairn_sql_types::TypeKind::from_oid(class.4).is_some_and(|kind| kind.is_spatial())
+        || crate::has_postgis(source)
 }
 
 fn families(source: &dyn CatalogSource) -> Vec<Row> {
@@ -44,7 +51,7 @@ fn families(source: &dyn CatalogSource) -> Vec<Row> {
     for method in IndexMethod::ALL.into_iter().filter(|method| crate::has_method(source, *method)) {
         let mut seen_families = Vec::new();
         for class in classes(method) {
-            if seen_families.contains(&class.2) {
+            if seen_families.contains(&class.2) || !exists(source, class) {
                 continue;
             }
             seen_families.push(class.2);

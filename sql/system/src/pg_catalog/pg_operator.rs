@@ -13,6 +13,10 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    crate::without_absent_routines(source, all_rows(source))
+}
+
+fn all_rows(source: &dyn CatalogSource) -> Vec<Row> {
     static BUILT_IN: OnceLock<Vec<Row>> = OnceLock::new();
     let defined = source.operators();
     let user_rows = defined.iter().map(|desc| {

@@ -20,6 +20,10 @@ view! {
 const INTERNAL_LANGUAGE: u32 = 12;
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    crate::without_absent_routines(source, all_rows(source))
+}
+
+fn all_rows(source: &dyn CatalogSource) -> Vec<Row> {
     let filter = KeyFilter::on(source, "oid", "proname");
     static BUILT_IN: OnceLock<Vec<Row>> = OnceLock::new();
     let (routines, roles) = (source.routines(), source.roles());

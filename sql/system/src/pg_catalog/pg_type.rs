@@ -51,6 +51,9 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
     let is_wanted = |kind: TypeKind, name: &str| filter.accepts_oid(kind.oid()) && filter.accepts_name(name);
     for info in TYPES.iter().filter(|info| is_wanted(info.kind, info.name)) {
+        if info.kind.is_spatial() && !crate::has_postgis(source) {
+            continue;
+        }
         let pseudo = info.category == Category::Pseudo || info.name == "unknown";
         rows.push(row(&TypeRow {
             kind: info.kind,

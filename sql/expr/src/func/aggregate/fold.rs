@@ -1,5 +1,5 @@
 //! Aggregates that fold their input with a binary function (bit string operations,
-//! `sum(money)`, `range_intersect_agg`), and `range_agg`.
+//! `sum(money)`, `range_intersect_agg`), and those that need all of it at once (`range_agg`).
 
 use cairn_sql_types::batch::Column;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
@@ -15,12 +15,18 @@ type CombineFn = fn(&Datum, &Datum) -> Result<Datum>;
 /// Accumulator whose state is the running value of each group. NULL inputs are ignored.
 pub(super) struct Fold {
     combine: CombineFn,
+    finalize: fn(Datum) -> Result<Datum>,
     states: Vec<Option<Datum>>,
 }
 
 impl Fold {
     pub(super) fn new(combine: CombineFn) -> Fold {
-        Fold { combine, states: Vec::new() }
+        Fold { combine, finalize: Ok, states: Vec::new() }
+    }
+
+    /// Sets the function that converts the final state, which is NULL without input.
+    pub(super) fn with_final(self, finalize: fn(Datum) -> Result<Datum>) -> Fold {
+        Fold { finalize, ..self }
     }
 
     /// Bitwise operations on bit strings.
@@ -77,7 +83,7 @@ impl Accumulator for Fold {
     }
 
     fn finish(&self, group: usize) -> Result<Datum> {
-        Ok(self.partial_state(group))
+        (self.finalize)(self.partial_state(group))
     }
 
     fn memory(&self) -> usize {
@@ -85,16 +91,29 @@ impl Accumulator for Fold {
     }
 }
 
-/// `range_agg`: collects all ranges and merges them into a multirange in `finish`.
-pub(super) struct RangeAgg(ArrayAgg);
+/// The final function of `range_agg`.
+pub(super) fn merge_ranges(items: &[Datum]) -> Result<Datum> {
+    let of = items.iter().find_map(|item| match item {
+        Datum::Range(range) => Some(range.subtype),
+        Datum::Multirange(ranges) => Some(ranges.subtype),
+        _ => None,
+    });
+    let present = items.iter().filter(|item| !item.is_null());
+    Ok(of.map_or(Datum::Null, |of| {
+        multirange_datum(of, present.flat_map(|item| ranges(item).to_vec()).collect())
+    }))
+}
 
-impl RangeAgg {
-    pub(super) fn new(kind: TypeKind) -> RangeAgg {
-        RangeAgg(ArrayAgg::new(kind))
+/// Collects all values of a group, and passes them to a function in `finish`.
+pub(super) struct Collected(ArrayAgg, fn(&[Datum]) -> Result<Datum>);
+
+impl Collected {
+    pub(super) fn new(kind: TypeKind, finalize: fn(&[Datum]) -> Result<Datum>) -> Collected {
+        Collected(ArrayAgg::new(kind), finalize)
     }
 }
 
-impl Accumulator for RangeAgg {
+impl Accumulator for Collected {
     fn resize(&mut self, groups: usize) {
         self.0.resize(groups);
     }
@@ -113,15 +132,7 @@ impl Accumulator for RangeAgg {
 
     fn finish(&self, group: usize) -> Result<Datum> {
         let Datum::Array(all) = self.0.partial_state(group) else { return Ok(Datum::Null) };
-        let of = all.items.iter().find_map(|item| match item {
-            Datum::Range(range) => Some(range.subtype),
-            Datum::Multirange(ranges) => Some(ranges.subtype),
-            _ => None,
-        });
-        let present = all.items.iter().filter(|item| !item.is_null());
-        Ok(of.map_or(Datum::Null, |of| {
-            multirange_datum(of, present.flat_map(|item| ranges(item).to_vec()).collect())
-        }))
+        (self.1)(&all.items)
     }
 
     fn memory(&self) -> usize {

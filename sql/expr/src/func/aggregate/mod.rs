@@ -18,9 +18,10 @@ use cairn_sql_types::batch::Column;
 use cairn_sql_types::builtin::*;
 use cairn_sql_types::{Datum, Repr, Result, Type, TypeKind};
 
+use super::contrib::postgis::collections;
 use super::json::JsonAgg;
 use crate::EvalContext;
-use fold::{Fold, RangeAgg};
+use fold::{Collected, Fold, merge_ranges};
 use numeric_sum::NumericSum;
 use ordered_set::{Hypothetical, Mode, Percentile};
 use regression::Regression;
@@ -98,6 +99,10 @@ pub enum AggregateKind {
     DenseRank,
     PercentRank,
     CumeDist,
+    StCollect,
+    StExtent,
+    StMakeLine,
+    StUnion,
 }
 
 /// One overload of an aggregate function.
@@ -286,6 +291,10 @@ aggregates! {
     "jsonb_object_agg_strict"(Any, Any) -> Jsonb JsonObjectAgg;
     "jsonb_object_agg_unique"(Any, Any) -> Jsonb JsonObjectAgg;
     "jsonb_object_agg_unique_strict"(Any, Any) -> Jsonb JsonObjectAgg;
+    "st_collect"(Geometry) -> Geometry StCollect;
+    "st_extent"(Geometry) -> Box2d StExtent;
+    "st_makeline"(Geometry) -> Geometry StMakeLine;
+    "st_union"(Geometry) -> Geometry StUnion;
     "any_value"(AnyElement) -> AnyElement AnyValue;
     "variance"(Int2) -> Numeric VarSamp;
     "variance"(Int4) -> Numeric VarSamp;
@@ -355,6 +364,7 @@ impl Aggregate {
         use AggregateKind as K;
         match self.kind {
             K::StringAgg | K::BytesAgg | K::ArrayAgg | K::JsonAgg | K::JsonObjectAgg => true,
+            K::StCollect | K::StMakeLine | K::StUnion => true,
             K::Min | K::Max | K::Count => false,
             _ => {
                 self.direct.is_some()
@@ -397,7 +407,13 @@ impl Aggregate {
             K::BoolAnd => Box::new(BoolAgg::new(true)),
             K::BoolOr => Box::new(BoolAgg::new(false)),
             K::AnyValue => Box::new(Fold::new(|first, _| Ok(first.clone()))),
-            K::RangeAgg => Box::new(RangeAgg::new(first)),
+            K::RangeAgg => Box::new(Collected::new(first, merge_ranges)),
+            K::StCollect => Box::new(Collected::new(first, collections::collect)),
+            K::StMakeLine => Box::new(Collected::new(first, collections::make_line)),
+            K::StUnion => Box::new(Collected::new(first, collections::unite)),
+            K::StExtent => {
+                Box::new(Fold::new(collections::widen_extent).with_final(collections::finish_extent))
+            }
             K::RangeIntersection => Box::new(Fold::new(Fold::intersection)),
             K::BitAnd if first.repr() == Repr::Bits => Box::new(Fold::new(Fold::AND)),
             K::BitOr if first.repr() == Repr::Bits => Box::new(Fold::new(Fold::OR)),

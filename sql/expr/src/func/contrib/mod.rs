@@ -10,6 +10,7 @@ pub(crate) mod ltree;
 pub(crate) mod pg_cron;
 pub mod pg_trgm;
 pub(crate) mod pgcrypto;
+pub mod postgis;
 pub(crate) mod unaccent;
 pub(crate) mod uuid_ossp;
 pub(crate) mod vector;

@@ -15,7 +15,7 @@ use cairn_sql_types::{
 use super::{Body, Builtin};
 use crate::EvalContext;
 use crate::func::args::{array, boolean, text};
-use crate::func::contrib::hstore;
+use crate::func::contrib::{hstore, postgis};
 
 /// A SQL value classified by its JSON representation (PostgreSQL's `JsonTypeCategory`).
 enum JsonCategory<'a> {
@@ -38,6 +38,9 @@ fn categorize<'a>(value: &'a Datum, ty: Type, context: &EvalContext) -> JsonCate
         Datum::Jsonb(value) => return JsonCategory::Jsonb(value),
         Datum::Text(text) if ty.kind.repr() == Repr::Json => return JsonCategory::Json(Cow::Borrowed(text)),
         // PostgreSQL applies the cast to `json` of any type that is not built in.
+        Datum::Text(_) if ty.kind == TypeKind::Geometry => {
+            return JsonCategory::Json(Cow::Owned(postgis::formats::to_json(value)));
+        }
         Datum::Text(_) if ty.kind == TypeKind::Hstore => {
             let object = hstore::format_json(value, false).expect("an hstore value is in canonical form");
             return JsonCategory::Json(Cow::Owned(object));
@@ -84,7 +87,7 @@ fn format_iso_datetime(value: &Datum, ty: Type, context: &EvalContext) -> Option
 
 /// Appends a value as `json` text. With `pretty`, the items of the outermost container are
 /// separated by line breaks.
-pub(super) fn write_json(value: &Datum, ty: Type, pretty: bool, context: &EvalContext, out: &mut Vec<u8>) {
+pub(crate) fn write_json(value: &Datum, ty: Type, pretty: bool, context: &EvalContext, out: &mut Vec<u8>) {
     interrupt::checkpoint();
     let comma: &[u8] = if pretty { b",\n " } else { b"," };
     match categorize(value, ty, context) {

@@ -21,6 +21,7 @@ use super::{Body, Builtin};
 
 pub use access::JSONB_SUBSCRIPT;
 pub use aggregate::JsonAgg;
+pub(super) use build::write_json;
 pub(super) use casts::CASTS;
 pub(super) use document::JsonView;
 pub use modify::ASSIGN_JSONB_PATH;

@@ -431,6 +431,7 @@ impl Binder<'_> {
             let mut operands = given.iter().zip(operator.args);
             operator.extension.is_none()
                 || operands.all(|(from, to)| can_coerce_implicitly(from.kind, *to, self.user_casts()))
+                    && (!operator.args[0].is_spatial() || given.iter().any(|ty| ty.kind.is_spatial()))
                     && self.is_visible(operator, schema)
         };
         let all = lookup_operator(symbol).iter().copied();

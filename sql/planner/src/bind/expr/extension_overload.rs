@@ -56,7 +56,23 @@ impl Binder<'_> {
     pub(crate) fn builtin_aggregates(&self, call: &FunctionCall, name: &str) -> Vec<&'static Aggregate> {
         let sees_all = call.name.schema.as_deref().is_none_or(|schema| schema == "pg_catalog");
         let all = lookup_aggregate(name).iter().copied();
+        let all = all.filter(|function| !function.result.is_spatial() || self.has_extension("postgis"));
         all.filter(|function| sees_all || self.names_overload(call, function.args)).collect()
+    }
+
+    /// Returns the bound arguments of a call such as `ST_Union(a, b)` or `ST_Union(array)`, which
+    /// means a scalar function although one of `aggregates` has its name.
+    pub(crate) fn bind_scalar_overload_args(
+        &mut self,
+        call: &FunctionCall,
+        aggregates: &[&Aggregate],
+    ) -> Result<Option<Vec<Expr>>> {
+        if !aggregates.iter().any(|function| function.result == TypeKind::Geometry) {
+            return Ok(None);
+        }
+        cairn_sql_types::interrupt::check()?;
+        let args = self.bind_call_arguments(call)?;
+        Ok((args.len() != 1 || args[0].ty.kind.is_array()).then_some(args))
     }
 
     /// Returns true if a qualified call matches a scalar or set-returning overload in its schema.

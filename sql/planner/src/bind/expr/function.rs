@@ -4,6 +4,7 @@
 use cairn_sql_catalog::descriptor::extension::has_function;
 use cairn_sql_catalog::tree::{Call, CallStyle, Expr, Form};
 use cairn_sql_catalog::unsupported;
+use cairn_sql_expr::func::contrib::postgis::is_postgis_name;
 use cairn_sql_expr::func::{
     Builtin, BuiltinRoutine, JSON_RECORD_FUNCTIONS, TableFunction, lookup_function, lookup_table_function,
     lookup_window_function, parameters,
@@ -68,7 +69,8 @@ impl Binder<'_> {
         // An extension's aggregate must not hide a user's function in the same schema.
         let takes =
             |count: usize| builtin_schema && aggregates.iter().any(|function| function.args.len() == count);
-        let is_aggregate = has_aggregate_name && !self.is_plain_call(call, takes);
+        let bound = self.bind_scalar_overload_args(call, &aggregates)?;
+        let is_aggregate = has_aggregate_name && bound.is_none() && !self.is_plain_call(call, takes);
         let is_aggregate_call = is_aggregate && (call.within_group || !call.args.is_empty());
         if builtin_schema && !is_aggregate_call && !lookup_window_function(name).is_empty() {
             let message = format!("window function {name} requires an OVER clause");
@@ -89,7 +91,7 @@ impl Binder<'_> {
             };
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, feature).at(position));
         }
-        let mut args = self.bind_call_arguments(call)?;
+        let mut args = bound.map_or_else(|| self.bind_call_arguments(call), Ok)?;
         if let Some(found) = self.find_routine(call, &mut args, position)? {
             return self.check_function(found);
         }
@@ -156,7 +158,11 @@ impl Binder<'_> {
         position: usize,
     ) -> SqlError {
         let kinds: Vec<TypeKind> = args.iter().map(|arg| arg.ty.kind).collect();
-        if unsupported::is_function(name, &kinds) && self.catalog.routines(None, name).is_empty() {
+        let is_spatial =
+            name.rsplit('.').next().is_some_and(is_postgis_name) && self.has_extension("postgis");
+        if (is_spatial || unsupported::is_function(name, &kinds))
+            && self.catalog.routines(None, name).is_empty()
+        {
             return super::system_column::unsupported_function(name).at(position);
         }
         let shown = |(arg, name): (&Expr, &str)| {

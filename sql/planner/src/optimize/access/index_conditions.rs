@@ -7,6 +7,7 @@ use cairn_sql_catalog::ctid::CtidExpr;
 use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermKind};
 use cairn_sql_catalog::{IndexDesc, JSONB_PATH_OPS, RowExpression, TableDesc};
 use cairn_sql_expr::Scalar;
+use cairn_sql_expr::func::contrib::postgis::is_spatial_search;
 use cairn_sql_expr::func::index_support::IndexSupport;
 use cairn_sql_expr::func::{CastMethod, Comparison, cast};
 use cairn_sql_types::{Datum, Repr, TextContext, TypeKind};
@@ -177,6 +178,9 @@ impl<'a> IndexQualMatcher<'a> {
     /// Converts a predicate into a condition on an inverted index, if possible. Whether it is lossy
     /// depends on the value, so the predicate stays in the filter ([`filter_without_recheck`]).
     pub fn find_terms(&self, predicate: &Scalar) -> Option<KeyCondition> {
+        if let Some((column, window)) = self.find_window(predicate) {
+            return Some(KeyCondition::Spatial { column, window, nearest: None });
+        }
         if let Some((column, value, support)) = self.find_supported(predicate) {
             let search = SearchStrategy::Supported(support, self.kind(column).element()?);
             return Some(KeyCondition::Terms { column, value, search });
@@ -191,7 +195,7 @@ impl<'a> IndexQualMatcher<'a> {
                     let is_equality = function.symbol == "=" && are_same(kind, value.ty().kind);
                     is_equality.then_some(SearchStrategy::Element)
                 }
-                (TermKind::Scalar(_), _) => None,
+                (TermKind::Scalar(_) | TermKind::Spatial(_), _) => None,
                 _ => search,
             };
             let (search, has_keys) = (search?, class != Some(JSONB_PATH_OPS));
@@ -220,6 +224,23 @@ impl<'a> IndexQualMatcher<'a> {
             }
             _ => None,
         }
+    }
+
+    /// If a spatial index can answer a predicate, returns the column and the window of its
+    /// [`KeyCondition::Spatial`].
+    pub fn find_window(&self, predicate: &Scalar) -> Option<(usize, Vec<Scalar>)> {
+        let Scalar::Call { function, args, .. } = predicate else { return None };
+        if is_spatial_search(function) { self.spatial_operands(args) } else { None }
+    }
+
+    /// If one of the first two arguments is a column of a spatial index, returns it, and the other
+    /// one followed by any third.
+    pub fn spatial_operands(&self, args: &[Scalar]) -> Option<(usize, Vec<Scalar>)> {
+        (0..2).find_map(|side: usize| {
+            let column = self.plain_column(args.get(side)?).filter(|_| self.index.is_spatial())?;
+            let others: Vec<Scalar> = [args.get(1 - side)?].into_iter().chain(args.get(2)).cloned().collect();
+            (self.kind(column).is_spatial() && others.iter().all(self.is_bound)).then_some((column, others))
+        })
     }
 
     /// Returns `CASE WHEN predicate THEN value END`, with `value` in place of index column `n`. A
@@ -381,6 +402,7 @@ impl KeyCondition {
             | KeyCondition::OneOfArray { column, .. }
             | KeyCondition::Null { column, .. }
             | KeyCondition::Matches { column, .. }
+            | KeyCondition::Spatial { column, .. }
             | KeyCondition::Terms { column, .. } => (*column, *column),
             KeyCondition::Nearest { .. } => (0, 0),
             KeyCondition::All(items) | KeyCondition::Any(items) => items
@@ -398,6 +420,7 @@ impl KeyCondition {
             | KeyCondition::Nearest { value, .. }
             | KeyCondition::Terms { value, .. } => test(value),
             KeyCondition::OneOf { values, .. } => values.iter().all(test),
+            KeyCondition::Spatial { window, nearest, .. } => window.iter().chain(nearest).all(test),
             KeyCondition::OneOfArray { array, .. } => test(array),
             KeyCondition::Null { .. } => true,
             KeyCondition::All(items) | KeyCondition::Any(items) => items.iter().all(|i| i.all_operands(test)),

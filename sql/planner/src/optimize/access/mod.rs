@@ -365,12 +365,12 @@ pub fn best_scan(
     for m in prefer_longest(table, matches.collect()) {
         let (index, desc) = (m.access.index, &table.indexes[m.access.index]);
         let is_keyed = m.access.is_keyed();
-        // An inverted index scan returns rows in primary key order.
+        // An inverted index scan returns rows in primary key order, unless it is spatial.
         let ordering = if desc.is_inverted() { &table.indexes[0] } else { desc };
         let mut full = index_order(table, ordering, m.access.prefix.len(), columns);
         let usable =
             full.iter().take_while(|part| settings.text.has_ordered_keys(part.key.ty().kind)).count();
-        full.truncate(usable);
+        full.truncate(if desc.is_spatial() { 0 } else { usable });
         let mut fixed = constant_columns(desc, m.access.prefix.len(), columns);
         // The filter leaves one value of the distribution column, wherever that is in the key.
         let tenant = m
@@ -481,11 +481,7 @@ pub fn index_order(table: &TableDesc, index: &IndexDesc, prefix: usize, columns:
         {
             continue;
         }
-        let key = match (position, part.expression()) {
-            (Some(index), _) => Some(Scalar::Column { index, ty: table.columns[index].ty }),
-            (None, expression) => expression.and_then(|expression| expression.to_scalar(table)),
-        };
-        let Some(key) = key.and_then(|key| row.to_row_expr(key)) else { break };
+        let Some(key) = part.to_scalar(table).and_then(|key| row.to_row_expr(key)) else { break };
         let key =
             if part.collator.is_bytewise() { key } else { key.collated_as(part.key_type(table).into()) };
         let not_null = position.is_some_and(|position| table.columns[position].not_null);

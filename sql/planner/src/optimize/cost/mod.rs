@@ -19,6 +19,7 @@ use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermSearch};
 use cairn_sql_catalog::statistics::{ColumnStats, StatsValues};
 use cairn_sql_catalog::system::CatalogSource;
 use cairn_sql_catalog::{IndexDesc, TableDesc, TableStats};
+use cairn_sql_expr::func::contrib::postgis::is_spatial_search;
 use cairn_sql_expr::func::index_support::Candidates;
 use cairn_sql_expr::func::{Builtin, Comparison, like_prefix};
 use cairn_sql_expr::program::evaluate_constant;
@@ -32,6 +33,9 @@ use super::access::{TableColumns, is_same_sort_key};
 use super::walk;
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Op, Plan};
+
+/// Selectivity of a spatial predicate. ANALYZE records nothing about the positions of shapes.
+const SPATIAL_SEL: f64 = 0.001;
 
 /// Assumed row count of a table without statistics.
 pub const DEFAULT_ROWS: f64 = 1000.0;
@@ -349,6 +353,7 @@ impl<'a> Estimator<'a> {
     pub fn selectivity(&self, predicate: &Scalar) -> f64 {
         match predicate {
             Scalar::Const { value, .. } => f64::from(u8::from(value.as_bool() == Some(true))),
+            Scalar::Call { function, .. } if is_spatial_search(function) => SPATIAL_SEL,
             Scalar::And(items) => self.conjunction_selectivity(items),
             Scalar::Or(items) => 1.0 - items.iter().map(|p| 1.0 - self.selectivity(p)).product::<f64>(),
             Scalar::Not(inner) => (1.0 - self.selectivity(inner)).max(0.0),

@@ -147,7 +147,7 @@ fn describe_parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<NodeD
             };
             let mut details = Vec::new();
             if let Some(condition) = index_condition(access, table, &[]) {
-                let label = if access.nearest_to().is_some() { "Order By" } else { "Index Cond" };
+                let label = if access.is_by_distance() { "Order By" } else { "Index Cond" };
                 details.push(NodeDetail::one(label, condition));
             }
             details.extend(bucket_condition(access, table, &[]));
@@ -394,6 +394,13 @@ fn key_condition(
         KeyCondition::Terms { column, value, search } => {
             format!("({} {} {})", name(*column), search.symbol(), text(value))
         }
+        KeyCondition::Spatial { column, window, nearest } => match (nearest, window.as_slice()) {
+            (Some(target), _) => format!("({} <-> {})", name(*column), text(target)),
+            (None, [shape, margin]) => {
+                format!("({} && st_expand({}, {}))", name(*column), text(shape), text(margin))
+            }
+            (None, _) => format!("({} && {})", name(*column), text(&window[0])),
+        },
         KeyCondition::Nearest { value, metric } => {
             format!("({} {} {})", name(0), metric.symbol(), text(value))
         }

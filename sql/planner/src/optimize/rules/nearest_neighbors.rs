@@ -1,6 +1,6 @@
-//! Answers `ORDER BY column <-> value LIMIT n` with a vector index.
+//! Answers `ORDER BY column <-> value LIMIT n` with a vector or spatial index.
 //!
-//! A scan of such an index returns every row, but only roughly in order of distance. The rule asks
+//! A scan of a vector index returns every row, but only roughly in order of distance. The rule asks
 //! its input for the order `approximately(distance)`, takes the first n rows, and sorts them. The
 //! filters and joins run below that limit, so they cannot make the result too short. No other rule
 //! asks for this order, so nothing that needs a true order ever reads the index.
@@ -15,6 +15,7 @@ use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::{Body, Builtin};
 use cairn_sql_types::{Datum, TypeKind};
 
+use crate::optimize::access::index_conditions::IndexQualMatcher;
 use crate::optimize::access::{
     RequiredProperties, TableColumns, buckets, conjunction, index_order, is_same_sort_key, is_scan_constant,
     satisfies_order, usable_rows,
@@ -103,14 +104,28 @@ impl PhysicalPlanner<'_> {
         }
         let row = TableColumns { table, columns, offset: 0 };
         let usable = |(position, index): (usize, &IndexDesc)| {
+            let (_, fraction) = usable_rows(&row, index, &predicates, self.cx.settings)?;
+            if index.is_spatial() && function.symbol == "<->" {
+                let matcher = IndexQualMatcher::new(&row, index, &is_scan_constant, &self.cx.settings.text);
+                let (column, mut target) = matcher.spatial_operands(args)?;
+                let window_of = |predicate: &Scalar| {
+                    let (_, window) = matcher.find_window(predicate).filter(|found| found.0 == column)?;
+                    Some((window, self.cx.estimator().selectivity(predicate)))
+                };
+                let (window, part) = predicates.iter().find_map(window_of).unwrap_or((Vec::new(), 1.0));
+                return Some((
+                    position,
+                    KeyCondition::Spatial { column, window, nearest: target.pop() },
+                    fraction * part,
+                ));
+            }
             let metric = index.metric().filter(|metric| metric.symbol() == function.symbol)?;
             index_order(table, index, 0, columns).first().filter(|part| is_same_sort_key(&part.key, key))?;
-            let (_, fraction) = usable_rows(&row, index, &predicates, self.cx.settings)?;
-            Some((position, metric, fraction))
+            Some((position, KeyCondition::Nearest { value: value.clone(), metric }, fraction))
         };
         let candidates = table.indexes.iter().enumerate().filter_map(usable);
-        let (index, metric, fraction) = candidates.min_by(|a, b| a.2.total_cmp(&b.2))?;
-        let conditions = vec![KeyCondition::Nearest { value: value.clone(), metric }];
+        let (index, condition, fraction) = candidates.min_by(|a, b| a.2.total_cmp(&b.2))?;
+        let conditions = vec![condition];
         let found = buckets::find_condition(&row, index, &predicates, &is_scan_constant, self.cx.settings);
         let fraction = fraction * found.as_ref().map_or(1.0, |found| found.fraction);
         let buckets = found.map(|found| found.condition);
@@ -251,7 +266,8 @@ fn ranked_input<'p>(plan: &'p IdPlan, keys: &[SortKey]) -> Option<&'p IdPlan> {
 }
 
 fn has_vector_index(op: &Logical<ColumnId>) -> bool {
-    let has_index = |table: &TableDesc| table.indexes.iter().any(|index| index.method.is_vector());
+    let has_index =
+        |table: &TableDesc| table.indexes.iter().any(|index| index.method.is_vector() || index.is_spatial());
     match op {
         Logical::Scan { table, .. } => has_index(table),
         Logical::TreeScan { tree, .. } => tree.members.iter().any(|member| has_index(&member.table)),
@@ -260,6 +276,6 @@ fn has_vector_index(op: &Logical<ColumnId>) -> bool {
 }
 
 fn scans_vector_index(node: &Node) -> bool {
-    matches!(&node.op, Op::TableScan { access, .. } if access.nearest_to().is_some())
+    matches!(&node.op, Op::TableScan { access, .. } if access.is_by_distance())
         || children(node).into_iter().any(scans_vector_index)
 }
