@@ -34,6 +34,7 @@ use cairn_sql_catalog::rowenc::key;
 use cairn_sql_catalog::rowenc::large_value::decode_columns;
 use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout};
 use cairn_sql_catalog::{DeferredKey, ForeignKeyDesc, ReferentialAction, TableDesc};
+use cairn_sql_expr::func::args::bytea;
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_parser::ast::RuleEvent;
 use cairn_sql_planner::plan::access::AccessPlan;
@@ -42,7 +43,7 @@ use cairn_sql_planner::plan::{IncomingForeignKey, OutgoingForeignKey, TableConst
 use cairn_sql_types::{
     Datum, Oid, Result, SqlError, SqlState, TextContext, TypeKind, is_equal, text_for_message, text_of,
 };
-use cairn_txn::{Isolation, LockStrength, Locking, Read, Scan, Txn, View};
+use cairn_txn::{Isolation, LockStrength, Locking, OnNewer, Read, Scan, Txn, View};
 
 use self::exclusion::KeyIndex;
 use self::prefetch::prefetch_children;
@@ -62,6 +63,9 @@ use crate::{Context, ExecState, Operator, PlanRef};
 
 /// Number of keys to check in one batch.
 const CHECK_BATCH_KEYS: usize = 1024;
+
+/// Number of searches for referencing rows after which concurrent changes of them are a conflict.
+const MAX_CHILD_SEARCHES: usize = 16;
 
 /// Number of index entries to prefetch per key for a unique or exclusion check.
 const CONFLICT_PREFETCH_ENTRIES: u32 = 16;
@@ -1011,16 +1015,14 @@ impl ForeignKeyChecks {
         only: Option<&BTreeSet<Bytes>>,
         events: &mut StatementEvents,
     ) -> Result<BTreeSet<Bytes>> {
-        let (writer, mut changed) = (self.action_writer(removed), BTreeSet::new());
+        let mut changed = BTreeSet::new();
+        let Some(writer) = self.action_writer(removed) else {
+            return self.check_unreferenced(cx, removed, now, &|_| Ok(true)).await.map(|()| changed);
+        };
         let mut rows = ChildRowScan::open(cx.eval, removed);
         while let Some(batch) = rows.next(cx, now).await? {
-            if let Some(writer) = writer {
-                removed.expect_locks(cx, writer, &batch);
-            }
+            removed.expect_locks(cx, writer, &batch);
             for row in batch {
-                let Some(writer) = writer else {
-                    return Err(self.still_referenced_error(removed, &cx.eval.text));
-                };
                 if only.is_some_and(|keys| !keys.contains(split_child_row(writer, &row).0)) {
                     continue;
                 }
@@ -1089,14 +1091,44 @@ impl ForeignKeyChecks {
             if prefetched.is_due(position, cx.txn) {
                 prefetched.end = position + prefetch_children(cx, &left[position..], now).await?.0;
             }
-            let mut rows = ChildRowScan::open(cx.eval, removed);
-            while let Some(batch) = rows.next(cx, now).await? {
-                if !batch.is_empty() {
-                    return Err(self.still_referenced_error(removed, &cx.eval.text));
-                }
-            }
+            self.check_unreferenced(cx, removed, now, &|_| Ok(true)).await?;
         }
         Ok(())
+    }
+
+    /// Fails if a row that `is_violation` accepts references a removed key at `now` and is not
+    /// being deleted. Like PostgreSQL, it finds that out by locking the row FOR KEY SHARE.
+    async fn check_unreferenced(
+        &self,
+        cx: &mut Context<'_>,
+        removed: &RemovedKey<'_>,
+        mut now: Timestamp,
+        is_violation: &(dyn Fn(&[Datum]) -> Result<bool> + Sync),
+    ) -> Result<()> {
+        for _ in 0..MAX_CHILD_SEARCHES {
+            // The sequence number tells this search from those for other keys.
+            cx.txn.writes.advance_command();
+            let (command, mut has_changed) = (cx.txn.writes.seq(), false);
+            let mut rows = ChildRowScan::open(cx.eval, removed);
+            while let Some(batch) = rows.next(cx, now).await? {
+                for row in batch {
+                    if is_violation(&row)? {
+                        let key = bytea(&row[removed.foreign_key.child.columns.len()]);
+                        if lock_child(cx.txn, key, now).await? {
+                            return Err(self.still_referenced_error(removed, &cx.eval.text));
+                        }
+                        has_changed = true;
+                    }
+                }
+            }
+            if !has_changed {
+                return Ok(());
+            }
+            // A row may only have moved to another key.
+            cx.txn.participants.forget_latest_reads(now, command);
+            now = cx.txn.latest_timestamp(None).await?;
+        }
+        Err(concurrent_update_error())
     }
 
     fn still_referenced_error(&self, removed: &RemovedKey<'_>, text: &TextContext) -> SqlError {
@@ -1258,6 +1290,20 @@ async fn lock_key_existence(
         cx.txn.lock(&existence_lock(key), LockStrength::Exclusive).await?;
     }
     Ok(cx.txn.latest_timestamp(spans).await?)
+}
+
+/// Waits for a deletion of the referencing row that had `key` at `now`. Returns false if it has
+/// changed since. Above READ COMMITTED, a deletion is a serialization failure.
+#[boxed]
+async fn lock_child(txn: &mut Txn, key: &[u8], now: Timestamp) -> Result<bool> {
+    // The row may follow a fixed snapshot, and still counts.
+    let on_newer = if txn.snapshot.is_kept(&txn.options) { OnNewer::Return } else { OnNewer::Recheck };
+    let found =
+        txn.get_locked(key, Locking { on_newer, ..Locking::rechecked(LockStrength::KEY_SHARE) }).await?;
+    match found.value {
+        None if txn.options.isolation != Isolation::ReadCommitted => Err(concurrent_update_error()),
+        value => Ok(value.is_some() && found.changed_at.is_none_or(|ts| ts <= now)),
+    }
 }
 
 /// Returns the spans that are searched for the rows that reference `removed`, if they are few and

@@ -15,8 +15,8 @@ use cairn_txn::{LockStrength, Txn, View};
 
 use super::exclusion::KeyIndex;
 use super::{
-    ChildRowScan, DeferredEvent, ForeignKeyChecks, KeyConflictCheck, OutboundForeignKey, RemovedKey,
-    existence_lock, keys_after_snapshot, positions,
+    DeferredEvent, ForeignKeyChecks, KeyConflictCheck, OutboundForeignKey, RemovedKey, existence_lock,
+    keys_after_snapshot, positions,
 };
 use crate::Context;
 use crate::dml::writer::TableWriter;
@@ -119,15 +119,8 @@ impl ForeignKeyChecks {
         let (periods, now) = Periods::lock(cx.txn, parent, &prefix, LockStrength::Exclusive).await?;
         let period =
             positions(&foreign_key.child, &foreign_key.key.columns).pop().expect("a key has columns");
-        let mut children = ChildRowScan::open(cx.eval, removed);
-        while let Some(rows) = children.next(cx, now).await? {
-            for row in rows {
-                if periods.covering_rows(&row[period])?.is_none() {
-                    return Err(self.still_referenced_error(removed, &cx.eval.text));
-                }
-            }
-        }
-        Ok(())
+        self.check_unreferenced(cx, removed, now, &|row| Ok(periods.covering_rows(&row[period])?.is_none()))
+            .await
     }
 }
 
