@@ -646,7 +646,7 @@ impl Compiler<'_> {
                     Arc::new(Arc::new(LookupJoinPlan::new(*kind, left, table, access, columns, residual)));
                 if filter.is_some() { Arc::new(OnDemandPlan { input: join, filter }) } else { join }
             }
-            Op::Apply { input, subplan, slots, kind, has_effects } => {
+            Op::Apply { input, subplan, slots, kind, has_effects, consumers } => {
                 let input = self.compile_node(input)?;
                 let left = match kind {
                     ApplyKind::Quantified { left, .. } => Some(Program::compile(left)?),
@@ -666,6 +666,7 @@ impl Compiler<'_> {
                     has_effects: *has_effects,
                     row_at_a_time,
                     memoize,
+                    consumers: consumers.clone(),
                     ty,
                 }))
             }

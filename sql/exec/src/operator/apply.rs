@@ -9,6 +9,7 @@ use std::sync::Arc;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_expr::func::{Builtin, Comparison};
 use cairn_sql_expr::{Program, fold_truth, truth, truth_datum};
+use cairn_sql_planner::plan::physical::Node;
 use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, Type, TypeKind, hash, interrupt, is_equal};
 use hashbrown::HashTable;
@@ -264,6 +265,8 @@ pub struct ApplyPlan {
     pub row_at_a_time: bool,
     /// Whether results can be memoized, because equal slot values always give the same result.
     pub memoize: bool,
+    /// An error of the subquery counts only if all these scans have a row.
+    pub consumers: Vec<Node>,
     /// Type of the appended column.
     pub ty: TypeKind,
 }
@@ -413,8 +416,11 @@ impl Operator for Apply {
                 }
                 let left = plan.left.as_ref().map(|left| left.eval_row(cx.eval, &row)).transpose()?;
                 let value =
-                    plan.subquery.evaluate(&mut self.cached_result, left, &row, &self.exec_state, cx).await?;
-                column.push(&value);
+                    plan.subquery.evaluate(&mut self.cached_result, left, &row, &self.exec_state, cx).await;
+                match value {
+                    Ok(value) => column.push(&value),
+                    Err(error) => return raise_if_needed(error, &plan.consumers, cx).await.map(|()| None),
+                }
                 cx.check_cancel()?;
             }
             batch.columns.push(Arc::new(column));
@@ -442,4 +448,22 @@ impl Operator for Apply {
                 || subquery.locks_rows && self.plan.left.is_some(),
         );
     }
+}
+
+/// Fails with the `error` of a subquery, unless its data caused it and one of `consumers` is empty.
+#[cairn_kv::boxed]
+async fn raise_if_needed(error: SqlError, consumers: &[Node], cx: &mut Context<'_>) -> Result<()> {
+    if !matches!(error.state().0, [b'2', b'1' | b'2', ..]) {
+        return Err(error);
+    }
+    'consumers: for consumer in consumers {
+        let mut scan = crate::compile::compile_omitting(consumer, &[])?.open(&ExecState::default());
+        while let Some(batch) = scan.next(cx).await? {
+            if !batch.is_empty() {
+                continue 'consumers;
+            }
+        }
+        return Ok(());
+    }
+    Err(error)
 }

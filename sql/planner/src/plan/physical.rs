@@ -498,6 +498,9 @@ pub enum Op {
         kind: ApplyKind,
         /// True if the subplan has side effects, so that the number of executions matters.
         has_effects: bool,
+        /// Scans that run only if the subplan fails, and are not children of this node. If one is
+        /// empty, nothing needs the result, and the operator returns no row instead of the error.
+        consumers: Vec<Node>,
     },
     /// Appends the value of an expression whose subqueries run only when its evaluation reaches
     /// them.

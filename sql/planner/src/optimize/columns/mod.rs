@@ -13,7 +13,7 @@ mod plan;
 pub use assign::assign_ids;
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cairn_sql_catalog::TableDesc;
@@ -34,6 +34,8 @@ pub type IdPlan = Plan<ColumnId>;
 pub struct Context<'a> {
     pub settings: &'a PlanSettings,
     columns: RefCell<Vec<(OutputColumn, Option<ColumnOrigin>)>>,
+    /// By the result column of a subquery; see [`crate::optimize::rules::init_plan`].
+    pub(super) subquery_consumers: RefCell<BTreeMap<ColumnId, Vec<IdPlan>>>,
 }
 
 /// The table column whose statistics describe a column. For estimates only: the output of a UNION,
@@ -49,7 +51,7 @@ pub struct ColumnOrigin {
 
 impl<'a> Context<'a> {
     pub fn new(settings: &'a PlanSettings) -> Context<'a> {
-        Context { settings, columns: RefCell::default() }
+        Context { settings, subquery_consumers: RefCell::default(), columns: RefCell::default() }
     }
 
     pub fn is_enabled(&self, rule: OptimizerRule) -> bool {

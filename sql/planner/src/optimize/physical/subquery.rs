@@ -48,13 +48,24 @@ impl PhysicalPlanner<'_> {
         let (result, required) = (plan.schema[plan.schema.len() - 1], required.within(&input.schema));
         let (mut path, mut kind) = (self.build(input, &required), ApplyKind::from(kind.clone()));
         let has_effects = has_effects(subplan) || has_defined_aggregates(subplan);
+        let scans = self.cx.subquery_consumers.borrow().get(&result).cloned();
+        let scans = scans.filter(|_| input.schema.is_empty()).unwrap_or_default();
+        let first_row = RequiredProperties::first_rows(Some(1.0));
+        let consumers = scans.iter().map(|scan| self.build(scan, &first_row).node).collect();
         match self.subquery(input, &mut path, (subplan, slots, &kind), &required) {
             SubqueryPlan::Joined(value) => self.add_column(path, &input.schema, result, value),
             SubqueryPlan::PerRow(subplan, cost) => path.then(self.cx, &[result], cost, |input, row| {
                 if let ApplyKind::Quantified { left, .. } = &mut kind {
                     *left = to_positions(left, row);
                 }
-                Op::Apply { input, subplan, slots: self.slot_values(slots, row), kind, has_effects }
+                Op::Apply {
+                    input,
+                    subplan,
+                    slots: self.slot_values(slots, row),
+                    kind,
+                    has_effects,
+                    consumers,
+                }
             }),
         }
     }

@@ -74,6 +74,7 @@ impl PhysicalPlanner<'_> {
             slots,
             kind: ApplyKind::Exists,
             has_effects: false,
+            consumers: Vec::new(),
         });
         let exists = self.cx.reference(exists);
         self.add_filter(path, &[if kind == JoinKind::Anti { Scalar::Not(Box::new(exists)) } else { exists }])
