@@ -4,7 +4,10 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, Type, TypeKind, compare, interrupt};
+use cairn_sql_types::{
+    Array, Datum, Result, SqlError, SqlState, Type, TypeKind, compare, compare_in_query, interrupt,
+    is_equal_in_query,
+};
 use smallvec::SmallVec;
 
 use crate::context::EvalContext;
@@ -274,7 +277,7 @@ pub(crate) fn is_better(value: &Datum, best: &Datum, greatest: bool, kind: TypeK
     if value.is_null() || best.is_null() {
         return !value.is_null();
     }
-    let order = compare(value, best, kind);
+    let order = compare_in_query(value, best, kind);
     if greatest { order.is_gt() } else { order.is_lt() }
 }
 
@@ -283,7 +286,14 @@ pub(crate) fn in_set(value: &Datum, items: &[Datum], has_null: bool, kind: TypeK
         // NULL IN () would be false, but SQL has no empty list.
         return Datum::Null;
     }
-    match items.binary_search_by(|item| compare(item, value, kind)) {
+    let found = items.binary_search_by(|item| compare(item, value, kind));
+    if let (Datum::Record(_) | Datum::Array(_), Ok(position) | Err(position)) = (value, found) {
+        // If any item is equal up to a field that cannot be compared, so is one of these two.
+        for item in items.iter().skip(position.saturating_sub(1)).take(2) {
+            is_equal_in_query(item, value, kind);
+        }
+    }
+    match found {
         Ok(_) => TRUE,
         Err(_) if has_null => Datum::Null,
         Err(_) => FALSE,
@@ -321,7 +331,7 @@ pub(crate) fn binary(
         Kernel::Compare(_) if left.is_null() || right.is_null() => Ok(Datum::Null),
         // The call checks that the fields of records can be compared.
         Kernel::Compare(comparison) if !matches!(left, Datum::Record(_)) => {
-            Ok(Datum::Bool(comparison.holds(compare(left, right, function.compared_type(types[0].kind)))))
+            Ok(Datum::Bool(comparison.test(left, right, function.compared_type(types[0].kind))))
         }
         _ => function.call(context, types, &[left.clone(), right.clone()]),
     }

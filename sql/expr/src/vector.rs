@@ -10,7 +10,7 @@ use std::sync::Arc;
 use cairn_sql_types::batch::{Batch, Bitmap, Column, ColumnValues, Decimals, Strings};
 use cairn_sql_types::datetime::MICROS_PER_DAY;
 use cairn_sql_types::order::{compare_f64, trim_blank_bytes};
-use cairn_sql_types::{Array, Datum, Repr, Result, SqlError, SqlState, TypeKind, compare, interrupt};
+use cairn_sql_types::{Array, Datum, Repr, Result, SqlError, SqlState, TypeKind, interrupt};
 use smallvec::SmallVec;
 
 use self::decimal::DecimalOperand;
@@ -776,7 +776,7 @@ fn compare_rows(comparison: Comparison, left: &Vector, right: &Vector, kind: Typ
         _ => (0..len)
             .map(|i| {
                 let (a, b) = (left.get(i), right.get(i));
-                !a.is_null() && !b.is_null() && comparison.holds(compare(&a, &b, kind))
+                !a.is_null() && !b.is_null() && comparison.test(&a, &b, kind)
             })
             .collect(),
     };

@@ -589,6 +589,10 @@ impl Column {
                 Some(collator) => collator.compare(a.get(i), b.get(j)),
                 None => compare(&self.get(i), &other.get(j), self.kind),
             },
+            // The binder has checked the fields of named types, where the query sorts by them.
+            _ if matches!(self.kind, TypeKind::Record | TypeKind::RecordArray) => {
+                crate::compare_in_query(&self.get(i), &other.get(j), self.kind)
+            }
             _ => compare(&self.get(i), &other.get(j), self.kind),
         }
     }
@@ -601,6 +605,15 @@ impl Column {
         let mut keys = Strings::default();
         (0..self.len()).for_each(|i| keys.push(&collator.key(strings.get(i))));
         Some(Column { kind: TypeKind::Bytea, values: ColumnValues::Bytea(keys), nulls: self.nulls.clone() })
+    }
+
+    /// Like [`Column::rows_equal`], but checks records like [`crate::is_equal_in_query`].
+    #[inline]
+    pub fn rows_match(&self, i: usize, other: &Column, j: usize) -> bool {
+        match self.values {
+            ColumnValues::Any(_) => crate::is_equal_in_query(&self.get(i), &other.get(j), self.kind),
+            _ => self.rows_equal(i, other, j),
+        }
     }
 
     /// Returns whether [`Column::compare_rows`] finds two rows equal.

@@ -74,7 +74,7 @@ pub use domain::Domain;
 pub use enum_labels::{EnumLabel, EnumLabels};
 pub use kind::{Repr, TypeKind};
 pub use name::{bare_name, format_type, type_by_name};
-pub use order::{compare, hash, hash_into, is_equal};
+pub use order::{compare, compare_in_query, hash, hash_into, is_equal, is_equal_in_query};
 pub use range::Multirange;
 pub use record::{Field, Record};
 pub use stored_definition::StoredDefinition;

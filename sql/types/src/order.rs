@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::hash::Hasher;
 
-use crate::{Datum, Repr, TypeKind, interrupt, jsonb};
+use crate::{Category, Datum, Repr, SqlError, SqlState, TextContext, TypeKind, interrupt, jsonb};
 
 /// Removes trailing spaces, which are insignificant in bpchar.
 pub fn trim_blanks(text: &str) -> &str {
@@ -120,6 +120,71 @@ pub fn is_equal(a: &Datum, b: &Datum, kind: TypeKind) -> bool {
     compare(a, b, kind).is_eq()
 }
 
+/// Like [`compare`], for a comparison that the query asks for. Inside [`interrupt::catch`], it
+/// fails with 42883 on reaching a field of a record whose type has no order.
+#[inline]
+pub fn compare_in_query(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
+    check_fields(a, b, true);
+    compare(a, b, kind)
+}
+
+/// Like [`compare_in_query`], for equality.
+#[inline]
+pub fn is_equal_in_query(a: &Datum, b: &Datum, kind: TypeKind) -> bool {
+    check_fields(a, b, false);
+    is_equal(a, b, kind)
+}
+
+/// Returns whether a type has the operators for equality, and with `needs_order` also for order.
+/// Its fields or elements may still lack them.
+pub fn is_comparable(kind: TypeKind, needs_order: bool) -> bool {
+    match kind {
+        TypeKind::Xid | TypeKind::Cid | TypeKind::Aclitem => !needs_order,
+        _ => kind.is_ordered() || matches!(kind.category(), Category::Pseudo | Category::Unknown),
+    }
+}
+
+/// Returns the message for a type that fails [`is_comparable`].
+pub fn incomparable_message(kind: TypeKind, needs_order: bool, context: &TextContext) -> String {
+    let missing = if needs_order { "a comparison function" } else { "an equality operator" };
+    format!("could not identify {missing} for type {}", context.type_name(kind))
+}
+
+#[inline]
+fn check_fields(a: &Datum, b: &Datum, needs_order: bool) {
+    if matches!(a, Datum::Record(_) | Datum::Array(_))
+        && let Some(kind) = find_incomparable(a, b, needs_order)
+    {
+        let message = incomparable_message(kind, needs_order, &TextContext::default());
+        interrupt::raise(|| SqlError::new(SqlState::UNDEFINED_FUNCTION, message));
+    }
+}
+
+/// Returns the type of the first field that cannot be compared, if all earlier ones are equal.
+fn find_incomparable(a: &Datum, b: &Datum, needs_order: bool) -> Option<TypeKind> {
+    match (a, b) {
+        (Datum::Record(x), Datum::Record(y)) => {
+            let pairs = || x.fields.iter().zip(&y.fields).take_while(|(p, q)| p.0 == q.0);
+            let (position, found) = pairs().enumerate().find_map(|(position, ((kind, p), (_, q)))| {
+                let own = (!is_comparable(kind.element().unwrap_or(*kind), needs_order)).then_some(*kind);
+                Some((position, own.or_else(|| find_incomparable(p, q, needs_order))?))
+            })?;
+            pairs().take(position).all(|((kind, p), (_, q))| is_equal(p, q, *kind)).then_some(found)
+        }
+        (Datum::Array(x), Datum::Array(y))
+            if x.element.repr() == Repr::Record && (needs_order || x.items.len() == y.items.len()) =>
+        {
+            let pairs = || x.items.iter().zip(&y.items);
+            let (position, found) = pairs().enumerate().find_map(|(position, (p, q))| {
+                interrupt::checkpoint();
+                Some((position, find_incomparable(p, q, needs_order)?))
+            })?;
+            pairs().take(position).all(|(p, q)| is_equal(p, q, x.element)).then_some(found)
+        }
+        _ => None,
+    }
+}
+
 /// Feeds a value to a hasher. Values that compare equal produce the same hash.
 pub fn hash_into<H: Hasher>(value: &Datum, kind: TypeKind, state: &mut H) {
     match value {
@@ -181,7 +246,9 @@ pub fn hash_into<H: Hasher>(value: &Datum, kind: TypeKind, state: &mut H) {
         }
         Datum::Record(r) => {
             state.write_usize(r.fields.len());
-            for (kind, value) in &r.fields {
+            // Records must collide if their comparison would fail, so that a lookup fails too.
+            let has_equality = |kind: TypeKind| is_comparable(kind.element().unwrap_or(kind), false);
+            for (kind, value) in r.fields.iter().take_while(|(kind, _)| has_equality(*kind)) {
                 hash_into(value, *kind, state);
             }
         }

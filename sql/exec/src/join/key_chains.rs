@@ -100,7 +100,7 @@ impl KeyChains {
             return NO_ROW;
         }
         let equal =
-            |row: &u32| self.keys().iter().zip(keys).all(|(own, key)| own.rows_equal(*row as usize, key, i));
+            |row: &u32| self.keys().iter().zip(keys).all(|(own, key)| own.rows_match(*row as usize, key, i));
         self.heads[partition_of(hash, self.heads.len())].find(hash, equal).copied().unwrap_or(NO_ROW)
     }
 

@@ -11,7 +11,9 @@ use cairn_sql_expr::func::{Builtin, Comparison};
 use cairn_sql_expr::{Program, fold_truth, truth, truth_datum};
 use cairn_sql_planner::plan::physical::Node;
 use cairn_sql_types::batch::{Batch, Column};
-use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, Type, TypeKind, hash, interrupt, is_equal};
+use cairn_sql_types::{
+    Array, Datum, Result, SqlError, SqlState, Type, TypeKind, hash, interrupt, is_equal, is_equal_in_query,
+};
 use hashbrown::HashTable;
 use parking_lot::Mutex;
 
@@ -82,7 +84,7 @@ impl ValueHashIndex {
         if left.is_null() {
             return Datum::Null;
         }
-        match table.find(hash(left, *kind), |p| is_equal(&values[*p], left, *kind)) {
+        match table.find(hash(left, *kind), |p| is_equal_in_query(&values[*p], left, *kind)) {
             Some(_) => Datum::Bool(!all),
             None if *has_null => Datum::Null,
             None => Datum::Bool(all),

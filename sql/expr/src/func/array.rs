@@ -10,7 +10,9 @@ use cairn_sql_types::builtin::{
 };
 use cairn_sql_types::interrupt::{self, Interruptible};
 use cairn_sql_types::text::{MAX_TEXT_BYTES, check_length};
-use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, Type, TypeKind, hash, is_equal, text_of};
+use cairn_sql_types::{
+    Array, Datum, Result, SqlError, SqlState, Type, TypeKind, hash, is_equal_in_query, text_of,
+};
 use hashbrown::HashTable;
 
 use super::args::*;
@@ -235,7 +237,7 @@ fn array_positions(args: &[Datum]) -> Result<impl Iterator<Item = i32>> {
     }
     let lower = shape.first().map_or(1, |dimension| dimension.lower);
     let numbered = (lower..=i32::MAX).zip(&list.items);
-    Ok(numbered.filter(|(_, item)| is_equal(item, &args[1], list.element)).map(|(at, _)| at))
+    Ok(numbered.filter(|(_, item)| is_equal_in_query(item, &args[1], list.element)).map(|(at, _)| at))
 }
 
 fn array_position(args: &[Datum]) -> Result<Datum> {
@@ -261,7 +263,7 @@ fn array_remove(args: &[Datum]) -> Result<Datum> {
         let message = "removing elements from multidimensional arrays is not supported";
         return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
     }
-    let remaining = list.items.iter().filter(|item| !is_equal(item, &args[1], list.element));
+    let remaining = list.items.iter().filter(|item| !is_equal_in_query(item, &args[1], list.element));
     let items: Vec<Datum> = remaining.cloned().collect();
     let lower = shape.first().map_or(1, |dimension| dimension.lower);
     let dimension = Dimension { length: items.len() as i32, lower };
@@ -273,7 +275,8 @@ fn array_replace(args: &[Datum]) -> Result<Datum> {
         return Ok(Datum::Null);
     }
     let list = array(&args[0]);
-    let new = |item: &Datum| if is_equal(item, &args[1], list.element) { &args[2] } else { item }.clone();
+    let new =
+        |item: &Datum| if is_equal_in_query(item, &args[1], list.element) { &args[2] } else { item }.clone();
     Ok(list.with_items(list.element, list.items.iter().map(new).collect()).within_budget())
 }
 
@@ -327,7 +330,7 @@ impl<'a> ElementSet<'a> {
             for (offset, item) in list.items.iter().enumerate().filter(|(_, item)| !item.is_null()) {
                 interrupt::checkpoint();
                 // Inserting duplicates would make the probe sequences quadratic.
-                let is_same = |other: &usize| is_equal(&list.items[*other], item, kind);
+                let is_same = |other: &usize| is_equal_in_query(&list.items[*other], item, kind);
                 index
                     .entry(hash(item, kind), is_same, |offset| hash(&list.items[*offset], kind))
                     .or_insert(offset);
@@ -342,9 +345,9 @@ impl<'a> ElementSet<'a> {
         let Array { items, element, .. } = self.list;
         match &self.index {
             _ if item.is_null() => false,
-            None => items.iter().any(|other| !other.is_null() && is_equal(other, item, *element)),
+            None => items.iter().any(|other| !other.is_null() && is_equal_in_query(other, item, *element)),
             Some(offsets) => offsets
-                .find(hash(item, *element), |offset| is_equal(&items[*offset], item, *element))
+                .find(hash(item, *element), |offset| is_equal_in_query(&items[*offset], item, *element))
                 .is_some(),
         }
     }

@@ -4,9 +4,11 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use cairn_sql_types::builtin::*;
+use cairn_sql_types::order::{incomparable_message, is_comparable};
 use cairn_sql_types::record::{different_field_counts, dissimilar_fields};
 use cairn_sql_types::{
-    Category, Datum, Repr, Result, SqlError, SqlState, TextContext, TypeKind, compare, write_binary,
+    Datum, Repr, Result, SqlError, SqlState, TextContext, TypeKind, compare, compare_in_query,
+    is_equal_in_query, write_binary,
 };
 
 use super::args::{int4, oid};
@@ -18,7 +20,7 @@ macro_rules! one {
             $name,
             &[$left, $right],
             TypeKind::Bool,
-            Body::Plain(|a| Ok(Datum::Bool(Comparison::$comparison.holds(compare(&a[0], &a[1], $left))))),
+            Body::Plain(|a| Ok(Datum::Bool(Comparison::$comparison.test(&a[0], &a[1], $left)))),
         )
         .operator($symbol)
         .kernel(Kernel::Compare(Comparison::$comparison))
@@ -157,7 +159,7 @@ static OTHERS: &[Builtin] = &[
         "distinct",
         &[AnyElement, AnyElement],
         Bool,
-        Body::Typed(|_, types, a| Ok(Datum::Bool(compare(&a[0], &a[1], types[0].kind).is_ne()))),
+        Body::Typed(|_, types, a| Ok(Datum::Bool(!is_equal_in_query(&a[0], &a[1], types[0].kind)))),
     )
     .non_strict()
     .operator("IS DISTINCT FROM"),
@@ -165,7 +167,7 @@ static OTHERS: &[Builtin] = &[
         "not_distinct",
         &[AnyElement, AnyElement],
         Bool,
-        Body::Typed(|_, types, a| Ok(Datum::Bool(compare(&a[0], &a[1], types[0].kind).is_eq()))),
+        Body::Typed(|_, types, a| Ok(Datum::Bool(is_equal_in_query(&a[0], &a[1], types[0].kind)))),
     )
     .non_strict()
     .operator("IS NOT DISTINCT FROM"),
@@ -258,11 +260,7 @@ impl Comparison {
         // The same composite type can be nested exponentially often.
         let (mut next, mut pending, mut seen) = (Some(kind), Vec::new(), BTreeSet::new());
         while let Some(part) = next {
-            let is_supported = match part {
-                TypeKind::Xid | TypeKind::Cid | TypeKind::Aclitem => !self.needs_order(),
-                _ => part.is_ordered() || matches!(part.category(), Category::Pseudo | Category::Unknown),
-            };
-            if !is_supported {
+            if !is_comparable(part, self.needs_order()) {
                 return false;
             }
             if part.repr() == Repr::Record && seen.insert(part) {
@@ -274,20 +272,22 @@ impl Comparison {
     }
 
     /// Fails with `state` unless [`Comparison::supports`] holds.
-    pub(super) fn require_support(
-        self,
-        kind: TypeKind,
-        state: SqlState,
-        context: &TextContext,
-    ) -> Result<()> {
+    pub fn require_support(self, kind: TypeKind, state: SqlState, context: &TextContext) -> Result<()> {
         if self.supports(kind, context) {
             return Ok(());
         }
-        let missing = if self.needs_order() { "a comparison function" } else { "an equality operator" };
-        Err(SqlError::new(
-            state,
-            format!("could not identify {missing} for type {}", context.type_name(kind)),
-        ))
+        Err(SqlError::new(state, incomparable_message(kind, self.needs_order(), context)))
+    }
+
+    /// Applies the comparison to values that are not NULL; see [`compare_in_query`].
+    #[inline]
+    pub(crate) fn test(self, a: &Datum, b: &Datum, kind: TypeKind) -> bool {
+        match a {
+            Datum::Record(_) | Datum::Array(_) if !self.needs_order() => {
+                is_equal_in_query(a, b, kind) == (self == Comparison::Eq)
+            }
+            _ => self.holds(compare_in_query(a, b, kind)),
+        }
     }
 
     fn needs_order(self) -> bool {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_sql_types::builtin::{Any, AnyElement, Bool, Int4, Record, Text, TextArray};
 use cairn_sql_types::record::FieldNames;
-use cairn_sql_types::{Datum, is_equal};
+use cairn_sql_types::{Datum, is_equal_in_query};
 
 use super::args::{array, int4};
 use super::{Body, Builtin};
@@ -55,7 +55,7 @@ pub static ROWS_EQUAL: Builtin = Builtin::new(
         for ((kind, left), (_, right)) in left.fields.iter().zip(&right.fields) {
             if left.is_null() || right.is_null() {
                 result = Datum::Null;
-            } else if !is_equal(left, right, *kind) {
+            } else if !is_equal_in_query(left, right, *kind) {
                 return Ok(Datum::Bool(false));
             }
         }

@@ -234,6 +234,11 @@ impl Planner<'_> {
 
     /// Builds GREATEST or LEAST of values of the type `ty`.
     pub(crate) fn build_min_max(&self, greatest: bool, mut args: Vec<Scalar>, ty: Type) -> Result<Scalar> {
+        cairn_sql_expr::func::Comparison::Lt.require_support(
+            ty.kind,
+            SqlState::UNDEFINED_FUNCTION,
+            &self.settings.text,
+        )?;
         self.collate_compared(ty.collation, Order, args.iter_mut().collect())?;
         let kind = args.first().map(|arg| arg.ty().kind).filter(|kind| kind.is_collated()).unwrap_or(ty.kind);
         Ok(self.uncollate(Scalar::MinMax { greatest, args, ty: ty.with_kind(kind) }, ty, Order))

@@ -192,6 +192,14 @@ impl Binder<'_> {
                 let ty = self.common_type(&[(left.ty, position), (right.ty, item(n))], word)?;
                 if operator != SetOperator::Union || !all {
                     self.check_key_collation(ty, item(n))?;
+                    if !Comparison::Eq.supports(ty.kind, &self.settings.text) {
+                        let message = format!(
+                            "could not identify an equality operator for type {}",
+                            self.format_type(ty)
+                        );
+                        return Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, message)
+                            .at_position(first.item_position(n)));
+                    }
                 }
                 left.ty = ty.referenced();
             }
@@ -449,7 +457,7 @@ impl Binder<'_> {
     }
 
     fn can_compare(&self, comparison: Comparison, kind: TypeKind) -> bool {
-        match kind.repr() {
+        match kind.element().unwrap_or(kind).repr() {
             Repr::Record => comparison.supports(kind, &self.settings.text),
             _ => equality_operator(kind).is_some(),
         }
