@@ -62,6 +62,7 @@ use crate::scan::prefetch::IndexLookup;
 use crate::scan::role_view::RoleViewPlan;
 use crate::scan::spatial::SpatialSearch;
 use crate::scan::system::SystemScanPlan;
+use crate::vector_index::cursor::{RemainingRowsPlan, SearchCursorPlan, searched_rows};
 use crate::vector_index::scan::VectorScanPlan;
 use crate::window::{self, WindowPlan};
 use crate::{Plan, PlanRef};
@@ -436,6 +437,13 @@ impl Compiler<'_> {
         let (was_read_at_once, readers) = (self.is_read_at_once, self.session_readers);
         self.is_read_at_once |= matches!(node.op, Op::Sort { .. } | Op::Aggregate { is_sorted: false, .. });
         let mut plan = self.compile_operator(node, &kinds)?;
+        if self.session_readers > readers
+            && !was_read_at_once
+            && let Op::Sort { input, .. } = &node.op
+            && let Some(search) = searched_rows(input)
+        {
+            plan = Arc::new(Arc::new(SearchCursorPlan::new(plan, search, &self.session_slots)?));
+        }
         // A fragment evaluates its rows in advance.
         let may_read_ahead = self.is_read_at_once || self.session_readers == readers;
         self.is_read_at_once = was_read_at_once;
@@ -462,6 +470,8 @@ impl Compiler<'_> {
                     .collect(),
             }),
             Op::TableScan { table, access, columns, filter, limit } if access.nearest_to().is_some() => {
+                // This only counts the filter: the sort above follows the session for it.
+                self.follows_session(filter);
                 let is_pure = Effects::of(filter).is_empty();
                 let scan =
                     VectorScanPlan::new(table, access, columns, filter.as_ref().filter(|_| is_pure), *limit)?;
@@ -732,7 +742,11 @@ impl Compiler<'_> {
                 // Rows beyond the limit must not cause side effects.
                 self.ancestor_effects.is_unknown = true;
                 let ties = Program::compile_all(ties)?.into();
-                Arc::new(LimitPlan { input: self.compile_node(input)?, limit, offset, ties })
+                let mut input = self.compile_node(input)?;
+                if self.is_cursor && searched_rows(node).is_some() {
+                    input.plan = Arc::new(RemainingRowsPlan(input.plan));
+                }
+                Arc::new(LimitPlan { input, limit, offset, ties })
             }
             Op::Distinct { input, on } => Arc::new(DistinctPlan {
                 input: self.compile_node(input)?,

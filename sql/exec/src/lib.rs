@@ -142,6 +142,8 @@ pub struct ExecState {
     stats: Option<Arc<Mutex<Vec<NodeStats>>>>,
     ctes: Option<Arc<operator::cte::CteScope>>,
     writes: Option<dml::writer::SharedWriteState>,
+    /// Set while a cursor resumes a nearest-neighbor search.
+    search_position: Option<Arc<vector_index::cursor::SearchPosition>>,
 }
 
 impl ExecState {

@@ -8,6 +8,7 @@
 
 mod build;
 mod candidates;
+pub(crate) mod cursor;
 mod kmeans;
 pub mod maintenance;
 mod partition;
