@@ -113,6 +113,8 @@ pub struct PlanSettings {
     pub is_examining_body: bool,
     /// True while the query of a cursor is optimized.
     pub is_cursor: bool,
+    /// The slots of all [`CurrentOf`] clauses, while their statement is optimized.
+    pub cursor_slots: Vec<usize>,
 }
 
 /// How row-level security policies affect a statement.
@@ -163,6 +165,7 @@ impl Default for PlanSettings {
             detached: Vec::new(),
             is_examining_body: false,
             is_cursor: false,
+            cursor_slots: Vec::new(),
         }
     }
 }
@@ -481,6 +484,9 @@ fn finish_plan(
     if is_cursor {
         root_settings.to_mut().is_cursor = true;
     }
+    for current in &current_of {
+        root_settings.to_mut().cursor_slots.extend(current.slot..current.slot + current.columns.len());
+    }
     let root = optimize(plan, &root_settings, slots);
     let mut slots = slots.max(crate::optimize::slot_count(&root));
     constraints.policies = Vec::with_capacity(policies.len());
@@ -492,7 +498,10 @@ fn finish_plan(
             subplan
         }));
     }
-    let fast_path = classify_point_plan(&root).filter(|_| as_of.is_none() && initial_slots.is_empty());
+    // Only a recheck follows the unlocked row of a cursor to its new key.
+    let needs_recheck = current_of.iter().any(|current| current.table.row_security);
+    let fast_path =
+        classify_point_plan(&root).filter(|_| as_of.is_none() && !needs_recheck && initial_slots.is_empty());
     let hidden: usize = row_locators.iter().map(|locator| locator.columns).sum();
     let mut columns = root.schema[..root.schema.len() - hidden].to_vec();
     for OutputColumn { source: (table, attnum), .. } in &mut columns {

@@ -116,13 +116,16 @@ async fn locate(txn: &mut Txn, current: &CurrentOf, row: &CursorRow) -> Result<O
     let is_in_table = move |key: &[u8]| index_of(key) == index;
     let mut key = Bytes::copy_from_slice(&fetched);
     if !row.query.locks_rows && !table.is_temporary() {
-        // A role must not lock a row that its policies let it only read.
+        // A role must not lock a row that its policies let it only read. The statement's recheck
+        // then follows the changes after its snapshot.
         let followed =
             txn.follow_committed_changes(key, &row.view, !table.row_security, &is_in_table).await?;
         let Some(followed) = followed else { return Ok(None) };
         key = followed;
         // The statement must see the commits that it has waited for.
-        txn.begin_substatement();
+        if !table.row_security {
+            txn.begin_substatement();
+        }
     }
     for new_key in txn.writes.follow_own_changes(key.clone(), &row.view) {
         if !is_in_table(&new_key) {

@@ -9,7 +9,7 @@
 //! transaction commits.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::system::CursorEntry;
@@ -36,8 +36,9 @@ pub struct Cursors {
     open: BTreeMap<String, Box<Cursor>>,
     /// The entries of `open`, shared with `pg_cursors`.
     entries: Arc<Mutex<Vec<CursorEntry>>>,
-    /// The current row of each cursor FOR loop, by cursor name.
-    loops: BTreeMap<String, CursorRow>,
+    /// The current row of each cursor FOR loop, by cursor name, or `None` once its transaction has
+    /// ended. An entry counts only while the loop holds the name.
+    loops: BTreeMap<String, (Weak<str>, Option<CursorRow>)>,
 }
 
 struct Cursor {
@@ -135,7 +136,10 @@ impl Cursors {
 
     /// Closes all cursors except held ones, at transaction end.
     pub fn end_transaction(&mut self) {
-        self.loops.clear();
+        self.loops.retain(|_, (name, row)| {
+            *row = None;
+            name.strong_count() > 0
+        });
         self.retain(|cursor| cursor.is_held);
     }
 
@@ -161,14 +165,15 @@ impl Cursors {
 
     /// Returns the current row of a cursor.
     pub fn current_row(&self, name: &str) -> Result<CursorRow> {
-        if let Some(row) = self.loops.get(name) {
-            return Ok(row.clone());
+        let held = || {
+            let message = format!("cursor \"{name}\" is held from a previous transaction");
+            SqlError::new(SqlState::INVALID_CURSOR_STATE, message)
+        };
+        if let Some((_, row)) = self.loops.get(name).filter(|(name, _)| name.strong_count() > 0) {
+            return row.clone().ok_or_else(held);
         }
         let cursor = self.open.get(name).ok_or_else(|| no_cursor(name))?;
-        let Some(running) = &cursor.running else {
-            let message = format!("cursor \"{name}\" is held from a previous transaction");
-            return Err(SqlError::new(SqlState::INVALID_CURSOR_STATE, message));
-        };
+        let running = cursor.running.as_ref().ok_or_else(held)?;
         let found = if cursor.position == 0 { None } else { cursor.rows.find(cursor.position)? };
         let keys = found.map_or_else(Vec::new, |(batch, index)| {
             batch.columns[cursor.plan.columns.len()..].iter().map(|column| column.get(index)).collect()
@@ -176,12 +181,9 @@ impl Cursors {
         Ok(CursorRow::new(running, keys).expect("a cursor has a read view"))
     }
 
-    /// Sets the current row of a cursor FOR loop. `None` means that the loop has ended.
-    pub fn set_loop_row(&mut self, name: &str, row: Option<CursorRow>) {
-        match row {
-            Some(row) => self.loops.insert(name.to_owned(), row),
-            None => self.loops.remove(name),
-        };
+    /// Sets the current row of the cursor FOR loop that holds `name`.
+    pub fn set_loop_row(&mut self, name: &Arc<str>, row: Option<CursorRow>) {
+        self.loops.insert(name.to_string(), (Arc::downgrade(name), row));
     }
 
     /// Closes all cursors.

@@ -199,6 +199,7 @@ impl Session {
             detached: self.derived().detached.clone(),
             is_examining_body: false,
             is_cursor: false,
+            cursor_slots: Vec::new(),
         }
     }
 

@@ -25,7 +25,7 @@ pub struct NestedRows {
     pub running: Option<Box<RunningQuery>>,
     pub ready: VecDeque<Vec<Datum>>,
     /// The cursor name, for a cursor FOR loop.
-    pub cursor: Option<String>,
+    pub cursor: Option<Arc<str>>,
     /// The rows materialized when a procedure ended its transaction, and the index of the next
     /// batch.
     pub held: Option<(RowBuffer, usize)>,

@@ -197,7 +197,7 @@ impl Session {
                 if let QuerySource::Bound(slot, _) = source {
                     let name = bound_name(frame, *slot);
                     frame.put(*slot, Datum::text(name.as_str()));
-                    rows.cursor = Some(name);
+                    rows.cursor = Some(name.into());
                 }
                 frame.rows[*number] = Some(Box::new(rows));
                 frame.loops[*number] = LoopState::default();

@@ -123,7 +123,7 @@ impl Txn {
 
     /// Returns the key that other transactions have given to the row that had `key` in `view`, or
     /// `None` like [`Txn::follow_row`]. Unlike that, it ignores the transaction's own writes. If
-    /// `locks` is set, it waits for writers and locks the keys on the way.
+    /// `locks` is set, it waits for writers and locks the keys; if not, it stops at the snapshot.
     #[boxed]
     pub async fn follow_committed_changes(
         &mut self,
@@ -145,7 +145,7 @@ impl Txn {
             if self.is_observed_at(&key, read_ts) {
                 return Ok(Some(key));
             }
-            let upto = self.read_ts().await?.max(self.db.now().await?);
+            let upto = self.read_ts().await?.max(if locks { self.db.now().await? } else { read_ts });
             let entries = self.read_forwardings(&key, read_ts.max(position.0.prev()), upto).await?;
             match entries.into_iter().filter(|(at, new_key)| *at > position && *new_key != key).min() {
                 Some((_, new_key)) if new_key.is_empty() => break,

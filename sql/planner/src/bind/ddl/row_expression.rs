@@ -211,6 +211,7 @@ impl Binder<'_> {
             assumptions: None,
             variables: None,
             detached: Vec::new(),
+            cursor_slots: Vec::new(),
             ..*self.settings
         }
     }

@@ -248,8 +248,13 @@ impl RecheckBuilder<'_> {
     }
 
     fn tests(&mut self, conditions: &[Scalar]) -> Vec<RecheckStep> {
+        // A cursor stays on its row when the key changes.
+        let cursor_slots = &self.planner.cx.settings.cursor_slots;
+        let is_current_of = |test: &Scalar| {
+            test.any(&mut |part| matches!(part, Scalar::Outer { slot, .. } if cursor_slots.contains(slot)))
+        };
         let step = |test| self.may_change(test).then(|| RecheckStep::Test { expr: self.add_expr(test, &[]) });
-        conditions.iter().filter_map(step).collect()
+        conditions.iter().filter(|test| !is_current_of(test)).filter_map(step).collect()
     }
 
     fn compute(
