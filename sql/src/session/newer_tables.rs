@@ -8,14 +8,17 @@
 //! A REPEATABLE READ transaction also maintains such an index. It can change only rows that are
 //! unchanged since its snapshot, so the index has exactly the entries that it expects for them.
 //! Uniqueness is checked against the latest entries, as in PostgreSQL.
+//!
+//! No retry can replace an imported snapshot. It is therefore used with any descriptor that can
+//! still describe the old rows, and a table that was created later appears empty.
 
 use std::collections::BTreeMap;
 
 use cairn_kv::{Timestamp, boxed, safeguard};
-use cairn_sql_catalog::rowenc::bucket::index_of;
-use cairn_sql_catalog::{Catalog, Descriptor, TableDesc, codec};
+use cairn_sql_catalog::rowenc::bucket::{has_any_key, index_of};
+use cairn_sql_catalog::{Catalog, ColumnDesc, Descriptor, TableDesc, codec};
 use cairn_sql_types::Oid;
-use cairn_txn::{Isolation, LockStrength, TxnError};
+use cairn_txn::{Isolation, LockStrength, Txn, TxnError};
 
 use super::SqlNode;
 use super::transaction::Transaction;
@@ -61,23 +64,28 @@ impl Transaction {
         };
         let Some(snapshot) = self.txn.snapshot.current() else { return Err(conflict.into()) };
         let key = (table.id, table.version, snapshot);
-        let added = match self.newer_tables.get(&key) {
+        // At the other levels, a writer is retried with a new snapshot.
+        let may_write = self.options.isolation == Isolation::RepeatableRead;
+        let (is_imported, may_differ) =
+            (self.txn.snapshot.is_imported(), may_write || strength == LockStrength::AccessShare);
+        let added = match self.newer_tables.get(&key).filter(|_| may_differ || !is_imported) {
             Some(added) => Some(added.clone()),
             None => {
                 let past = node.catalog_at(snapshot).await.ok();
                 // Only with an imported snapshot can the transaction have altered the table itself.
-                let present = match self.txn.snapshot.is_imported() {
+                let present = match is_imported {
                     true => node.catalog(),
                     false => self.changes.apply(&node.catalog()),
                 };
-                past.and_then(|past| added_indexes(table.id, &past, &present))
+                match past {
+                    Some(past) if is_imported && may_differ => {
+                        indexes_without_old_rows(&mut self.txn, table.id, &past, &present).await?
+                    }
+                    past => past.and_then(|past| added_indexes(table.id, &past, &present)),
+                }
             }
         };
-        // At the other levels, a writer is retried with a new snapshot.
-        let may_write = self.options.isolation == Isolation::RepeatableRead;
-        let added = added
-            .filter(|added| added.is_empty() || may_write || strength == LockStrength::AccessShare)
-            .ok_or(conflict)?;
+        let added = added.filter(|added| added.is_empty() || may_differ).ok_or(conflict)?;
         let is_usable = added.iter().all(|index| table.indexes_after_snapshot.contains(index));
         for index in &added {
             if !self.changes.indexes_after_snapshot.contains(index) {
@@ -121,4 +129,42 @@ fn added_indexes(table: Oid, past: &Catalog, present: &Catalog) -> Option<Vec<Oi
         }
     }
     Some(added)
+}
+
+/// Like [`added_indexes`], but returns `None` only if the rows at the snapshot of `txn` are in
+/// other storage, or may violate a NOT NULL constraint, on which plans rely.
+#[boxed]
+async fn indexes_without_old_rows(
+    txn: &mut Txn,
+    table: Oid,
+    past: &Catalog,
+    present: &Catalog,
+) -> Result<Option<Vec<Oid>>> {
+    let mut added = Vec::new();
+    for id in present.descendants(table).into_iter().chain([table]) {
+        let Some(new) = present.table(id).filter(|new| new.has_rows() && !new.is_partitioned()) else {
+            continue;
+        };
+        let old = past.table(id);
+        let is_old = |id: Oid| {
+            old.is_some_and(|old| old.indexes.iter().any(|index| index.id == id && !index.is_incomplete))
+        };
+        let is_readable = match old {
+            Some(old) => {
+                let had_values = |column: &ColumnDesc| match old.position_of(column.attnum) {
+                    Some(position) => old.columns[position].not_null,
+                    None => column.missing.is_some(),
+                };
+                is_old(new.indexes[0].id)
+                    && new.columns.iter().filter(|column| column.not_null).all(had_values)
+            }
+            // The rows of a bulk load are older than the commit that creates their table.
+            None => !has_any_key(txn, new.row_storage().row_spans().collect()).await?,
+        };
+        if !is_readable {
+            return Ok(None);
+        }
+        added.extend(new.indexes[1..].iter().map(|index| index.id).filter(|id| !is_old(*id)));
+    }
+    Ok(Some(added))
 }

@@ -652,6 +652,35 @@ fn schema_changes_keep_an_imported_snapshot() {
     });
 }
 
+#[test]
+fn imported_snapshot_reads_newer_tables() {
+    let cluster = Cluster::new(8, config());
+    cluster.run(async {
+        let [catalog_node, _, third_node] = start_with_table_shard(&cluster).await;
+        let mut exporter = connect(&cluster, catalog_node).await;
+        let mut importer = connect(&cluster, third_node).await;
+        for level in ["REPEATABLE READ", "SERIALIZABLE"] {
+            let begin = format!("BEGIN ISOLATION LEVEL {level}");
+            exporter.sql("CREATE TABLE u (a int UNIQUE, v int); INSERT INTO u VALUES (0, 1)").await;
+            let name = exporter.sql(&format!("{begin}; SELECT pg_export_snapshot()")).await.remove(0);
+            let import = format!("{begin}; SET TRANSACTION SNAPSHOT '{name}'");
+            let script = format!(
+                "UPDATE u SET v = 2; ALTER TABLE u DROP a, ADD x int DEFAULT 7, ADD UNIQUE (v)
+                 CREATE TABLE w (v int UNIQUE); INSERT INTO w VALUES (1)
+                 {import}; SELECT * FROM u WHERE v = 1 => 1|7
+                 SELECT count(*) FROM w WHERE v = 1 => 0
+                 COMMIT
+                 ALTER TABLE u ALTER v TYPE text
+                 {import}; SELECT * FROM u => 40001
+                 ROLLBACK
+                 DROP TABLE u, w"
+            );
+            importer.script(&script).await;
+            exporter.sql("COMMIT").await;
+        }
+    });
+}
+
 /// `pg_dump --serializable-deferrable` uses this mode.
 #[test]
 fn deferrable_transaction_does_not_fail_at_second_shard() {
