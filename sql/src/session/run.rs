@@ -654,9 +654,9 @@ impl Session {
             }
             None => {}
         }
-        // Temporary rows need no snapshot, but later statements must see the data as of this one.
+        // Later statements must see the data as of this one, even if it reads no permanent rows.
         let needs_snapshot = txn.options.isolation == Isolation::RepeatableRead
-            && executable.tables.iter().any(|table| table.is_temporary());
+            && (executable.tables.is_empty() || executable.tables.iter().any(|table| table.is_temporary()));
         if txn.explicit && (needs_snapshot || txn.txn.options.has_strict_snapshot()) {
             // As in PostgreSQL, take the snapshot before waiting for any row, even if no row is
             // read. It must not move when a later statement reaches another shard.

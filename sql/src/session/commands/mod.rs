@@ -122,6 +122,13 @@ pub(super) async fn run_utility(
                 if text.is_empty() { None } else { session.audit_statement(&work.statement, &text) };
             let tag = dispatch(session, utility, &compiled, work, sink).await;
             session.audit_result(audited, tag.as_ref().err());
+            // Taking the snapshot last spares a schema change the conflicts with what it waited for.
+            if tag.is_ok()
+                && needs_refresh
+                && !matches!(utility, Utility::Set(_) | Utility::Reset(_) | Utility::Checkpoint)
+            {
+                take_repeatable_snapshot(session).await?;
+            }
             tag?
         }
     };
@@ -189,7 +196,10 @@ async fn dispatch(
         Utility::Listen(channel) => notify::listen(session.notify_queue(), channel),
         Utility::Unlisten(channel) => notify::unlisten(session.notify_queue(), channel.as_ref()),
         Utility::Notify(message) => notify::notify(session.notify_queue(), message),
-        Utility::Do(_) | Utility::Call { .. } => call::call(session, utility, &work, sink).await,
+        Utility::Do(_) | Utility::Call { .. } => {
+            take_repeatable_snapshot(session).await?;
+            call::call(session, utility, &work, sink).await
+        }
         Utility::Discard(target) => discard::discard(session, *target).await,
         Utility::Job(statement) => job::execute(session, statement, &work, sink).await,
         Utility::HistoricalSource => historical_source::execute(session, work, sink).await,
@@ -201,6 +211,18 @@ async fn dispatch(
         // All remaining statements change the catalog.
         _ => ddl::execute_ddl(session, utility, compiled, &work, sink).await,
     }
+}
+
+/// Takes the snapshot of a REPEATABLE READ block, even if the statement reads nothing. Later ones
+/// must not see what commits after it.
+async fn take_repeatable_snapshot(session: &mut Session) -> Result<()> {
+    if let Some(txn) = session.txn.as_deref_mut()
+        && txn.explicit
+        && txn.options.isolation == cairn_txn::Isolation::RepeatableRead
+    {
+        Box::pin(txn.txn.read_ts()).await?;
+    }
+    Ok(())
 }
 
 /// Plans a utility statement again, because one of its tables changed before it was locked.
