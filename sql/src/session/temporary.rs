@@ -45,7 +45,7 @@ impl Session {
     /// Sets up the store and the guard. Call it before creating a temporary object.
     pub(super) fn begin_temporary(&mut self) {
         self.temp_guard.get_or_insert_with(|| TempGuard::new(&self.node, self.id));
-        let memory = self.settings.number("temp_buffers") as usize * (8 << 10);
+        let memory = self.temp_buffer_bytes();
         let store = Some(self.temp_space.create_tables(self.node.env(), memory).clone());
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         (txn.options.temporary, txn.txn.options.temporary) = (store.clone(), store.clone());
@@ -56,6 +56,17 @@ impl Session {
                 changes.temporary = Arc::new(TempRelations { has_schema: true, relations });
             }
         }
+    }
+
+    /// Applies the current value of `temp_buffers` to an existing store.
+    pub(super) fn sync_temp_buffers(&self) {
+        if let Some(store) = self.temp_space.tables() {
+            store.set_max_resident_bytes(self.temp_buffer_bytes());
+        }
+    }
+
+    fn temp_buffer_bytes(&self) -> usize {
+        self.settings.number("temp_buffers") as usize * (8 << 10)
     }
 
     /// Fails with 57P01 if temporary and permanent rows may disagree about a transaction.

@@ -77,6 +77,11 @@ impl TempStore {
         }
     }
 
+    /// Changes the limit of [`TempStore::new`]. It takes effect at the next access.
+    pub fn set_max_resident_bytes(&self, bytes: usize) {
+        self.state.lock().max_resident_bytes = bytes;
+    }
+
     /// Declares an object or index as temporary. This must precede the first use of its keys.
     pub fn add(&self, id: u32) {
         self.state.lock().objects.entry(id).or_default();

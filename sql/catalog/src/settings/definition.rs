@@ -525,7 +525,7 @@ static IMPLEMENTED: &[SettingDefinition] = &[
         "temp_buffers",
         "8MB",
         SettingKind::Int(100, 1073741823, Unit::Pages),
-        "Memory for a session's temporary tables, as set when it creates the first one.",
+        "Memory for a session's temporary tables.",
     ),
     setting(
         "temp_file_limit",

@@ -81,6 +81,7 @@ impl Session {
             return;
         }
         self.routines.clear_statement_start();
+        self.sync_temp_buffers();
         let uses_advisory = {
             let mut effects = self.effects.lock();
             effects.begin_statement();
