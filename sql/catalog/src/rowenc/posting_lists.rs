@@ -2,8 +2,7 @@
 //!
 //! A *posting list* has the rows that contain one term. In memory, each term and each primary key
 //! is stored once, and an entry takes 4 bytes. Only the terms need sorting, and about 15 times as
-//! many entries fit in a run as in an [`EntryBatch`](super::entry_batch::EntryBatch). That matters
-//! because the runs of an inverted index overlap, so the engine must compact them.
+//! many entries fit in a run as in an [`EntryBatch`](super::entry_batch::EntryBatch).
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

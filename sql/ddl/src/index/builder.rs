@@ -5,8 +5,8 @@
 //!
 //! Entries are encoded and sorted in *parts* on background tasks. The parts that fit in memory form
 //! a *run*, which is merged and written in *chunks* of one command each. The entries of
-//! inverted indexes are kept as posting lists until they are written. Unless the rows are
-//! rewritten, runs go through a temporary file and are merged once more ([`SpilledRuns`]).
+//! inverted indexes are kept as posting lists until they are written. Runs that would overlap go
+//! through a temporary file and are merged once more ([`SpilledRuns`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +16,10 @@ use cairn_kv::boxed;
 use cairn_kv::effects::BulkLoad;
 use cairn_kv::tunable;
 use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::rowenc::bucket::index_of;
 use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch, EntryMerge, SortedEntries};
+use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
+use cairn_sql_catalog::rowenc::large_value::decode_inline;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::posting_lists::{PostingBatch, PostingMerge, SortedPostings};
 use cairn_sql_exec::dml::load::{BulkLoader, CHUNK_BYTES, LoadReceiver, MAX_IN_FLIGHT, spawn_load};
@@ -236,9 +239,12 @@ impl<'a> IndexBuilder<'a> {
                 self.take_part().await?;
             }
             if self.bytes >= self.memory {
-                // A duplicate key is reported with its row. During a rewrite, only its run has that.
-                let may_spill = !self.unique || self.rows.is_some();
-                if may_spill && !self.encoder.positions.is_empty() && self.spilled.is_none() {
+                while !self.sorting.is_empty() {
+                    self.take_part().await?;
+                }
+                // Only the first run of a unique index decides, because a merge is not checked
+                // against the runs that were loaded before.
+                if self.spilled.is_none() && (self.runs == 0 || !self.unique) && !self.has_sorted_input() {
                     self.spilled = Some(SpilledRuns::new(TempFile::create_for(self.node, self.account)?));
                 }
                 self.write_run(txn).await?;
@@ -265,6 +271,15 @@ impl<'a> IndexBuilder<'a> {
             txn.writes.advance_command();
         }
         self.wait_for_all().await
+    }
+
+    /// Returns whether the collected parts are rows in the order of their new keys, and nothing
+    /// else. The runs then probably do not overlap.
+    fn has_sorted_input(&self) -> bool {
+        self.encoder.positions == [0]
+            && self.encoder.inverted.is_empty()
+            && self.parts.iter().flat_map(|part| part.entries()).map(|entry| entry.tag).is_sorted()
+            && self.parts.windows(2).all(|pair| pair[0].keys().next_back() < pair[1].keys().next())
     }
 
     /// Starts encoding and sorting the buffered rows as one part. This runs on a blocking thread,
@@ -335,6 +350,10 @@ impl<'a> IndexBuilder<'a> {
         // These come second, so that a duplicate primary key has been reported.
         let postings = std::mem::take(&mut self.postings);
         let mut merge = PostingMerge::new(&postings);
+        if let Some(spilled) = &mut self.spilled {
+            let blocks = std::iter::from_fn(|| merge.pack(BLOCK_BYTES));
+            spilled.add(blocks.map(|block| self.session.check_cancel().map(|()| block)))?;
+        }
         while let Some(entries) = merge.pack(CHUNK_BYTES) {
             self.write_chunk(txn, entries, false, &run).await?;
         }
@@ -348,12 +367,40 @@ impl<'a> IndexBuilder<'a> {
         let mut last_key = Vec::new();
         while let Some(entries) = spilled.pack(CHUNK_BYTES)? {
             if self.unique && has_duplicate(&entries, &mut last_key) {
-                return Err(self.find_duplicate(txn, &last_key).await?);
+                return Err(match self.rows {
+                    Some(_) => self.find_duplicate(txn, &last_key).await?,
+                    None => self.find_spilled_duplicate(&spilled, &entries, &last_key)?,
+                });
             }
             self.session.check_cancel()?;
             self.write_chunk(txn, entries, false, &run).await?;
         }
         Ok(())
+    }
+
+    /// Returns the error for a duplicate `key` among the packed `entries` of a rewrite. The new rows
+    /// exist only in the temporary file.
+    fn find_spilled_duplicate(&self, spilled: &SpilledRuns, entries: &[u8], key: &[u8]) -> Result<SqlError> {
+        let layout = &self.encoder.layout;
+        let value = unpack(entries).find(|entry| entry.0 == key).expect("the key is among the entries").1;
+        let (position, row_key) =
+            match layout.indexes.iter().position(|index| Some(index.id) == index_of(key)) {
+                None | Some(0) => (0, Bytes::copy_from_slice(key)),
+                Some(position) => {
+                    let primary_key = layout.indexes[position].primary_key(&key[PREFIX_LEN..], value)?;
+                    // An entry without a value includes the primary key, so that is the duplicate.
+                    (if value.is_empty() { 0 } else { position }, layout.key_of_row(primary_key))
+                }
+            };
+        let mut row = None;
+        spilled.for_each_block(&mut |block| {
+            if let Some((key, value)) = unpack(block).find(|entry| entry.0 == &row_key[..]) {
+                let mut values = Vec::new();
+                row = decode_inline(&layout.row, key, value, &mut values).is_ok().then_some(values);
+            }
+            self.session.check_cancel()
+        })?;
+        Ok(self.duplicate_row_error(position, row))
     }
 
     /// Reads the table again to return the error for a key that two spilled runs have.
@@ -470,7 +517,11 @@ impl<'a> IndexBuilder<'a> {
     }
 
     fn duplicate_key_error(&self, entry: &BatchEntry, run: &SortedRun) -> SqlError {
-        let position = self.table.enforcing_index(entry.index());
+        self.duplicate_row_error(entry.index(), self.row(entry, run))
+    }
+
+    fn duplicate_row_error(&self, position: usize, row: Option<Vec<Datum>>) -> SqlError {
+        let position = self.table.enforcing_index(position);
         let index = &self.table.indexes[position];
         let excludes = index.deferred_key.is_some_and(|deferred_key| deferred_key.exclusion);
         let mut error = match excludes {
@@ -483,7 +534,7 @@ impl<'a> IndexBuilder<'a> {
                 format!("could not create unique index \"{}\"", index.name),
             ),
         };
-        if let Some(row) = self.row(entry, run) {
+        if let Some(row) = row {
             let key = describe_key(self.table, &self.encoder.layout, position, &row, &self.text);
             let problem =
                 if excludes { format!("conflicts with key {key}") } else { "is duplicated".to_owned() };

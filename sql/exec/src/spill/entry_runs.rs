@@ -54,7 +54,7 @@ impl SpilledRuns {
     }
 
     /// Reads all blocks again, including the entries that have been removed.
-    pub(crate) fn for_each_block(&self, visit: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
+    pub fn for_each_block(&self, visit: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
         self.blocks.iter().try_for_each(|(offset, len)| {
             let mut block = vec![0; *len];
             self.file.read(*offset, &mut block)?;
