@@ -12,7 +12,7 @@ use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, TypeK
 use smallvec::SmallVec;
 
 use super::bucket::{BUCKET_BYTES, BUCKETS, BucketRule, IndexStorage, bucket_of_element, row_id_in_bucket};
-use super::inverted::{TermKind, extract_terms, for_each_term};
+use super::inverted::{TermKind, for_each_term};
 use super::key::{self, IndexPrefix, PREFIX_LEN};
 use super::row::{KeyColumn, RowLayout};
 use super::value::min_encoded_size;
@@ -400,31 +400,37 @@ impl IndexLayout {
         text: &TextContext,
     ) -> Result<Option<Vec<Bytes>>> {
         let Some(parts) = &self.inverted else { return Ok(None) };
-        let programs = self.computed(text)?;
-        let programs = programs.as_ref();
-        if !has_entry(programs, row)? {
-            return Ok(Some(Vec::new()));
+        if self.is_vector {
+            let programs = self.computed(text)?;
+            if !has_entry(programs.as_ref(), row)? {
+                return Ok(Some(Vec::new()));
+            }
+            let value = parts[0].value(programs.as_ref(), 0, row)?;
+            let key = VectorKey::Pending { fingerprint: fingerprint(&value), primary_key };
+            let key = key.encode(self.prefix_for_row(primary_key));
+            return check_key(&key).map(|()| Some(vec![key]));
         }
-        let prefix = self.prefix_for_row(primary_key);
         // A row can have thousands of keys, so they share one allocation.
-        let (mut keys, mut bounds) = (Vec::new(), Vec::new());
-        for (n, part) in parts.iter().enumerate() {
-            let value = part.value(programs, n, row)?;
-            if self.is_vector {
-                let key = VectorKey::Pending { fingerprint: fingerprint(&value), primary_key }.encode(prefix);
-                return check_key(&key).map(|()| Some(vec![key]));
-            }
-            if part.omits(&value) {
-                continue;
-            }
-            for term in interrupt::catch(|| Ok(extract_terms(&value, part.term_kind)))? {
-                let start = keys.len();
-                keys.extend_from_slice(&prefix);
-                put_term(&mut keys, n, &term);
-                keys.extend_from_slice(primary_key);
-                check_key(&keys[start..])?;
-                bounds.push(start..keys.len());
-            }
+        let (mut prefixes, mut bounds) = (Vec::with_capacity(1024), Vec::with_capacity(64));
+        self.for_each_term_prefix(row, primary_key, text, &mut |prefix| {
+            bounds.push(prefixes.len()..prefixes.len() + prefix.len());
+            prefixes.extend_from_slice(prefix);
+        })?;
+        interrupt::catch(|| {
+            bounds.sort_unstable_by(|a, b| {
+                interrupt::checkpoint();
+                prefixes[a.clone()].cmp(&prefixes[b.clone()])
+            });
+            Ok(())
+        })?;
+        bounds.dedup_by(|a, b| prefixes[a.clone()] == prefixes[b.clone()]);
+        let mut keys = Vec::with_capacity(bounds.iter().map(|bound| bound.len() + primary_key.len()).sum());
+        for bound in &mut bounds {
+            let start = keys.len();
+            keys.extend_from_slice(&prefixes[bound.clone()]);
+            keys.extend_from_slice(primary_key);
+            check_key(&keys[start..])?;
+            *bound = start..keys.len();
         }
         let keys = Bytes::from(keys);
         Ok(Some(bounds.into_iter().map(|bounds| keys.slice(bounds)).collect()))
