@@ -141,9 +141,10 @@ fn argument(kind: TypeKind) -> Option<Scalar> {
 /// this way.
 fn call(function: &'static Builtin) -> Option<Scalar> {
     // Skip immutable functions without arguments, which are folded to constants, and functions that
-    // wait. Neither is read back as a plain call.
+    // wait or run a query. None of them is read back as a plain call.
     if function.args.is_empty() && function.volatility == Volatility::Immutable
         || matches!(function.body, Body::Async(_))
+        || function.name == "query_to_xml"
     {
         return None;
     }

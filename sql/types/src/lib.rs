@@ -64,6 +64,7 @@ pub mod timezone;
 pub mod tsvector;
 pub mod vector;
 pub mod xml;
+pub mod xpath;
 
 use std::sync::Arc;
 

@@ -49,6 +49,7 @@ mod uuid;
 mod waiting;
 pub mod window;
 pub mod xml;
+pub mod xml_query;
 
 use cairn_sql_types::{Datum, Repr, Result, SqlError, Type, TypeKind, interrupt};
 

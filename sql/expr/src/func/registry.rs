@@ -56,6 +56,10 @@ static LISTS: &[RoutineList] = &[
     RoutineList::Scalar(uuid_ossp::LISTS),
     RoutineList::Scalar(super::uuid::LISTS),
     RoutineList::Scalar(super::xml::LISTS),
+    RoutineList::Since(
+        4,
+        &[RoutineList::Scalar(super::xml_query::LISTS), RoutineList::Table(&[super::search::STATISTICS])],
+    ),
     RoutineList::Scalar(hstore::LISTS),
     RoutineList::Scalar(super::contrib::vector::LISTS),
     RoutineList::Scalar(super::contrib::ltree::LISTS),

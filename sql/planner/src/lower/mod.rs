@@ -19,6 +19,7 @@ mod json;
 mod merge;
 mod modify;
 mod query;
+mod query_function;
 mod routine;
 mod row;
 pub(crate) mod scalar;

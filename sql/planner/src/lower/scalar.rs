@@ -162,7 +162,10 @@ impl Planner<'_> {
 
     fn call(&mut self, call: &Call, expr: &Expr) -> Result<Scalar> {
         let function = match call.function {
-            Function::BuiltIn(oid) => builtin(oid)?,
+            Function::BuiltIn(oid) => match builtin(oid)? {
+                function if function.name == "query_to_xml" => return self.query_to_xml(oid, expr),
+                function => function,
+            },
             Function::Routine(id) => return self.call_routine(id, expr),
         };
         if let func::Body::Async(_) = function.body {

@@ -119,6 +119,9 @@ impl Planner<'_> {
                     }
                     _ => describe(&self.settings.record_types.fields(call.ty).unwrap_or_default()),
                 };
+                if function.name == "ts_stat" {
+                    return Ok((self.ts_stat((oid, function), call, args)?, columns));
+                }
                 (RowSource::Call { function, args }, columns)
             }
             _ => (RowSource::Value(self.scalar(call)?), vec![output_column("?column?", call.ty)]),

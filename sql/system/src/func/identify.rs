@@ -1,15 +1,15 @@
 //! `pg_identify_object`: the kind and the qualified name of the object at an address of
-//! `pg_depend`, and `pg_get_acl`: its privileges. They read the system catalog that the address
-//! names, so they know the same objects and OIDs.
+//! `pg_depend`, `pg_describe_object`: the same as prose, and `pg_get_acl`: its privileges. They read
+//! the system catalog that the address names, so they know the same objects and OIDs.
 
 use cairn_sql_catalog::system::{self, CatalogSource};
 use cairn_sql_expr::EvalContext;
 use cairn_sql_expr::func::args::{array, int4, oid};
 use cairn_sql_expr::func::table::{Rows, TableFunction};
-use cairn_sql_expr::func::{Body, Builtin};
+use cairn_sql_expr::func::{Body, Builtin, lookup_function};
 use cairn_sql_types::builtin::{Int4, Text};
 use cairn_sql_types::keyword::quote_identifier;
-use cairn_sql_types::{Datum, Oid, Result, SqlError, TypeKind, format_type};
+use cairn_sql_types::{Datum, Oid, Result, SqlError, TypeKind, format_type, text_of};
 
 use super::catalog::catalog_source;
 use crate::{Row, SystemView};
@@ -28,6 +28,14 @@ pub(super) static LISTS: &[&[Builtin]] = &[&[Builtin::new(
     Body::Context(get_acl),
 )
 .stable()]];
+
+pub(super) static DESCRIBE: &[Builtin] = &[Builtin::new(
+    "pg_describe_object",
+    &[TypeKind::Oid, TypeKind::Oid, Int4],
+    Text,
+    Body::Context(describe_object),
+)
+.stable()];
 
 /// Each supported catalog with the kind of its objects, and its columns for their name and schema.
 const CATALOGS: &[(&str, &str, &str, &str)] = &[
@@ -71,6 +79,56 @@ fn identify_object(context: &EvalContext, args: &[Datum]) -> Result<Rows> {
     let cells = [Some(found.kind), found.schema, found.name, found.identity];
     let row = cells.map(|cell| cell.map_or(Datum::Null, Datum::text)).to_vec();
     Ok(Box::new(std::iter::once(Ok(row))))
+}
+
+fn describe_object(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let (source, class) = (catalog_source(context)?, oid(&args[0]));
+    let catalog = system::by_oid(class).map_or("", |view| view.name);
+    if class != 0 && !CATALOGS.iter().any(|entry| entry.0 == catalog) {
+        return Err(SqlError::unsupported(format_args!("pg_describe_object for object class {class}")));
+    }
+    Ok(describe((context, &*source), catalog, oid(&args[1]), int4(&args[2])).map_or(Datum::Null, Datum::text))
+}
+
+/// Describes an object, with its schema only if the search path needs that. Returns `None` if it
+/// does not exist.
+fn describe(from: (&EvalContext, &dyn CatalogSource), catalog: &str, id: Oid, column: i32) -> Option<String> {
+    let (context, source) = from;
+    let (_, kind, name_column, _) = *CATALOGS.iter().find(|entry| entry.0 == catalog)?;
+    let (view, row) = find_row(source, catalog, id, &|_| true)?;
+    let cell = |name: &str| Some(&row[view.columns.iter().position(|column| column.0 == name)?]);
+    let name = cell(name_column).and_then(Datum::as_str).unwrap_or_default();
+    let shown = |id: Oid, ty: TypeKind| text_of(&Datum::Oid(id), ty.into(), &context.text);
+    let named = |kind: &str, ty: TypeKind| Some(format!("{kind} {}", shown(id, ty)?));
+    let table = |name: &str, column: i32| describe(from, "pg_class", oid(cell(name)?), column);
+    let on_table = |column: &str| Some(format!("{kind} {name} on {}", table(column, 0)?));
+    match catalog {
+        "pg_class" if column != 0 => {
+            let (_, attribute) = find_column(source, id, column)?;
+            Some(format!("column {} of {}", attribute[1].as_str()?, describe(from, catalog, id, 0)?))
+        }
+        "pg_class" => named(&identify(source, catalog, id, 0)?.kind, TypeKind::Regclass),
+        "pg_type" => named(kind, TypeKind::Regtype),
+        "pg_proc" => named("function", TypeKind::Regprocedure),
+        "pg_operator" => named(kind, TypeKind::Regoperator),
+        "pg_cast" => {
+            let [input, output] =
+                ["castsource", "casttarget"].map(|name| shown(oid(cell(name)?), TypeKind::Regtype));
+            Some(format!("cast from {} to {}", input?, output?))
+        }
+        "pg_attrdef" => Some(format!("{kind} for {}", table("adrelid", cell("adnum")?.as_i64()? as i32)?)),
+        "pg_constraint" => on_table("conrelid").or_else(|| Some(format!("{kind} {name}"))),
+        "pg_policy" => on_table("polrelid"),
+        "pg_rewrite" => on_table("ev_class"),
+        "pg_trigger" => on_table("tgrelid"),
+        _ => {
+            let test = format!("{}_is_visible", catalog.replace("statistic_ext", "statistics_obj"));
+            let Some(test) = lookup_function(&test).first() else { return Some(format!("{kind} {name}")) };
+            let found = identify(source, catalog, id, 0)?;
+            let is_visible = matches!(test.call(context, &[], &[Datum::Oid(id)]), Ok(Datum::Bool(true)));
+            Some(format!("{kind} {}", if is_visible { found.name? } else { found.identity? }))
+        }
+    }
 }
 
 fn get_acl(context: &EvalContext, args: &[Datum]) -> Result<Datum> {

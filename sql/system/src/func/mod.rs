@@ -34,6 +34,15 @@ static CATALOG_ROUTINES: &[RoutineList] = &[
     RoutineList::Table(&[extension::AVAILABLE]),
     RoutineList::Since(4, &[RoutineList::Scalar(extension::LISTS), RoutineList::Table(&[extension::SETS])]),
     RoutineList::Scalar(privileges::LISTS),
+    RoutineList::Since(
+        4,
+        &[RoutineList::Scalar(&[
+            identify::DESCRIBE,
+            privileges::MAKE_ITEM,
+            &privileges::ON_SERVERS,
+            &privileges::ON_WRAPPERS,
+        ])],
+    ),
     RoutineList::Scalar(replication::LISTS),
     RoutineList::Table(&[replication::SETS]),
     RoutineList::Since(4, &[RoutineList::Table(&[replication::CONTROL_DATA])]),

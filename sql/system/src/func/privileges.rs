@@ -266,6 +266,41 @@ static ON_TYPES: [Builtin; 6] =
 static ON_FUNCTIONS: [Builtin; 6] =
     has!("has_function_privilege" resolve_function check_object Privileges::all_for(DescriptorKind::Routine));
 
+pub(super) static ON_SERVERS: [Builtin; 6] =
+    has!("has_server_privilege" resolve_server check_object Privileges::USAGE);
+pub(super) static ON_WRAPPERS: [Builtin; 6] =
+    has!("has_foreign_data_wrapper_privilege" resolve_wrapper check_object Privileges::USAGE);
+
+fn resolve_server(_: &EvalContext, object: &Datum) -> Result<u32> {
+    resolve_absent("server", object)
+}
+
+fn resolve_wrapper(_: &EvalContext, object: &Datum) -> Result<u32> {
+    resolve_absent("foreign-data wrapper", object)
+}
+
+/// Resolves an object of a kind that cannot be created.
+fn resolve_absent(kind: &str, object: &Datum) -> Result<u32> {
+    let Some(name) = object.as_str() else { return Ok(0) };
+    Err(SqlError::new(SqlState::UNDEFINED_OBJECT, format!("{kind} \"{name}\" does not exist")))
+}
+
+pub(super) static MAKE_ITEM: &[Builtin] =
+    &[Builtin::new("makeaclitem", &[OID, OID, Text, Bool], TypeKind::Aclitem, Body::Context(make_item))
+        .stable()];
+
+fn make_item(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let mut privileges = Privileges::NONE;
+    for name in text(&args[2]).split(',').map(str::trim) {
+        interrupt::checkpoint();
+        let found = Privileges::from_name(name);
+        privileges = privileges.union(found.ok_or_else(|| unrecognized_privilege(name))?);
+    }
+    let grantable = if boolean(&args[3]) { privileges } else { Privileges::NONE };
+    let item = AclItem { grantee: oid(&args[0]), grantor: oid(&args[1]), privileges, grantable };
+    Ok(Datum::text(item.format(&catalog_source(c)?.roles())))
+}
+
 /// Defines the overloads of `has_column_privilege`, with and without a role argument.
 macro_rules! of_columns {
     ($([$table:expr, $column:expr])*) => {

@@ -36,7 +36,7 @@ use parser::tokenize;
 use stem::Lexized;
 
 pub use order::SEARCH_SORT_KEY;
-pub(super) use set_returning::SETS;
+pub(super) use set_returning::{SETS, STATISTICS};
 
 /// Maximum number of consecutive `-` signs in a `websearch_to_tsquery` input.
 const MAX_NEGATIONS: usize = 100;

@@ -67,3 +67,12 @@ pub(in crate::func) static SETS: &[TableFunction] = &[
         Ok(Box::new(rows.into_iter()))
     }),
 ];
+
+/// `ts_stat`, whose calls the planner replaces.
+pub(in crate::func) static STATISTICS: &[TableFunction] = &[ts_stat(&[Text]), ts_stat(&[Text, Text])];
+
+const fn ts_stat(args: &'static [cairn_sql_types::TypeKind]) -> TableFunction {
+    TableFunction::new("ts_stat", args, &[("word", Text), ("ndoc", Int4), ("nentry", Int4)], |_, _| {
+        Err(SqlError::unsupported("ts_stat in this context"))
+    })
+}

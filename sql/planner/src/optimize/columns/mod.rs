@@ -34,7 +34,7 @@ pub type IdPlan = Plan<ColumnId>;
 pub struct Context<'a> {
     pub settings: &'a PlanSettings,
     columns: RefCell<Vec<(OutputColumn, Option<ColumnOrigin>)>>,
-    /// By the result column of a subquery; see [`crate::optimize::rules::init_plan`].
+    /// By the result column of a subquery; see the rule `init_plan`.
     pub(super) subquery_consumers: RefCell<BTreeMap<ColumnId, Vec<IdPlan>>>,
 }
 
