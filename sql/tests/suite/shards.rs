@@ -681,6 +681,26 @@ fn imported_snapshot_reads_newer_tables() {
     });
 }
 
+#[test]
+fn schema_changes_are_retried_after_losing_their_locks() {
+    let faults = TestingKnobs { lose_handovers: true, ..TestingKnobs::default() };
+    let cluster = Cluster::new(8, DbConfig { faults, ..config() });
+    cluster.run(async {
+        let first = cluster.start_all().await;
+        let mut holders = [first, (first + 1) % NODES];
+        let mut client = connect(&cluster, (first + 2) % NODES).await;
+        for change in ["CREATE ROLE r", "CREATE SCHEMA s", "CREATE VIEW v AS SELECT 1", "DROP VIEW v"] {
+            let sql = format!("{change}; SELECT pg_sleep(1)");
+            let transfer = async {
+                cluster.sleep_ms(300).await;
+                assert!(cluster.transfer_lease(holders[0], holders[1]).await);
+            };
+            futures_util::future::join(client.sql(&sql), transfer).await;
+            holders.reverse();
+        }
+    });
+}
+
 /// `pg_dump --serializable-deferrable` uses this mode.
 #[test]
 fn deferrable_transaction_does_not_fail_at_second_shard() {
