@@ -5,14 +5,17 @@ use std::sync::Arc;
 use cairn_sql_types::Oid;
 
 use crate::dependency::Part;
+use crate::descriptor::extension::Extension;
 use crate::privilege::Privileges;
 use crate::{Catalog, Descriptor, oids};
 
 impl Catalog {
     /// Returns the `search_path` with which a stored call of a routine starts: its own schema,
-    /// `public`, and the schemas of the extensions.
+    /// `public`, and the schemas of the built-in extensions. Any role may be able to create others.
     pub fn default_stored_search_path(&self, routine: &crate::RoutineDesc) -> Vec<String> {
-        let extensions = self.extensions().filter(|extension| extension.schema != self.database);
+        let extensions = self.extensions().filter(|extension| {
+            extension.schema != self.database && Extension::named(&extension.name).is_some()
+        });
         let extensions = extensions.map(|extension| self.schema_name(extension.schema));
         let mut path = Vec::new();
         for schema in [self.schema_name(routine.schema), "public"].into_iter().chain(extensions) {
