@@ -11,7 +11,7 @@ fails its test:
 apt install gdal-bin golang-github-jackc-pgx-v4-dev golang-github-jinzhu-gorm-dev golang-go haproxy
 libdbd-pg-perl libhibernate3-java libjavassist-java libpostgresql-jdbc-java libpq-dev libslf4j-java
 odbc-postgresql pgbouncer pgcopydb php-cli php-doctrine-dbal php-pgsql postgresql ruby-activerecord ruby-pg
-ruby-sequel sqitch
+ruby-sequel sqitch postgresql-15-partman
 """
 
 import os
@@ -73,6 +73,7 @@ def main():
         if names and name not in names:
             continue
         packages = "vector" if name in VECTOR_CLIENTS else "tools" if name in TOOL_CLIENTS else "all"
+        packages = "extensions" if name == "pgmq_queue" else packages
         clients = install("clients", "streams" if name in STREAM_CLIENTS else "data" if name in DATA_CLIENTS else packages)
         environment = os.environ | {
             "CAIRN_BINARY": binary,
