@@ -30,6 +30,8 @@ VECTOR_CLIENTS = {"langchain_store", "llama_index_store", "pgvector_codecs"}
 TOOL_CLIENTS = {"liquibase", "pgadmin4_browser", "pgcopydb", "postgrest"}
 STREAM_CLIENTS = {"clickhouse", "tap_postgres"}
 DATA_CLIENTS = {"dbt_build", "ibis_frames", "pgqueuer_jobs", "postgraphile", "results_dbdiff"}
+# Applications whose dependencies need an environment of their own.
+APPLICATIONS = {"n8n_workflow": "n8n", "pg_anon_dump": "anonymizer", "pgmq_queue": "extensions", "zero_replica": "zero"}
 PROGRAMS = {
     ".py": ["{clients}/py/bin/python"],
     ".mjs": ["node"],
@@ -72,14 +74,14 @@ def main():
     for name, path in files().items():
         if names and name not in names:
             continue
-        packages = "vector" if name in VECTOR_CLIENTS else "tools" if name in TOOL_CLIENTS else "all"
-        packages = "extensions" if name == "pgmq_queue" else packages
+        packages = "vector" if name in VECTOR_CLIENTS else "tools" if name in TOOL_CLIENTS else APPLICATIONS.get(name, "all")
         clients = install("clients", "streams" if name in STREAM_CLIENTS else "data" if name in DATA_CLIENTS else packages)
         environment = os.environ | {
             "CAIRN_BINARY": binary,
             "CAIRN_CLIENTS": clients,
             "PG_BIN": install("postgresql", "install"),
             "NODE_PATH": f"{clients}/node/node_modules",
+            "PATH": f"{clients}/nodejs/bin:{os.environ['PATH']}",
             "GO111MODULE": "off",
             "GOPATH": "/usr/share/gocode",
         }
