@@ -14,7 +14,7 @@ use super::frame::Frame;
 use super::run::{add_statement_context, with_growing_stack};
 use crate::session::Session;
 use crate::session::commands::ddl::DdlEnvironment;
-use crate::{Result, SqlError};
+use crate::{Result, SqlError, SqlState};
 
 impl Session {
     /// Runs a script for the statement with the tag `command`. Returns the notices to send.
@@ -97,6 +97,18 @@ impl Session {
         text: &str,
         statement: Statement,
     ) -> Result<()> {
+        if matches!(
+            statement,
+            Statement::Begin(_)
+                | Statement::Commit { .. }
+                | Statement::Rollback { .. }
+                | Statement::Savepoint(_)
+                | Statement::Release(_)
+                | Statement::RollbackTo(_)
+        ) {
+            let message = "transaction control statements are not allowed within an extension script";
+            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+        }
         let prepared = self.prepare_dynamic(text, statement, &[])?;
         let (mut rows, _) = self.open_statement(frame, 0, &prepared, Arc::new([]), false).await?;
         while self.next_row(&mut rows).await?.is_some() {}

@@ -26,6 +26,13 @@ impl Serialize for Payload<'_> {
 pub(super) fn armor(args: &[Datum]) -> Result<Datum> {
     let mut output = "-----BEGIN PGP MESSAGE-----\n".to_owned();
     if let [_, keys, values] = args {
+        let is_nested = |list: &Datum| array(list).shape.as_ref().is_some_and(|shape| shape.len() > 1);
+        if is_nested(keys)
+            || is_nested(values)
+            || array(keys).items.is_empty() != array(values).items.is_empty()
+        {
+            return Err(SqlError::new(SqlState::ARRAY_SUBSCRIPT, "wrong number of array subscripts"));
+        }
         let (keys, values) = (&array(keys).items, &array(values).items);
         if keys.len() != values.len() {
             return Err(SqlError::new(SqlState::ARRAY_SUBSCRIPT, "mismatched array dimensions"));

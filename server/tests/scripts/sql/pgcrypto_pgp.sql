@@ -1,0 +1,27 @@
+-- The PGP functions of pgcrypto, ASCII armor, and Triple DES.
+CREATE EXTENSION pgcrypto;
+CREATE TABLE messages AS SELECT pgp_sym_encrypt(E'a\nb', 'k', 's2k-mode=1, convert-crlf=1') AS m;
+SELECT pgp_key_id(m), length(m), pgp_sym_decrypt_bytea(m, 'k'), length(pgp_sym_decrypt(m, 'k')), length(pgp_sym_decrypt(m, 'k', 'convert-crlf=1')) FROM messages;
+SELECT pgp_sym_decrypt(pgp_sym_encrypt('', 'k'), 'k'), pgp_sym_encrypt(NULL, 'k');
+SELECT pgp_sym_decrypt(set_byte(m, length(m) - 1, get_byte(m, length(m) - 1) # 1), 'k') FROM messages;
+SELECT pgp_sym_decrypt(substr(m, 1, 30), 'k') FROM messages;
+SELECT pgp_sym_decrypt('', 'k');
+SELECT pgp_sym_decrypt('plain', 'k');
+SELECT pgp_sym_decrypt(pgp_sym_encrypt_bytea('\x00ff', 'k', 's2k-mode=0'), 'k');
+SELECT pgp_sym_decrypt_bytea(pgp_sym_encrypt_bytea('\x00ff', 'k', 's2k-mode=0'), 'k');
+SELECT pgp_sym_encrypt('a', '');
+SELECT pgp_sym_encrypt('a', 'k', 'cipher-algo=rot13');
+SELECT pgp_sym_encrypt('a', 'k', 's2k-count=5');
+SELECT pgp_sym_encrypt('a', 'k', 'speed=1');
+SELECT pgp_pub_encrypt('a', '');
+SELECT n, to_json(armor(repeat('x', n)::bytea)), length(dearmor(armor(repeat('x', n)::bytea))) FROM unnest('{0,1,48,57,58}'::int[]) n;
+SELECT * FROM pgp_armor_headers(armor('x', '{Version,Comment,Version}', '{2,"a: b",1}'));
+SELECT dearmor(E'before\n' || replace(armor('x', '{Note}', '{a}'), E'\n', E'\r\n') || 'after');
+SELECT armor('x', '{a}', '{}');
+SELECT armor('x', '{"a: b"}', '{c}');
+SELECT armor('x', '{a}', '{NULL}');
+SELECT dearmor(replace(armor('x'), 'eA', 'eQ'));
+SELECT dearmor('');
+SELECT * FROM pgp_armor_headers('x');
+SELECT encrypt('some text', 'key', '3des'), encrypt_iv('some text', 'a key of more than 24 bytes', 'iv', 'des3-cbc'), decrypt(encrypt('a', 'k', '3des-ecb'), 'k', '3des-ecb');
+DROP EXTENSION pgcrypto;
