@@ -86,10 +86,12 @@ impl Connection {
     }
 
     /// Returns the quoted names of the user's relations that satisfy a condition on `pg_class c`.
+    /// `cron.job_timer` is omitted, because only Cairn has it, and derives it from `cron.job`.
     pub async fn relations(&self, condition: &str) -> Result<Vec<String>> {
         self.column(&format!(
             "SELECT format('%I.%I', nspname, relname) FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
              WHERE nspname !~ '^(pg_|(information_schema|cairn_internal|cairn_migration)$)' AND ({condition})
+                 AND NOT (nspname = 'cron' AND relname = 'job_timer')
              ORDER BY nspname, relname"
         ))
         .await

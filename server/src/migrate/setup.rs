@@ -62,10 +62,22 @@ impl Migration<'_> {
     /// Commits the definitions together with the state.
     async fn create_schema(&self) -> Result<()> {
         let definitions = self.try_definitions().await?;
+        self.clear_extension_tables().await?;
         self.set_phase(Phase::Replicating).await?;
         self.record_definitions(&definitions).await?;
         self.target.execute("COMMIT").await?;
         report("created the roles and the schema");
+        Ok(())
+    }
+
+    /// Removes the rows that the scripts of extensions have just inserted on the target. The source
+    /// has its own version of them, which is copied.
+    async fn clear_extension_tables(&self) -> Result<()> {
+        let is_member = "relkind = 'r'
+            AND c.oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e')";
+        for table in self.source.relations(is_member).await? {
+            self.target.execute(&format!("DELETE FROM ONLY {table}")).await?;
+        }
         Ok(())
     }
 

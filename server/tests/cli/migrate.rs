@@ -126,6 +126,24 @@ fn distributed_tables_become_ordinary_ones_in_postgresql() {
 
 #[test]
 #[ignore = "needs PostgreSQL 18"]
+fn the_tables_of_extensions_get_the_rows_of_the_source() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(&root.path().join("store"), &[]);
+    let url = |name| format!("postgresql://postgres@127.0.0.1:{}/{name}", node.port);
+    let (old, new) = (&url("postgres"), &url("moved"));
+    sql(old, "CREATE DATABASE moved");
+    sql(old, "CREATE EXTENSION FILE 'units.control' AS 'default_version = 1';
+        CREATE EXTENSION FILE 'units--1.sql' AS 'CREATE TABLE u (id int PRIMARY KEY); INSERT INTO u VALUES (1), (2)';
+        CREATE EXTENSION units; UPDATE u SET id = 3 WHERE id = 2;
+        CREATE EXTENSION pg_cron; SELECT cron.schedule('0 0 30 2 *', 'VACUUM')");
+    migrate(old, new, &["--detach"]).unwrap();
+    migrate(old, new, &["cutover", "--max-pause=60s"]).unwrap();
+    let contents = "SELECT sum(id) FROM u; SELECT command FROM cron.job JOIN cron.job_timer USING (jobid)";
+    assert_eq!(sql(new, contents), "4\nVACUUM\n");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL 18"]
 fn a_cutover_detects_clients_that_override_read_only() {
     let postgresql = PostgreSql::start();
     let url = |name| format!("postgresql://postgres@127.0.0.1:{}/{name}", postgresql.address().port());
