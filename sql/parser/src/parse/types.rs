@@ -137,14 +137,16 @@ impl Parser<'_> {
         let first = self.ident_if(keyword::is_function_name)?;
         let name = self.object_name_after(first)?;
         let is_spatial = matches!(name.name.as_str(), "geometry" | "geography") && self.is("(");
-        let modifiers =
-            if is_spatial { self.parenthesized(|p| p.spatial_modifier())? } else { self.modifiers()? };
+        let modifiers = if is_spatial {
+            self.parenthesized(|p| p.spatial_modifier(position))?
+        } else {
+            self.modifiers()?
+        };
         Ok(TypeName { schema: name.schema, name: name.name, modifiers, array: false, position })
     }
 
-    /// Parses an argument of `geometry(Point, 4326)`.
-    fn spatial_modifier(&mut self) -> Result<i32> {
-        let position = self.token.start;
+    /// Parses an argument of `geometry(Point, 4326)`. The type name starts at `position`.
+    fn spatial_modifier(&mut self, position: usize) -> Result<i32> {
         let word = match self.token.kind {
             TokenKind::Integer | TokenKind::Operator => self.signed_integer()?.to_string(),
             TokenKind::String => self.string()?,

@@ -56,7 +56,8 @@ impl Cost {
 
 /// Returns the cost of testing one row.
 pub fn predicate_cost(predicate: &Scalar) -> f64 {
-    let is_document = |kind: TypeKind| kind == TypeKind::Jsonb || kind.element().is_some();
+    let is_document =
+        |kind: TypeKind| kind == TypeKind::Jsonb || kind.is_spatial() || kind.element().is_some();
     match predicate.any(&mut |part| matches!(part, Scalar::Column { ty, .. } if is_document(ty.kind))) {
         true => DOCUMENT_OPERATOR_COST,
         false => CPU_OPERATOR_COST,

@@ -41,7 +41,7 @@ use functions;
 /// Returns whether a spatial index can answer a predicate. Such a predicate is true only if its
 /// first two arguments are both empty, or if their boxes are no farther apart than the third.
 pub fn is_spatial_search(function: &Builtin) -> bool {
-    predicates::SEARCHES.as_ptr_range().contains(&std::ptr::from_ref(function))
+    function.extension.is_some() && predicates::SEARCHES.iter().any(|search| search.name == function.name)
 }
 
 /// Returns whether PostGIS may have a function with this name.
