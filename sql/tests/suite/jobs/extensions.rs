@@ -1,7 +1,9 @@
 //! Extensions that are written in SQL.
 
+use cairn_txn::DbConfig;
+
 use super::storage::MemoryStorage;
-use super::{connect, with_cluster};
+use super::{config, connect, with_cluster, with_configured_cluster};
 
 const FILES: &str = "CREATE EXTENSION FILE 'base.control' AS E'default_version = 1\\nrelocatable = on\\ntrusted = on'
     CREATE EXTENSION FILE 'base--1.sql' AS 'CREATE OR REPLACE FUNCTION one() RETURNS int RETURN 1'
@@ -88,5 +90,19 @@ fn backups_keep_files_and_members() {
     });
     with_cluster(2, &storage, async |_, mut admin, _| {
         admin.script("RESTORE FROM 'b'\nALTER EXTENSION shop UPDATE; TABLE shop.new => 1|1").await;
+    });
+}
+
+#[test]
+fn files_and_members_need_a_finalized_upgrade() {
+    let old = DbConfig { cluster_version: 3, ..config() };
+    with_configured_cluster(1, old, &MemoryStorage::default(), async |node, mut admin, _| {
+        let refused = "CREATE EXTENSION FILE 'a.control' AS '' => 0A000
+            CREATE EXTENSION pg_cron => 0A000
+            ALTER EXTENSION citext ADD TABLE t => 0A000";
+        admin.sql("CREATE EXTENSION citext; CREATE TABLE t ()").await;
+        admin.script(refused).await;
+        node.db().activate_cluster_version(4);
+        admin.script(&refused.replace("0A000", "")).await;
     });
 }
