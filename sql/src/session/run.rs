@@ -648,7 +648,9 @@ impl Session {
         }
         match footprint {
             _ if !cursor_rows.is_empty() => {}
-            _ if may_restart && executable.direct.is_some() && txn.txn.expect_one_shard() => {}
+            _ if may_restart
+                && executable.direct.is_some()
+                && txn.txn.snapshot.expect_one_shard(&txn.txn.options) => {}
             Some(footprint) => {
                 footprint.declare_scope(&mut txn.txn, self.node.db(), may_restart);
             }

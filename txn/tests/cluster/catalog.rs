@@ -62,7 +62,7 @@ async fn select(db: &Arc<Db>, isolation: Isolation, plan_version: CatalogVersion
     let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
     txn.snapshot.expect_catalog_version(plan_version);
     txn.begin_statement().await?;
-    txn.expect_one_shard();
+    txn.snapshot.expect_one_shard(&txn.options);
     txn.get(b"m").await?;
     txn.commit().await.map(|_| ())
 }
@@ -72,7 +72,7 @@ async fn update(db: &Arc<Db>, isolation: Isolation, plan_version: CatalogVersion
     let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
     txn.defer_locks([(bytes(TABLE), RowExclusive)], plan_version);
     txn.begin_statement().await?;
-    txn.expect_one_shard();
+    txn.snapshot.expect_one_shard(&txn.options);
     txn.get_for_update(b"m").await?;
     txn.put(bytes("m"), bytes("1")).await?;
     txn.take_deferred_locks(true).await?;
@@ -634,7 +634,7 @@ fn table_lock_is_validated_if_only_a_nested_statement_has_read() {
         cluster.sleep_ms(1_500).await;
         cluster.network.heal();
         cluster.sleep_ms(200).await;
-        txn.expect_one_shard();
+        txn.snapshot.expect_one_shard(&txn.options);
         assert_eq!(txn.get(b"m").await.expect("get"), None);
         txn.leave(outer);
         let committed = txn.commit().await;

@@ -50,7 +50,7 @@ async fn update(db: &Db, txn: &mut Txn, table: &str, row: usize) {
     let key = bytes(&format!("{table}{row}"));
     txn.defer_locks([(bytes(&format!("x{table}")), RowExclusive)], db.catalog_version());
     txn.begin_statement().await.expect("begin");
-    txn.expect_one_shard();
+    txn.snapshot.expect_one_shard(&txn.options);
     txn.get_for_update(&key).await.expect("free");
     txn.put(key, bytes("1")).await.expect("put");
     txn.take_deferred_locks(true).await.expect("current");
@@ -63,13 +63,13 @@ async fn transfer(db: &Arc<Db>, isolation: Isolation, row: usize, meanwhile: imp
     update(db, &mut txn, "m", row).await;
     meanwhile.await;
     txn.begin_statement().await.expect("begin");
-    txn.expect_one_shard();
+    txn.snapshot.expect_one_shard(&txn.options);
     txn.get(format!("m{row}").as_bytes()).await.expect("held by this transaction");
     update(db, &mut txn, "c", row).await;
     update(db, &mut txn, "b", row).await;
     txn.lock(b"xh", RowExclusive).await.expect("free");
     txn.begin_statement().await.expect("begin");
-    txn.expect_one_shard();
+    txn.snapshot.expect_one_shard(&txn.options);
     txn.put(bytes(&format!("h{row}")), bytes("1")).await.expect("put");
     txn.commit().await.expect("no conflict");
 }

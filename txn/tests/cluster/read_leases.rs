@@ -77,7 +77,7 @@ fn a_transaction_with_a_lookup_stays_at_its_shard() {
         let transaction = async || {
             let mut txn = begin(&db, Isolation::ReadCommitted);
             txn.begin_statement().await.unwrap();
-            assert!(txn.expect_one_shard());
+            assert!(txn.snapshot.expect_one_shard(&txn.options));
             assert!(insert_child(&mut txn, "child", PARENT).await.unwrap());
             assert!(!insert_child(&mut txn, "child", "mlook2").await.unwrap());
             let (scan, mut rows) = (Scan { start: bytes("mlook"), end: bytes("mlool"), reverse: true }, 0);
@@ -190,7 +190,7 @@ fn no_fault_makes_a_copy_stale() {
                         txn.begin_statement().await?;
                         // Without a lease, the first attempt is too narrow.
                         if db.has_read_lease(PARENT.as_bytes()) {
-                            txn.expect_one_shard();
+                            txn.snapshot.expect_one_shard(&txn.options);
                         }
                         write_and_look_up(&mut txn, &format!("child{node}")).await
                     };

@@ -8,8 +8,10 @@ use super::shards::setup_shards;
 
 #[test]
 fn a_read_outside_the_scope_restarts_the_statement() {
-    let declarations: [fn(&mut Txn); 2] =
-        [|txn| assert!(txn.expect_one_shard()), |txn| txn.limit_reads(vec![(bytes("a"), bytes("b"))])];
+    let declarations: [fn(&mut Txn); 2] = [
+        |txn| assert!(txn.snapshot.expect_one_shard(&txn.options)),
+        |txn| txn.snapshot.limit_reads(&txn.options, vec![(bytes("a"), bytes("b"))]),
+    ];
     for declare in declarations {
         let cluster = Cluster::new(1, DbConfig::default());
         cluster.run(async {

@@ -269,7 +269,11 @@ impl Footprint<'_> {
     /// Declares the scope of the new statement's snapshot. `may_restart` indicates that the session
     /// can run the statement again.
     pub fn declare_scope(self, txn: &mut Txn, db: &Db, may_restart: bool) {
-        if may_restart && self.plan.is_restartable && self.may_be_in_one_shard(db) && txn.expect_one_shard() {
+        if may_restart
+            && self.plan.is_restartable
+            && self.may_be_in_one_shard(db)
+            && txn.snapshot.expect_one_shard(&txn.options)
+        {
             return;
         }
         if !self.plan.writes && self.plan.is_restartable && self.spans.iter().any(is_in_one_bucket) {
@@ -280,7 +284,7 @@ impl Footprint<'_> {
                 .for_each(|(start, _)| txn.db.want_read_lease(start, || true));
         }
         if let Some(others) = &self.plan.others {
-            txn.limit_reads([&self.spans[..], &self.probed[..], others].concat());
+            txn.snapshot.limit_reads(&txn.options, [&self.spans[..], &self.probed[..], others].concat());
         }
     }
 

@@ -543,7 +543,7 @@ impl Session {
         let txn = self.txn.as_deref_mut().expect("the caller opened one");
         txn.txn.begin_statement().await?;
         if is_restartable && txn.txn.db.is_multi_shard() {
-            txn.txn.expect_one_shard();
+            txn.txn.snapshot.expect_one_shard(&txn.txn.options);
         }
         // The procedure may end the transaction, so keep the enclosing statement in the session,
         // where COMMIT can replace it.

@@ -58,7 +58,7 @@ pub struct Snapshot {
     keys_after_snapshot: Option<KeyFilter>,
     /// Whether the running statement has read anything at its snapshot.
     has_read: bool,
-    /// The outermost statement has called [`Txn::expect_one_shard`].
+    /// The outermost statement has called [`Snapshot::expect_one_shard`].
     may_restart: bool,
     /// See [`Snapshot::end_statement`].
     has_exceeded_scope: bool,

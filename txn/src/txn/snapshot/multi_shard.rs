@@ -11,7 +11,8 @@
 //!   snapshot ([`Txn::fix_snapshot`]).
 //! - The other levels cannot move a snapshot once it has been used. They acquire a *global*
 //!   snapshot, which is above the clocks of all leaseholders. A READ COMMITTED statement can
-//!   declare a narrower scope instead ([`Txn::expect_one_shard`], [`Txn::limit_reads`]).
+//!   declare a narrower scope instead ([`crate::Snapshot::expect_one_shard`],
+//!   [`crate::Snapshot::limit_reads`]).
 //! - For a statement planned without table locks, each leaseholder that issues a timestamp also
 //!   checks its catalog version ([`crate::gateway::catalog`]).
 //!

@@ -18,7 +18,7 @@ use super::statement::Nesting;
 use crate::gateway::partial_changes::disjoint_union;
 use crate::gateway::participant::set::ParticipantHandle;
 use crate::gateway::read::ReadTime;
-use crate::{Purpose, RetryReason, Snapshot, Txn, TxnError};
+use crate::{Purpose, RetryReason, Snapshot, Txn, TxnError, TxnOptions};
 
 /// Where one snapshot is valid.
 #[derive(Clone, Debug, Default)]
@@ -50,7 +50,7 @@ impl Snapshot {
 
     /// Must be called before an effect that rules out a restart of the statement, such as sending
     /// rows while it may still read. Fails with [`TxnError::Retry`] if the statement relies on
-    /// being restartable ([`Txn::expect_one_shard`]).
+    /// being restartable ([`Snapshot::expect_one_shard`]).
     pub fn forgo_restart(&mut self) -> Result<(), TxnError> {
         if self.may_restart { Err(self.scope_exceeded()) } else { Ok(()) }
     }
@@ -73,9 +73,7 @@ impl Snapshot {
     pub(crate) fn renew(&mut self) {
         (self.is_pending, self.scope) = (true, SnapshotScope::default());
     }
-}
 
-impl Txn {
     /// Declares that the new statement probably reads at one shard only. Under READ COMMITTED, its
     /// first request then acquires the snapshot, and a read at any other shard fails with
     /// [`TxnError::Retry`].
@@ -84,35 +82,35 @@ impl Txn {
     /// [`Snapshot::forgo_restart`] or [`Snapshot::end_statement`]. In a nested statement, this
     /// returns false and does nothing unless the outermost one has made the same declaration.
     #[inline]
-    pub fn expect_one_shard(&mut self) -> bool {
-        if !self.may_choose_scope() {
+    pub fn expect_one_shard(&mut self, options: &TxnOptions) -> bool {
+        if !self.may_choose_scope(options) {
             return false;
         }
-        self.snapshot.may_restart |= self.snapshot.nesting == Nesting::TopLevel;
-        if self.snapshot.may_restart {
-            self.snapshot.scope.kind = ScopeKind::FirstRead;
+        self.may_restart |= self.nesting == Nesting::TopLevel;
+        if self.may_restart {
+            self.scope.kind = ScopeKind::FirstRead;
         }
-        self.snapshot.may_restart
+        self.may_restart
     }
 
     /// Declares bounded spans outside of which the new statement reads nothing at its snapshot.
     /// Under READ COMMITTED, only their leaseholders are then asked for it.
-    pub fn limit_reads(&mut self, spans: Vec<(Bytes, Bytes)>) {
-        if self.may_choose_scope() {
+    pub fn limit_reads(&mut self, options: &TxnOptions, spans: Vec<(Bytes, Bytes)>) {
+        if self.may_choose_scope(options) {
             let union = disjoint_union(spans).into_iter().map(|span| (span.start, span.end));
-            self.snapshot.scope.kind = ScopeKind::Spans(union.collect());
+            self.scope.kind = ScopeKind::Spans(union.collect());
         }
     }
 
     /// Returns whether the running statement will acquire a snapshot of its own, whose scope it can
     /// declare.
     #[inline]
-    fn may_choose_scope(&self) -> bool {
-        self.options.has_statement_snapshots()
-            && self.snapshot.is_pending
-            && self.snapshot.nesting != Nesting::Frozen
+    fn may_choose_scope(&self, options: &TxnOptions) -> bool {
+        options.has_statement_snapshots() && self.is_pending && self.nesting != Nesting::Frozen
     }
+}
 
+impl Txn {
     /// Returns the time for a read without a lock at a participant: of the key `start`, or of
     /// `[start, end)`. Fails if that is outside the scope.
     ///
@@ -150,7 +148,7 @@ impl Txn {
         is_covered || matches!(purpose, Purpose::Prediction | Purpose::Dependent)
     }
 
-    /// Returns false if [`Txn::limit_reads`] has excluded the key `start`, or part of
+    /// Returns false if [`Snapshot::limit_reads`] has excluded the key `start`, or part of
     /// `[start, end)`.
     pub(crate) fn is_in_declared_spans(&self, start: &[u8], end: Option<&[u8]>) -> bool {
         let ScopeKind::Spans(spans) = &self.snapshot.scope.kind else { return true };
