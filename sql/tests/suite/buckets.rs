@@ -223,8 +223,8 @@ fn injected_bugs_in_pruning_lose_rows() {
             ("prune_range", "SELECT * FROM t WHERE org BETWEEN 1 AND 2", 200),
             (
                 "truncate_short_span",
-                "SELECT n FROM u, LATERAL (SELECT n FROM t WHERE n > u.org ORDER BY n LIMIT 200) s",
-                600,
+                "SELECT n FROM u, LATERAL (SELECT n FROM t WHERE n > u.org ORDER BY n LIMIT 200) s WHERE u.org < 2",
+                400,
             ),
         ] {
             probe::install(Some(Arc::new(InjectedBug(bug))));

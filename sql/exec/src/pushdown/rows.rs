@@ -38,6 +38,8 @@ pub(crate) struct RowPushdownPlan {
 pub(crate) enum RowPushdown {
     /// The scan has not yet proved to be worth it.
     Unstarted,
+    /// A large scan of all buckets cannot use this node's replicas, if it has any.
+    Wanted,
     Unsupported,
     Started(Box<RemoteRows>),
 }
@@ -61,7 +63,12 @@ impl RowPushdownPlan {
         RowPushdownPlan { table, index, columns, filter: filter.cloned(), unused_columns, reads_ahead }
     }
 
-    fn remote_rows(&self, eval: &EvalContext, is_ordered: bool) -> Option<RemoteRows> {
+    fn remote_rows(
+        &self,
+        eval: &EvalContext,
+        is_ordered: bool,
+        prefers_local_copies: bool,
+    ) -> Option<RemoteRows> {
         let mut conditions = match &self.filter {
             Some(Scalar::And(conditions)) => conditions.clone(),
             other => Vec::from_iter(other.clone()),
@@ -89,23 +96,25 @@ impl RowPushdownPlan {
             loads_values: false,
             ..Fragment::new(new_node(Op::Project { input: Box::new(scan), exprs }))
         };
-        let mode = RequestMode {
-            is_shared: false,
-            is_ordered,
-            reads_ahead: self.reads_ahead,
-            prefers_local_copies: true,
-        };
+        let mode =
+            RequestMode { is_shared: false, is_ordered, reads_ahead: self.reads_ahead, prefers_local_copies };
         let client = FragmentClient::new(&fragment, eval, mode)?;
         Some(RemoteRows { client, columns, residual: ScanFilter::new(Some(&residual)).ok()? })
     }
 
     /// Takes the spans of `cursor` if fragments pay off for them.
-    async fn start(&self, cx: &mut Context<'_>, cursor: &mut IndexCursor) -> Result<RowPushdown> {
+    async fn start(
+        &self,
+        cx: &mut Context<'_>,
+        cursor: &mut IndexCursor,
+        is_wanted: bool,
+    ) -> Result<RowPushdown> {
         let is_remote = |(scan, _): (cairn_txn::Scan, bool)| !cx.txn.has_local_copy(&scan.start, &scan.end);
-        if !cursor.suits_fragments() || !cursor.upcoming().any(is_remote) {
+        if !cursor.suits_fragments() || !(is_wanted || cursor.upcoming().any(is_remote)) {
             return Ok(RowPushdown::Unsupported);
         }
-        let Some(mut remote) = self.remote_rows(cx.eval, cursor.entries_in_buckets().is_none()) else {
+        let Some(mut remote) = self.remote_rows(cx.eval, cursor.entries_in_buckets().is_none(), !is_wanted)
+        else {
             return Ok(RowPushdown::Unsupported);
         };
         remote.client.start(cx, cursor.take_for_fragments().expect("the cursor suits fragments")).await?;
@@ -124,11 +133,15 @@ impl RowPushdown {
         cursor: &mut IndexCursor,
         counter: &ScanCounter,
     ) -> Result<Option<Batch>> {
-        if matches!(self, RowPushdown::Unstarted)
-            && cx.may_send_fragments()
-            && cursor.entries_in_buckets().is_none_or(|entries| entries >= tunable!(MIN_ENTRIES_IN_BUCKETS))
+        let is_wanted = matches!(self, RowPushdown::Wanted);
+        if is_wanted
+            || matches!(self, RowPushdown::Unstarted)
+                && cx.may_send_fragments()
+                && cursor
+                    .entries_in_buckets()
+                    .is_none_or(|entries| entries >= tunable!(MIN_ENTRIES_IN_BUCKETS))
         {
-            *self = Box::pin(plan.start(cx, cursor)).await?;
+            *self = Box::pin(plan.start(cx, cursor, is_wanted)).await?;
         }
         let RowPushdown::Started(remote) = self else { return Ok(None) };
         while cursor.is_done() {

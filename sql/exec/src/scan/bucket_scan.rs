@@ -11,19 +11,8 @@ use super::index_cursor::IndexCursor;
 use super::parallel::{ParallelScan, ScanPipeline};
 use crate::Context;
 
-/// Returns whether [`start`] may be called for a cursor over buckets.
-pub(super) fn is_possible(cx: &Context<'_>, cursor: &IndexCursor) -> bool {
-    // The enclosing span would count as read, with the keys of all other tables in it.
-    !cx.txn.options.tracks_reads()
-        && !cx.txn.snapshot.validates_scans()
-        && cx.read == Read::PLAIN
-        && cursor
-            .ascending_parts()
-            .is_some_and(|parts| cx.txn.has_local_copy(&parts[0].start, &parts[parts.len() - 1].end))
-}
-
-/// Moves the cursor's parts in its next shard to a parallel scan. Returns `None` if the transaction
-/// has written there, or if the local replica cannot serve them yet.
+/// Moves the [`IndexCursor::ascending_parts`] in the next shard to a parallel scan. Returns `None` if
+/// the transaction has written there or validates its reads, or if no local replica can serve them.
 #[boxed]
 pub(super) async fn start(
     cx: &mut Context<'_>,
@@ -31,8 +20,14 @@ pub(super) async fn start(
     pipeline: ScanPipeline,
     workers: usize,
 ) -> Result<Option<ParallelScan>> {
-    let mut parts = Vec::from(cursor.ascending_parts().expect("the scan is possible").clone());
-    let shards = cx.txn.shard_parts(&parts[0].start, &parts[parts.len() - 1].end);
+    let mut parts = Vec::from(cursor.ascending_parts().expect("the caller has checked").clone());
+    let (start, end) = (&parts[0].start, &parts[parts.len() - 1].end);
+    // The enclosing span would count as read, with the keys of all other tables in it.
+    let is_validated = cx.txn.options.tracks_reads() || cx.txn.snapshot.validates_scans();
+    if is_validated || cx.read != Read::PLAIN || !cx.txn.has_local_copy(start, end) {
+        return Ok(None);
+    }
+    let shards = cx.txn.shard_parts(start, end);
     parts.retain(|part| part.end <= shards[0].2);
     let Some(last) = parts.last() else { return Ok(None) };
     let enclosing = Scan { start: parts[0].start.clone(), end: last.end.clone(), reverse: false };

@@ -315,7 +315,7 @@ impl Operator for TableScan {
                         && self.refusals < MAX_REFUSALS
                         && !self.loads_values
                         && !self.filter.is_volatile()
-                        && bucket_scan::is_possible(cx, cursor)
+                        && cursor.ascending_parts().is_some()
                     {
                         if !std::mem::replace(&mut self.has_prefilter, true) {
                             self.filter.enable_prefilter(decoder, cx.eval);
@@ -329,6 +329,16 @@ impl Operator for TableScan {
                             continue;
                         }
                         self.refusals += 1;
+                        // A historical read must not depend on leaseholders.
+                        if self.refusals == 1
+                            && plan.pushdown.is_some()
+                            && !matches!(self.pushdown, RowPushdown::Started(_))
+                            && cx.may_send_fragments()
+                            && cx.txn.options.as_of.is_none()
+                        {
+                            self.pushdown = RowPushdown::Wanted;
+                            continue;
+                        }
                     }
                     cursor.expect_entries(wanted.min(tunable!(SCAN_ROWS) as u64) as u32);
                     match &plan.method {

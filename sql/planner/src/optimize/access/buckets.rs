@@ -66,13 +66,10 @@ pub fn is_global(table: &TableDesc, index: usize) -> bool {
     table.distribution_column().is_some() && table.bucket_rule(&table.indexes[index]).is_none()
 }
 
-/// Returns what distribution adds to the cost of the first row of an access.
+/// Returns an upper limit for what distribution adds to the cost of the first row of an access.
 pub fn startup_cost(table: &TableDesc, access: &AccessPath) -> f64 {
     if !access.spans_buckets(table) {
         return if is_global(table, access.index) { PART_COST } else { 0.0 };
-    }
-    if access.buckets.is_none() && access.is_correlated() {
-        return EMPTY_PART_COST * f64::from(BUCKETS);
     }
     PART_COST * access.buckets.as_deref().map_or(f64::MAX, value_count).min(f64::from(BUCKETS))
 }
@@ -91,7 +88,8 @@ pub fn search_cost(table: &TableDesc, access: &AccessPath, entries: f64) -> f64 
             false => parts *= value_count(condition),
         }
     }
-    let skipping = startup.max(EMPTY_PART_COST * parts) + PART_COST * entries;
+    let least = if access.is_correlated() { 0.0 } else { startup };
+    let skipping = least.max(EMPTY_PART_COST * parts) + PART_COST * entries;
     if access.buckets.is_none() { skipping.min(PART_COST * parts) } else { PART_COST * parts }
 }
 

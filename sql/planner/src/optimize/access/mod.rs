@@ -415,8 +415,9 @@ pub fn best_scan(
             cost += 0.3;
         }
         let spans_buckets = m.access.spans_buckets(table);
-        let startup = buckets::startup_cost(table, &m.access);
-        cost += buckets::search_cost(table, &m.access, visited);
+        let search = buckets::search_cost(table, &m.access, visited);
+        let startup = buckets::startup_cost(table, &m.access).min(search);
+        cost += search;
         if !covering {
             // Rows are fetched in full batches, whose waits for memory overlap.
             cost += visited * (ROW_FETCH_COST + cache_miss_cost(rows) / 2.0);
