@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs PostgreSQL's isolation specs with isolationtester and compares with the expected output.
 
-Usage: run.py [--no-retries] BINARY FOLDER [SPEC…]
+Usage: run.py [--no-retries] [--shipping MODE] BINARY FOLDER [SPEC…]
 
 FOLDER is src/test/isolation in the sources of the release that `.ci/postgresql` pins, and
 `make postgresql` installs its tester. Sessions default to READ COMMITTED, as in PostgreSQL.
@@ -9,8 +9,10 @@ Output that differs is saved in FOLDER/results, for `diff` with FOLDER/expected.
 
 `differing.txt` lists the specs that differ, with reasons. The run fails if that list is out of
 date. `--no-retries` turns off automatic retries, and then the specs marked `*` must match.
+`--shipping` connects to a node without the lease, with that value of `cairn.statement_shipping`.
 """
 
+import argparse
 import functools
 import os
 import pathlib
@@ -38,14 +40,14 @@ def tester():
     return f"{libraries}/pgxs/src/test/isolation/isolationtester"
 
 
-def output(port, spec, retries):
+def output(port, spec, retries, shipping):
     """Runs a spec in a new database and returns the tester's output."""
     server = f"host=127.0.0.1 port={port} user=postgres"
     recreate = ["-c", f"DROP DATABASE IF EXISTS {DATABASE} WITH (FORCE)", "-c", f"CREATE DATABASE {DATABASE}"]
     subprocess.run(["psql", "-qX", f"{server} dbname=postgres", *recreate], check=True, capture_output=True)
     environment = os.environ | {
         "PGOPTIONS": r"-c default_transaction_isolation=read\ committed -c datestyle=Postgres,MDY"
-        f" -c cairn.retry_conflicts={retries}",
+        f" -c cairn.retry_conflicts={retries} -c cairn.statement_shipping={shipping or 'auto'}",
         "PG_TEST_TIMEOUT_DEFAULT": str(STEP_LIMIT),
     }
     streams = {"input": spec.read_bytes(), "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
@@ -74,15 +76,20 @@ def reasons(retries):
 
 
 def main():
-    retries = sys.argv[1] != "--no-retries"
-    binary, folder, *names = sys.argv[1 if retries else 2 :]
-    folder = pathlib.Path(folder)
+    parser = argparse.ArgumentParser(usage=__doc__)
+    parser.add_argument("--no-retries", action="store_true")
+    parser.add_argument("--shipping", choices=["auto", "off", "force", "random"])
+    parser.add_argument("binary")
+    parser.add_argument("folder", type=pathlib.Path)
+    parser.add_argument("names", nargs="*")
+    args = parser.parse_args()
+    retries, folder, names = not args.no_retries, args.folder, args.names
     names = names or re.findall(r"^test: (\S+)", (folder / "isolation_schedule").read_text(), re.M)
     (folder / "results").mkdir(exist_ok=True)
     known, same, surprises = reasons(retries), 0, []
-    with launcher.temporary_cluster(binary, 1) as port:
+    with launcher.temporary_cluster(args.binary, 2 if args.shipping else 1) as port:
         for name in names:
-            is_same = is_as_expected(folder, name, output(port, folder / "specs" / f"{name}.spec", retries))
+            is_same = is_as_expected(folder, name, output(port, folder / "specs" / f"{name}.spec", retries, args.shipping))
             same += is_same
             if is_same == (name in known):
                 surprises.append(name)
