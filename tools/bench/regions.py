@@ -183,11 +183,16 @@ def run(cluster, network, rtt):
         time.sleep(5)
         network.isolated = None
         wait_for_placement(admin)
-    admin.execute("INSERT INTO users VALUES ('eu', 'last')")
+    admin.execute("INSERT INTO users VALUES ('eu', 'last'); CREATE ROLE ann LOGIN")
     with writing("the first region is killed", gateways["us"], ADD_PAYMENT, "payments"):
         for node in cluster.nodes[::3]:
             node.process.kill()
         time.sleep(5)
+    admin.execute("ALTER ROLE ann NOLOGIN")
+    for node in cluster.nodes[1::3] + cluster.nodes[2::3]:
+        with contextlib.suppress(psycopg.OperationalError):
+            psycopg.connect(host="127.0.0.1", port=node.port, user="ann", dbname="postgres")
+            sys.exit(f"{node.name} accepts a login that was revoked")
     for node in cluster.nodes[::3]:
         node.kill()
         node.launch(cluster.nodes[1:3])

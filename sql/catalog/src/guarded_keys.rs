@@ -10,6 +10,7 @@ use cairn_sql_types::Oid;
 use cairn_txn::GuardedKeys;
 
 use crate::descriptor::tablespace::PG_DEFAULT;
+use crate::rowenc::ids;
 use crate::{Catalog, Descriptor, DescriptorKind, FIRST_USER_OID, IndexDesc, TableDesc};
 
 impl Catalog {
@@ -21,7 +22,8 @@ impl Catalog {
             return Some(Vec::new());
         }
         let Some(object) = self.get(id) else {
-            return (id >= FIRST_USER_OID && self.roles.get(id).is_none()).then(Vec::new);
+            // The lock on the table of roles excludes only other administrators, at the first shard.
+            return (id == ids::ROLES || id >= FIRST_USER_OID && self.roles.get(id).is_none()).then(Vec::new);
         };
         let relation = object.as_table()?;
         if let Some(sequence) = &relation.sequence {

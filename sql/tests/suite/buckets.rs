@@ -167,7 +167,12 @@ fn a_large_scan_of_all_buckets_uses_the_column_cache_of_local_replicas() {
         INSERT INTO t SELECT g % 20, g FROM generate_series(1, 5000) g";
     with_gateway(schema, async |cluster, mut client| {
         let query = "SELECT count(DISTINCT n) FROM t WHERE n % 10 > 0";
-        requests(cluster, &mut client, &format!("{query} => 4500")).await;
+        // The cache needs resolved intents, and is filled by repeated scans.
+        client.sql("VACUUM t, neighbor").await;
+        for _ in 0..6 {
+            cluster.sleep_ms(100).await;
+            assert_eq!(client.sql(query).await, ["4500"]);
+        }
         let db = cluster.db(0).expect("node is running");
         assert!(db.store().engine().column_cache().expect("it has a cache").hits() > 0);
         client
