@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use self::decimal::DecimalOperand;
 use crate::context::EvalContext;
 use crate::evaluate::{any_array, call_isolated, in_set, is_better, outer, param, truth, truth_datum};
-use crate::func::{Comparison, Kernel};
+use crate::func::{Comparison, Kernel, Volatility};
 use crate::program::{AnyArray, Call, Node};
 
 mod decimal;
@@ -624,6 +624,15 @@ fn apply(call: &Call, args: &[Vector], context: &EvalContext, len: usize) -> Res
     // Clone the constants only once, because parallel workers share their reference counts.
     let constant = |arg: &Vector| if let Vector::Const(value) = arg { value.clone() } else { Datum::Null };
     let mut values: SmallVec<[Datum; 3]> = args.iter().map(constant).collect();
+    // A function of parameters or of an outer row cannot be folded when the plan is compiled.
+    if len > 1
+        && call.function.volatility == Volatility::Immutable
+        && args.iter().all(|arg| matches!(arg, Vector::Const(_)))
+    {
+        let value = call.function.call(context, &call.types, &values)?;
+        check_size(if varies { value.heap_size() * len } else { 0 }, len)?;
+        return Ok(Vector::Const(value));
+    }
     for i in 0..len {
         if call.function.strict && args.iter().any(|a| a.is_null(i)) {
             column.push_null();
