@@ -265,7 +265,8 @@ pub fn routine_by_oid(oid: Oid) -> Option<BuiltinRoutine> {
 /// Returns whether a function may look up a text search configuration or dictionary.
 pub fn uses_text_search(function: &Builtin) -> bool {
     let mut lists = search::LISTS.iter().chain(unaccent::LISTS);
-    lists.any(|list| list.as_ptr_range().contains(&std::ptr::from_ref(function)))
+    // The compiler may duplicate a list, so addresses do not identify its members.
+    lists.any(|list| list.iter().any(|other| other.name == function.name && other.args == function.args))
 }
 
 /// Returns the cluster version from which all nodes have a routine, or 0 if every release has it.
