@@ -26,7 +26,11 @@ impl Bounds {
     }
 
     pub fn of_path(path: &[Coord]) -> Option<Bounds> {
-        path.iter().map(|p| Bounds::at([p.x, p.y, 0.0])).reduce(Bounds::union)
+        let (mut min, mut max) = (*path.first()?, path[0]);
+        for p in path {
+            (min.x, min.y, max.x, max.y) = (min.x.min(p.x), min.y.min(p.y), max.x.max(p.x), max.y.max(p.y));
+        }
+        Some(Bounds { min: [min.x, min.y, 0.0], max: [max.x, max.y, 0.0] })
     }
 
     pub(crate) fn at(point: [f64; 3]) -> Bounds {

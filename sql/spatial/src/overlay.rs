@@ -7,13 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use geo::coordinate_position::CoordPos;
 use i_overlay::core::fill_rule::FillRule;
+use i_overlay::core::overlay::{IntOverlayOptions, Overlay};
 use i_overlay::core::overlay_rule::OverlayRule;
 use i_overlay::float::overlay::{FloatOverlay, OverlayOptions};
+use i_overlay::i_float::int::point::IntPoint;
 
 use crate::bounds::Bounds;
 use crate::edit::oriented;
 use crate::relate::{common_point, locate};
-use crate::segment::{Contact, Node, Segment, any_contact, length, node, segments};
+use crate::segment::{Contact, Node, Segment, any_contact, check_crossings, length, node, segments};
+use crate::validity::is_valid;
 use crate::{Coord, Result, Shape, checkpoint, guarded};
 
 /// The library cannot be interrupted, and its time grows with the crossings in its input, so a
@@ -130,6 +133,7 @@ fn areas(operands: [&Shape; 2], rule: OverlayRule, fill: FillRule) -> Result<Vec
     if a.is_empty() && b.is_empty() {
         return Ok(Vec::new());
     }
+    check_crossings(operands)?;
     let mut options = OverlayOptions::<f64, i64>::ogc();
     (options.preserve_input_collinear, options.preserve_output_collinear) = (true, true);
     options.clean_result = false;
@@ -162,7 +166,30 @@ fn areas(operands: [&Shape; 2], rule: OverlayRule, fill: FillRule) -> Result<Vec
         let (shell, holes) = contours.split_first()?;
         Some(Shape::Polygon([ring(shell)?].into_iter().chain(holes.iter().filter_map(ring)).collect()))
     };
-    Ok(polygons.iter().filter_map(polygon).collect())
+    let result = Shape::collect(polygons.iter().filter_map(polygon).collect());
+    if is_valid(&result) { Ok(result.members().to_vec()) } else { snap_round(&result, error) }
+}
+
+/// Repairs polygons in which rounding has moved a vertex across an edge. The new vertices are on a
+/// grid with steps of about `error`, whose points convert back exactly.
+fn snap_round(shape: &Shape, error: f64) -> Result<Vec<Shape>> {
+    let step = libm::scalbn(2.0, libm::ilogb(error.max(f64::MIN_POSITIVE)));
+    let snap = |p: &Coord| IntPoint::new((p.x / step).round() as i64, (p.y / step).round() as i64);
+    let rings: Vec<Vec<_>> = shape.paths().iter().map(|ring| ring[1..].iter().map(snap).collect()).collect();
+    let polygons = guarded(|| {
+        let options = IntOverlayOptions { ogc: true, ..IntOverlayOptions::keep_all_points() };
+        Overlay::from_subj_custom(&rings, options, Default::default())
+            .overlay(OverlayRule::Subject, FillRule::NonZero)
+    })?;
+    let ring = |contour: &Vec<IntPoint<i64>>| {
+        contour
+            .iter()
+            .rev()
+            .chain(contour.last())
+            .map(|p| Coord { x: p.x as f64, y: p.y as f64 } * step)
+            .collect()
+    };
+    Ok(polygons.iter().map(|contours| Shape::Polygon(contours.iter().map(ring).collect())).collect())
 }
 
 /// Appends the lines of an overlay to `parts`. For an intersection, returns the isolated points at

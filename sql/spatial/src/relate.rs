@@ -7,7 +7,7 @@ use geo::dimensions::Dimensions;
 use geo::kernels::Orientation;
 
 use crate::bounds::Bounds;
-use crate::segment::{Contact, Segment, any_contact, has_point, segments, side};
+use crate::segment::{Contact, Segment, any_contact, check_crossings, has_point, segments, side};
 use crate::{Coord, Kind, Result, Shape, checkpoint, guarded, invalid, overlay};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,18 +24,18 @@ pub enum Predicate {
 /// Tests a predicate. It may fail for invalid shapes.
 pub fn holds(predicate: Predicate, a: &Shape, b: &Shape) -> Result<bool> {
     use Predicate::*;
-    let (Some(box_a), Some(box_b)) = (Bounds::of(a), Bounds::of(b)) else {
-        return Ok(predicate == Equals && a.is_empty() && b.is_empty());
-    };
     let is_containment = matches!(predicate, Contains | ContainsProperly | Covers);
-    if !box_a.overlaps(&box_b) || is_containment && !box_a.contains(&box_b) {
-        return Ok(false);
-    }
     if let (true, Kind::Polygon | Kind::MultiPolygon, Shape::Point(Some(point))) =
         (is_containment, a.kind(), b)
     {
         let position = locate(a, *point);
         return Ok(position == Inside || position == OnBoundary && predicate == Covers);
+    }
+    let (Some(box_a), Some(box_b)) = (Bounds::of(a), Bounds::of(b)) else {
+        return Ok(predicate == Equals && a.is_empty() && b.is_empty());
+    };
+    if !box_a.overlaps(&box_b) || is_containment && !box_a.contains(&box_b) {
+        return Ok(false);
     }
     let matrix = matrix(a, b)?;
     let has = |pattern| matches(&matrix, pattern) == Ok(true);
@@ -55,11 +55,14 @@ pub fn holds(predicate: Predicate, a: &Shape, b: &Shape) -> Result<bool> {
 
 /// Returns the nine characters of the intersection matrix.
 pub fn matrix(a: &Shape, b: &Shape) -> Result<String> {
-    // The library requires that the members of a collection do not overlap.
+    // The library requires that the polygons of a collection overlap no other member.
     let convert = |shape: &Shape| match shape.kind() {
-        Kind::GeometryCollection => overlay::dissolve(shape).map(|shape| shape.to_geo()),
+        Kind::GeometryCollection if shape.dimension() == 2 => {
+            overlay::dissolve(shape).map(|shape| shape.to_geo())
+        }
         _ => Ok(shape.to_geo()),
     };
+    check_crossings([a, b])?;
     let (a, b) = (convert(a)?, convert(b)?);
     let (matrix, positions) = (guarded(|| a.relate(&b))?, [Inside, OnBoundary, Outside]);
     let cell = |n: usize| match matrix.get(positions[n / 3], positions[n % 3]) {
@@ -85,6 +88,11 @@ pub fn matches(matrix: &str, pattern: &str) -> Result<bool> {
 
 /// Returns a point that is in both shapes, if they intersect. They need not be valid.
 pub fn common_point(a: &Shape, b: &Shape) -> Option<Coord> {
+    if let (Shape::Point(point), area) | (area, Shape::Point(point)) = (a, b)
+        && matches!(area.kind(), Kind::Polygon | Kind::MultiPolygon)
+    {
+        return point.filter(|point| locate(area, *point) != Outside);
+    }
     let (box_a, box_b) = Bounds::of(a).zip(Bounds::of(b)).filter(|(a, b)| a.overlaps(b))?;
     for (one, other) in [(a, b), (b, a)] {
         if let Some(path) = one.paths().iter().find(|path| locate(other, path[0]) != Outside) {

@@ -4,7 +4,10 @@ use geo::kernels::{Kernel, Orientation, RobustKernel};
 use geo::line_intersection::{LineIntersection, line_intersection};
 
 use crate::bounds::Bounds;
-use crate::{Coord, checkpoint};
+use crate::{Coord, Result, Shape, checkpoint, invalid};
+
+/// Bounds the time and memory of a library call, which cannot be interrupted.
+const MAX_CROSSINGS: usize = 250_000;
 
 pub(crate) type Segment = [Coord; 2];
 
@@ -87,6 +90,22 @@ pub(crate) fn contact(a: Segment, b: Segment) -> Option<Contact> {
         }
         LineIntersection::Collinear { intersection: line } => Contact::Overlap([line.start, line.end]),
     })
+}
+
+/// Fails if the edges of two shapes cross more than [`MAX_CROSSINGS`] times.
+pub(crate) fn check_crossings(shapes: [&Shape; 2]) -> Result<()> {
+    let all: Vec<Segment> = shapes.into_iter().flat_map(Shape::paths).flat_map(segments).collect();
+    let mut count = 0;
+    let is_excessive = all.len().pow(2) / 2 > MAX_CROSSINGS
+        && any_contact(&all, &mut |_, _, contact| {
+            count += usize::from(matches!(contact, Contact::Crossing(_)));
+            count > MAX_CROSSINGS
+        });
+    if is_excessive {
+        invalid(&format!("the edges of the geometries cross more than {MAX_CROSSINGS} times"))
+    } else {
+        Ok(())
+    }
 }
 
 /// Calls `test` with the positions of each two segments that meet, the lower first, until it

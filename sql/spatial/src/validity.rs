@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use geo::coordinate_position::CoordPos;
+
 use crate::bounds::Bounds;
-use crate::relate::{matches, matrix};
+use crate::relate::{common_point, locate, matches, matrix};
 use crate::segment::{Contact, Segment, any_contact, any_overlap, node, segments, without_repeats};
 use crate::{Coord, Kind, Result, Shape, overlay};
 
@@ -27,8 +29,8 @@ pub fn is_valid(shape: &Shape) -> bool {
             let Some((shell, holes)) = areas.split_first() else { return true };
             rings.iter().all(|ring| without_repeats(ring).len() >= 4)
                 && is_simple(shape)
-                && has_connected_interior(&shape.paths())
-                && holes.iter().all(|hole| relates(shell, hole, &["T*****FF*"]))
+                && (holes.is_empty() || has_connected_interior(&shape.paths()))
+                && rings[1..].iter().all(|hole| is_inside(hole, shell))
                 && are_separate(&holes.iter().collect::<Vec<_>>())
         }
         Shape::Collection(kind, members) => {
@@ -94,11 +96,17 @@ fn has_connected_interior(rings: &[&[Coord]]) -> bool {
 /// Returns whether polygons, of which none is empty, share at most single points.
 fn are_separate(polygons: &[&Shape]) -> bool {
     let boxes: Vec<Bounds> = polygons.iter().copied().filter_map(Bounds::of).collect();
-    !any_overlap(&boxes, &mut |i, j| !relates(polygons[i], polygons[j], &["F***F****", "F***0****"]))
+    !any_overlap(&boxes, &mut |i, j| {
+        let (a, b) = (polygons[i], polygons[j]);
+        common_point(a, b).is_some()
+            && matrix(a, b).and_then(|matrix| matches(&matrix, "F***0****")) != Ok(true)
+    })
 }
 
-fn relates(a: &Shape, b: &Shape, patterns: &[&str]) -> bool {
-    matrix(a, b).is_ok_and(|matrix| patterns.iter().any(|pattern| matches(&matrix, pattern) == Ok(true)))
+/// Returns whether a hole is inside a shell that it touches in at most one point.
+fn is_inside(hole: &[Coord], shell: &Shape) -> bool {
+    hole.iter().map(|point| locate(shell, *point)).find(|position| *position != CoordPos::OnBoundary)
+        == Some(CoordPos::Inside)
 }
 
 /// Returns the position of the path of each segment that has a length, and those segments.

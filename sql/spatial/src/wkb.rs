@@ -33,8 +33,20 @@ pub fn to_hex(bytes: &[u8]) -> String {
 
 /// Decodes pairs of hexadecimal digits. Other characters give arbitrary bytes.
 pub fn from_hex(text: &str) -> Vec<u8> {
+    hex_bytes(text).collect()
+}
+
+/// Combines [`from_hex`] and [`read`]. For a point, it allocates nothing.
+pub fn read_hex(text: &str) -> Result<Feature> {
+    let mut buffer = [0; 128];
+    let Some(bytes) = buffer.get_mut(..text.len() / 2) else { return read(&from_hex(text)) };
+    bytes.iter_mut().zip(hex_bytes(text)).for_each(|(slot, byte)| *slot = byte);
+    read(bytes)
+}
+
+fn hex_bytes(text: &str) -> impl Iterator<Item = u8> {
     let value = |digit: u8| (digit & 15) + 9 * (digit >> 6);
-    text.as_bytes().chunks_exact(2).map(|pair| value(pair[0]) << 4 | value(pair[1])).collect()
+    text.as_bytes().as_chunks().0.iter().map(move |&[high, low]| value(high) << 4 | value(low))
 }
 
 struct Reader<'a> {
@@ -70,7 +82,13 @@ impl Reader<'_> {
 
     fn list<T>(&mut self, item: impl Fn(&mut Self) -> Result<T>) -> Result<Vec<T>> {
         checkpoint();
-        (0..u32::from_le_bytes(self.take()?)).map(|_| item(self)).collect()
+        let count = u32::from_le_bytes(self.take()?) as usize;
+        // The count is not to be trusted.
+        let mut items = Vec::with_capacity(count.min(1024));
+        for _ in 0..count {
+            items.push(item(self)?);
+        }
+        Ok(items)
     }
 
     fn coord(&mut self) -> Result<Coord> {

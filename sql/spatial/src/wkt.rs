@@ -15,7 +15,7 @@ pub fn read(text: &str) -> Result<Feature> {
     }
     let rest = parser.0;
     if rest.starts_with('0') && rest.len().is_multiple_of(2) && rest.bytes().all(|b| b.is_ascii_hexdigit()) {
-        let feature = wkb::read(&wkb::from_hex(rest))?;
+        let feature = wkb::read_hex(rest)?;
         return Ok(Feature { srid: srid.unwrap_or(feature.srid), ..feature });
     }
     let shape = parser.tagged(0)?;

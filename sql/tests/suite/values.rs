@@ -243,6 +243,7 @@ proptest! {
                     TypeKind::TimeTz => Datum::TimeTz(v + 100, 0),
                     TypeKind::Bit => parse_value(&format!("{:08b}", v as u8), kind),
                     TypeKind::Vector | TypeKind::HalfVec => parse_value(&format!("[{v},1]"), kind),
+                    TypeKind::Geometry => parse_value(&format!("POINT({v} 1)"), kind),
                     TypeKind::AnyRange => parse_value(&format!("[{v},{})", v + 5), TypeKind::Int4Range),
                     TypeKind::AnyMultirange => {
                         parse_value(&format!("{{[{v},{})}}", v + 5), TypeKind::Int4Multirange)

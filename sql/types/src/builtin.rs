@@ -154,8 +154,7 @@ types! {
     Vector 16160 "vector" "vector" -1 User false Vector, VectorArray 16161;
     HalfVec 16162 "halfvec" "halfvec" -1 User false Vector, HalfVecArray 16163;
     SparseVec 16164 "sparsevec" "sparsevec" -1 User false Vector, SparseVecArray 16165;
-    // Being preferred, `geometry` takes the literals for which PostGIS has overloads on `text`.
-    Geometry 16170 "geometry" "geometry" -1 User true CanonicalText, GeometryArray 16171 => spatial::FUNCTIONS;
+    Geometry 16170 "geometry" "geometry" -1 User false CanonicalText, GeometryArray 16171 => spatial::FUNCTIONS;
     Geography 16172 "geography" "geography" -1 User false CanonicalText, GeographyArray 16173 => spatial::FUNCTIONS;
     Box2d 16174 "box2d" "box2d" -1 User false CanonicalText, Box2dArray 16175 => spatial::HELPER_FUNCTIONS;
     Box3d 16176 "box3d" "box3d" -1 User false CanonicalText, Box3dArray 16177 => spatial::HELPER_FUNCTIONS;

@@ -3,6 +3,10 @@
 //! A `geometry` or `geography` is held as its output form: little-endian EWKB in upper-case
 //! hexadecimal digits. The helper types `box2d`, `box3d` and `spheroid` are held as text too.
 
+use std::cell::Cell;
+use std::ops::Range;
+use std::sync::Arc;
+
 use cairn_sql_spatial::bounds::Bounds;
 use cairn_sql_spatial::index::Space;
 use cairn_sql_spatial::projection::{WEB_MERCATOR, WGS84};
@@ -39,6 +43,15 @@ pub(crate) const HELPER_FUNCTIONS: TextType = TextType {
 
 const INVALID_GEOJSON: Error = Error::Malformed("invalid GeoJSON representation");
 
+/// The lengths of the values that [`LAST_SHARED`] holds.
+const REMEMBERED_DIGITS: Range<usize> = 512..1 << 20;
+
+thread_local! {
+    /// The last decoded value that had other references. Typically it is the constant operand of a
+    /// predicate, which is then decoded once for all rows.
+    static LAST_SHARED: Cell<Option<(Arc<str>, Feature)>> = const { Cell::new(None) };
+}
+
 impl From<Error> for SqlError {
     fn from(error: Error) -> SqlError {
         match error {
@@ -68,10 +81,15 @@ impl TypeKind {
 
 /// Decodes a `geometry` or `geography`. NULL gives an empty point.
 pub fn decode(value: &Datum) -> Feature {
-    match value.as_str() {
-        Some(hex) => wkb::read(&wkb::from_hex(hex)).expect("a geometry is in canonical form"),
-        None => Feature { srid: 0, shape: Shape::Point(None) },
+    let Datum::Text(hex) = value else { return Feature { srid: 0, shape: Shape::Point(None) } };
+    let read = || wkb::read_hex(hex).expect("a geometry is in canonical form");
+    if !REMEMBERED_DIGITS.contains(&hex.len()) || Arc::strong_count(hex) == 1 {
+        return read();
     }
+    let feature =
+        LAST_SHARED.take().filter(|(last, _)| Arc::ptr_eq(last, hex)).map_or_else(read, |last| last.1);
+    LAST_SHARED.set(Some((hex.clone(), feature.clone())));
+    feature
 }
 
 /// Checks a shape and its SRID, and returns them as a `geometry` or `geography`.

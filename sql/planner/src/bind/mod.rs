@@ -191,7 +191,10 @@ impl<'a> Binder<'a> {
             if serial_type(&name.name).is_some() {
                 return Err(unknown());
             }
-            if type_by_name(&name.name).is_none() && unsupported::is_type(&name.name) {
+            let is_spatial = matches!(name.name.as_str(), "geometry_dump" | "raster" | "valid_detail");
+            if is_spatial && found.is_none() && self.has_extension("postgis")
+                || type_by_name(&name.name).is_none() && unsupported::is_type(&name.name)
+            {
                 return Err(SqlError::unsupported(format!("type {}", name.name)).at(name.position));
             }
         }

@@ -118,7 +118,9 @@ pub fn select_candidate<T: Copy + Into<Type>>(
         let best = left.iter().map(|&i| score(i)).max().unwrap_or(0);
         left.retain(|&i| score(i) == best);
     };
-    let is_preferred = |ty: Type| ty.domain().is_none() && ty.kind.is_preferred();
+    // PostGIS gives literals to `geometry` instead of `geography` through overloads on `text`.
+    let is_preferred =
+        |ty: Type| ty.domain().is_none() && (ty.kind.is_preferred() || ty.kind == TypeKind::Geometry);
     keep_best(&mut left, &|to, from| to == from);
     keep_best(&mut left, &|to, from| {
         to == from || is_preferred(to) && from.kind.category() == to.kind.category()

@@ -48,6 +48,9 @@ pub(super) static FUNCTIONS: &[Builtin] = functions! {
     "geometry_overbelow"(Geometry Geometry) "&<|" -> Bool |a| compare_boxes(a, |p, q| p.max[1] <= q.max[1]);
     "geometry_above"(Geometry Geometry) "|>>" -> Bool |a| compare_boxes(a, |p, q| p.min[1] > q.max[1]);
     "geometry_overabove"(Geometry Geometry) "|&>" -> Bool |a| compare_boxes(a, |p, q| p.min[1] >= q.min[1]);
+    // Without these two, the operands would be converted to `text`.
+    "geometry_contains_nd"(Geometry Geometry) "~~" -> Bool |a| compare_boxes(a, Bounds::contains);
+    "geometry_within_nd"(Geometry Geometry) "@@" -> Bool |a| compare_boxes(a, |p, q| q.contains(p));
     "st_disjoint"(Geometry Geometry) -> Bool |a| test(a, |p, q| relate::common_point(p, q).is_none());
     "st_orderingequals"(Geometry Geometry) -> Bool |a| Ok(Datum::Bool(text(&a[0]) == text(&a[1])));
     "st_relate"(Geometry Geometry) -> Text |a| matrix(a).map(Datum::text);

@@ -7,10 +7,10 @@ use cairn_sql_spatial::buffer::{Style, buffer};
 use cairn_sql_spatial::overlay::{Operation, dissolve, overlay};
 use cairn_sql_spatial::projection::{WEB_MERCATOR, transform};
 use cairn_sql_spatial::sphere::{self, EQUATORIAL_RADIUS_METERS, Spheroid};
-use cairn_sql_spatial::{Coord, Shape, edit, measure, validity};
+use cairn_sql_spatial::{Coord, Feature, Kind, Shape, edit, measure, validity};
 use cairn_sql_types::builtin::{Bool, Box2d, Float8, Geography, Geometry, Int4, Text};
-use cairn_sql_types::spatial::{decode, encode_box, invalid, parse_box};
-use cairn_sql_types::{Datum, Result};
+use cairn_sql_types::spatial::{decode, encode, encode_box, invalid, parse_box};
+use cairn_sql_types::{Datum, Result, SqlError};
 
 use super::{functions, geography, geometry, pair, position, shape, try_change, xy};
 use crate::func::Builtin;
@@ -27,6 +27,7 @@ pub(super) static FUNCTIONS: &[Builtin] = functions! {
         encode_box(position(&p)?.zip(position(&q)?).and_then(|(p, q)| Bounds::of_path(&[p, q])), Box2d)
     };
     "st_setsrid"(Geometry Int4) -> Geometry |a| geometry(shape(&a[0]), int4(&a[1]));
+    "st_setsrid"(Geography Int4) -> Geography |a| encode(Feature { srid: int4(&a[1]), shape: shape(&a[0]) }, Geography);
     "st_transform"(Geometry Int4) -> Geometry |a| geometry(transform(&decode(&a[0]), int4(&a[1]))?, int4(&a[1]));
 
     "st_startpoint"(Geometry) -> Geometry |a| try_change(a, |s, _| Ok(s.paths().first().map(|path| Shape::point(path[0]))));
@@ -133,6 +134,9 @@ fn shortest_line(a: &[Datum], result: fn([Coord; 2]) -> Shape) -> Result<Datum> 
 }
 
 fn part_of_line(line: Shape, a: &[Datum]) -> Result<Option<Shape>> {
+    if line.kind() == Kind::MultiLineString && a.len() == 3 {
+        return Err(SqlError::unsupported("ST_LineSubstring of a MultiLineString"));
+    }
     let Shape::Line(path) = line else { return invalid("argument must have type LINESTRING") };
     let (start, end) = xy(&a[1..]).x_y();
     if !(0.0..=end).contains(&start) || end > 1.0 {
