@@ -238,6 +238,10 @@ fn check_or_record(server: &PostgreSql, record: bool) -> String {
     let node = record.then(|| Node::start(root.path(), &[]));
     let mut report = String::new();
     for path in scripts_or("all") {
+        // This script needs the server that `make postgis` installs.
+        if path.ends_with("postgis.sql") && env::var("CAIRN_SCRIPT").as_deref() != Ok("postgis") {
+            continue;
+        }
         let script = Script::parse(&fs::read_to_string(&path).unwrap());
         reset_database(server.address());
         let found = run_script(&script, server.address(), Protocol::Simple, false);

@@ -1,5 +1,5 @@
-//! The extensions `ltree`, `intarray`, `cube` and `earthdistance` in dumps, in the binary format,
-//! and for an unprivileged role.
+//! The extensions `ltree`, `intarray`, `cube`, `earthdistance` and `postgis` in dumps, in the
+//! binary format, and for an unprivileged role.
 
 use std::process::Command;
 
@@ -12,14 +12,19 @@ const SCHEMA: &str = "
     CREATE EXTENSION ltree SCHEMA ext;
     CREATE EXTENSION intarray SCHEMA ext;
     CREATE EXTENSION earthdistance SCHEMA ext CASCADE;
+    CREATE EXTENSION postgis SCHEMA ext;
     SET search_path = public, ext;
+    INSERT INTO spatial_ref_sys (srid) VALUES (9);
     CREATE TABLE t (
         path ltree PRIMARY KEY CHECK (nlevel(path) < 9), paths ltree[], pattern lquery, words ltxtquery,
-        tags int[], area cube, spot earth DEFAULT ll_to_earth(0, 0));
+        tags int[], area cube, spot earth DEFAULT ll_to_earth(0, 0),
+        site geometry(Point, 4326) DEFAULT ST_Point(1, 2) CHECK (site && 'BOX(0 0,5 5)'::box2d));
+    CREATE INDEX ON t USING gist (site, (site::geography));
     CREATE INDEX ON t USING gist (path gist_ltree_ops (siglen = 16), area) WHERE path ~ 'a.*';
     CREATE INDEX ON t USING gin (tags gin__int_ops);
     CREATE INDEX ON t USING gist (ll_to_earth(icount(tags), 0));
-    CREATE VIEW v AS SELECT t.*, sort(tags + 1), tags @@ '2' AS has_2, latitude(spot) FROM t WHERE path <@ 'a';
+    CREATE VIEW v AS SELECT t.*, sort(tags + 1), tags @@ '2' AS has_2, latitude(spot), (ST_Dump(site)).geom,
+        (SELECT ST_Union(ST_Collect(site, ST_Point(srid, 0, srid => 4326))) FROM spatial_ref_sys) FROM t WHERE path <@ 'a';
     INSERT INTO t VALUES ('a.é-1', '{a,\"\"}', '!a|b*.*{2}', 'a&!b@', '{3,2}', '(0.1,-0),(1e300,NaN)')";
 
 #[tokio::test]
