@@ -181,6 +181,14 @@ bench-large: setup postgresql $(if $(CAIRN),,release) ## load, index, back up an
 bench-vectors: setup postgresql $(if $(CAIRN),,release) ## compare with pgvector on a million vectors; for ARGS see tools/bench/vectors.py --help
 	clients=$$(.ci/clients benchmarks) && $$clients/py/bin/python tools/bench/vectors.py --clustered --rows 1000000 --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(ARGS)
 
+.PHONY: bench-spatial postgis
+bench-spatial: setup $(if $(CAIRN),,release) ## compare with PostGIS on a million points; for ARGS see tools/bench/spatial.py --help
+	python3 tools/bench/spatial.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(ARGS)
+
+postgis: setup build ## compare results with PostGIS: a golden script and random shapes; for ARGS see tools/fuzz/postgis.py --help
+	CAIRN_POSTGRESQL_BIN=$$(.ci/postgis) CAIRN_SCRIPT=postgis .ci/cargo nextest run --workspace --run-ignored all --test golden postgresql_matches_recording
+	PG_BIN=$$(.ci/postgis) $$(.ci/clients spatial)/py/bin/python tools/fuzz/postgis.py --cairn $(CARGO_TARGET_DIR)/bin/cairn $(ARGS)
+
 bench-smoke: setup postgresql test
 	python3 tools/bench/cliffs.py --cairn $(BUILT)/cairn --smoke
 	python3 tools/bench/bench.py --cairn $(BUILT)/cairn --smoke

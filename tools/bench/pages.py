@@ -66,6 +66,7 @@ STEPS = {
     "migrate": Step(5, "migrate.py --cairn {cairn}", "", "--scale 1"),
     "vectors": Step(15, "vectors.py --cairn {cairn}", "", "--rows 300 --queries 10"),
     "large-values": Step(5, "large_values.py --cairn {cairn}", "", "--rows 20 --smoke"),
+    "spatial": Step(5, "spatial.py --cairn {cairn}", "--seconds 3", "--rows 20000 --seconds 1"),
     "collations": Step(5, "collations.py --cairn {cairn}", "--seconds 2", "--rows 1000 --seconds 1"),
     "overload": Step(15, "overload.py --cairn {cairn} --out {out}", "", "--seconds 4"),
     "failover": Step(15, "failover.py --jepsen {jepsen} --out {out}/nodes", "", "--smoke"),

@@ -6,9 +6,9 @@ Usage: run.py BINARY [--cluster] [CLIENT…]
 With --cluster, each test gets a new cluster of three nodes, and connects to one without a lease.
 
 Each test is a file in this directory that takes the node's port. .ci/clients installs the packages
-from PyPI and npm, and .ci/postgresql the server. The others come from Debian, and a missing one
-fails its test:
-apt install gdal-bin golang-github-jackc-pgx-v4-dev golang-github-jinzhu-gorm-dev golang-go haproxy
+from PyPI and npm, .ci/postgresql the server, and .ci/postgis GDAL. The others come from Debian, and
+a missing one fails its test:
+apt install golang-github-jackc-pgx-v4-dev golang-github-jinzhu-gorm-dev golang-go haproxy
 libdbd-pg-perl libhibernate3-java libjavassist-java libpostgresql-jdbc-java libpq-dev libslf4j-java
 odbc-postgresql pgbouncer pgcopydb php-cli php-doctrine-dbal php-pgsql postgresql ruby-activerecord ruby-pg
 ruby-sequel sqitch postgresql-15-partman
@@ -27,6 +27,7 @@ JARS = """postgresql hibernate3 hibernate-core hibernate-commons-annotations slf
 javassist antlr commons-collections3 geronimo-jta-1.2-spec geronimo-jpa_2.0_spec""".split()
 CLASSES = ":".join(f"/usr/share/java/{jar}.jar" for jar in JARS)
 VECTOR_CLIENTS = {"langchain_store", "llama_index_store", "pgvector_codecs"}
+SPATIAL_CLIENTS = {"geoalchemy", "geodjango", "ogr2ogr"}
 TOOL_CLIENTS = {"liquibase", "pgadmin4_browser", "pgcopydb", "postgrest"}
 STREAM_CLIENTS = {"clickhouse", "tap_postgres"}
 DATA_CLIENTS = {"dbt_build", "ibis_frames", "pgqueuer_jobs", "postgraphile", "results_dbdiff"}
@@ -75,11 +76,13 @@ def main():
         if names and name not in names:
             continue
         packages = "vector" if name in VECTOR_CLIENTS else "tools" if name in TOOL_CLIENTS else APPLICATIONS.get(name, "all")
+        packages = "spatial" if name in SPATIAL_CLIENTS else packages
         clients = install("clients", "streams" if name in STREAM_CLIENTS else "data" if name in DATA_CLIENTS else packages)
         environment = os.environ | {
             "CAIRN_BINARY": binary,
             "CAIRN_CLIENTS": clients,
             "PG_BIN": install("postgresql", "install"),
+            "GDAL_BIN": install("postgis") if name in SPATIAL_CLIENTS else "",
             "NODE_PATH": f"{clients}/node/node_modules",
             "PATH": f"{clients}/nodejs/bin:{os.environ['PATH']}",
             "GO111MODULE": "off",

@@ -27,6 +27,8 @@ def main():
         print("".join(f"Author: {author}\n" for author in crate["authors"]))
         # Some projects package their license with only one of their crates.
         siblings = [other for other in crates if crate["repository"] and origin(other) == origin(crate)]
+        # Others have it only in another repository of the same authors.
+        siblings += [other for other in crates if crate["authors"] and all(other[key] == crate[key] for key in ("authors", "license"))]
         files = next(filter(None, map(license_files, [crate, *siblings])), {})
         if not files and "Apache-2.0" not in crate["license"]:
             raise SystemExit(f"{crate['name']} has no license text")
