@@ -73,11 +73,12 @@ impl Mutant {
         self.detected_by.is_none() && self.tried >= MIN_SILENT_TRIALS && self.unchanged == self.tried
     }
 
-    /// Returns whether to try it with a seed that triggers it `count` times. After `n` seeds, that
-    /// must be among the highest `4 + n / 4` counts.
-    fn is_worth_trying(&self, count: u64) -> bool {
+    /// Returns whether to try it with a seed that triggers it `count` times. If `n` seeds have done
+    /// so, and those are most of all `seeds`, that must be among the highest `4 + n / 4` counts.
+    fn is_worth_trying(&self, count: u64, seeds: u64) -> bool {
         let higher = self.triggers.iter().filter(|other| **other > count).count();
-        self.detected_by.is_none() && higher < 4 + self.triggers.len() / 4
+        self.detected_by.is_none()
+            && (higher < 4 + self.triggers.len() / 4 || 2 * self.triggers.len() as u64 <= seeds)
     }
 }
 
@@ -159,7 +160,7 @@ fn run_seed(seed: u64, args: &MutationArgs, mutants: &Mutex<Vec<Mutant>>) -> Res
             mutant.tried_silently += u64::from(count > 0);
         } else if count > 0 && suspects.contains(&mutant.name) {
             candidates.push((0, position, mutant.name));
-        } else if count > 0 && mutant.is_worth_trying(count) {
+        } else if count > 0 && mutant.is_worth_trying(count, seed - args.seed + 1) {
             candidates.push((mutant.tried, position, mutant.name));
         }
     }

@@ -123,6 +123,16 @@ impl FaultPoints {
         self.stats.lock().clone()
     }
 
+    /// Returns the fault for a task that has reached `point`, if any.
+    fn take_armed(&self, point: FaultPoint, rng: &SimRng) -> Option<(PointFault, FaultEvent)> {
+        use PointFault::{Cancel, LoseLease, MergeShard, SplitShard};
+        let mut armed = self.armed.lock();
+        // A transaction often passes a point several times in a row, such as once for each shard.
+        // A fault that is armed at a random time would mostly hit the first.
+        let may_skip = matches!(armed.get(&point)?.0, LoseLease | Cancel | MergeShard | SplitShard);
+        if may_skip && !rng.one_in(3) { None } else { armed.remove(&point) }
+    }
+
     fn count(&self, point: FaultPoint, has_fault: bool) {
         *self.stats.lock().0.entry(point).or_default() += u64::from(has_fault);
     }
@@ -139,7 +149,7 @@ pub(super) fn attach(world: &Arc<SimCluster>, node: usize, store: &Store) {
             world.fault_points.count(point, true);
             return Some(pause);
         }
-        let armed = world.fault_points.armed.lock().remove(&point);
+        let armed = world.fault_points.take_armed(point, &world.rng);
         world.fault_points.count(point, armed.is_some());
         let Some((fault, event)) = armed else {
             let mut slow_points = world.fault_points.slow.lock();

@@ -20,6 +20,14 @@ const REPLICA_STEPS: [FaultPoint; 4] = [
     FaultPoint::VoterChangeBegun,
 ];
 
+/// The steps at which a request has been routed and not executed.
+const ROUTED_STEPS: [FaultPoint; 3] =
+    [FaultPoint::RequestAccepted, FaultPoint::CommitRouted, FaultPoint::TimestampChosen];
+
+/// The steps at which a request has taken effect, and its sender does not know that.
+const UNANSWERED_STEPS: [FaultPoint; 3] =
+    [FaultPoint::RequestExecuted, FaultPoint::IntentsWritten, FaultPoint::VoteReplicated];
+
 /// The steps of intent resolution. They take long in production, where large transactions have
 /// millions of rows and an anchor may be far away.
 const RESOLUTION_STEPS: [FaultPoint; 4] = [
@@ -60,6 +68,8 @@ impl FaultFocus {
         let rng = SimRng::stream(seed, "schedule of the focus");
         let points = match self {
             FaultFocus::Replicas => REPLICA_STEPS.to_vec(),
+            FaultFocus::Shards if rng.one_in(3) => ROUTED_STEPS.to_vec(),
+            FaultFocus::Leases if rng.one_in(2) => UNANSWERED_STEPS.to_vec(),
             _ => {
                 // Mostly the steps of transactions, which come last.
                 let first = FaultPoint::ALL.partition_point(|point| *point < FaultPoint::RequestAccepted);
@@ -130,10 +140,19 @@ impl FaultFocus {
             }
             FaultFocus::Delays => add(&[50], (5, 40), &|| at_point(&[PointFault::Pause])),
         }
-        if nodes > 1 && rng.one_in(4) {
+        if nodes > 1 && rng.one_in(3) {
             // A follower lags from the start, while the initial shards are created.
-            let (node, duration_ms) = (1 + rng.below(nodes as u64 - 1) as usize, rng.between(150, 500));
+            let (node, duration_ms) = (1 + rng.below(nodes as u64 - 1) as usize, rng.between(300, 600));
             events.push(FaultEvent { at_ms: 0, node, fault: Stall(Channel::Raft), duration_ms });
+            if !rng.one_in(3) {
+                // As after any partition, it gets responses again before it has caught up.
+                events.push(FaultEvent {
+                    at_ms: 0,
+                    node,
+                    fault: ClusterFault::Deafen,
+                    duration_ms: duration_ms / 2,
+                });
+            }
         }
         events
     }
