@@ -296,11 +296,16 @@ pub fn operator_oid(symbol: &str, operands: &[TypeKind]) -> Option<Oid> {
 
 /// Returns the operators that core PostgreSQL lacks. Each uses the OID of its function.
 pub fn cairn_operators() -> impl Iterator<Item = (Oid, &'static Builtin)> {
-    all_functions().filter(|(_, function)| {
-        let symbol = function.symbol;
-        let is_syntax = symbol.starts_with(char::is_alphabetic) || symbol == "[]";
-        !symbol.is_empty() && !is_syntax && OPERATORS.find(symbol, function.args).is_none()
-    })
+    // Finding them takes milliseconds, and `pg_constraint` can ask several times for each row.
+    static ALL: LazyLock<Vec<(Oid, &Builtin)>> = LazyLock::new(|| {
+        let operators = all_functions().filter(|(_, function)| {
+            let symbol = function.symbol;
+            let is_syntax = symbol.starts_with(char::is_alphabetic) || symbol == "[]";
+            !symbol.is_empty() && !is_syntax && OPERATORS.find(symbol, function.args).is_none()
+        });
+        operators.collect()
+    });
+    ALL.iter().copied()
 }
 
 /// The signatures that `regproc` and `regprocedure` know: all routines of core PostgreSQL, and
