@@ -18,7 +18,7 @@ const NAMES: &str = "
     08007 transaction_resolution_unknown 08P01 protocol_violation 09000 triggered_action_exception
     0A000 feature_not_supported 0B000 invalid_transaction_initiation 0F000 locator_exception
     0F001 invalid_locator_specification 0L000 invalid_grantor 0LP01 invalid_grant_operation
-    0P000 invalid_role_specification 0Z000 diagnostics_exception
+    0P000 invalid_role_specification 0Z000 diagnostics_exception 10608 invalid_argument_for_xquery
     0Z002 stacked_diagnostics_accessed_without_active_handler 20000 case_not_found 21000 cardinality_violation
     22000 data_exception 2202E array_subscript_error 22021 character_not_in_repertoire
     22008 datetime_field_overflow 22012 division_by_zero 22005 error_in_assignment 2200B escape_character_conflict
