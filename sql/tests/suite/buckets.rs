@@ -96,6 +96,19 @@ fn a_statement_for_one_tenant_uses_one_shard() {
 }
 
 #[test]
+fn a_cascade_through_an_index_with_the_tenant_uses_one_shard() {
+    let schema = "CREATE TABLE p (org int, id int, PRIMARY KEY (org, id)) WITH (distribution_column = org);
+        CREATE TABLE c (org int, id int, p int, PRIMARY KEY (org, id),
+            FOREIGN KEY (org, p) REFERENCES p ON DELETE CASCADE) WITH (distribution_column = org);
+        CREATE INDEX ON c (org, p);
+        INSERT INTO p SELECT 1, generate_series(1, 200); INSERT INTO c SELECT org, id, id FROM p";
+    with_gateway(schema, async |cluster, mut client| {
+        let delete = "BEGIN; DELETE FROM p WHERE org = 1 AND id = 1; ROLLBACK";
+        assert_eq!(requests(cluster, &mut client, delete).await[2], 0);
+    });
+}
+
+#[test]
 fn a_query_with_a_shared_table_is_shipped_to_its_tenant() {
     let schema = "CREATE TABLE shared (id int PRIMARY KEY); INSERT INTO shared VALUES (1);
         CREATE TABLE t (org int, n int, id int) PARTITION BY LIST (n) WITH (distribution_column = org);

@@ -18,3 +18,15 @@ SELECT (SELECT string_agg(u.s, '' ORDER BY u.s) FROM t u WHERE u.g = o.g) FROM t
 -- Invalid uses of ORDER BY.
 SELECT string_agg(DISTINCT s, ',' ORDER BY x) FROM t;
 SELECT lower(s ORDER BY s) FROM t;
+
+-- An index may or may not have the order of the aggregate.
+CREATE TABLE stop (line int, name text, minute int, PRIMARY KEY (line, name));
+CREATE INDEX ON stop (line, minute);
+INSERT INTO stop VALUES (1, 'b', 3), (1, 'a', NULL), (1, 'C', 5), (2, 'd', 1);
+SELECT g, (SELECT array_agg(minute ORDER BY minute) FROM stop WHERE line = g) AS up,
+    (SELECT array_agg(minute ORDER BY minute NULLS FIRST) FROM stop WHERE line = g) AS nulls_first,
+    (SELECT string_agg(name, '' ORDER BY name) FROM stop WHERE line = g AND name <> 'C') AS names,
+    (SELECT string_agg(name, '' ORDER BY name DESC) FROM stop WHERE line = g AND name <> 'C') AS down,
+    (SELECT string_agg(name, '' ORDER BY name COLLATE "en-x-icu") FROM stop WHERE line = g) AS english,
+    (SELECT percentile_disc(0) WITHIN GROUP (ORDER BY minute) FROM stop WHERE line = g) AS first
+    FROM generate_series(1, 3) g ORDER BY g;

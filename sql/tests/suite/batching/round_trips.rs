@@ -134,6 +134,22 @@ fn a_setting_makes_read_only_transactions_follower_reads() {
 }
 
 #[test]
+fn a_prepared_follower_read_follows_the_time_and_the_privileges() {
+    with_clients(&[], async |cluster, mut client, mut other| {
+        other.sql("CREATE ROLE reader; GRANT SELECT ON a TO reader").await;
+        cluster.sleep_ms(6_000).await;
+        client.sql("UPDATE a SET v = 1; SET ROLE reader; PREPARE q AS SELECT v FROM a WHERE id = 1").await;
+        client.sql("SET cairn.follower_reads = on; SET default_transaction_read_only = on").await;
+        for (delay_ms, value) in [(0, "0"), (0, "0"), (5_100, "1"), (0, "1")] {
+            cluster.sleep_ms(delay_ms).await;
+            assert_eq!(client.sql("EXECUTE q").await, [value]);
+        }
+        other.sql("REVOKE SELECT ON a FROM reader").await;
+        assert_eq!(client.run("EXECUTE q").await.unwrap_err().state().as_str(), "42501");
+    });
+}
+
+#[test]
 fn a_rollback_to_a_savepoint_withdraws_the_lock_that_timed_out() {
     for splits in [&[][..], &[("a", 10)]] {
         with_clients(splits, async |_, mut client, mut other| {
