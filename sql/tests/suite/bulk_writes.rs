@@ -134,7 +134,8 @@ fn blocks_that_ignore_intents_are_detected() {
 
 fn find_duplicate_in_pipeline(faults: TestingKnobs) {
     with_table(faults, async |_, client| {
-        client.sql("INSERT INTO t VALUES (350, 0, 0, '')").await;
+        // A command holds about 170 of these rows, so this key is in the second.
+        client.sql("INSERT INTO t VALUES (270, 0, 0, '')").await;
         let statement = "INSERT INTO t SELECT g, g, g, repeat('x', 1500) FROM generate_series(1, 400) g";
         let error = client.run(statement).await.expect_err("duplicate was accepted");
         assert_eq!(error.state(), SqlState::UNIQUE_VIOLATION);
@@ -196,7 +197,12 @@ fn key_share_waits_only_for_intents_that_may_change_the_key() {
         }
         other.sql("BEGIN").await;
         assert_eq!(other.sql("SELECT v FROM t WHERE id = 31 FOR KEY SHARE").await, ["0"]);
-        client.run("DELETE FROM t").await.expect_err("a key is locked");
+        client.sql("SAVEPOINT s").await;
+        for statement in ["DELETE FROM t", "UPDATE t SET id = id + 1000"] {
+            let error = client.run(statement).await.expect_err("a key is locked");
+            assert_eq!(error.state(), SqlState::LOCK_NOT_AVAILABLE);
+            client.sql("ROLLBACK TO s").await;
+        }
     });
 }
 
