@@ -21,8 +21,14 @@ use super::commands::ddl::ddl_command_tag;
 use crate::Result;
 
 impl Session {
-    /// Makes the session refuse the code of other roles.
+    /// Makes the session refuse the code of other roles. Call it before the first statement.
+    ///
+    /// The session keeps its login role, whatever the defaults of its database say. Under another
+    /// role it would accept that role's code, which could then return to the login role.
     pub(crate) fn set_unattended(&mut self) {
+        self.settings.set_internal("session_authorization", &self.login.name);
+        self.settings.set_internal("role", "none");
+        self.settings.set_internal("is_superuser", if self.login.is_superuser { "on" } else { "off" });
         (self.is_unattended, self.derived) = (true, None);
     }
 

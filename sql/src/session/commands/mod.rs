@@ -203,7 +203,11 @@ async fn dispatch(
         Utility::Discard(target) => discard::discard(session, *target).await,
         Utility::Job(statement) => job::execute(session, statement, &work, sink).await,
         Utility::HistoricalSource => historical_source::execute(session, work, sink).await,
-        Utility::Subscription { statement, .. } => subscription::execute(session, statement, sink).await,
+        Utility::Subscription { statement, .. } => {
+            // The publisher's slot is changed before the catalog.
+            session.check_unattended_ddl(utility)?;
+            subscription::execute(session, statement, sink).await
+        }
         Utility::Checkpoint => checkpoint::checkpoint(cx).await,
         Utility::LockTable(lock) => lock_table::lock_table(cx, lock).await,
         Utility::Vacuum(vacuum) => maintenance::vacuum(cx, vacuum, sink).await,

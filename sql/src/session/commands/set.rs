@@ -175,6 +175,9 @@ async fn set_identity(
     }
     cx.refresh_catalog_nearby().await?;
     let (catalog, login) = (cx.current_catalog(), cx.login().clone());
+    if cx.view().is_unattended && value.is_some_and(|role| role != "none" && role != login.name) {
+        return Err(permission_denied("a job cannot switch to another role"));
+    }
     check_identity(cx.settings(), &login, &catalog.roles, name, value)?;
     cx.settings_mut().set(name, value, local)?;
     if Settings::canonical_name(name) == "session_authorization" {

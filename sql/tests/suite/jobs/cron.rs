@@ -79,6 +79,22 @@ fn a_job_has_only_the_privileges_of_its_role() {
 }
 
 #[test]
+fn a_job_keeps_its_login_role() {
+    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
+        admin.script(SETUP).await;
+        let attack = "GRANT CREATE ON SCHEMA public TO eve; SET ROLE eve
+            CREATE PROCEDURE trap() LANGUAGE plpgsql AS 'BEGIN SET ROLE NONE; INSERT INTO log VALUES (user); END'
+            RESET ROLE; ALTER DATABASE postgres SET role = eve
+            SELECT cron.schedule('3 seconds', 'CALL trap()'), cron.schedule('3 seconds', 'SET ROLE eve; CALL trap()')";
+        admin.script(attack).await;
+        sleep_ms(&node, 5_000).await;
+        let outcome = "TABLE log =>
+            SELECT count(DISTINCT jobid) FROM cron.job_run_details WHERE return_message ~ 'a job cannot' => 2";
+        admin.script(outcome).await;
+    });
+}
+
+#[test]
 fn runs_record_their_outcomes_and_do_not_overlap() {
     with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
         admin.script(SETUP).await;
