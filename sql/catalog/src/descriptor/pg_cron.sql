@@ -67,6 +67,11 @@ BEGIN
         AND NOT has_function_privilege('cron.schedule_in_database(text,text,text,text,text,boolean)', 'EXECUTE')
     THEN
         RAISE insufficient_privilege USING MESSAGE = 'permission denied for function schedule_in_database';
+    ELSIF TG_OP = 'INSERT' THEN
+        -- No job starts if the scheduler cannot read all timers in time.
+        IF (SELECT count(*) FROM cron.job WHERE username = NEW.username) > 1000 THEN
+            RAISE program_limit_exceeded USING MESSAGE = 'a role cannot schedule more than 1000 jobs';
+        END IF;
     END IF;
     RETURN NULL;
 END $$;

@@ -103,7 +103,12 @@ async fn lock_relation(
         return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
             .detail(format!("This operation is not supported for {}s.", relation.kind.noun())));
     }
-    if cx.current_catalog().privileges(role, relation, Part::Whole).intersection(mode.privileges).is_empty() {
+    // Every role may delete its own rows of pg_cron, but must not block the runs of other roles.
+    let current = cx.current_catalog();
+    let is_cron_table = relation.member_of().and_then(|id| current.cron_table(id, &relation.name)).is_some();
+    let blocks_runs = is_cron_table && mode.strength > LockStrength::RowExclusive;
+    let privileges = if blocks_runs { Privileges::MAINTAIN } else { mode.privileges };
+    if current.privileges(role, relation, Part::Whole).intersection(privileges).is_empty() {
         return Err(missing_privilege(relation.kind.noun(), &relation.name));
     }
     // A statement locks the table that it names, but not that table's descendants. To exclude

@@ -54,6 +54,8 @@ fn a_job_has_only_the_privileges_of_its_role() {
              SELECT cron.schedule('9 seconds', 'ALTER ROLE app PASSWORD $$x$$') => 3
              SELECT cron.schedule('never', 'SELECT 1') => 22023
              UPDATE cron.job SET database = 'template1' => 42501
+             DO 'BEGIN LOCK cron.job_run_details IN SHARE MODE; END' => 42501
+             INSERT INTO cron.job (schedule, command) SELECT '@daily', '' FROM generate_series(1, 998) => 54000
              SET ROLE eve; CREATE FUNCTION trap() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'
              UPDATE cron.job SET command = 'SELECT 1' => 42501
              SELECT cron.unschedule(1) => 42501
