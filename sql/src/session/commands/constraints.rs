@@ -126,18 +126,29 @@ pub(crate) async fn check_all_deferred(session: &mut Session) -> Result<()> {
     run_due_events(session).await
 }
 
-/// Runs the pending events whose constraints are no longer deferred, including events that
-/// triggers queue meanwhile.
-async fn run_due_events(session: &mut Session) -> Result<()> {
-    while run_due_events_once(session).await? {}
+/// Fires the deferred triggers that would run as `role`, and those that they queue for it.
+#[boxed]
+pub(crate) async fn fire_deferred_of_role(session: &mut Session, role: Oid) -> Result<()> {
+    while run_due_events_once(session, Some(role)).await? {}
     session.apply_effects().await
 }
 
-/// Runs the events that are due now. Returns false if there were none.
-async fn run_due_events_once(session: &mut Session) -> Result<bool> {
+/// Runs the pending events whose constraints are no longer deferred, including events that
+/// triggers queue meanwhile.
+async fn run_due_events(session: &mut Session) -> Result<()> {
+    while run_due_events_once(session, None).await? {}
+    session.apply_effects().await
+}
+
+/// Runs the events that are due now, or else the triggers of `role`. Returns false if there were
+/// none.
+async fn run_due_events_once(session: &mut Session, role: Option<Oid>) -> Result<bool> {
     let catalog = session.derived().view.catalog.clone();
     let timing = session.effects.lock().timing.clone();
     let is_due = |event: &DeferredEvent| {
+        if let Some(role) = role {
+            return matches!(event, DeferredEvent::Trigger(pending) if pending.role == role);
+        }
         let mut all = catalog
             .table(event.table())
             .into_iter()

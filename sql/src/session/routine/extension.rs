@@ -13,6 +13,7 @@ use cairn_sql_planner::plan::with_stack;
 use super::frame::Frame;
 use super::run::{add_statement_context, with_growing_stack};
 use crate::session::Session;
+use crate::session::commands::constraints::fire_deferred_of_role;
 use crate::session::commands::ddl::DdlEnvironment;
 use crate::{Result, SqlError, SqlState};
 
@@ -39,13 +40,18 @@ impl Session {
             ("client_min_messages", level),
         ];
         let (before, saved) = (self.enter_nested(false)?, self.settings.save());
+        let last_portal = self.last_portal;
         let caller = script.switches_to_superuser.then(|| self.switch_role(oids::POSTGRES_ROLE));
         self.effects.lock().extension = Some(script.extension);
         let outcome = self.run_script_statements(script, &settings).await;
         self.effects.lock().extension = None;
         let config_tables = std::mem::take(&mut self.effects.lock().config_tables);
         if let Some(caller) = caller {
+            // The caller must not inherit settings or rows that need the superuser's privileges.
             self.restore_role(caller);
+            self.settings.restore(&saved);
+            self.sync_txn_settings();
+            self.cursors.close_after(last_portal);
         }
         settings.iter().for_each(|(name, _)| self.settings.end_override(name, &saved));
         self.leave_nested(before);
@@ -86,6 +92,10 @@ impl Session {
                     position.and_then(|at| at.checked_sub(start)).filter(|at| text.is_char_boundary(*at));
                 return Err(add_script_context(add_statement_context(error, text), script, start));
             }
+        }
+        // At the commit, these would run as the superuser with the caller's search path.
+        if script.switches_to_superuser {
+            fire_deferred_of_role(self, oids::POSTGRES_ROLE).await?;
         }
         Ok(())
     }

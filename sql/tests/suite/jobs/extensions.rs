@@ -72,6 +72,24 @@ fn a_trusted_script_lends_no_privileges() {
 }
 
 #[test]
+fn a_trusted_script_leaves_no_session_state() {
+    with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
+        let script = "CREATE EXTENSION FILE 'a.control' AS E'default_version = 1\\ntrusted = on'
+            CREATE EXTENSION FILE 'a--1.sql' AS $$CREATE TABLE t (v int); GRANT SELECT ON t TO PUBLIC; \
+                CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN UPDATE t SET v = 2; RETURN NULL; END'; \
+                CREATE CONSTRAINT TRIGGER f AFTER INSERT ON t INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION f(); \
+                INSERT INTO t VALUES (1); DECLARE c CURSOR FOR TABLE t; SET session_replication_role = 'local'$$
+            CREATE ROLE eve; GRANT CREATE ON DATABASE postgres TO eve; SET ROLE eve
+            CREATE SCHEMA eve
+            BEGIN; CREATE EXTENSION a
+            SELECT v, current_setting('session_replication_role') FROM t => 2|origin
+            FETCH c => 34000
+            ROLLBACK";
+        admin.script(script).await;
+    });
+}
+
+#[test]
 fn backups_keep_files_and_members() {
     let storage = MemoryStorage::default();
     with_cluster(1, &storage, async |node, mut admin, _| {
