@@ -8,8 +8,8 @@ use crate::postgresql::PostgreSql;
 use crate::process::Node;
 use crate::session::Session;
 
-/// Long enough for pgcrypto to write a packet in several parts.
-const PLAINTEXT: &str = "repeat(E'grüße\\n', 2500)";
+/// Long enough for pgcrypto to write a packet in several parts, and for Cairn to use two chunks.
+const PLAINTEXT: &str = "repeat(E'grüße\\n', 8500)";
 
 const OPTIONS: [&str; 7] = [
     "",

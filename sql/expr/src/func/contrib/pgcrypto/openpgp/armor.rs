@@ -14,7 +14,7 @@ struct Payload<'a>(&'a [u8]);
 
 impl Serialize for Payload<'_> {
     fn to_writer<W: std::io::Write>(&self, writer: &mut W) -> pgp::errors::Result<()> {
-        Ok(writer.write_all(self.0)?)
+        Ok(interrupt::chunks(self.0).try_for_each(|chunk| writer.write_all(chunk))?)
     }
 
     fn write_len(&self) -> usize {
@@ -38,6 +38,7 @@ pub(super) fn armor(args: &[Datum]) -> Result<Datum> {
             return Err(SqlError::new(SqlState::ARRAY_SUBSCRIPT, "mismatched array dimensions"));
         }
         for (key, value) in keys.iter().zip(values.iter()) {
+            interrupt::reserve(output.len());
             output += &format!("{}: {}\n", header_part(key, "key")?, header_part(value, "value")?);
         }
     }
@@ -60,8 +61,9 @@ pub(super) fn armor(args: &[Datum]) -> Result<Datum> {
 }
 
 pub(super) fn dearmor(args: &[Datum]) -> Result<Datum> {
-    let mut reader =
-        Dearmor::with_options(text(&args[0]).as_bytes(), DearmorOptions::new().enable_crc24_check());
+    // The buffer bounds the memory for headers.
+    let input = std::io::BufReader::with_capacity(packet::CHUNK_BYTES, text(&args[0]).as_bytes());
+    let mut reader = Dearmor::with_options(input, DearmorOptions::new().enable_crc24_check());
     Ok(Datum::Bytea(packet::read_to_end(&mut reader).map_err(|_| corrupt_armor())?.into()))
 }
 

@@ -14,6 +14,9 @@ use super::{SessionKey, StdRng, corrupt, elgamal, failure};
 /// The key ID of a message that hides its recipient.
 const ANY_KEY: [u8; 8] = [0; 8];
 
+/// Maximum size of a subkey. The library decrypts it in one step, which cannot be canceled.
+const MAX_SUBKEY_BYTES: usize = 1 << 16;
+
 /// Chooses a session key, and returns the packet from which the owner of `public_key` recovers it.
 pub(super) fn encrypt_session_key(
     rng: &mut StdRng,
@@ -47,9 +50,13 @@ pub(super) fn decrypt_session_key(
         return Err(failure("Cannot decrypt with public key"));
     };
     let mut subkey = secret_subkey(&body)?;
-    // The kind of protection follows the public part. Newer kinds allow Argon2.
-    match body.get(subkey.public_key().write_len()).copied() {
-        Some(0) => {}
+    let protection = match subkey.secret_params() {
+        SecretParams::Plain(_) => None,
+        SecretParams::Encrypted(secret) => Some(secret.string_to_key_id()),
+    };
+    // Newer kinds of protection allow Argon2, with which a key could demand gigabytes of memory.
+    match protection {
+        None => {}
         Some(254 | 255) if password.is_empty() => return Err(failure("Need password for secret key")),
         Some(254 | 255) => subkey.remove_password(&Password::from(password)).map_err(corrupt)?,
         _ => return Err(failure("Corrupt key packet")),
@@ -106,6 +113,7 @@ fn encryption_subkey(packets: Vec<Packet>) -> Result<Packet> {
     {
         // The version and the algorithm: RSA or Elgamal, or one that only signs.
         match (body.first().copied(), body.get(5).copied()) {
+            _ if body.len() > MAX_SUBKEY_BYTES => return Err(failure("Corrupt key packet")),
             (Some(4), Some(1 | 2 | 16)) if found.is_none() => found = Some((tag, body)),
             (Some(4), Some(1 | 2 | 16)) => return Err(failure("Several subkeys not supported")),
             (Some(4), Some(3 | 17)) => {}

@@ -4,13 +4,21 @@ use cairn_sql_types::{Result, interrupt};
 use flate2::Compression;
 use flate2::bufread::{DeflateEncoder, ZlibEncoder};
 use pgp::crypto::sym::SymmetricKeyAlgorithm;
-use pgp::packet::{Decompressor, PacketHeader, SymEncryptedProtectedData};
+use pgp::packet::Decompressor;
 use pgp::ser::Serialize;
-use pgp::types::{Seipdv1ReadMode, StringToKey, Tag};
+use pgp::types::{StringToKey, Tag};
 
 use super::options::Options;
 use super::packet::{self, Packet};
 use super::{SessionKey, StdRng, corrupt, failure, random_bytes};
+use crate::func::string::digest::sha1;
+
+/// The header of the packet with the modification detection code, which is a SHA-1 hash.
+const MDC_HEADER: [u8; 2] = [0xd3, 0x14];
+const MDC_BYTES: usize = 20;
+
+/// Maximum size of a session key with the number of its cipher.
+const MAX_WRAPPED_KEY_BYTES: usize = 33;
 
 /// Chooses a session key, and returns the packet from which `password` recovers it.
 pub(super) fn protect_session_key(
@@ -60,6 +68,9 @@ pub(super) fn recover_session_key(packets: &[Packet], password: &str) -> Result<
     if rest.is_empty() {
         return Ok(SessionKey { cipher, key });
     }
+    if rest.len() > MAX_WRAPPED_KEY_BYTES {
+        return Err(corrupt(()));
+    }
     let mut wrapped = rest.to_vec();
     cipher
         .decrypt_with_iv_regular(key.as_ref(), &vec![0; cipher.block_size()], &mut wrapped)
@@ -86,12 +97,21 @@ pub(super) fn encrypt(
         plain = packet::write(Tag::CompressedData, &[options.compression], &compressed.map_err(corrupt)?)?;
     }
     interrupt::reserve(plain.len());
-    let SessionKey { cipher, key } = session;
+    let block = session.cipher.block_size();
+    let mut prefix = random_bytes(rng, block);
+    prefix.extend_from_within(block - 2..);
     if options.has_mdc {
-        let encrypted = cipher.encrypt_protected(rng, key.as_ref(), &plain).map_err(corrupt)?;
-        return packet::write(Tag::SymEncryptedProtectedData, &[1], &encrypted);
+        plain = [&prefix[..], &plain[..], &MDC_HEADER[..]].concat();
+        let mut hash = sha1(&plain);
+        plain.reserve_exact(MDC_BYTES);
+        plain.append(&mut hash);
+        encrypt_cfb(session, vec![0; block], &mut plain)?;
+        return packet::write(Tag::SymEncryptedProtectedData, &[1], &plain);
     }
-    packet::write(Tag::SymEncryptedData, &[], &cipher.encrypt(rng, key.as_ref(), &plain).map_err(corrupt)?)
+    // The feedback restarts after the prefix.
+    encrypt_cfb(session, vec![0; block], &mut prefix)?;
+    encrypt_cfb(session, prefix[2..].to_vec(), &mut plain)?;
+    packet::write(Tag::SymEncryptedData, &prefix, &plain)
 }
 
 /// Decrypts the last packet of a message. Returns the format of its data, and the data.
@@ -109,20 +129,22 @@ pub(super) fn decrypt(mut packets: Vec<Packet>, session: &SessionKey) -> Result<
     {
         return Err(corrupt(()));
     }
-    interrupt::reserve(3 * data.len());
     match tag {
-        Tag::SymEncryptedProtectedData if data[0] == 1 => {
-            let header = PacketHeader::new_fixed(tag, data.len() as u32);
-            let protected = SymEncryptedProtectedData::try_from_reader(header, &data[..]).map_err(corrupt)?;
-            data = protected
-                .decrypt(key.as_ref(), Some(*cipher), Seipdv1ReadMode::default())
-                .map_err(corrupt)?;
+        Tag::SymEncryptedProtectedData if data[0] == 1 && data.len() > block + 4 + MDC_BYTES => {
+            decrypt_cfb(session, vec![0; block], &mut data[1..])?;
+            let hash = data.split_off(data.len() - MDC_BYTES);
+            let difference = sha1(&data[1..]).into_iter().zip(hash).fold(0_u8, |all, (a, b)| all | (a ^ b));
+            if difference != 0 || !data.ends_with(&MDC_HEADER) {
+                return Err(corrupt(()));
+            }
+            data.truncate(data.len() - MDC_HEADER.len());
+            // The version and the prefix.
+            data.drain(..block + 3);
         }
         Tag::SymEncryptedData => {
-            // The feedback restarts after the prefix.
             let mut prefix: Vec<u8> = data.drain(..block + 2).collect();
-            cipher.decrypt_with_iv_regular(key.as_ref(), &prefix[2..], &mut data).map_err(corrupt)?;
-            cipher.decrypt_with_iv_regular(key.as_ref(), &vec![0; block], &mut prefix).map_err(corrupt)?;
+            decrypt_cfb(session, prefix[2..].to_vec(), &mut data)?;
+            decrypt_cfb(session, vec![0; block], &mut prefix)?;
             has_valid_prefix = prefix[block - 2..block] == prefix[block..];
         }
         _ => return Err(corrupt(())),
@@ -143,6 +165,26 @@ pub(super) fn decrypt(mut packets: Vec<Packet>, session: &SessionKey) -> Result<
     let (header, format) = (header.ok_or_else(|| corrupt(()))?, body[0]);
     body.drain(..header);
     Ok((format, body))
+}
+
+/// Encrypts in CFB mode. The library gets one chunk at a time, because it cannot be canceled.
+fn encrypt_cfb(session: &SessionKey, mut iv: Vec<u8>, data: &mut [u8]) -> Result<()> {
+    for chunk in data.chunks_mut(packet::CHUNK_BYTES) {
+        interrupt::checkpoint();
+        session.cipher.encrypt_with_iv_regular(session.key.as_ref(), &iv, chunk).map_err(corrupt)?;
+        iv = chunk[chunk.len().saturating_sub(iv.len())..].to_vec();
+    }
+    Ok(())
+}
+
+fn decrypt_cfb(session: &SessionKey, mut iv: Vec<u8>, data: &mut [u8]) -> Result<()> {
+    for chunk in data.chunks_mut(packet::CHUNK_BYTES) {
+        interrupt::checkpoint();
+        let last_block = chunk[chunk.len().saturating_sub(iv.len())..].to_vec();
+        session.cipher.decrypt_with_iv_regular(session.key.as_ref(), &iv, chunk).map_err(corrupt)?;
+        iv = last_block;
+    }
+    Ok(())
 }
 
 fn check_password(password: &str) -> Result<()> {

@@ -2,6 +2,7 @@
 
 use std::io::Read;
 
+use cairn_sql_types::text::MAX_TEXT_BYTES;
 use cairn_sql_types::{Result, interrupt};
 use pgp::composed::PacketBodyReader;
 use pgp::packet::PacketHeader;
@@ -10,8 +11,8 @@ use pgp::types::Tag;
 
 use super::corrupt;
 
-/// Number of bytes read between two checks for cancellation.
-const CHUNK_BYTES: u64 = 1 << 16;
+/// Number of bytes between two checks for cancellation. It is a multiple of every block size.
+pub(super) const CHUNK_BYTES: usize = 1 << 16;
 
 /// Maximum number of packets in a message or key.
 const MAX_PACKETS: usize = 10_000;
@@ -43,8 +44,10 @@ pub(super) fn write(tag: Tag, prefix: &[u8], data: &[u8]) -> Result<Vec<u8>> {
 /// Reads a source whose length is unknown. Compressed data can expand 1,000 times.
 pub(super) fn read_to_end(source: &mut dyn Read) -> std::io::Result<Vec<u8>> {
     let mut output = Vec::new();
-    while Read::take(&mut *source, CHUNK_BYTES).read_to_end(&mut output)? > 0 {
-        interrupt::checkpoint();
+    while Read::take(&mut *source, CHUNK_BYTES as u64).read_to_end(&mut output)? > 0 {
+        if output.len() > MAX_TEXT_BYTES {
+            return Err(std::io::ErrorKind::InvalidData.into());
+        }
         interrupt::reserve(output.len());
     }
     Ok(output)
