@@ -209,14 +209,14 @@ fn a_join_within_a_tenant_expects_its_rows_to_match() {
     });
 }
 
-/// Injects the bug that the safeguard of this name prevents.
+/// Injects the bug that the safeguard of this name prevents, or sets the limit of this name to 0.
 struct InjectedBug(&'static str);
 
 impl Probe for InjectedBug {
     fn observe(&self, _: Event<'_>) {}
 
-    fn limit(&self, _: &'static str) -> Option<u64> {
-        None
+    fn limit(&self, name: &'static str) -> Option<u64> {
+        (name == self.0).then_some(0)
     }
 
     fn is_disabled(&self, name: &'static str, _: bool) -> bool {
@@ -226,6 +226,29 @@ impl Probe for InjectedBug {
     fn should_fail(&self, _: &'static str) -> bool {
         false
     }
+}
+
+/// Each value is in one bucket, so the scan needs no merge.
+#[test]
+fn a_list_keeps_its_order_at_a_node_without_replicas() {
+    let voters = vec![vec![id(0), id(1)], vec![id(0), id(1)], Vec::new()];
+    let cluster = Cluster::with_initial_voters(0, DbConfig { buckets: BUCKET_BYTES, ..config() }, voters);
+    cluster.run(async {
+        cluster.start_all().await;
+        let (mut local, _other_replica) = (connect(&cluster, 0, 1).await, connect(&cluster, 1, 2).await);
+        local
+            .sql("CREATE TABLE t (org int, n int, PRIMARY KEY (n, org)) WITH (distribution_column = org)")
+            .await;
+        local.sql("INSERT INTO t SELECT g, 2 * g FROM generate_series(1, 6) g").await;
+        cluster.sleep_ms(2_000).await;
+        let mut remote = connect(&cluster, 2, 3).await;
+        remote.sql("SET enable_seqscan = off").await;
+        probe::install(Some(Arc::new(InjectedBug("MIN_ENTRIES_IN_BUCKETS"))));
+        let rows =
+            remote.sql("SELECT n FROM t WHERE n IN (2, 4, 6, 8, 10, 12) AND n + org > 0 ORDER BY n").await;
+        probe::install(None);
+        assert_eq!(rows, ["2", "4", "6", "8", "10", "12"]);
+    });
 }
 
 #[test]

@@ -231,12 +231,11 @@ impl IndexCursor {
             self.spans.len() == 1
                 && !(self.key_columns > 0 && is_point_span(&self.spans[0], self.key_columns))
         };
+        // Fragments return the rows of several buckets in any order.
+        let is_unordered_list = |fan_out: &FanOut| !fan_out.is_ordered && fan_out.pending.is_empty();
         !self.reverse
             && !self.spans.is_empty()
-            && self
-                .fan_out
-                .as_ref()
-                .map_or_else(is_one_scan, |fan_out| fan_out.merge.is_none() && fan_out.pending.is_empty())
+            && self.fan_out.as_deref().map_or_else(is_one_scan, is_unordered_list)
     }
 
     /// Takes the remaining spans in ascending order, if [`IndexCursor::suits_fragments`].
