@@ -103,6 +103,11 @@ impl Attempt {
         self.checkpoints_left.store(0, Ordering::Relaxed);
     }
 
+    /// Returns whether foreign key checks at other shards are outstanding. They may wait for locks.
+    pub fn has_assumed_keys(&self) -> bool {
+        !self.assumed_keys.lock().is_empty()
+    }
+
     /// Returns how many times over the worker may fill the write buffer.
     pub(crate) fn buffer_factor(&self) -> usize {
         if self.is_batchable.load(Ordering::Relaxed) { 1 } else { WORKER_BUFFER_FACTOR }

@@ -98,6 +98,8 @@ pub(super) async fn serve(
     if outcome.is_ok()
         && lease.is_some()
         && !request.is_listening
+        // All other notifying transactions would wait for these checks too.
+        && !attempt.has_assumed_keys()
         && session.write_notifications().await.is_err()
     {
         attempt.decline(DeclineReason::Failed);

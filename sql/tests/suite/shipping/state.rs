@@ -147,6 +147,24 @@ fn a_shipped_function_takes_advisory_locks_and_notifies() {
 }
 
 #[test]
+fn a_waiting_foreign_key_check_blocks_no_notification() {
+    with_fixture(async |fixture, mut client, mut other| {
+        client.sql("ALTER TABLE kind ADD account int REFERENCES account").await;
+        fixture.split(&mut client).await;
+        let mut notifier = fixture.client(fixture.leaseholder, 4, "off").await;
+        notifier.sql("SET lock_timeout = 50").await;
+        other.sql("BEGIN; DELETE FROM account WHERE id = 20").await;
+        let notify = async {
+            fixture.cluster.sleep_ms(100).await;
+            notifier.sql("NOTIFY jobs").await;
+            other.sql("ROLLBACK").await;
+        };
+        let work = "DO $$ BEGIN INSERT INTO kind VALUES (3, 20); NOTIFY jobs; END $$";
+        join!(fixture.shipped(&mut client, work), notify);
+    });
+}
+
+#[test]
 fn a_foreign_key_to_another_shard_is_verified() {
     for unverified_assumptions in [false, true] {
         with_faults(
