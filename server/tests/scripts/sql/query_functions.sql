@@ -47,3 +47,4 @@ SELECT pg_describe_object('pg_proc'::regclass, 'state_of'::regproc, 0), pg_descr
 SELECT makeaclitem(0, 'pg_monitor'::regrole, 'select, UPDATE', true);
 SELECT count(*) FROM pg_foreign_server WHERE has_server_privilege(oid, 'USAGE');
 SELECT has_foreign_data_wrapper_privilege('absent', 'USAGE');
+SELECT state_of($$SELECT query_to_xml('SELECT) q; SELECT ARRAY[1] FROM (SELECT', true, true, '')$$);

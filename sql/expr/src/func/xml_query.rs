@@ -48,7 +48,13 @@ fn select(args: &[Datum]) -> Result<Vec<Datum>> {
 
 fn rows_to_xml(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
     let Datum::Record(result) = &args[0] else { unreachable!("the result is a record") };
-    let rows: &[Datum] = if let Datum::Array(rows) = &result.fields[0].1 { &rows.items } else { &[] };
+    // A query with unbalanced parentheses can change the statement that encloses it.
+    let malformed = || SqlError::new(SqlState::SYNTAX_ERROR, "query_to_xml requires a single query");
+    let rows: &[Datum] = match &result.fields[..] {
+        [(_, Datum::Array(rows))] => &rows.items,
+        [(_, Datum::Null)] => &[],
+        _ => return Err(malformed()),
+    };
     let (shows_nulls, is_forest) = (boolean(&args[1]), boolean(&args[2]));
     let mut namespaces = " xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\"".to_owned();
     if !text(&args[3]).is_empty() {
@@ -56,7 +62,7 @@ fn rows_to_xml(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
     }
     let mut out = if is_forest { String::new() } else { format!("<table{namespaces}>\n\n") };
     for row in rows {
-        let Datum::Record(row) = row else { unreachable!("a row is a record") };
+        let Datum::Record(row) = row else { return Err(malformed()) };
         out.extend(["<row", if is_forest { namespaces.as_str() } else { "" }, ">\n"]);
         for (name, (kind, value)) in row.field_names(Record, &context.text).zip(&row.fields) {
             let name = xml_name(&name);
