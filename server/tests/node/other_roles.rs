@@ -151,3 +151,17 @@ async fn the_row_types_of_one_session_do_not_affect_another() {
         "B\na"
     );
 }
+
+#[tokio::test]
+async fn the_error_of_a_subquery_in_a_policy_reveals_no_row() {
+    let (_node, admin, dev) = start().await;
+    let schema = "CREATE TABLE pins AS SELECT 1 AS owner, 1234 AS pin;
+        CREATE TABLE owners AS SELECT generate_series(2, 3) AS id;
+        ALTER TABLE pins ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY own ON pins USING (owner = (SELECT id FROM owners));
+        GRANT SELECT ON pins, owners TO dev";
+    execute(&admin, schema).await;
+    for pin in [1233, 1234] {
+        assert_eq!(response(&dev, &format!("SELECT * FROM pins WHERE pin = {pin}")).await, "ERROR 21000");
+    }
+}

@@ -81,6 +81,9 @@ fn can_fail_cleanly(cx: &Context<'_>, subplan: &IdPlan) -> bool {
 /// stops at security barriers, where the error would reveal hidden rows.
 fn find_consumers(cx: &Context<'_>, plan: &IdPlan, predicates: &[Scalar], out: &mut Vec<IdPlan>) {
     match &plan.op {
+        // The subquery of a policy is below the barrier.
+        Op::Scan { table, .. } if table.row_security => {}
+        Op::TreeScan { tree, .. } if tree.table.row_security => {}
         Op::Scan { .. } | Op::TreeScan { .. } | Op::SystemScan { .. } => {
             let is_local = |test: &&Scalar| {
                 reads_only(test, &plan.schema)
