@@ -68,3 +68,17 @@ async fn a_domain_needs_the_privilege_to_create_objects_in_its_schema() {
     execute(&dev, "CREATE SCHEMA own; CREATE EXTENSION earthdistance SCHEMA own CASCADE").await;
     assert_eq!(response(&dev, "SELECT own.latitude(own.ll_to_earth(90, 0))").await, "90");
 }
+
+#[tokio::test]
+async fn the_cursor_of_a_spatial_search_follows_the_settings() {
+    let (_node, admin, _) = start().await;
+    let schema = "CREATE EXTENSION postgis;
+        CREATE TABLE spots AS SELECT id, ST_Point(id, 0) AS g FROM generate_series(1, 50) id;
+        CREATE INDEX ON spots USING gist (g)";
+    execute(&admin, schema).await;
+    let fetches = "BEGIN; SET enable_seqscan = off; SET app.tenant = 0;
+        DECLARE c CURSOR FOR SELECT id FROM spots WHERE (id % 2)::text = current_setting('app.tenant')
+            ORDER BY g <-> 'POINT(0 0)' LIMIT 3;
+        FETCH c; SET app.tenant = 1; FETCH ALL c";
+    assert_eq!(response(&admin, fetches).await, "2\n3\n5");
+}

@@ -51,7 +51,7 @@ struct RemainingRows {
 pub(crate) fn searched_rows(node: &Node) -> Option<(&Node, &Scalar)> {
     fn is_search(node: &Node) -> bool {
         match &node.op {
-            Op::TableScan { access, .. } => access.nearest_to().is_some(),
+            Op::TableScan { access, .. } => access.is_by_distance(),
             Op::Limit { .. } => false,
             _ => children(node).into_iter().any(is_search),
         }
