@@ -9,6 +9,9 @@ use crate::{Coord, Result, Shape, checkpoint, invalid};
 /// Bounds the time and memory of a library call, which cannot be interrupted.
 const MAX_CROSSINGS: usize = 250_000;
 
+/// Contacts that do not count toward that limit. Two copies of a square grid have 7 for each edge.
+const FREE_CONTACTS_PER_EDGE: usize = 8;
+
 pub(crate) type Segment = [Coord; 2];
 
 /// Identifies a position in maps and sets.
@@ -92,17 +95,18 @@ pub(crate) fn contact(a: Segment, b: Segment) -> Option<Contact> {
     })
 }
 
-/// Fails if the edges of two shapes cross more than [`MAX_CROSSINGS`] times.
+/// Fails if the edges of two shapes cross, overlap or touch more than [`MAX_CROSSINGS`] times.
 pub(crate) fn check_crossings(shapes: [&Shape; 2]) -> Result<()> {
-    let all: Vec<Segment> = shapes.into_iter().flat_map(Shape::paths).flat_map(segments).collect();
-    let mut count = 0;
+    let mut all: Vec<Segment> = shapes.into_iter().flat_map(Shape::paths).flat_map(segments).collect();
+    all.retain(|[a, b]| a != b);
+    let (mut count, limit) = (0, MAX_CROSSINGS + FREE_CONTACTS_PER_EDGE * all.len());
     let is_excessive = all.len().pow(2) / 2 > MAX_CROSSINGS
-        && any_contact(&all, &mut |_, _, contact| {
-            count += usize::from(matches!(contact, Contact::Crossing(_)));
-            count > MAX_CROSSINGS
+        && any_contact(&all, &mut |_, _, _| {
+            count += 1;
+            count > limit
         });
     if is_excessive {
-        invalid(&format!("the edges of the geometries cross more than {MAX_CROSSINGS} times"))
+        invalid(&format!("the edges of the geometries meet more than {MAX_CROSSINGS} times"))
     } else {
         Ok(())
     }
