@@ -82,3 +82,14 @@ async fn the_cursor_of_a_spatial_search_follows_the_settings() {
         FETCH c; SET app.tenant = 1; FETCH ALL c";
     assert_eq!(response(&admin, fetches).await, "2\n3\n5");
 }
+
+#[tokio::test]
+async fn a_geography_covers_at_most_a_hemisphere() {
+    let (_node, admin, _) = start().await;
+    execute(&admin, "CREATE EXTENSION postgis").await;
+    let world = "SELECT ST_MakeEnvelope(-180, -90, 180, 90)::geography";
+    assert_eq!(response(&admin, world).await, "ERROR 22023");
+    let north = "SELECT count(*), min(y) FROM generate_series(-85, 85, 10) y
+        WHERE ST_Covers('POLYGON((0 0,120 0,-120 0,0 0))'::geography, ST_Point(y, y))";
+    assert_eq!(response(&admin, north).await, "9|5");
+}

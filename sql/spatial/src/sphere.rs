@@ -1,5 +1,5 @@
 //! Shapes on the Earth. An edge is the shorter arc of a great circle, and the interior of a ring is
-//! the smaller of the two regions that it separates.
+//! the smaller of the two regions that it separates, or the one on its left if they are equal.
 //!
 //! Topology and nearest points are computed on the unit sphere. Lengths and areas are then measured
 //! on a spheroid (Karney, "Algorithms for geodesics", 2013). Indexes store the results of
@@ -25,6 +25,9 @@ pub(crate) const METERS_PER_RADIAN: [f64; 2] = [6_335_000.0, 6_400_000.0];
 
 /// Shapes that are nearer than this angle, about 0.06 µm, intersect.
 const TOLERANCE: f64 = 1e-14;
+
+/// Exceeds the rounding error of an area on the unit sphere, so that a hemisphere has one interior.
+const LEFT_BIAS: f64 = 1e-7;
 
 /// A point in space. The third axis points north.
 type Vector = [f64; 3];
@@ -116,6 +119,17 @@ pub(crate) fn wrap_longitude(degrees: f64) -> f64 {
         rest if rest <= -180.0 => rest + 360.0,
         rest => rest + 0.0,
     }
+}
+
+/// Fails if an edge joins opposite points, between which no arc is the shortest. A line of two
+/// points is exempt, since its length is still defined.
+pub fn check_edges(shape: &Shape) -> Result<()> {
+    let is_antipodal =
+        |[a, b]: [Coord; 2]| (a.y + b.y).abs() < 1e-9 && norm(add(to_vector(a), to_vector(b))) <= TOLERANCE;
+    if shape.paths().into_iter().filter(|path| path.len() > 2).flat_map(segments).any(is_antipodal) {
+        return invalid("an edge of a geography must be shorter than 180 degrees");
+    }
+    Ok(())
 }
 
 /// Returns the box in space around a shape, unless that is empty.
@@ -261,7 +275,7 @@ impl Figure {
             libm::atan2(dot(p, cross(u, v)), dot(u, v))
         };
         let is_in = |ring: &std::ops::Range<usize>| {
-            self.arcs[ring.clone()].iter().map(half_area).sum::<f64>().abs() > PI
+            (self.arcs[ring.clone()].iter().map(half_area).sum::<f64>() + LEFT_BIAS).abs() > PI
         };
         self.polygons.iter().any(|rings| is_in(&rings[0]) && !rings[1..].iter().any(is_in))
     }

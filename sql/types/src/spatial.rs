@@ -94,9 +94,12 @@ pub fn decode(value: &Datum) -> Feature {
 
 /// Checks a shape and its SRID, and returns them as a `geometry` or `geography`.
 pub fn encode(feature: Feature, kind: TypeKind) -> Result<Datum> {
-    let (srid, shape) = (checked_srid(feature.srid, kind)?, feature.shape);
+    let (srid, mut shape) = (checked_srid(feature.srid, kind)?, feature.shape);
     shape.check()?;
-    let shape = if kind == TypeKind::Geography { shape.map(&sphere::wrap) } else { shape };
+    if kind == TypeKind::Geography {
+        shape = shape.map(&sphere::wrap);
+        sphere::check_edges(&shape)?;
+    }
     Ok(Datum::text(wkb::to_hex(&wkb::write(&shape, srid, false))))
 }
 
