@@ -93,3 +93,9 @@ async fn a_geography_covers_at_most_a_hemisphere() {
         WHERE ST_Covers('POLYGON((0 0,120 0,-120 0,0 0))'::geography, ST_Point(y, y))";
     assert_eq!(response(&admin, north).await, "9|5");
 }
+
+#[tokio::test]
+async fn the_set_returning_functions_of_postgis_need_the_extension() {
+    let (_node, admin, _) = start().await;
+    assert_eq!(response(&admin, "SELECT * FROM ST_Dump('POINT(1 1)')").await, "ERROR 42883");
+}

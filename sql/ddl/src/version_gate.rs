@@ -27,6 +27,10 @@ pub(crate) fn check_object(node: &ExecEnv, object: &Descriptor) -> Result<()> {
     if object.needs_extension_scripts() {
         require_version(node, EXTENSION_SCRIPTS, "an extension with scripts or members")?;
     }
+    // A parameter or an input function can name such a type by its OID, without the extension.
+    if object.as_table().is_some_and(|table| table.columns.iter().any(|column| column.ty.kind.is_spatial())) {
+        require_version(node, EXTENSION_SCRIPTS, "a spatial type")?;
+    }
     // A foreign key with PERIOD requires such a key.
     if object
         .as_table()
@@ -51,6 +55,7 @@ fn first_version(expr: &Expr) -> ClusterVersion {
         Some(Function::BuiltIn(2323 | 2390..=2393)) => TABLESPACES,
         Some(Function::BuiltIn(oid)) => first_cluster_version(oid),
         _ if matches!(expr.ty.kind, TypeKind::Cstring | TypeKind::CstringArray) => CSTRING_CASTS,
+        _ if expr.ty.kind.is_spatial() => EXTENSION_SCRIPTS,
         _ => 0,
     }
 }

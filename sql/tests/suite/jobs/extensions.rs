@@ -117,6 +117,8 @@ fn files_and_members_need_a_finalized_upgrade() {
     with_configured_cluster(1, old, &MemoryStorage::default(), async |node, mut admin, _| {
         let refused = "CREATE EXTENSION FILE 'a.control' AS '' => 0A000
             CREATE EXTENSION pg_cron => 0A000
+            CREATE EXTENSION postgis => 0A000
+            CREATE TABLE shapes AS SELECT array_in('{}', 16170, -1) => 0A000
             ALTER EXTENSION citext ADD TABLE t => 0A000";
         admin.sql("CREATE EXTENSION citext; CREATE TABLE t ()").await;
         admin.script(refused).await;

@@ -33,8 +33,9 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         self.count_srf(position)?;
         let given = arg_types(&args);
-        let candidates: Vec<_> =
+        let mut candidates: Vec<_> =
             lookup_table_function(name).iter().copied().filter(|f| f.args.len() == given.len()).collect();
+        candidates.retain(|f| !f.args.contains(&TypeKind::Geometry) || self.has_extension("postgis"));
         let signatures: Vec<Vec<TypeKind>> = candidates.iter().map(|f| f.args.to_vec()).collect();
         let Ok(Some(chosen)) = select_candidate(&signatures, &given, self.user_casts()) else {
             return Err(self.undefined_function(name, &args, position));
