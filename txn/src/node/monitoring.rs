@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cairn_kv::Timestamp;
 use cairn_kv::env::BoxFuture;
 use cairn_raft::ShardId;
 use futures_util::future::join_all;
@@ -29,6 +30,14 @@ impl Db {
     /// or being resolved.
     pub fn intent_holder_count(&self) -> u64 {
         self.local_leaseholders().iter().map(|leaseholder| leaseholder.intent_holders.count() as u64).sum()
+    }
+
+    /// Returns whether a committed transaction may have intents in the span, under this node's
+    /// leases.
+    pub fn has_unresolved_commit(&self, start: &[u8], end: &[u8]) -> bool {
+        self.local_leaseholders()
+            .iter()
+            .any(|leaseholder| !leaseholder.intent_holders.committed(start, end, Timestamp::MAX).is_empty())
     }
 
     /// Returns the number of follower reads that this node has served.

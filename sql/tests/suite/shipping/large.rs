@@ -46,6 +46,22 @@ fn a_statement_that_fills_many_buffers_runs_at_the_gateway() {
 }
 
 #[test]
+fn a_change_of_many_rows_runs_at_the_gateway_while_they_have_intents() {
+    let config = DbConfig { resolve_lag_micros: 2_000_000, bulk_threshold_rows: 10, ..small_buffer() };
+    with_cluster(NODES, config, async |fixture, mut client, mut other| {
+        other.sql("SET cairn.statement_shipping = off").await;
+        other.sql("CREATE TABLE item (id int PRIMARY KEY, v int)").await;
+        other.sql("INSERT INTO item SELECT generate_series(1, 100), 0").await;
+        fixture.cluster.sleep_ms(5_000).await;
+        fixture.shipped(&mut client, "DELETE FROM item WHERE id <= 12").await;
+        other.sql("UPDATE item SET v = 1").await;
+        let declined = fixture.run(&mut client, "DELETE FROM item WHERE id <= 24").await.1;
+        assert_eq!(declined, Some("large scan or write"));
+        assert_eq!(client.sql("SELECT count(*), sum(v) FROM item").await, ["76|76"]);
+    });
+}
+
+#[test]
 fn a_large_statement_survives_the_end_of_the_lease_at_each_trip() {
     for (trip, crashes) in (0..4).flat_map(|trip| [(trip, false), (trip, true)]) {
         with_cluster(NODES, small_buffer(), async |fixture, mut client, mut other| {
