@@ -534,7 +534,7 @@ fn push_key_element(
     outputs: &[usize],
     columns: &mut [Column],
 ) -> Result<()> {
-    // Fast path for integers, which avoids building a `Datum`.
+    // Fast path for integers and text, which avoids building a `Datum`.
     if let (TypeKind::Int4 | TypeKind::Int8, [output]) = (kind, outputs) {
         let column = &mut columns[*output];
         match encoding::take_i64(rest).map_err(key::corrupt)? {
@@ -542,6 +542,16 @@ fn push_key_element(
             Some(v) if kind == TypeKind::Int8 => column.push_i64(v),
             Some(v) => column.push_i32(i32::try_from(v).map_err(|_| {
                 SqlError::new(SqlState::DATA_CORRUPTED, "key element is out of range for its column type")
+            })?),
+        }
+        return Ok(());
+    }
+    if let (TypeKind::Text | TypeKind::Varchar, [output]) = (kind, outputs) {
+        let column = &mut columns[*output];
+        match encoding::take_bytes(rest).map_err(key::corrupt)? {
+            None => column.push_null(),
+            Some(bytes) => column.push_str(std::str::from_utf8(&bytes).map_err(|_| {
+                SqlError::new(SqlState::DATA_CORRUPTED, "key element does not decode as text")
             })?),
         }
         return Ok(());

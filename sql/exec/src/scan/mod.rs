@@ -55,6 +55,10 @@ use crate::{Context, ExecState, Operator, Plan};
 /// Maximum rows per chunk. This is several batches, because each chunk opens new storage iterators.
 const SCAN_ROWS: usize = 4096;
 
+/// The rows that a first chunk allocates for. Most scans find few, and a subplan scans once for each
+/// outer row.
+const INITIAL_CAPACITY: usize = 32;
+
 /// Bytes of encoded rows to collect before filtering them. Small enough to stay in the CPU cache.
 const LAZY_CHUNK_BYTES: usize = 256 << 10;
 
@@ -344,7 +348,13 @@ impl Operator for TableScan {
                     match &plan.method {
                         ScanMethod::Covering(decoder) => {
                             let from = cursor.current_span().map(|span| span.start.clone());
-                            let mut chunk = ScanChunk::new(decoder, &self.filter, wanted as usize);
+                            let capacity = if self.scanned == 0 && !plan.is_large {
+                                INITIAL_CAPACITY
+                            } else {
+                                SCAN_ROWS
+                            };
+                            let mut chunk =
+                                ScanChunk::with_capacity(decoder, &self.filter, wanted as usize, capacity);
                             cursor.visit(cx, &mut |key, value| chunk.add(key, value)).await?;
                             let rows = chunk.rows();
                             plan.counter.add(cx.node, 0, rows);
@@ -463,11 +473,22 @@ pub struct ScanChunk<'a> {
 impl<'a> ScanChunk<'a> {
     /// Starts a chunk of at most `max_rows` rows.
     pub fn new(decoder: &'a BatchDecoder, filter: &'a ScanFilter, max_rows: usize) -> ScanChunk<'a> {
+        ScanChunk::with_capacity(decoder, filter, max_rows, max_rows)
+    }
+
+    /// Like [`ScanChunk::new`], but allocates for at most `capacity` rows at first.
+    fn with_capacity(
+        decoder: &'a BatchDecoder,
+        filter: &'a ScanFilter,
+        max_rows: usize,
+        capacity: usize,
+    ) -> ScanChunk<'a> {
         let max_rows = max_rows.min(tunable!(SCAN_ROWS));
+        let capacity = capacity.min(max_rows);
         let builder = if filter.prefers_lazy_decoding() {
-            decoder.start_lazy(max_rows)
+            decoder.start_lazy(capacity)
         } else {
-            decoder.start(max_rows)
+            decoder.start(capacity)
         };
         let prefilter = filter.start_prefilter(decoder);
         ScanChunk {
