@@ -143,6 +143,9 @@ fn a_search_of_all_buckets_takes_few_requests() {
             costly.extend((sent[1] > 8).then_some((sql, sent)));
         }
         assert!(costly.is_empty(), "{costly:?}");
+        client
+            .script("SELECT g FROM generate_series(1, 700) g WHERE g = 0 OR EXISTS (SELECT FROM post WHERE at = g) ORDER BY g DESC LIMIT 2 => 600,599")
+            .await;
     });
 }
 
@@ -195,7 +198,7 @@ fn a_large_scan_of_all_buckets_uses_the_column_cache_of_local_replicas() {
 }
 
 #[test]
-fn a_join_within_a_tenant_expects_its_rows_to_match() {
+fn joins_within_a_tenant_and_indexed_expressions_are_estimated() {
     with_node(0, |_, node| async move {
         let mut client = Client::new(&node, 1);
         let schema = "CREATE TABLE t (org int, id int, parent int, PRIMARY KEY (org, id)) WITH (distribution_column = org);
@@ -206,6 +209,10 @@ fn a_join_within_a_tenant_expects_its_rows_to_match() {
             .sql("EXPLAIN SELECT * FROM t a JOIN t b ON (b.org, b.id) = (a.org, a.parent) WHERE a.org = 1")
             .await;
         assert!(plan[0].contains("rows=20 "), "{plan:?}");
+        client.sql("CREATE INDEX ON t (abs(id))").await;
+        client.sql("ANALYZE").await;
+        let plan = client.sql("EXPLAIN SELECT * FROM t WHERE abs(id) = 1").await;
+        assert!(plan[0].contains("rows=1 "), "{plan:?}");
     });
 }
 

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use crate::join::nested_loop::set_slots;
 use crate::row_hash::has_anonymous_records;
-use crate::scan::prefetch::{IndexLookup, PrefetchProgress, prefetch_correlated};
+use crate::scan::prefetch::{FIRST_SEARCHED_ROWS, IndexLookup, PrefetchProgress, prefetch_correlated};
 use crate::scan::read_row;
 use crate::scan::runtime_filter::{KeyFilteredInput, RuntimeFilter};
 use crate::{ALL_ROWS, Context, ExecState, Operator, Plan, PlanRef};
@@ -346,7 +346,9 @@ impl Apply {
 pub struct InputReader {
     input: Box<dyn Operator>,
     row_at_a_time: bool,
-    /// In row-at-a-time mode, the current batch and the index of its next row.
+    /// Otherwise, the limit on the rows of the next batch. It grows with each.
+    max_rows: usize,
+    /// A batch that is returned in parts, and the index of its next row.
     pending: Option<(Batch, usize)>,
 }
 
@@ -358,7 +360,8 @@ impl Plan for Arc<ApplyPlan> {
             input: InputReader::new(
                 Box::new(KeyFilteredInput::new(self.input.open(exec_state))),
                 self.row_at_a_time,
-            ),
+            )
+            .for_subqueries(std::slice::from_ref(&self.subquery)),
             cached_result: None,
             memo: self.memoize.then(SubqueryMemo::default),
         })
@@ -367,7 +370,19 @@ impl Plan for Arc<ApplyPlan> {
 
 impl InputReader {
     pub fn new(input: Box<dyn Operator>, row_at_a_time: bool) -> InputReader {
-        InputReader { input, row_at_a_time, pending: None }
+        InputReader { input, row_at_a_time, max_rows: usize::MAX, pending: None }
+    }
+
+    /// Starts with a small batch if a subquery searches all buckets, since the parent may stop early.
+    #[must_use]
+    pub fn for_subqueries(self, subqueries: &[Subquery]) -> InputReader {
+        let is_costly =
+            |own: &Subquery| !own.slots.is_empty() && own.lookups.iter().any(|lookup| lookup.spans_buckets);
+        if subqueries.iter().any(is_costly) {
+            InputReader { max_rows: FIRST_SEARCHED_ROWS, ..self }
+        } else {
+            self
+        }
     }
 
     /// See [`Operator::set_demand`]. `has_effects` tells whether the reader has side effects for
@@ -379,19 +394,19 @@ impl InputReader {
 
     /// Returns the next rows as a dense batch.
     pub async fn next(&mut self, cx: &mut Context<'_>) -> Result<Option<Batch>> {
-        let Some((batch, next)) = self.pending.take() else {
-            let Some(batch) = self.input.next(cx).await? else { return Ok(None) };
-            let batch = batch.compact();
-            if self.row_at_a_time && batch.rows > 1 {
-                self.pending = Some((batch.clone(), 1));
-                return Ok(Some(super::limit::slice(batch, 0, 1).compact()));
-            }
-            return Ok(Some(batch));
+        let (batch, next) = match self.pending.take() {
+            Some(pending) => pending,
+            None => match self.input.next(cx).await? {
+                Some(batch) => (batch.compact(), 0),
+                None => return Ok(None),
+            },
         };
-        if next + 1 < batch.rows {
-            self.pending = Some((batch.clone(), next + 1));
+        let end = next + (batch.rows - next).min(if self.row_at_a_time { 1 } else { self.max_rows });
+        self.max_rows = self.max_rows.saturating_mul(4);
+        if end < batch.rows {
+            self.pending = Some((batch.clone(), end));
         }
-        Ok(Some(super::limit::slice(batch, next, next + 1).compact()))
+        Ok(Some(super::limit::slice(batch, next, end).compact()))
     }
 }
 

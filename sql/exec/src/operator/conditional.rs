@@ -42,7 +42,8 @@ impl Plan for Arc<ConditionalPlan> {
         Box::new(Conditional {
             plan: self.clone(),
             exec_state: exec_state.clone(),
-            input: InputReader::new(self.input.open(exec_state), self.row_at_a_time),
+            input: InputReader::new(self.input.open(exec_state), self.row_at_a_time)
+                .for_subqueries(&self.subqueries),
             cached_results: self.subqueries.iter().map(|_| None).collect(),
         })
     }

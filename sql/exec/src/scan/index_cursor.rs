@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use cairn_kv::encoding;
-use cairn_sql_catalog::rowenc::bucket::BucketSet;
+use cairn_sql_catalog::rowenc::bucket::{BUCKETS, BucketSet};
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::EvalContext;
@@ -20,7 +20,7 @@ use cairn_sql_types::batch::Column;
 use cairn_sql_types::{Datum, Result, TypeKind};
 use cairn_txn::{Read, Scan, SpanPrefix, Txn};
 
-use super::bucket_merge::BucketMerge;
+use super::bucket_merge::{BucketMerge, MIN_READ_AHEAD};
 use crate::Context;
 
 /// Maximum number of keys or spans in one batched lookup.
@@ -341,6 +341,13 @@ impl IndexCursor {
         self.fan_out.as_ref()?.merge.as_ref().map(BucketMerge::part_count)
     }
 
+    /// Returns how many entries to prefetch in each span for a reader that needs `entries`. The
+    /// parts of a merge share them.
+    pub fn entries_per_span(&self, entries: u32) -> u32 {
+        self.merged_parts()
+            .map_or(entries, |parts| entries.min(MIN_READ_AHEAD * u32::from(BUCKETS) / parts as u32))
+    }
+
     pub fn is_done(&self) -> bool {
         self.spans.is_empty()
             && self.read_ahead.is_empty()
@@ -471,12 +478,15 @@ impl IndexCursor {
         if !cx.txn.should_prefetch() {
             return Ok(usize::MAX);
         }
+        let each = self.entries_per_span(self.expected_entries);
+        let total =
+            if self.merged_parts().is_some() { MAX_BUCKET_SPANS as u32 } else { self.expected_entries };
         let scans: Vec<(Scan, u32)> = self
             .upcoming()
             .take(if self.fan_out.is_some() { MAX_BUCKET_SPANS } else { MAX_LOOKUP_KEYS })
-            .filter_map(|(scan, is_point)| (!is_point).then_some((scan, self.expected_entries)))
+            .filter_map(|(scan, is_point)| (!is_point).then_some((scan, each)))
             .collect();
-        Ok(cx.txn.prefetch_spans(&scans, self.expected_entries, cx.read).await?)
+        Ok(cx.txn.prefetch_spans(&scans, total, cx.read).await?)
     }
 
     fn pop_span(&mut self) -> Option<Span> {

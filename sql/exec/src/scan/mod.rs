@@ -344,7 +344,13 @@ impl Operator for TableScan {
                             continue;
                         }
                     }
-                    cursor.expect_entries(wanted.min(tunable!(SCAN_ROWS) as u64) as u32);
+                    // A merge reads ahead in every bucket, and by itself reads more as it goes on.
+                    let most = if cursor.merged_parts().is_some() && plan.limit.is_none() {
+                        LOOKUP_ROWS
+                    } else {
+                        tunable!(SCAN_ROWS)
+                    };
+                    cursor.expect_entries(wanted.min(most as u64) as u32);
                     match &plan.method {
                         ScanMethod::Covering(decoder) => {
                             let from = cursor.current_span().map(|span| span.start.clone());

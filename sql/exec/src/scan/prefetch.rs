@@ -12,7 +12,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::TableDesc;
-use cairn_sql_catalog::rowenc::bucket::BUCKETS;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::{EvalContext, Program};
@@ -22,7 +21,6 @@ use cairn_sql_types::Result;
 use cairn_sql_types::batch::Batch;
 use cairn_txn::{Purpose, Read, Scan, Txn};
 
-use super::bucket_merge::MIN_READ_AHEAD;
 use super::decode::BatchDecoder;
 use super::index_cursor::{IndexCursor, MAX_SEARCHED_SPANS};
 use super::{SCAN_ROWS, read_row};
@@ -42,7 +40,10 @@ const MAX_LOCAL_SPANS: usize = 256;
 const MAX_LOCAL_LOOKUPS: usize = 4;
 
 /// The outer rows of a correlated subplan's first search of all buckets.
-const FIRST_SEARCHED_ROWS: usize = 32;
+pub(crate) const FIRST_SEARCHED_ROWS: usize = 64;
+
+/// The entries to prefetch in each bucket if a filter may reject some before a limit is reached.
+const MIN_FILTERED_ENTRIES: u64 = 16;
 
 /// How often the lookups of one batch of outer rows are fetched again because the snapshot moved.
 const MAX_REFETCHES: u8 = 3;
@@ -118,7 +119,7 @@ impl IndexLookup {
         let (mut found, mut nodes) = (Vec::new(), vec![plan]);
         while let Some(node) = nodes.pop() {
             match &node.op {
-                Op::TableScan { table, access, columns, limit, .. }
+                Op::TableScan { table, access, columns, limit, filter, .. }
                     if access.is_keyed() && access.nearest_to().is_none() =>
                 {
                     let rows = access.row_buckets(table).filter(|_| needs_rows);
@@ -128,7 +129,8 @@ impl IndexLookup {
                     if access.search().is_none() {
                         let is_covering =
                             BatchDecoder::for_index(table, &layout, access.index, columns).is_some();
-                        let max_entries = limit.unwrap_or(u64::MAX).clamp(1, SCAN_ROWS as u64) as u32;
+                        let least = if spans_buckets && filter.is_some() { MIN_FILTERED_ENTRIES } else { 1 };
+                        let max_entries = limit.unwrap_or(u64::MAX).clamp(least, SCAN_ROWS as u64) as u32;
                         found.push(IndexLookup {
                             access,
                             layout,
@@ -230,9 +232,7 @@ impl<'p> LookupPrefetch<'p> {
 
     fn add_reads(&mut self, mut cursor: IndexCursor, max_entries: u32, source: LookupSource<'p>) {
         cursor.divide_spans();
-        // The parts of a merge share the entries that its reader needs.
-        let share = cursor.merged_parts().map(|parts| MIN_READ_AHEAD * u32::from(BUCKETS) / parts as u32);
-        let max_entries = max_entries.min(share.unwrap_or(u32::MAX));
+        let max_entries = cursor.entries_per_span(max_entries);
         for (scan, is_point) in cursor.upcoming().take(MAX_LOOKUPS) {
             if is_point {
                 self.keys.push(scan.start);

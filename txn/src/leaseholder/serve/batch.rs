@@ -22,6 +22,9 @@ use crate::{CancelToken, LockStrength, TxnError};
 /// A span of a bucket with more keys than this is worth an iterator of its own.
 const MAX_SHORT_SPAN_KEYS: u32 = 16;
 
+/// The number of reverse scans that show whether those of a batch are short.
+const TRIED_REVERSE_SCANS: usize = 4;
+
 impl Leaseholder {
     /// Returns whether the shard owns the keys of a batch request, and those that must be absent.
     pub(super) fn owns_batch(&self, body: &RequestBody, objects: Option<&ObjectLocks>) -> bool {
@@ -47,7 +50,12 @@ impl Leaseholder {
         let read_ts = self.read_ts_or_now(batch.scans.first().ok_or_else(malformed)?.read_ts).await?;
         let mut short = vec![None; batch.scans.len()];
         if holder.is_none() {
-            self.read_short_spans(&batch.scans, read_ts, &mut short)?;
+            // A reverse scan that is not short is read twice, so the first few decide for the rest.
+            let tried = batch.scans.iter().take(TRIED_REVERSE_SCANS).take_while(|scan| scan.reverse).count();
+            self.read_short_spans(&batch.scans[..tried], read_ts, &mut short[..tried])?;
+            if tried < TRIED_REVERSE_SCANS || short.iter().any(Option::is_some) {
+                self.read_short_spans(&batch.scans[tried..], read_ts, &mut short[tried..])?;
+            }
             self.confirm_read(read_ts, cancel).await?;
         }
         for (scan, known) in batch.scans.into_iter().zip(short) {

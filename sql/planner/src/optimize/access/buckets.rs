@@ -11,7 +11,7 @@ use super::TableColumns;
 use super::index_conditions::{IndexQualMatcher, comparison_column};
 use crate::optimize::cost::{Estimator, distinct_values};
 use crate::plan::PlanSettings;
-use crate::plan::physical::{AccessPath, KeyCondition, Node, Op};
+use crate::plan::physical::{AccessPath, KeyCondition, Node, Op, children};
 
 /// The cost of one span in a batched request to another shard.
 const PART_COST: f64 = 0.3;
@@ -19,6 +19,9 @@ const PART_COST: f64 = 0.3;
 /// The cost of finding a part empty, for the values of a list or of many outer rows together. They
 /// are merged with the index, so most need no seek.
 const EMPTY_PART_COST: f64 = 0.01;
+
+/// The cost of a search that finds entries in a third of the buckets.
+pub const DENSE_SEARCH_COST: f64 = PART_COST * BUCKETS as f64 / 3.0;
 
 /// Assumed length of an array that is not known at planning time, as in PostgreSQL.
 const ARRAY_LENGTH: f64 = 10.0;
@@ -91,6 +94,14 @@ pub fn search_cost(table: &TableDesc, access: &AccessPath, entries: f64) -> f64 
     let least = if access.is_correlated() { 0.0 } else { startup };
     let skipping = least.max(EMPTY_PART_COST * parts) + PART_COST * entries;
     if access.buckets.is_none() { skipping.min(PART_COST * parts) } else { PART_COST * parts }
+}
+
+/// Returns whether a plan scans a distributed table without selecting buckets.
+pub fn searches_all_buckets(node: &Node) -> bool {
+    match &node.op {
+        Op::TableScan { table, access, .. } => access.buckets.is_none() && access.spans_buckets(table),
+        _ => children(node).into_iter().any(searches_all_buckets),
+    }
 }
 
 /// Returns the number of values of the distribution column if `node` scans the rows of only one.

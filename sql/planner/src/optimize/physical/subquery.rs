@@ -6,8 +6,11 @@ use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::commit_timestamp_key;
 
 use super::{Path, PhysicalPlanner, order_of};
+use crate::optimize::access::buckets::searches_all_buckets;
 use crate::optimize::access::{RequiredProperties, SortOrder, conjunction};
-use crate::optimize::columns::{ColumnId, IdPlan, all_to_positions, reads_only, replace, to_positions};
+use crate::optimize::columns::{
+    ColumnId, IdPlan, all_to_positions, as_column, reads_only, replace, to_positions,
+};
 use crate::optimize::cost::operators::{
     Cost, SPAN_REQUEST_COST, existence_cost, has_full_scan, limit_fraction, sort_cost,
 };
@@ -174,6 +177,17 @@ impl PhysicalPlanner<'_> {
                 *path = self.enforce_order(joined, &RequiredProperties { order, limit: None });
                 return SubqueryPlan::Joined(value);
             }
+        }
+        // Searches of all buckets are costly, and sorting first lets the limit stop them early.
+        if searches_all_buckets(&node)
+            && required.limit.is_some_and(|limit| limit < rows)
+            && !has_effects(subplan)
+            && !has_effects(input)
+            // An expression must not see the rows that the subquery rejects.
+            && required.order.iter().all(|part| as_column(&part.key).is_some())
+        {
+            let unsorted = std::mem::replace(path, self.no_rows(&[]));
+            *path = self.enforce_order(unsorted, required);
         }
         SubqueryPlan::PerRow(Box::new(node), rows * each)
     }
