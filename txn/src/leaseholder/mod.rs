@@ -242,9 +242,9 @@ impl Leaseholder {
             subscription: SpanSubscription::new(config.subscribed_span.clone()),
             gc_threshold: AtomicU64::new(thresholds.gc.0),
             // Writes from before this lease may still need garbage collection.
-            resolution_queue: Default::default(),
             last_foreground_commit: AtomicU64::new(floor.0),
             last_background_commit: AtomicU64::new(0),
+            resolution_queue: Default::default(),
             compactions: Mutex::default(),
             gateways: GatewayRegistry::default(),
             sequences: Sequences::new(store.env().clock.monotonic_nanos()),

@@ -183,13 +183,10 @@ impl Leaseholder {
     /// raising a threshold are such requests, so they bound the delay.
     async fn wait_for_turn(&self, commit_ts: Timestamp) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         let (env, queue, mut turn) = (self.store.env(), &self.resolution_queue, None);
-        // A split or merge closes the gate, and then waits for resolution.
-        while self.intent_holders.count() <= MAX_WAITING_HOLDERS && !self.large_commits.is_closed() {
-            let (read_ts, until) = *queue.bulk_change.lock();
-            let nanos = until.saturating_sub(env.clock.monotonic_nanos());
-            if read_ts >= commit_ts && nanos > 0 {
+        while self.may_delay_resolution() {
+            if let Some(left) = self.bulk_change_after(commit_ts) {
                 turn = None;
-                env.runtime.sleep(Duration::from_nanos(nanos).max(RETRY_INTERVAL)).await;
+                env.runtime.sleep(left.max(RETRY_INTERVAL)).await;
             } else if turn.is_some() {
                 break;
             } else {
@@ -197,6 +194,18 @@ impl Leaseholder {
             }
         }
         turn
+    }
+
+    fn may_delay_resolution(&self) -> bool {
+        // A split or merge closes the gate, and then waits for resolution.
+        self.intent_holders.count() <= MAX_WAITING_HOLDERS && !self.large_commits.is_closed()
+    }
+
+    /// Returns for how long a bulk change that has seen this commit still counts as running.
+    fn bulk_change_after(&self, commit_ts: Timestamp) -> Option<Duration> {
+        let (read_ts, until) = *self.resolution_queue.bulk_change.lock();
+        let nanos = until.saturating_sub(self.store.env().clock.monotonic_nanos());
+        (read_ts >= commit_ts && nanos > 0).then(|| Duration::from_nanos(nanos))
     }
 
     /// Postpones the resolution of the commits up to `read_ts`, the snapshot of a bulk change.
@@ -231,7 +240,8 @@ impl Leaseholder {
 
     fn pace(&self, holder: Option<&IntentHolder>, commit_ts: Timestamp) -> Pace {
         let Some(holder) = holder.filter(|_| !commit_ts.is_zero()) else { return Pace::IDLE };
-        match (self.has_commits_since(commit_ts), holder.is_awaited()) {
+        let is_changing = self.may_delay_resolution() && self.bulk_change_after(commit_ts).is_some();
+        match (is_changing || self.has_commits_since(commit_ts), holder.is_awaited()) {
             (true, true) => Pace::URGENT_WITH_WRITERS,
             (true, false) => Pace::WITH_WRITERS,
             (false, false) if !self.snapshots.is_idle() => Pace::WITH_READERS,
