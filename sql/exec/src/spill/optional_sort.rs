@@ -29,11 +29,20 @@ pub(crate) struct OptionalRuns(Option<Box<SpilledRuns>>);
 pub(crate) struct KeySorter {
     /// The keys of all `entries`.
     keys: Vec<u8>,
-    /// The start, length and flag of each key in memory.
-    entries: Vec<(usize, u32, bool)>,
+    entries: Vec<KeyEntry>,
     /// Whether [`KeySorter::pop`] has begun. `entries` is then descending.
     is_sorted: bool,
     runs: OptionalRuns,
+}
+
+/// A key that a [`KeySorter`] has in memory.
+#[derive(Clone, Copy)]
+struct KeyEntry {
+    /// The first 12 bytes, padded with zeros. They decide most comparisons without a cache miss.
+    abbreviated: [u32; 3],
+    start: u32,
+    end: u32,
+    flag: bool,
 }
 
 impl OptionalRuns {
@@ -87,8 +96,12 @@ impl KeySorter {
 
     pub fn push(&mut self, key: &[u8], flag: bool) {
         assert!(!self.is_sorted, "a sorter is emptied before it is used again");
-        self.entries.push((self.keys.len(), key.len() as u32, flag));
+        let byte = |at: usize| key.get(at).copied().unwrap_or(0);
+        let word = |at: usize| u32::from_be_bytes([byte(at), byte(at + 1), byte(at + 2), byte(at + 3)]);
         self.keys.extend_from_slice(key);
+        let end = u32::try_from(self.keys.len()).expect("the keys are spilled far below 4 GiB");
+        let start = end - key.len() as u32;
+        self.entries.push(KeyEntry { abbreviated: [word(0), word(4), word(8)], start, end, flag });
     }
 
     /// Spills the keys if they exceed their memory. Returns false if the caller must empty the
@@ -124,8 +137,9 @@ impl KeySorter {
     /// Sorts the keys in memory, and returns whether it has also moved them to a run.
     fn sort_and_spill(&mut self) -> bool {
         let (keys, count) = (&self.keys[..], self.entries.len());
-        self.entries
-            .sort_unstable_by_key(|(start, len, _)| std::cmp::Reverse(&keys[*start..][..*len as usize]));
+        self.entries.sort_unstable_by(|a, b| {
+            b.abbreviated.cmp(&a.abbreviated).then_with(|| b.key(keys).cmp(a.key(keys)))
+        });
         let entries = &self.entries;
         let is_spilled =
             self.runs.add(count, &mut |at, block| pack_key(keys, entries[count - 1 - at], block));
@@ -136,6 +150,12 @@ impl KeySorter {
     }
 }
 
-fn pack_key(keys: &[u8], (start, len, flag): (usize, u32, bool), out: &mut Vec<u8>) {
-    BulkLoad::pack(out, &keys[start..][..len as usize], &[u8::from(flag)]);
+impl KeyEntry {
+    fn key(self, keys: &[u8]) -> &[u8] {
+        &keys[self.start as usize..self.end as usize]
+    }
+}
+
+fn pack_key(keys: &[u8], entry: KeyEntry, out: &mut Vec<u8>) {
+    BulkLoad::pack(out, entry.key(keys), &[u8::from(entry.flag)]);
 }
