@@ -265,7 +265,7 @@ pub(crate) async fn resolve_and_finish(
                 "resolution ends only with the lease"
             );
             if !matches!(error, TxnError::Retry { .. }) {
-                tracing::warn!(%error, "failed to resolve intents; leaving them to recovery");
+                tracing::info!(%error, "failed to resolve intents; leaving them to recovery");
             }
             holder.mark_outcome_unknown();
         }

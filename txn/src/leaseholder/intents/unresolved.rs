@@ -34,7 +34,10 @@ impl UnresolvedSpans {
     /// Returns whether any part of `[start, end)` is unresolved. An empty `end` means no upper
     /// bound.
     pub fn overlaps(&self, start: &[u8], end: &[u8]) -> bool {
-        self.pieces.as_ref().is_none_or(|pieces| overlapping(pieces, start, end).next().is_some())
+        let Some(pieces) = &self.pieces else { return true };
+        let upper = if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end) };
+        let last = pieces.range::<[u8], _>((Bound::Unbounded, upper)).next_back();
+        last.is_some_and(|(_, piece)| &piece.end[..] > start)
     }
 
     /// Prioritizes `[start, end)`, because a request is waiting for it.
