@@ -587,7 +587,7 @@ impl PendingChanges {
                 self.try_switch_to_bulk(cx, writer).await?;
                 self.begin_writing_queue(cx, writer);
             } else if is_final && !self.queued.is_empty() {
-                self.decline_over_intents(cx.txn, writer)?;
+                self.decline_bulk_change(cx.txn, writer)?;
                 self.begin_writing_queue(cx, writer);
             } else if self.bulk.is_full() || is_final && !self.bulk.rows.is_empty() {
                 self.written += std::mem::take(&mut self.bulk)
@@ -616,14 +616,17 @@ impl PendingChanges {
         self.queued.len() as u64 >= threshold_rows(txn).max(1) || self.bytes >= BULK_THRESHOLD_BYTES
     }
 
-    /// Declines a shipped change of many rows while the table has committed intents. Each row lock
-    /// could wait for a resolution command, whereas the gateway writes its blocks on top of them.
-    fn decline_over_intents(&self, txn: &Txn, writer: &TableWriter) -> Result<()> {
+    /// Declines a shipped change of many rows if the gateway's intent blocks are much cheaper. A row
+    /// lock waits for the resolution of a committed intent, and each replica looks up the index
+    /// entries that an ordinary commit deletes.
+    fn decline_bulk_change(&self, txn: &Txn, writer: &TableWriter) -> Result<()> {
         if let Some(attempt) = &txn.options.attempt
             && self.queued.len() as u64 >= txn.db.bulk_threshold_rows()
         {
             let (start, end) = writer.layout.primary().storage().bounds();
-            if txn.db.has_unresolved_commit(&start, &end) {
+            let deletes_entries = attempt.is_batchable.load(std::sync::atomic::Ordering::Relaxed)
+                && writer.layout.indexes.len() > 1;
+            if deletes_entries || txn.db.has_unresolved_commit(&start, &end) {
                 return Err(attempt.decline(cairn_txn::shipping::DeclineReason::LargePlan).into());
             }
         }

@@ -272,11 +272,12 @@ impl Session {
         let (prepared, compiled, params) =
             planned.map_err(|_| sink.attempt.decline(DeclineReason::StaleCatalog))?;
         if let Some(query) = &compiled.query {
-            // The planner cannot tell how many rows a set-returning function will insert.
-            let is_load = query.plan.kind == QueryKind::Insert && !query.calls_routines;
+            // The planner cannot tell how many rows these will write.
+            let is_plain =
+                matches!(query.plan.kind, QueryKind::Insert | QueryKind::Delete) && !query.calls_routines;
             sink.attempt
                 .is_batchable
-                .store(is_load && self.shipping_mode() == ShippingMode::Auto, Ordering::Relaxed);
+                .store(is_plain && self.shipping_mode() == ShippingMode::Auto, Ordering::Relaxed);
             let fetch = FetchOptions { read_point: request.read_point.map(Savepoint), ..FetchOptions::ALL };
             let (tag, _) = self.run_query(&compiled, &prepared, params, fetch, sink).await?;
             sink.tag = tag.unwrap_or_default();

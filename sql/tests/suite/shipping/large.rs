@@ -46,7 +46,7 @@ fn a_statement_that_fills_many_buffers_runs_at_the_gateway() {
 }
 
 #[test]
-fn a_change_of_many_rows_runs_at_the_gateway_while_they_have_intents() {
+fn a_change_of_many_rows_runs_at_the_gateway_if_blocks_are_cheaper() {
     let config = DbConfig { resolve_lag_micros: 2_000_000, bulk_threshold_rows: 10, ..small_buffer() };
     with_cluster(NODES, config, async |fixture, mut client, mut other| {
         other.sql("SET cairn.statement_shipping = off").await;
@@ -58,6 +58,11 @@ fn a_change_of_many_rows_runs_at_the_gateway_while_they_have_intents() {
         let declined = fixture.run(&mut client, "DELETE FROM item WHERE id <= 24").await.1;
         assert_eq!(declined, Some("large scan or write"));
         assert_eq!(client.sql("SELECT count(*), sum(v) FROM item").await, ["76|76"]);
+
+        client.sql("CREATE INDEX ON item (v)").await;
+        client.sql("SET cairn.statement_shipping = auto").await;
+        fixture.cluster.sleep_ms(5_000).await;
+        assert_eq!(fixture.run(&mut client, "DELETE FROM item WHERE id < 37").await.1, declined);
     });
 }
 
