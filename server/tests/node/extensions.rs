@@ -99,3 +99,11 @@ async fn the_set_returning_functions_of_postgis_need_the_extension() {
     let (_node, admin, _) = start().await;
     assert_eq!(response(&admin, "SELECT * FROM ST_Dump('POINT(1 1)')").await, "ERROR 42883");
 }
+
+#[tokio::test]
+async fn a_tiny_polygon_has_no_point_outside_its_box() {
+    let (_node, admin, _) = start().await;
+    execute(&admin, "CREATE EXTENSION postgis").await;
+    let query = "SELECT ST_Intersects(ST_MakeEnvelope(0, 0, 1e-320, 1e-320), ST_Point(-1e-17, 0))";
+    assert_eq!(response(&admin, query).await, "f");
+}

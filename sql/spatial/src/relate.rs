@@ -129,8 +129,11 @@ pub(crate) fn locate(shape: &Shape, point: Coord) -> CoordPos {
                     position = OnBoundary;
                     continue 'polygons;
                 }
+                // The orientation can underflow, and no point outside the box may count as inside.
                 is_inside ^= (a.y > point.y) != (b.y > point.y)
-                    && (side(edge, point) == Orientation::CounterClockwise) == (b.y > a.y);
+                    && point.x <= a.x.max(b.x)
+                    && (point.x < a.x.min(b.x)
+                        || (side(edge, point) == Orientation::CounterClockwise) == (b.y > a.y));
             }
         }
         if is_inside {
