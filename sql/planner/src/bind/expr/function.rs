@@ -163,6 +163,11 @@ impl Binder<'_> {
         if (is_spatial || unsupported::is_function(name, &kinds))
             && self.catalog.routines(None, name).is_empty()
         {
+            if is_spatial && !lookup_function(name).is_empty() {
+                return SqlError::unsupported(format!("function {name} with these arguments"))
+                    .hint("You might need to add explicit type casts.")
+                    .at(position);
+            }
             return super::system_column::unsupported_function(name).at(position);
         }
         let shown = |(arg, name): (&Expr, &str)| {
