@@ -57,8 +57,10 @@ impl Printer {
             self.body(shape);
             return self.out.push('}');
         }
-        self.out
-            .extend([kind.name().to_ascii_uppercase().as_str(), if *shape == Shape::empty(kind) { " " } else { "" }]);
+        self.out.extend([
+            kind.name().to_ascii_uppercase().as_str(),
+            if *shape == Shape::empty(kind) { " " } else { "" },
+        ]);
         self.body(shape);
     }
 
