@@ -68,6 +68,7 @@ const MAX_RECEIVED_BYTES: usize = 64 << 20;
 pub(crate) type Inspector = Box<dyn FnOnce(&StoreInner, &mut Replica) + Send>;
 
 /// A request to the Raft loop.
+#[allow(clippy::large_enum_variant, reason = "most items are proposals, and a box would cost an allocation")]
 pub(crate) enum WorkItem {
     /// Replicate and apply a command that was evaluated under `lease`, the shard's lease.
     Propose { shard: ShardId, lease: Lease, payload: Vec<u8>, effects: Effects, reply: Reply },
