@@ -77,6 +77,9 @@ const MAX_JOIN_KEY_SPANS: usize = 65_536;
 /// Number of rows to fetch from the primary index at once.
 pub(crate) const LOOKUP_ROWS: usize = 512;
 
+/// A row that is fetched from any bucket counts as this many scanned rows.
+const SPREAD_ROW_WEIGHT: usize = 4;
+
 /// Size of the first fetch under a LIMIT. A SKIP LOCKED query often needs no more.
 const INITIAL_LOOKUP_ROWS: usize = 4;
 
@@ -345,7 +348,9 @@ impl Operator for TableScan {
                         }
                     }
                     // A merge reads ahead in every bucket, and by itself reads more as it goes on.
-                    let most = if cursor.merged_parts().is_some() && plan.limit.is_none() {
+                    let most = if cursor.merged_parts().is_some()
+                        && (plan.limit.is_none() || !self.filter.is_empty())
+                    {
                         LOOKUP_ROWS
                     } else {
                         tunable!(SCAN_ROWS)
@@ -400,7 +405,11 @@ impl Operator for TableScan {
                     }
                 }
                 if let ScanMethod::Lookup(decoder) = &plan.method {
-                    batch = self.pending.fetch(cx, decoder, &self.filter, plan.limit.is_some()).await?;
+                    // Each fetch from all buckets waits for every shard, so these grow quickly.
+                    let is_spread = cursor.reads_all_buckets() && !cx.read.skips_locked;
+                    let is_gradual = plan.limit.is_some() && !is_spread;
+                    batch = self.pending.fetch(cx, decoder, &self.filter, is_gradual).await?;
+                    self.scanned += if is_spread { SPREAD_ROW_WEIGHT * batch.len() } else { 0 };
                     plan.counter.add(cx.node, 0, batch.len());
                     self.filter.filter(cx.eval, &mut batch)?;
                 }

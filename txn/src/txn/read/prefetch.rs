@@ -79,16 +79,13 @@ impl Txn {
         }
         let (issuer, at, carries_locks) = self.begin_batch(&batches.shard_ids()).await?;
         let (ctx, participants, _) = self.split(Some(issuer), read);
-        let (ctx, mut requests, mut remote) = (&ctx, Vec::new(), 0);
+        let (ctx, mut requests) = (&ctx, Vec::new());
         for state in participants.iter_mut() {
             let Some(mut group) = batches.groups.remove(&state.shard_id) else { continue };
             state.cache.make_room_for_spans();
             group.retain(|(_, scan, _)| state.cache.span(&state.participant, ctx, scan, at).is_none());
             if !group.is_empty() {
-                // A local participant reads when it is polled, so the requests to others go first.
-                let place = remote;
-                remote += usize::from(state.participant.is_remote());
-                requests.insert(place, async move {
+                requests.push(async move {
                     let locks = carries_locks.then_some(&mut state.locks);
                     let found = state.participant.scan_batch(ctx, locks, &group, max_rows, at).await;
                     (state.handle(), group, found)
