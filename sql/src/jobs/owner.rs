@@ -36,7 +36,8 @@ const CHECKPOINT_INTERVAL_NANOS: u64 = 1_000_000_000;
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Number of retries without progress after which an I/O error fails the job: about 5 minutes.
+/// Number of retries without progress after which an I/O error or a damaged replica fails the job:
+/// about 5 minutes.
 const MAX_IO_RETRIES: u32 = 18;
 
 /// Maximum number of warnings stored with a job.
@@ -157,7 +158,9 @@ impl Claim {
             let Err(error) = outcome else { continue };
             let may_retry = match error.state() {
                 SqlState::CANNOT_CONNECT_NOW | SqlState::COMPLETION_UNKNOWN | SqlState::DEADLOCK => true,
-                SqlState::IO_ERROR => is_continuous || retries < MAX_IO_RETRIES,
+                state if state == SqlState::IO_ERROR || self.node.may_have_intact_replica(&error) => {
+                    is_continuous || retries < MAX_IO_RETRIES
+                }
                 _ => error.fields().retryable,
             };
             let record_error = |job: &mut JobRecord| {

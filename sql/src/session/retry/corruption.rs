@@ -7,11 +7,20 @@ use std::time::Duration;
 
 use cairn_kv::boxed;
 
-use crate::session::Session;
+use crate::session::{Session, SqlNode};
 use crate::{SqlError, SqlState};
 
 /// The delay before each retry, in milliseconds. A lease transfer usually fits in the first.
 const DELAYS_MS: [u64; 5] = [100, 200, 400, 800, 1600];
+
+impl SqlNode {
+    /// Returns whether `error` reports a damaged store, and another replica may take over.
+    pub(crate) fn may_have_intact_replica(&self, error: &SqlError) -> bool {
+        error.state() == SqlState::DATA_CORRUPTED
+            && error.message().starts_with("storage corruption")
+            && !self.db().store().is_alone()
+    }
+}
 
 impl Session {
     /// If another replica may not fail with `error`, waits for it to take over and returns true.
@@ -19,10 +28,7 @@ impl Session {
     #[boxed]
     pub(crate) async fn wait_for_intact_replica(&mut self, error: &SqlError, tries: u32) -> bool {
         let store = self.node.db().store();
-        let is_storage_error =
-            error.state() == SqlState::DATA_CORRUPTED && error.message().starts_with("storage corruption");
-        if !is_storage_error
-            || store.is_alone()
+        if !self.node.may_have_intact_replica(error)
             || self.routines.is_nested()
             || self.routines.is_unrepeatable()
         {
