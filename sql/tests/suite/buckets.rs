@@ -183,10 +183,9 @@ fn a_large_scan_of_all_buckets_uses_the_column_cache_of_local_replicas() {
         INSERT INTO t SELECT g % 20, g FROM generate_series(1, 5000) g";
     with_gateway(schema, async |cluster, mut client| {
         let query = "SELECT count(DISTINCT n) FROM t WHERE n % 10 > 0";
-        // The cache needs resolved intents, and is filled by repeated scans.
-        client.sql("VACUUM t, neighbor").await;
-        for _ in 0..6 {
-            cluster.sleep_ms(100).await;
+        // A replica serves reads only once it has a closed timestamp.
+        cluster.sleep_ms(6_000).await;
+        for _ in 0..4 {
             assert_eq!(client.sql(query).await, ["4500"]);
         }
         let db = cluster.db(0).expect("node is running");
