@@ -79,7 +79,8 @@ async fn workers_take_part_in_admission_control() {
     for client in clients {
         tokio::spawn(async move { while client.batch_execute(&"TABLE t;".repeat(100)).await.is_ok() {} });
     }
-    // The leaseholder has no clients. A thread that reports its requests also pays for long ones, but
-    // whether it then waits depends on the share of the CPUs that other processes leave it.
-    wait_until("an overload", async || metric(http, "cairn_admission_overloaded") == Some(1.0)).await;
+    // The leaseholder has no clients, so only its workers can report a delay. Whether the reports
+    // add up to an overload depends on the share of the CPUs that other processes leave it.
+    let reported = || metric(http, "cairn_scheduling_delay_seconds_total");
+    wait_until("a worker's report", async || reported() > Some(0.0)).await;
 }
