@@ -4,7 +4,7 @@
 Both servers load the same skewed, indexed data and run the same random queries (orm_queries.py).
 Each query shape runs with several sets of values, as literals or as a prepared statement, so a plan
 that is cached for unsuitable values shows up too. A cliff is a query that takes more than 10 ms and
-10 times as long as on PostgreSQL, in the best of 3 runs.
+10 times as long as on PostgreSQL, in the best of 3 runs on each.
 
 With --distributed, it compares distributed with plain tables on three nodes, from a node without any
 lease, and adds writes and partitions (tenant_queries.py). A statement that names its tenant and uses
@@ -56,6 +56,12 @@ class Session:
                 sys.exit(f"{self.name} closed the connection during {sql}: {lines}")
             lines.append(line.rstrip("\n"))
         return Response(lines[:-1], float(re.match(r"Time: ([\d.]+) ms", lines[-1])[1]))
+
+    def run_and_roll_back(self, sql):
+        self.execute("BEGIN")
+        response = self.run(sql)
+        self.execute("ROLLBACK")
+        return response
 
     def execute(self, sql):
         """Runs a statement that must succeed without output."""
@@ -128,6 +134,11 @@ def search(args, sessions):
             for session in sessions:
                 session.execute("DEALLOCATE ALL")
                 session.execute(prepare)
+        # These run only if the first time is too slow. A DELETE would then find no rows, so it
+        # runs beforehand and is rolled back.
+        repetitions = ([session.run(sql) for session in sessions] for _ in range(RUNS - 1))
+        if "DELETE FROM" in (prepare or sql):
+            repetitions = [[session.run_and_roll_back(sql) for session in sessions] for _ in range(RUNS - 1)]
         expected = reference.run(sql)
         if has_timed_out(expected):
             counts["timed out"] += 1
@@ -139,9 +150,9 @@ def search(args, sessions):
             counts["different"] += 1
             pairs = itertools.zip_longest(expected.lines, found.lines)
             title = "expected {!r}, found {!r}".format(*next((a, b) for a, b in pairs if a != b))
-        elif not args.rows_only and (slow := confirm_cliff(args, sessions, (prepare, sql), found, expected.milliseconds)):
+        elif not args.rows_only and (times := confirm_cliff(args, cairn, (prepare, sql), (expected, found), repetitions)):
             counts["cliffs"] += 1
-            title = f"{slow:.1f} ms, {baseline_name(args)} {expected.milliseconds:.1f} ms"
+            title = f"{times[1]:.1f} ms, {baseline_name(args)} {times[0]:.1f} ms"
         else:
             continue
         print(f"-- {title}", *(f"{text};" for text in (prepare, sql) if text), sep="\n")
@@ -155,22 +166,26 @@ def has_timed_out(response):
     return response.lines == ["ERROR:  57014"]
 
 
-def confirm_cliff(args, sessions, statement, first, baseline):
-    """Returns Cairn's best time in milliseconds if every run is too slow, and otherwise None."""
-    if has_timed_out(first):
-        return first.milliseconds
-    (reference, cairn), (prepare, sql) = sessions, statement
-    limit, best = max(CLIFF_MILLISECONDS, CLIFF_RATIO * baseline), first.milliseconds
-    if args.distributed:
-        plan = " ".join(cairn.run(f"EXPLAIN {sql}").lines) if best > 2 * baseline else ""
-        limit = tenant_queries.limit_milliseconds(prepare or sql, plan, baseline)
-    for _ in range(RUNS - 1):
-        if best > limit:
-            if args.distributed:
-                # Both schemas must get the same writes.
-                reference.run(sql)
-            best = min(best, cairn.run(sql).milliseconds)
-    return best if best > limit else None
+def confirm_cliff(args, cairn, statement, first, repetitions):
+    """Returns the best times of the baseline and of Cairn, in ms, if they are too far apart.
+
+    `first` and each of the `repetitions` are the responses of both sessions.
+    """
+    (prepare, sql), (baseline, best) = statement, (response.milliseconds for response in first)
+    if has_timed_out(first[1]):
+        return baseline, best
+    plan = " ".join(cairn.run(f"EXPLAIN {sql}").lines) if args.distributed and best > 2 * baseline else ""
+
+    def is_slow():
+        if args.distributed:
+            return best > tenant_queries.limit_milliseconds(prepare or sql, plan, baseline)
+        return best > max(CLIFF_MILLISECONDS, CLIFF_RATIO * baseline)
+
+    if not is_slow():
+        return None
+    for expected, found in repetitions:
+        baseline, best = min(baseline, expected.milliseconds), min(best, found.milliseconds)
+    return (baseline, best) if is_slow() else None
 
 
 if __name__ == "__main__":
