@@ -44,13 +44,25 @@ GRACE_SECONDS = 30
 Step = collections.namedtuple("Step", "limit_minutes command options trial_options report", defaults=[None])
 
 
-def bench_step(workload, options=""):
-    return Step(30, "bench.py --cairn {cairn} --out {out} " + workload, options, "--smoke", bench.report)
+def bench_step(workload, options="", limit_minutes=30):
+    return Step(limit_minutes, "bench.py --cairn {cairn} --out {out} " + workload, options, "--smoke", bench.report)
+
+
+def zones_step(workload):
+    return Step(20, "zones.py --cairn {cairn} --json {out}/results.json " + workload, "--runs 3", "--count 5 --seconds 1")
 
 
 TPC = "tpc.py --cairn {cairn} --json {out}/results.json"
 SIMULATE = "{jepsen} scale --out {out}"
 STEPS = {
+    "zones-helpdesk": zones_step("helpdesk"),
+    "zones-distributed": zones_step("helpdesk --zone all --distribute"),
+    "zones-nine": zones_step("helpdesk --zone all --distribute --nodes 9"),
+    "zones-mix": zones_step("mix --zone all"),
+    "zones-queue": zones_step("queue"),
+    "zones-everyday": zones_step("everyday"),
+    "zones-everyday-near": zones_step("everyday --zone near"),
+    "busy": bench_step("--busy", limit_minutes=120),
     "results": bench_step("", "--seconds 5 --scales 20"),
     "tpcc": bench_step("--tpcc"),
     "everyday": bench_step("--everyday"),
@@ -98,9 +110,10 @@ def main():
     args = parser.parse_args()
     if args.render:
         return render(PAGES)
-    if not args.cairn or not args.jepsen:
-        parser.error("--cairn and --jepsen are required")
     names = list(dict.fromkeys(step for name in args.names or STEPS for step in steps_of(name)))
+    for program in "cairn", "jepsen":
+        if not getattr(args, program) and any(f"{{{program}}}" in STEPS[name].command for name in names):
+            parser.error(f"these steps need --{program}")
     args.pages = shutil.copytree(PAGES, LOGS / "trial", dirs_exist_ok=True) if args.trial else PAGES
     args.commit, args.interrupted = server_commit(), False
     for number in signal.SIGINT, signal.SIGTERM:

@@ -9,6 +9,7 @@ lone client would attract them. Needs a C compiler and psycopg.
 
 import argparse
 import contextlib
+import json
 import pathlib
 import signal
 import statistics
@@ -85,6 +86,15 @@ def measure(args, servers):
     return {"1 / throughput": intervals, "99th percentile": tails}
 
 
+def run(args):
+    """Returns the result of `measure` on new servers."""
+    with contextlib.ExitStack() as cleanup:
+        servers = start_servers(args, cleanup)
+        seconds = measure(args, {name: zones[ZONES[args.zone]] for name, zones in servers.items()})
+        check_leases(args, servers["cairn"])
+    return seconds
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("workload", nargs="?", default="helpdesk", choices=["helpdesk", "mix", "everyday", "queue"], help="mix runs the help desk with concurrent clients")
@@ -97,20 +107,25 @@ def main():
     parser.add_argument("--count", type=int, default=180, help="helpdesk and queue: requests of each kind")
     parser.add_argument("--clients", type=int, default=16, help="for mix")
     parser.add_argument("--seconds", type=float, default=20, help="for mix")
+    parser.add_argument("--runs", type=int, default=1, help="runs on new servers; the median times are compared")
+    parser.add_argument("--json", type=pathlib.Path, help="a file for the results")
     parser.add_argument("--min-speedup", type=float, default=0, help="fail if the geometric mean is lower")
     parser.add_argument("--floor", type=float, default=0, help="fail if any ratio is lower")
     args = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    with contextlib.ExitStack() as cleanup:
-        servers = start_servers(args, cleanup)
-        seconds = measure(args, {name: zones[ZONES[args.zone]] for name, zones in servers.items()})
-        check_leases(args, servers["cairn"])
-    ratios = [row["postgres"] / row["cairn"] for row in seconds.values()]
+    runs, rows = [run(args) for _ in range(args.runs)], []
     print("| Measurement | PostgreSQL, ms | Cairn, ms | Ratio |\n|---|--:|--:|--:|")
-    for (name, row), ratio in zip(seconds.items(), ratios):
-        print(f"| {name} | {row['postgres'] * 1e3:,.2f} | {row['cairn'] * 1e3:,.2f} | {ratio:.2f} |")
-    print(f"\nGeometric mean: {statistics.geometric_mean(ratios):.2f}. Worst: {min(ratios):.2f}.")
-    return statistics.geometric_mean(ratios) < args.min_speedup or min(ratios) < args.floor
+    for name in runs[0]:
+        postgres, cairn = (statistics.median(seconds[name][peer] for seconds in runs) for peer in ("postgres", "cairn"))
+        rows.append({"name": name, "postgres": postgres, "cairn": cairn, "ratio": round(postgres / cairn, 3)})
+        print(f"| {name} | {postgres * 1e3:,.2f} | {cairn * 1e3:,.2f} | {postgres / cairn:.2f} |")
+    ratios = [row["ratio"] for row in rows]
+    mean = statistics.geometric_mean(ratios)
+    if args.workload != "mix":
+        print(f"| **Geometric mean** | | | **{mean:.2f}** |\n| **Worst** | | | **{min(ratios):.2f}** |")
+    if args.json:
+        args.json.write_text(json.dumps({"runs": args.runs, "zones": rows}, indent=1) + "\n")
+    return mean < args.min_speedup or min(ratios) < args.floor
 
 
 if __name__ == "__main__":
