@@ -300,6 +300,8 @@ pub struct TestingKnobs {
     pub late_votes: bool,
     /// Removes a prepare record before the anchor has stored the outcome.
     pub forget_vote: bool,
+    /// Reads a key from the engine although a committed latch set has a newer version.
+    pub ignore_committed_latches: bool,
     /// Writes intent blocks without looking for earlier intents on their keys.
     pub blocks_ignore_intents: bool,
     /// Continues a pipeline of intent blocks after a command that has failed its checks.

@@ -880,6 +880,7 @@ impl Leaseholder {
                 .await
                 .map(|()| DONE);
         };
+        self.wait_for_inherited_commit(holder.as_ref(), &key, hash, ctx.wait_policy.cancel).await?;
         let acquires_snapshot = read.read_ts == 0;
         let mut read_ts = self.read_ts_or_now(read.read_ts).await?;
         if let (Some(holder), Some(view)) = (&holder, &read.own) {

@@ -136,6 +136,8 @@ pub enum ClusterInjectedBug {
     LateVotes,
     /// A participant removes its prepare record before the anchor has stored the outcome.
     ForgetVote,
+    /// A read misses a multi-shard commit whose outcome is known but not yet resolved.
+    IgnoreCommittedLatches,
     /// Values read under a lock that a savepoint rollback releases are not added to the read set.
     ForgetReleased,
     /// A retried transaction is not checked against the results that its client has received.
@@ -660,6 +662,7 @@ fn configs(injected_bug: Option<ClusterInjectedBug>) -> (StoreConfig, DbConfig) 
         Some(ClusterInjectedBug::KeepDeadGateways) => db.faults.keep_dead_gateways = true,
         Some(ClusterInjectedBug::LateVotes) => db.faults.late_votes = true,
         Some(ClusterInjectedBug::ForgetVote) => db.faults.forget_vote = true,
+        Some(ClusterInjectedBug::IgnoreCommittedLatches) => db.faults.ignore_committed_latches = true,
         Some(ClusterInjectedBug::ForgetReleased) => db.faults.forget_released = true,
         Some(ClusterInjectedBug::UncheckedRetry) => db.faults.unchecked_retry = true,
     }

@@ -588,6 +588,8 @@ impl Participant {
     ) -> Result<Unconfirmed<LockedReadResult>, TxnError> {
         match self {
             Participant::Local(local) => {
+                let (own, cancel) = (local.holder.as_ref(), &ctx.options.cancel);
+                local.leaseholder.wait_for_inherited_commit(own, key, hash, cancel).await?;
                 let found = local.read_locked(ctx, key, hash, at.local(), out)?;
                 Ok(Unconfirmed::new(found, Condition::Lease(ctx.db.store().hlc().last())))
             }
