@@ -266,6 +266,8 @@ pub struct TestingKnobs {
     pub hide_intents_from_worker: bool,
     /// Grants a shipped statement an advisory lock without taking it.
     pub skip_shipped_advisory_lock: bool,
+    /// Acknowledges a commit while its companion still holds advisory locks.
+    pub ignore_companion: bool,
     /// Keeps the cached sequence values that a shipped statement has used.
     pub reuse_lent_values: bool,
     /// Omits the locks of a state that has returned in pages from the report to a new leaseholder.

@@ -255,6 +255,23 @@ impl AdvisoryLocks {
         self.counts = self.counts_at_start.clone();
     }
 
+    /// Tries to make the commit of `txn` release all locks, which saves a round trip. If this
+    /// returns true, [`AdvisoryLocks::finish_commit`] must follow that commit.
+    pub fn release_with_commit(&self, txn: &mut Txn) -> bool {
+        self.counts.by_session.is_empty()
+            && self.counts_at_start.by_session.is_empty()
+            && self.lock_txn.as_ref().is_some_and(|lock_txn| txn.release_with_commit(lock_txn))
+    }
+
+    /// Forgets the locks. Even a commit that has failed may have released them.
+    #[boxed]
+    pub async fn finish_commit(&mut self, has_committed: bool) {
+        self.held.clear();
+        if let Some(mut lock_txn) = self.lock_txn.take().filter(|_| !has_committed) {
+            lock_txn.rollback().await;
+        }
+    }
+
     /// Releases or downgrades the locks that are no longer needed. Called after a statement.
     #[boxed]
     pub async fn release_unneeded(&mut self) {

@@ -312,6 +312,14 @@ impl Participant {
         matches!(self, Participant::Remote(remote) if remote.handle.add_to_report(key))
     }
 
+    /// See [`crate::Txn::release_with_commit`].
+    pub(crate) fn set_companion(&mut self, companion: &Participant) -> bool {
+        match (self, companion) {
+            (Participant::Remote(own), Participant::Remote(other)) => own.handle.set_companion(&other.handle),
+            _ => false,
+        }
+    }
+
     /// Returns how a handover names this participant, and the last request that it must reflect.
     pub(crate) fn origin(&self) -> (Origin, u64) {
         match self {

@@ -12,9 +12,11 @@ use bytes::Bytes;
 use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
+use cairn_raft::store::FIRST_SHARD;
 
 use super::moves::following_moves;
 use super::routing::TxnParts;
+use crate::cluster_version::COMBINED_LOCK_REQUESTS;
 use crate::error::leaseholder_changed;
 use crate::gateway::deadlock::with_deadlock_detection;
 use crate::gateway::participant::LockingRead;
@@ -134,6 +136,18 @@ impl Txn {
         let state = state.filter(|state| state.has_locks() && self.intents.is_none());
         self.locks.forbids_moves = state.is_some_and(|state| state.participant.add_to_report(key));
         self.locks.forbids_moves
+    }
+
+    /// Tries to make the next commit also release the locks of `companion`, which are all at the
+    /// first shard. If this returns true, the caller must end `companion` right after that commit.
+    /// After a successful one it may just drop it, which takes no round trip.
+    pub fn release_with_commit(&mut self, companion: &Txn) -> bool {
+        let is_supported = self.db.cluster_version() >= COMBINED_LOCK_REQUESTS;
+        // A participant with locks takes part in every kind of commit.
+        let own =
+            self.participants.iter_mut().find(|state| state.shard_id == FIRST_SHARD && state.has_locks());
+        let both = own.zip(companion.participants.at_shard(FIRST_SHARD)).filter(|_| is_supported);
+        both.is_some_and(|(own, other)| own.participant.set_companion(&other.participant))
     }
 
     /// Like [`Txn::lock`], but returns false instead of waiting.
