@@ -268,6 +268,8 @@ pub struct TestingKnobs {
     pub skip_shipped_advisory_lock: bool,
     /// Acknowledges a commit while its companion still holds advisory locks.
     pub ignore_companion: bool,
+    /// Releases the row locks of a shipped statement while it waits for an advisory lock.
+    pub release_paused_locks: bool,
     /// Keeps the cached sequence values that a shipped statement has used.
     pub reuse_lent_values: bool,
     /// Omits the locks of a state that has returned in pages from the report to a new leaseholder.

@@ -45,6 +45,10 @@ use crate::{Result, SqlError, SqlState};
 /// The key of the commit fence. No function has 0 arguments.
 const FENCE: AdvisoryKey = [ADVISORY_LOCK, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
+/// A key that is locked only as ACCESS SHARE, so no request waits for it. A transaction that holds
+/// it has a lock at the first shard, and needs no trip for the fence or to release advisory locks.
+pub(super) const FIRST_SHARD_KEY: AdvisoryKey = [ADVISORY_LOCK, 0, 0, 0, 0, 0, 0, 0, 0, 1];
+
 /// The advisory locks of a session.
 #[derive(Default)]
 pub struct AdvisoryLocks {
@@ -62,6 +66,8 @@ pub struct AdvisoryLocks {
     pub refused: Vec<AdvisoryLock>,
     /// In a worker, a lock that the gateway must take before it ships the statement again.
     pub wanted: Option<AdvisoryLock>,
+    /// A probe assumes that its locks are granted. `wanted` is the first.
+    pub is_probe: bool,
 }
 
 /// The locks that the session has requested and not yet unlocked.
@@ -314,8 +320,10 @@ impl AdvisoryLocks {
             return Some(false);
         }
         if !self.lent.iter().any(|lent| lent.key == lock.key && (is_shared || !lent.is_shared)) {
+            // A loop of try-locks might never end if all succeeded.
+            let is_assumed = self.is_probe && (!nowait || self.wanted.is_none());
             self.wanted.get_or_insert(lock);
-            return None;
+            return is_assumed.then_some(true);
         }
         self.counts.by_transaction.push((key, strength(is_shared)));
         Some(true)

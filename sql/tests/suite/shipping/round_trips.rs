@@ -39,7 +39,7 @@ impl Fixture<'_> {
     }
 
     /// Returns the trips of each statement. The best of 3 runs excludes cold caches and refills.
-    async fn trips(&self, client: &mut Client, statements: &[&str]) -> Vec<u64> {
+    pub(super) async fn trips(&self, client: &mut Client, statements: &[&str]) -> Vec<u64> {
         let mut best = vec![u64::MAX; statements.len()];
         for _ in 0..3 {
             for (sql, best) in statements.iter().zip(&mut best) {

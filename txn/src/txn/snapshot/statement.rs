@@ -286,10 +286,8 @@ impl Txn {
             return Err(leaseholder_changed());
         }
         self.finish_expected_locks().await?;
-        self.participants.iter_mut().for_each(|state| state.reads.clear());
-        self.report(|| TxnEvent::RestartStatement);
         // Keep the locks: they prevent the same conflict in the next attempt.
-        self.undo_writes(self.writes.statement_start());
+        self.discard_statement();
         self.writes.begin_statement();
         self.snapshot.has_read = false;
         match self.options.isolation {
@@ -306,5 +304,12 @@ impl Txn {
                 following_moves!(self, self.advance_snapshot(self.last_used(), None).await)
             }
         }
+    }
+
+    /// Discards the reads and writes of the running statement, but not its locks.
+    pub(crate) fn discard_statement(&mut self) {
+        self.participants.iter_mut().for_each(|state| state.reads.clear());
+        self.report(|| TxnEvent::RestartStatement);
+        self.undo_writes(self.writes.statement_start());
     }
 }
