@@ -189,6 +189,28 @@ fn explain_analyze_shows_where_a_statement_ran() {
 }
 
 #[test]
+fn statement_statistics_show_where_a_statement_ran() {
+    with_fixture(async |_, mut client, _| {
+        client.sql("CREATE EXTENSION pg_stat_statements; CREATE ROLE clerk").await;
+        client.sql("SELECT pay(1)").await;
+        client.sql("SELECT pg_stat_statements_reset()").await;
+        for sql in ["SELECT pay(1)", "SELECT pay(2)", "SELECT pay(3), pg_sleep(0)"] {
+            client.sql(sql).await;
+        }
+        let query = "SELECT s.calls, shipped_calls, remote_requests = s.calls, coalesce(not_shipped, '')
+            FROM cairn_internal.statements s JOIN pg_stat_statements p USING (userid, dbid, queryid)
+            WHERE p.query LIKE 'SELECT pay%' ORDER BY 1";
+        assert_eq!(client.sql(query).await, ["1|0|f|uses state of the session or its node", "2|2|t|"]);
+        client.sql("SET ROLE clerk").await;
+        client.sql("SELECT count(*) FROM pg_class").await;
+        let visible =
+            "SELECT DISTINCT userid::regrole::text, queryid IS NULL, query = '<insufficient privilege>'
+            FROM cairn_internal.statements ORDER BY 1";
+        assert_eq!(client.sql(visible).await, ["clerk|f|f", "postgres|t|t"]);
+    });
+}
+
+#[test]
 fn a_read_of_another_shard_counts_as_cross_shard() {
     with_fixture(async |fixture, mut client, _| {
         fixture.split(&mut client).await;
