@@ -269,11 +269,12 @@ impl AdvisoryLocks {
             && self.lock_txn.as_ref().is_some_and(|lock_txn| txn.release_with_commit(lock_txn))
     }
 
-    /// Forgets the locks. Even a commit that has failed may have released them.
+    /// Releases the locks, unless the commit has certainly done so. Even one that has failed may
+    /// have.
     #[boxed]
-    pub async fn finish_commit(&mut self, has_committed: bool) {
+    pub async fn finish_commit(&mut self, is_released: bool) {
         self.held.clear();
-        if let Some(mut lock_txn) = self.lock_txn.take().filter(|_| !has_committed) {
+        if let Some(mut lock_txn) = self.lock_txn.take().filter(|_| !is_released) {
             lock_txn.rollback().await;
         }
     }

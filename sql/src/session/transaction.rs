@@ -480,6 +480,7 @@ impl Session {
         let releases_advisory = self.has_advisory
             && !txn.changes.has_shared_changes()
             && self.advisory.try_lock().is_ok_and(|advisory| advisory.release_with_commit(&mut txn.txn));
+        let route = releases_advisory.then(|| txn.txn.route_version());
         let outcome =
             if !txn.changes.has_shared_changes() {
                 match txn.txn.try_commit(early_ack && is_quiet).await {
@@ -493,8 +494,9 @@ impl Session {
             } else {
                 Box::pin(self.node.commit_changes(&mut txn.txn, &txn.changes)).await.map(|_| ())
             };
-        if releases_advisory {
-            Box::pin(self.advisory.lock()).await.finish_commit(outcome.is_ok()).await;
+        if let Some(route) = route {
+            let is_released = outcome.is_ok() && route == txn.txn.route_version();
+            Box::pin(self.advisory.lock()).await.finish_commit(is_released).await;
         }
         if outcome.as_ref().is_err_and(|error| error.fields().retryable) {
             self.txn = Some(txn);

@@ -1280,7 +1280,7 @@ impl RemoteTxnHandle {
         let client = Arc::clone(&self.client);
         let (gateway, committed) = (self.gateway, self.committed.0);
         let lease = client.open_txns.lock().lease(self.txn.number);
-        // After a move, the commit continues with another handle, and still needs its companion.
+        // After a move, the commit may continue with another handle, so the companion must stay.
         let txn = TxnRef { request_seq: self.txn.request_seq + 1, lease, companion: 0, ..self.txn };
         self.is_ended = true;
         // Once removed, the transaction is reported as ended by every request, including this one.

@@ -15,6 +15,7 @@ use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, Utility};
 use cairn_sql_types::encoding::Encoding;
 use cairn_sql_types::{Datum, Type, TypeKind, interrupt};
 use cairn_txn::shipping::{self, DeclineReason, Outgoing, Shipped};
+use cairn_txn::strength::StrengthSet;
 use cairn_txn::{LockStrength, ShippingMode, Txn, TxnError};
 use prost::Message;
 
@@ -173,9 +174,12 @@ impl Session {
         let mut row_ids = if needs_row_ids { FIRST_ROW_IDS } else { 0 };
         let (home, first_lock) = self.choose_home(candidate, is_auto)?;
         let mut request = self.build_request(candidate)?;
-        // At the first shard, the worker of a whole transaction takes its own locks.
+        // At the first shard, the worker of a whole transaction takes its own locks. A predicted
+        // lock is not waited for, because the probe may have run a routine that has been replaced.
         if let Some(lock) = first_lock.filter(|_| home != FIRST_SHARD || !self.is_whole_txn(candidate)) {
-            self.lock_for_worker(&lock, home, &mut request).await.map_err(|_| DeclineReason::AdvisoryLock)?;
+            self.lock_for_worker(&lock, false, home, &mut request)
+                .await
+                .map_err(|_| DeclineReason::AdvisoryLock)?;
         }
         let mut rounds = 0;
         let (shipped, result) = loop {
@@ -190,7 +194,7 @@ impl Session {
                 }
                 // After an error the gateway runs the statement, whose handlers may catch it.
                 (Some(DeclineReason::AdvisoryLock), Some(lock)) => {
-                    self.lock_for_worker(lock, home, &mut request)
+                    self.lock_for_worker(lock, true, home, &mut request)
                         .await
                         .map_err(|_| DeclineReason::AdvisoryLock)?;
                 }
@@ -448,10 +452,12 @@ impl Session {
     }
 
     /// Takes an advisory lock until the statement ends, or adds a failed try-lock to `request`.
+    /// Without `may_wait`, any other lock that is busy is left for the worker to name.
     #[boxed]
     async fn lock_for_worker(
         &mut self,
         lock: &AdvisoryLock,
+        may_wait: bool,
         home: ShardId,
         request: &mut StatementRequest,
     ) -> Result<()> {
@@ -468,12 +474,18 @@ impl Session {
                 txn.lock(&FIRST_SHARD_KEY, LockStrength::AccessShare).await
             }
         };
-        let acquire = advisory.acquire_wanted(lock, timeout, || view.begin_advisory_txn(op));
-        let (is_granted, joined) = futures_util::future::join(acquire, join_first_shard).await;
-        if !is_granted? {
-            request.refused_locks.push(lock.clone());
+        let asked = AdvisoryLock { nowait: lock.nowait || !may_wait, ..lock.clone() };
+        let acquire = advisory.acquire_wanted(&asked, timeout, || view.begin_advisory_txn(op));
+        let (is_granted, joined) = tokio::join!(acquire, join_first_shard);
+        joined?;
+        if !is_granted? && lock.nowait {
+            request.refused_locks.push(asked);
+            if home != FIRST_SHARD && !advisory.holds_any() {
+                // The commit need not involve the first shard.
+                txn.unlock(&FIRST_SHARD_KEY, StrengthSet::NONE).await?;
+            }
         }
-        Ok(joined?)
+        Ok(())
     }
 
     /// Applies the result of an attempt that was not declined, and returns its command tag or

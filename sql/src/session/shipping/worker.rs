@@ -164,7 +164,10 @@ pub(super) fn probe(
     let mut sink = WorkerSink::new(&attempt);
     drop(pin!(session.run_request(request, false, &mut sink)).poll(&mut Context::from_waker(Waker::noop())));
     drop(cache.close_session(&mut session));
-    let wanted = session.advisory.try_lock().ok()?.wanted.take();
+    // The statement will have other volatile values, and need not be read-only.
+    let is_predictive =
+        !session.shipping.has_caught && session.effects.lock().volatile_log.consumed().is_empty();
+    let wanted = session.advisory.try_lock().ok()?.wanted.take().filter(|_| is_predictive);
     Some((session.shipping.first_key.take(), wanted))
 }
 

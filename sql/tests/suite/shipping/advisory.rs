@@ -135,6 +135,7 @@ fn a_function_with_an_advisory_lock_survives_the_end_of_the_lease_at_each_trip()
                 }
             };
             let (committed, ()) = join!(work, interrupt);
+            assert_eq!(other.sql(TRY_LOCK).await, ["t"], "trip {trip}, crash: {crashes}");
             let found = (committed, other.sql("SELECT lock_first(1)").await);
             println!("FIGURE failover {trip} {crashes} {found:?}");
             let balance = if found.0.is_ok() { "2" } else { "1" };

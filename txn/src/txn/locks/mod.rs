@@ -140,7 +140,8 @@ impl Txn {
 
     /// Tries to make the next commit also release the locks of `companion`, which are all at the
     /// first shard. If this returns true, the caller must end `companion` right after that commit.
-    /// After a successful one it may just drop it, which takes no round trip.
+    /// It may just drop it, which takes no round trip, if the commit has succeeded and
+    /// [`Txn::route_version`] is unchanged.
     pub fn release_with_commit(&mut self, companion: &Txn) -> bool {
         let is_supported = self.db.cluster_version() >= COMBINED_LOCK_REQUESTS;
         // A participant with locks takes part in every kind of commit.
@@ -148,6 +149,12 @@ impl Txn {
             self.participants.iter_mut().find(|state| state.shard_id == FIRST_SHARD && state.has_locks());
         let both = own.zip(companion.participants.at_shard(FIRST_SHARD)).filter(|_| is_supported);
         both.is_some_and(|(own, other)| own.participant.set_companion(&other.participant))
+    }
+
+    /// Returns a value that changes when the transaction follows a move, or this node learns of a
+    /// new lease of the first shard.
+    pub fn route_version(&self) -> impl PartialEq + Send + Sync + use<> {
+        (self.moves.count, self.db.first_shard.client.newest_lease())
     }
 
     /// Like [`Txn::lock`], but returns false instead of waiting.
