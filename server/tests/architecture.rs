@@ -233,12 +233,14 @@ fn txn_has_one_read_path() {
         "reads.add_span(",
         ".add_referenced(",
         ".add_checked_span(",
-        "start_ts = ts",
+        "start_ts.get_or_insert(",
         ".confirm(source",
     ] {
         let lines = txn_lines_with(&[step]);
         assert_eq!(lines.len(), 1, "{step}: {lines:#?}");
     }
+    let zeros = txn_lines_with(&["read_ts.is_zero", "start_ts.is_zero", "_ts().is_zero"]);
+    assert!(zeros.is_empty(), "ask `Snapshot` whether it has been acquired: {zeros:#?}");
     let tests = txn_lines_with(&[
         ".is_remote",
         ".is_local",

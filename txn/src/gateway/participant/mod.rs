@@ -233,9 +233,9 @@ requests! {
     /// Locks those of `keys` that no other transaction holds, and returns their positions.
     fn lock_skip_locked(keys: &[Bytes], request: SkipLockedParams) -> Vec<u32>;
 
-    /// Releases or downgrades locks. Unless `read_ts` is zero, the versions observed under them are
-    /// added to `reads`.
-    fn release_locks(released: &[LockRelease], read_ts: Timestamp, reads: &mut ReadSet) -> ();
+    /// Releases or downgrades locks. With `read_ts`, the versions observed under them are added to
+    /// `reads`.
+    fn release_locks(released: &[LockRelease], read_ts: Option<Timestamp>, reads: &mut ReadSet) -> ();
 
     /// Writes a batch of intents, ascending by key, and releases the in-memory locks that they make
     /// redundant.

@@ -163,8 +163,9 @@ impl Txn {
         }
         // A strict transaction checks foreign keys at its snapshot, so undone writes cannot have
         // seen newer keys.
-        let must_recheck_references = self.snapshot.read_ts() != self.snapshot.start_ts()
-            || self.writes.has_undone() && !self.options.is_strict;
+        let must_recheck_references =
+            self.snapshot.start_ts().is_some_and(|ts| ts != self.snapshot.read_ts())
+                || self.writes.has_undone() && !self.options.is_strict;
         if self.writes.buffer().is_empty() && must_recheck_references && self.options.tracks_reads() {
             self.validate_references_at_snapshot().await?;
         }
@@ -209,7 +210,7 @@ impl Txn {
         handle: ParticipantHandle,
     ) -> Result<(), TxnError> {
         let is_unused = self.options.isolation == Isolation::ReadCommitted && self.snapshot.is_pending();
-        if !is_unused || self.snapshot.start_ts().is_zero() || self.snapshot.expected_catalog().is_some() {
+        if !is_unused || !self.snapshot.was_acquired() || self.snapshot.expected_catalog().is_some() {
             return Ok(());
         }
         self.ensure_pinned(handle).await?;
@@ -222,7 +223,8 @@ impl Txn {
         // `start_ts` tells the leaseholder whether the marker of a resent commit may have been
         // collected, so keep it recent (invariant `apply-at-most-once`).
         let recent = self.db.store().hlc().reading().sub_micros(self.db.config.marker_lag_micros / 2);
-        TxnIdentity { txn_id: new_txn_id(&self.db), anchor, start_ts: self.snapshot.start_ts().max(recent) }
+        let start_ts = self.snapshot.start_ts().map_or(recent, |ts| ts.max(recent));
+        TxnIdentity { txn_id: new_txn_id(&self.db), anchor, start_ts }
     }
 
     /// Aborts the transaction at all participants.
