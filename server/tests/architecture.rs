@@ -243,12 +243,19 @@ fn txn_has_one_read_path() {
     assert!(zeros.is_empty(), "ask `Snapshot` whether it has been acquired: {zeros:#?}");
     let tests = txn_lines_with(&[
         ".is_remote",
-        ".is_local",
+        ".is_local(",
         "as_remote",
         "as_local(",
         "Participant::Local",
         "Participant::Remote",
         ".direct_leaseholder",
+        "Target::Local",
+        "Target::Remote",
+        ".leaseholder()",
+        ".local_leaseholders(",
+        ".has_lease",
+        ".leads_all_shards(",
+        ".serves(",
     ]);
     assert!(tests.len() <= 10, "let `Participant` decide what depends on locality: {tests:#?}");
 }

@@ -81,7 +81,7 @@ impl Txn {
             }
             Err(TxnError::Retry { .. }) if self.intents.is_none() => return result.map(|_| None),
             // The leaseholder may be unreachable, so clean up in the background.
-            Err(TxnError::Ambiguous(_)) if self.participants[self.last_used()].participant.is_remote() => {}
+            Err(TxnError::Ambiguous(_)) => {}
             Err(_) => self.abort().await,
         }
         self.intents = None;
@@ -188,9 +188,7 @@ impl Txn {
         keys: Vec<KeyWrite>,
     ) -> Result<Timestamp, TxnError> {
         debug_assert!(keys.is_sorted_by(|a, b| a.key < b.key), "committed keys are ascending and distinct");
-        if self.participants[handle].participant.is_remote() || self.options.attempt.is_some() {
-            self.use_local_snapshot_if_unused(handle).await?;
-        }
+        self.use_local_snapshot_if_unused(handle).await?;
         let read_ts = self.snapshot(handle).await?;
         let (identity, floor) = (self.new_identity(keys[0].key.clone()), self.commit_floor());
         let mut leased = LeasedCommit::begin(&self.leased)?;
