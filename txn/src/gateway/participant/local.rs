@@ -410,6 +410,7 @@ impl LocalParticipant {
     pub(crate) async fn write_blocks(
         &self,
         ctx: &RequestContext<'_>,
+        _: &HeldLocks,
         rows: &[BlockRow],
         conditions: IntentConditions,
     ) -> Result<usize, TxnError> {

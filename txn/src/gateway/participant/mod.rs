@@ -241,6 +241,10 @@ requests! {
     /// redundant.
     fn write_intents(part: &[(Bytes, BufferEntry)], points: &ReadPoints, conditions: IntentConditions) -> ();
 
+    /// Writes leading rows as intent blocks, and returns their number. Zero means that they need
+    /// individual intents instead.
+    fn write_blocks(rows: &[BlockRow], conditions: IntentConditions) -> usize;
+
     /// Commits writes that fit in one Raft command, and returns the commit timestamp.
     fn commit(reads: &mut ReadSet, writes: CommitWrites) -> Timestamp;
 
@@ -633,21 +637,6 @@ impl Participant {
             Participant::Remote(remote) => remote.handle.set_intent_coverage(coverage),
         }
         Ok(())
-    }
-
-    /// Writes leading rows as intent blocks, and returns their number. Zero means that they need
-    /// individual intents instead.
-    pub(crate) async fn write_blocks(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        locks: &mut HeldLocks,
-        rows: &[BlockRow],
-        conditions: IntentConditions,
-    ) -> Result<usize, TxnError> {
-        match self {
-            Participant::Local(local) => local.write_blocks(ctx, rows, conditions).await,
-            Participant::Remote(remote) => Box::pin(remote.write_blocks(ctx, locks, rows, conditions)).await,
-        }
     }
 
     /// Checks that the prepared transaction's reads and locks at this shard hold at the commit

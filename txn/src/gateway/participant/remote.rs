@@ -678,6 +678,7 @@ impl RemoteParticipant {
         Ok(())
     }
 
+    #[boxed]
     pub(crate) async fn write_blocks(
         &mut self,
         ctx: &RequestContext<'_>,
