@@ -91,6 +91,9 @@ impl Txn {
 
     async fn attempt_commit(&mut self, may_move: bool) -> Result<Timestamp, TxnError> {
         self.check_running()?;
+        if cairn_kv::probe::is_active() && self.options.tracks_reads() {
+            self.report_read_set();
+        }
         self.writes.buffer_log(true);
         self.flush_log().await?;
         // A commit request has one isolation level for all keys, but each batch of intents has its
