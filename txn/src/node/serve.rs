@@ -59,7 +59,10 @@ impl Db {
             Some(Request {
                 shard_id: range, gateway, body: Some(RequestBody::ListOpenTxns(list)), ..
             }) => {
-                self.store().update_range_cache(list.ranges.clone());
+                // Nothing may rely on this update (invariant `descriptors-are-hints`).
+                if !cairn_kv::probe::should_fail("announcement of ranges") {
+                    self.store().update_range_cache(list.ranges.clone());
+                }
                 self.store().update_cached_lease(*range, list.lease, gateway.node);
             }
             _ => {}

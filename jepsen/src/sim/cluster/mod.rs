@@ -178,6 +178,9 @@ pub struct ClusterConfig {
     pub focus: Option<FaultFocus>,
     /// While faults are injected, no leaseholder hands its open transactions over.
     pub loses_handovers: bool,
+    /// While faults are injected, gateways miss the ranges that new leaseholders announce, and
+    /// their own replicas lag in turn. They thus learn of splits and merges late.
+    pub has_stale_routes: bool,
     /// Let gateways propose the timestamps of multi-shard commits, where possible.
     pub propose_commit_ts: bool,
     /// Duration of fault injection in virtual milliseconds.
@@ -225,6 +228,7 @@ impl ClusterConfig {
             swarm: false,
             focus: None,
             loses_handovers: false,
+            has_stale_routes: false,
             propose_commit_ts: true,
             fault_ms: 8_000,
             events: None,
@@ -318,6 +322,9 @@ impl ClusterConfig {
             resizes: rng.one_in(8),
             stragglers: rng.one_in(2),
             loses_handovers: rng.one_in(if focus == Some(FaultFocus::Leases) { 2 } else { 4 }),
+            has_stale_routes: multi_shard
+                && SimRng::stream(seed, "stale routes").below(8)
+                    < if focus == Some(FaultFocus::Shards) { 5 } else { 1 },
             operations: SimRng::stream(seed, "operations").one_in(if focus.is_some() { 12 } else { 2 }),
             ..base
         }
@@ -391,6 +398,9 @@ impl ClusterConfig {
             }
         } else {
             events = self.generate_events(self.fault_ms, shards);
+        }
+        if self.has_stale_routes {
+            events.extend(schedule::generate_stale_replicas(seed, nodes, self.fault_ms));
         }
         if self.operations {
             events.extend(schedule::generate_operations(seed, nodes, self.fault_ms));
@@ -1004,6 +1014,9 @@ impl ClusterRun<'_> {
             ClusterFault::Mute => others.for_each(|other| self.cut(node, other)),
             ClusterFault::Suspend => machine.env.executor.pause_until(until_nanos),
             ClusterFault::Stall(channel) => world.network.stall_until(world.id(node), channel, until_nanos),
+            ClusterFault::SlowChannel(channel, delay_ms) => {
+                world.network.delay_channel(world.id(node), channel, delay_ms * 1_000_000)
+            }
             ClusterFault::LateCopies { per_mille, delay_ms } => {
                 world.network.set_late_copies(per_mille, delay_ms * 1_000_000)
             }
@@ -1241,6 +1254,9 @@ impl ClusterRun<'_> {
     fn revert(&self, event: &FaultEvent) {
         let node = event.node;
         match event.fault {
+            ClusterFault::SlowChannel(channel, _) => {
+                self.world.network.delay_channel(self.world.id(node), channel, 0)
+            }
             ClusterFault::LateCopies { .. } => self.world.network.set_late_copies(0, 0),
             ClusterFault::Isolate | ClusterFault::Deafen | ClusterFault::Mute | ClusterFault::Lag(_) => {
                 for other in self.nodes().filter(|other| *other != node) {
