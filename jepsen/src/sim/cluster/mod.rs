@@ -341,6 +341,10 @@ impl ClusterConfig {
         self
     }
 
+    fn favors_bulk_writes(&self) -> bool {
+        self.random_sql.as_ref().is_some_and(|scenario| scenario.focus == Some(Feature::BulkWrites))
+    }
+
     fn has_tablespaces(&self) -> bool {
         self.tablespaces
             && !self.distributed
@@ -388,7 +392,7 @@ impl ClusterConfig {
             events = swarm::draw_schedule(seed, self.fault_ms, slowdown, self.focus.is_some(), |ms| {
                 [self.generate_events(ms, 0), schedule::generate_swarm_events(seed, nodes, ms)].concat()
             });
-            events.extend(focus::generate_delays(seed, self.fault_ms));
+            events.extend(focus::generate_delays(seed, self.fault_ms, self.favors_bulk_writes()));
             events.extend(
                 self.focus.iter().flat_map(|focus| focus.generate(seed, nodes, self.fault_ms, slowdown)),
             );
@@ -539,7 +543,7 @@ fn run_on_this_thread(config: &ClusterConfig, probe: &Arc<ClusterProbe>) -> Clus
     db.propose_commit_ts = config.propose_commit_ts;
     if config.swarm {
         swarm::draw_limits(config.seed, &mut store, &mut db);
-        if config.random_sql.as_ref().is_some_and(|scenario| scenario.focus == Some(Feature::BulkWrites)) {
+        if config.favors_bulk_writes() {
             swarm::favor_bulk_writes(&mut db);
         }
     }

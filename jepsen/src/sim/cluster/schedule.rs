@@ -113,7 +113,7 @@ pub enum ClusterFault {
     /// Arms a fault for the next task, on any node, that reaches this fault point.
     AtPoint(FaultPoint, PointFault),
     /// From now on, delays tasks at a fault point by up to the event's duration, for at most the
-    /// reciprocal of this number as a share of the time.
+    /// reciprocal of this number as a share of the time, or always if it is zero.
     SlowPoint(FaultPoint, u64),
     /// Flushes the engine.
     Flush,
