@@ -9,10 +9,12 @@ work of the other. The phases:
     reports   three reports on the idle table, while random rows change, and after many have
     queue     a job queue's rate: fresh, and after a long transaction has been open for a while
     bulk      an UPDATE of a tenth of the rows, then a DELETE; the p99 of other writers, also afterwards
+    reload    the load again, until idle; after the first one, the reads must not get a quiet start
 
 Reports are compared with a scan that bypasses the column cache, at the same snapshot. Steps "until
 idle" include the work that follows the commit: intent resolution and compactions in Cairn, VACUUM
-and a checkpoint in PostgreSQL. They do not count towards the mean.
+and a checkpoint in PostgreSQL. They do not count towards the mean. The run fails if Cairn exceeds
+the memory bound of docs/operations/memory.md.
 """
 
 import contextlib
@@ -25,10 +27,12 @@ import tempfile
 import time
 
 from launcher import free_port
-from peers import Cairn, Postgres, progress, wait_for_pgbench
+from peers import Cairn, Postgres, memory_bound_mib, progress, wait_for_pgbench
 from replicated import cpu_seconds
 
 BATCH = 50_000
+# The SQL memory budget. The default depends on the machine, and would make the memory bound loose.
+SQL_MIB = 1024
 UNTIL_IDLE = ", until idle"
 SCHEMA = """
 DROP TABLE IF EXISTS payments;
@@ -54,12 +58,14 @@ DELETE FROM jobs WHERE id = (SELECT id FROM jobs ORDER BY id LIMIT 1 FOR UPDATE 
 def measure(args, root, compare):
     """Returns a result row for each step, in milliseconds, and the conditions of the runs."""
     cache_mib, times, peak_mib = args.cache_mib or 1024, {}, 0
+    # Each row has 3 keys, and the store keeps the first table while the second is loaded.
+    bound_mib = memory_bound_mib(cache_mib, SQL_MIB, keys=2 * 3 * args.busy_rows)
     for _ in range(args.runs):
         with tempfile.TemporaryDirectory(dir=root) as directory:
             os.chmod(directory, 0o755)
             postgres, cairn = Postgres(directory), Cairn(directory, args.cairn)
             postgres.memory_mib = cairn.cache_mib = cache_mib
-            cairn.http = f"127.0.0.1:{free_port()}"
+            cairn.http, cairn.options = f"127.0.0.1:{free_port()}", ["--max-sql-memory", f"{SQL_MIB}MiB"]
             for peer in (postgres, cairn):
                 try:
                     peer.start()
@@ -70,6 +76,8 @@ def measure(args, root, compare):
                         peak_mib = max(peak_mib, cairn.resident_mib("VmHWM"))
                 finally:
                     peer.stop()
+        if peak_mib > bound_mib:
+            sys.exit(f"the node used {peak_mib:.0f} MiB, but its memory bound is {bound_mib:.0f} MiB")
     rows = [compare(name, found, less_is_better=True) for name, found in times.items()]
     return {"busy": rows, "table_rows": args.busy_rows, "cache_mib": cache_mib, "peak_mib": peak_mib}
 
@@ -87,7 +95,7 @@ def report(results):
 
 def steps(peer, args):
     with connect(peer) as conn:
-        for phase in (load, oltp, reports, queue, bulk):
+        for phase in (load, oltp, reports, queue, bulk, reload):
             yield from phase(conn, peer, args)
 
 
@@ -138,7 +146,9 @@ def timed(conn, statement):
     return (time.monotonic() - start) * 1e3
 
 
-def load(conn, peer, args):
+def load_batches(conn, args):
+    """Recreates the table, loads it, and returns the milliseconds of each batch."""
+
     def line(n):
         key = hashlib.md5(str(n).encode()).hexdigest()
         state = "failed" if n % 23 == 0 else "paid"
@@ -151,10 +161,14 @@ def load(conn, peer, args):
         with conn.cursor().copy("COPY payments FROM STDIN") as copy:
             copy.write(data)
         times.append((time.monotonic() - start) * 1e3)
+    return times
+
+
+def load(conn, peer, args):
+    times = load_batches(conn, args)
     tenth = max(1, len(times) // 10)
     yield "load a batch, first tenth", statistics.mean(times[:tenth])
     yield "load a batch, last tenth", statistics.mean(times[-tenth:])
-    yield "load all batches" + UNTIL_IDLE, sum(times) + wait_until_idle(conn, peer)
     conn.execute("VACUUM ANALYZE payments")
 
 
@@ -219,3 +233,7 @@ def bulk(conn, peer, args):
     for oldest in ("min(at)", "min(at + 0)"):
         if conn.execute(f"SELECT {oldest} FROM payments").fetchone() != (args.busy_rows // 5,):
             sys.exit(f"{peer.name}: {oldest} is wrong after the DELETE")
+
+
+def reload(conn, peer, args):
+    yield "load all batches" + UNTIL_IDLE, sum(load_batches(conn, args)) + wait_until_idle(conn, peer)

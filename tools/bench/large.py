@@ -24,7 +24,7 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 
 from launcher import Cluster
-from peers import Cairn, progress
+from peers import Cairn, memory_bound_mib, progress
 
 SCHEMA = """
 CREATE TABLE items (id bigint PRIMARY KEY, owner int, hits int DEFAULT 0, payload bytea);
@@ -42,8 +42,6 @@ BATCH_ROWS = 100_000
 # The pause between two transactions of the traffic, and the longest outage that it tolerates.
 PAUSE_SECONDS = 0.005
 OUTAGE_SECONDS = 300
-# Part of the memory bound: memtables, compactions, code and threads.
-FIXED_MIB = 768
 COLUMNS = ["Step", "Seconds", "Commits", "Longest write stall, s", "Peak store, GB", "Peak resident, MiB", "Read from disk, GB"]
 
 
@@ -218,7 +216,7 @@ def main():
         finally:
             run.cluster.kill()
     # Each row has 4 keys.
-    bound = 1.25 * args.cache_mib + 2 * args.sql_mib + FIXED_MIB + 4 * run.rows * 2 / 2**20
+    bound = memory_bound_mib(args.cache_mib, args.sql_mib, keys=4 * run.rows)
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 1e9
     print(f"\nRows: {run.rows:,}. Nodes: {args.nodes}. Cache: {args.cache_mib} MiB. Memory bound: {bound:.0f} MiB.")
     print(f"The machine has {memory:.0f} GB of memory. The last column shows the reads that its page cache did not serve.")

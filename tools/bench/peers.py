@@ -66,6 +66,13 @@ def quarter_of_memory_mib():
     return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // 4 >> 20
 
 
+def memory_bound_mib(cache_mib, sql_mib, keys):
+    """Returns the bound of docs/operations/memory.md on a node's resident memory, without the
+    allowance for connections. `keys` counts rows and index entries.
+    """
+    return 1.25 * cache_mib + 2 * sql_mib + 768 + 2 * keys / 2**20
+
+
 class Peer:
     """A server that psql and pgbench connect to."""
 
