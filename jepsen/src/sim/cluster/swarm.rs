@@ -29,6 +29,7 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
         ("SEGMENT_ROWS", &[2, 8]),
         ("MIN_GROUP_ROWS", &[1]),
         ("MAX_GROUP_ROWS", &[2, 8, 64]),
+        ("BULK_SPAN_BYTES", &[0, 2 << 20]),
     ],
     // Other parallel work.
     &[
