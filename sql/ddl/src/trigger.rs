@@ -6,7 +6,7 @@ use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
 use cairn_sql_catalog::{DescriptorKind, TableDesc, TriggerDesc};
-use cairn_sql_expr::func::TSVECTOR_UPDATE_TRIGGER;
+use cairn_sql_expr::func::BuiltinTrigger;
 use cairn_sql_parser::ast::{
     CreateTrigger, DropTrigger, SetTriggerState, TriggerSelection, TriggerState, TriggerTiming,
 };
@@ -199,8 +199,8 @@ impl Ddl<'_> {
             routines.find(|desc| desc.definition.signature().is_empty()).cloned()
         });
         let Some(found) = found else {
-            if name.name == TSVECTOR_UPDATE_TRIGGER.0 {
-                return Ok(TSVECTOR_UPDATE_TRIGGER.1);
+            if let Some(function) = BuiltinTrigger::from_name(&name.name) {
+                return Ok(function as Oid);
             }
             let message = format!("function {name}() does not exist");
             return Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, message));

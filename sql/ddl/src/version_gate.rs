@@ -4,7 +4,7 @@
 use cairn_sql_catalog::Descriptor;
 use cairn_sql_catalog::tree::{Definition, Expr, Function};
 use cairn_sql_exec::ExecEnv;
-use cairn_sql_expr::func::first_cluster_version;
+use cairn_sql_expr::func::{BuiltinTrigger, first_cluster_version};
 use cairn_sql_types::{Result, SqlError, TypeKind};
 use cairn_txn::cluster_version::{
     BINARY_VERSIONS, CSTRING_CASTS, ClusterVersion, EXTENSION_SCRIPTS, TABLESPACES, TEMPORAL_KEYS,
@@ -38,7 +38,9 @@ pub(crate) fn check_object(node: &ExecEnv, object: &Descriptor) -> Result<()> {
     {
         require_version(node, TEMPORAL_KEYS, "WITHOUT OVERLAPS")?;
     }
-    let mut version: ClusterVersion = 0;
+    let triggers = object.as_table().into_iter().flat_map(|table| &table.triggers);
+    let functions = triggers.filter_map(|trigger| BuiltinTrigger::from_oid(trigger.function));
+    let mut version = functions.map(BuiltinTrigger::first_cluster_version).max().unwrap_or(0);
     object.clone().for_each_definition(&mut |stored| {
         // A malformed definition is reported when it is used.
         let _ = Definition::read(stored, |definition| {

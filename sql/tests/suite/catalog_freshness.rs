@@ -388,6 +388,7 @@ fn new_definitions_wait_for_the_cluster_version() {
         let node = cairn_sql::session::SqlNode::open(db).await.expect("opens");
         let mut client = Client::new(&node, 1);
         client.script("CREATE VIEW sent AS SELECT int4send(1)\nSELECT int4in('1') => 1").await;
+        client.script("CREATE TABLE t (a int)").await;
         let statements = [
             "CREATE TABLE a (id int4range, at daterange, PRIMARY KEY (id, at WITHOUT OVERLAPS))",
             "CREATE TABLE b (id uuid DEFAULT uuid_in(md5('x')::cstring))",
@@ -395,6 +396,8 @@ fn new_definitions_wait_for_the_cluster_version() {
             "CREATE FUNCTION d(oid) RETURNS bytea RETURN oidsend($1)",
             "CREATE VIEW e AS SELECT has_tablespace_privilege(current_user, oid, 'create') FROM pg_tablespace",
             "CREATE VIEW f AS SELECT cairn_region()",
+            "CREATE VIEW h AS SELECT similar_escape(current_user::text, NULL)",
+            "CREATE TRIGGER i BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
             "CREATE TABLESPACE g",
             "ALTER TABLESPACE pg_default SET (regions = 'eu')",
         ];

@@ -200,7 +200,7 @@ images! {
 
 /// Compares two records by the binary form of their fields, in which 1.0 differs from 1.00. The
 /// order is consistent but has no meaning.
-fn compare_images(args: &[Datum], context: &TextContext) -> Result<Ordering> {
+pub(super) fn compare_images(args: &[Datum], context: &TextContext) -> Result<Ordering> {
     let [Datum::Record(x), Datum::Record(y)] = args else { unreachable!("the operands are records") };
     let image = |(kind, value): &(TypeKind, Datum)| {
         let mut bytes = Vec::new();

@@ -43,6 +43,7 @@ pub mod support;
 mod system_columns;
 pub mod table;
 mod transition;
+mod trigger;
 mod trigonometry;
 mod type_io;
 mod uuid;
@@ -79,12 +80,13 @@ pub use registry::{
     reads_catalog, register, routine_by_oid, uses_text_search,
 };
 pub use sample::TABLESAMPLE;
-pub use search::{SEARCH_SORT_KEY, TSVECTOR_UPDATE_TRIGGER, search_token_type, tsvector_update_trigger};
+pub use search::{SEARCH_SORT_KEY, search_token_type, tsvector_update_trigger};
 pub use sequence::IDENTITY_NEXTVAL;
 pub use string::{like_prefix, quote_literal, size_pretty};
 pub use subscript::{ASSIGN_ELEMENT, ASSIGN_FIELD, ASSIGN_GEOMETRY, ASSIGN_SLICE, GEOMETRY_SUBSCRIPT};
 pub use system_columns::{CATALOG_XID, COMMIT_TIMESTAMP, CURRENT_XID, commit_timestamp_key};
 pub use table::TableFunction;
+pub use trigger::{BuiltinTrigger, suppress_redundant_update};
 pub use waiting::{AsyncOp, ReplicationOp};
 pub use window::{WindowFunction, WindowKind};
 

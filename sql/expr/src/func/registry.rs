@@ -28,6 +28,7 @@ static LISTS: &[RoutineList] = &[
     RoutineList::Scalar(comparison::LISTS),
     RoutineList::Scalar(math::LISTS),
     RoutineList::Scalar(string::LISTS),
+    RoutineList::Since(4, &[RoutineList::Scalar(&[string::SIMILAR_ESCAPE])]),
     RoutineList::Scalar(array::LISTS),
     RoutineList::Scalar(super::array_order::LISTS),
     RoutineList::Scalar(super::random::LISTS),

@@ -10,9 +10,9 @@ use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{RoutineDefinition, RoutineDesc};
 use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_exec::context::RowsCall;
-use cairn_sql_exec::dml::triggers::TriggerCall;
+use cairn_sql_exec::dml::triggers::{TriggerCall, TriggerOp};
 use cairn_sql_exec::spill::RowBuffer;
-use cairn_sql_expr::func::{TSVECTOR_UPDATE_TRIGGER, tsvector_update_trigger};
+use cairn_sql_expr::func::{BuiltinTrigger, suppress_redundant_update, tsvector_update_trigger};
 use cairn_sql_expr::{EvalContext, Program, ResolvedRoutine, Scalar};
 use cairn_sql_parser::ast::{DoBlock, TriggerTiming};
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
@@ -368,16 +368,27 @@ impl Session {
     pub(crate) fn fire_trigger<'a>(&'a mut self, firing: TriggerCall<'a>) -> BoxFuture<'a, Result<Datum>> {
         Box::pin(async move {
             let TriggerCall { table, trigger, function, event, old, new, old_xmin, tables } = firing;
-            if trigger.function == TSVECTOR_UPDATE_TRIGGER.1 {
-                let visible = table.columns.iter().filter(|column| !column.hidden);
-                let columns: Vec<&str> = visible.map(|column| column.name.as_str()).collect();
+            if let Some(builtin) = BuiltinTrigger::from_oid(trigger.function) {
                 let eval = self.eval_context(Vec::new().into(), 0);
-                return tsvector_update_trigger(
-                    &eval,
-                    &columns,
-                    &trigger.arguments,
-                    &new.unwrap_or(Datum::Null),
-                );
+                let visible = table.columns.iter().filter(|column| !column.hidden);
+                return match builtin {
+                    BuiltinTrigger::SuppressRedundantUpdates => suppress_redundant_update(
+                        &eval.text,
+                        event == TriggerOp::Update,
+                        trigger.timing == TriggerTiming::Before,
+                        old.zip(new),
+                        &visible.map(|column| column.generated.is_some()).collect::<Vec<_>>(),
+                    ),
+                    BuiltinTrigger::TsvectorUpdate => {
+                        let columns: Vec<&str> = visible.map(|column| column.name.as_str()).collect();
+                        tsvector_update_trigger(
+                            &eval,
+                            &columns,
+                            &trigger.arguments,
+                            &new.unwrap_or(Datum::Null),
+                        )
+                    }
+                };
             }
             let routine = self.trigger_routine(trigger, function, table)?;
             let mut frame = self.new_frame(routine.clone(), Vec::new(), true);

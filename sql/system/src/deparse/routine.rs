@@ -8,7 +8,7 @@ use cairn_sql_catalog::descriptor::routine::ArgDesc;
 use cairn_sql_catalog::object_index::ObjectKey;
 use cairn_sql_catalog::settings::split_names;
 use cairn_sql_catalog::{RoutineDefinition, RoutineDesc, TriggerDesc};
-use cairn_sql_expr::func::{TSVECTOR_UPDATE_TRIGGER, Volatility, quote_literal};
+use cairn_sql_expr::func::{BuiltinTrigger, Volatility, quote_literal};
 use cairn_sql_parser::ast::{ArgMode, TriggerTiming};
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState, TextContext};
@@ -177,10 +177,9 @@ fn format_definition(source: &dyn CatalogSource, desc: &RoutineDesc) -> Option<S
 
 /// Formats a trigger's action: `EXECUTE FUNCTION f('a')`.
 pub fn trigger_action(source: &dyn CatalogSource, trigger: &TriggerDesc) -> String {
-    let names = source.text().names;
-    let name = names
-        .and_then(|names| names.routine(trigger.function))
-        .map_or_else(|| TSVECTOR_UPDATE_TRIGGER.0.into(), |(name, _)| name);
+    let routine = source.text().names.and_then(|names| names.routine(trigger.function));
+    let builtin = BuiltinTrigger::from_oid(trigger.function).map_or("", BuiltinTrigger::name);
+    let name = routine.map_or_else(|| builtin.into(), |(name, _)| name);
     let arguments: Vec<String> = trigger.arguments.iter().map(|arg| quote_literal(arg)).collect();
     format!("EXECUTE FUNCTION {name}({})", arguments.join(", "))
 }

@@ -566,10 +566,7 @@ static RANKS: &[Builtin] = ranks! {
 
 pub(super) static LISTS: &[&[Builtin]] = &[CONFIGURED, FUNCTIONS, RANKS, order::OPERATORS];
 
-/// Name and OID of the built-in trigger function `tsvector_update_trigger`.
-pub const TSVECTOR_UPDATE_TRIGGER: (&str, Oid) = ("tsvector_update_trigger", 3752);
-
-/// Applies [`TSVECTOR_UPDATE_TRIGGER`] to a row and returns the new row. `arguments` names the
+/// Applies `tsvector_update_trigger` to a row and returns the new row. `arguments` names the
 /// `tsvector` column, the configuration, and the text columns to index.
 pub fn tsvector_update_trigger(
     context: &EvalContext,

@@ -797,6 +797,7 @@ pub(super) static LISTS: &[&[Builtin]] = &[
     regexp::FUNCTIONS[7],
 ];
 
+pub(super) use pattern::SIMILAR_ESCAPE;
 pub(super) use regexp::SETS;
 
 pub use pattern::like_prefix;

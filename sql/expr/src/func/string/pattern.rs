@@ -334,5 +334,18 @@ static OTHERS: &[Builtin] = &[
     .collated(CollationDependence::REGEXP),
 ];
 
+/// Dumps of PostgreSQL 12 and earlier spell `SIMILAR TO` with this function. A null escape string
+/// selects the default.
+pub(in crate::func) static SIMILAR_ESCAPE: &[Builtin] = &[Builtin::new(
+    "similar_escape",
+    &[Text, Text],
+    Text,
+    Body::Plain(|a| {
+        let Some(pattern) = a[0].as_str() else { return Ok(Datum::Null) };
+        similar_to_regex(pattern, escape_character(a[1].as_str().unwrap_or("\\"))?).map(Datum::text)
+    }),
+)
+.non_strict()];
+
 pub(super) static FUNCTIONS: &[Builtin] = PER_TYPE;
 pub(super) static MORE: &[Builtin] = OTHERS;
