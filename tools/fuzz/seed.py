@@ -24,6 +24,8 @@ PATTERNS = [
     "cat:*A <2> !(rat | dog) & fat\nfat cats ate <b>rats</b> a@example.com",
     '"fat cat" or -dog\nfat cats',
     r"\1\&\\",
+    "POLYGON((0 0,9 0,9 9,0 9,0 0),(1 1,2 1,2 2,1 1))\nGEOMETRYCOLLECTION(POINT(1 2),LINESTRING(-1 1,5 5))",
+    '{"type":"Polygon","coordinates":[[[170,0],[-170,0],[180,9],[170,0]]]}\nSRID=4326;LINESTRING(175 -1,-175 5)',
 ]
 COPY = [
     b'\0\7' b'3\ta\\x41\\101\\n\t1.5\t{"a": 1}\t{1,NULL}\n4\t\\N\t\\N\t\\N\t\\N\n\\.\n',

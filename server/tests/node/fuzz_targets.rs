@@ -11,6 +11,7 @@ fn fuzz_targets_accept_truncated_input() {
     run(targets::sql_text, b"COPY fuzz FROM STDIN");
     run(targets::type_input, b"[2001-02-03 04:05,)");
     run(targets::patterns, b"\0(a|b)+?\\1\nabb");
+    run(targets::patterns, b"\x0cPOLYGON((0 0,2 0,0 2,0 0))\nPOINT(1 1)");
     run(targets::copy_data, b"\x01\x023,\"a\",1.5,[],{1}\n");
     run(targets::log_records, &[1; 32]);
     run(targets::rpc_frames, b"\x02\0\0\0\x08\x01");

@@ -20,6 +20,7 @@ pub const ROLE: &str = "fuzzer";
 const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
 const SETUP: &str = r#"
+    CREATE EXTENSION postgis;
     CREATE ROLE fuzzer LOGIN;
     ALTER ROLE fuzzer SET statement_timeout = '500ms';
     CREATE TABLE fuzz (a int PRIMARY KEY, b text, c numeric(8, 2), d jsonb, e int[]);

@@ -62,8 +62,8 @@ pub fn type_input(input: &[u8]) {
     }
 }
 
-/// Expressions that interpret a pattern `p`, most of them against a subject `s`.
-const PATTERN_EXPRESSIONS: [&str; 12] = [
+/// Expressions that interpret a pattern or shape `p`, most of them against a subject `s`.
+const PATTERN_EXPRESSIONS: [&str; 14] = [
     r"s ~* p, regexp_match(s, p), regexp_replace(s, p, '\1', 'g'), regexp_split_to_array(s, p)",
     "s LIKE p, s ILIKE p ESCAPE '#'",
     "s SIMILAR TO p, substring(s SIMILAR p ESCAPE '#')",
@@ -76,6 +76,10 @@ const PATTERN_EXPRESSIONS: [&str; 12] = [
     "to_tsvector(s) @@ to_tsquery(p), ts_headline(s, to_tsquery(p))",
     "ts_rank_cd(to_tsvector(s), websearch_to_tsquery(p))",
     "regexp_replace(s, '(.)(b)?', p, 'g')",
+    "ST_Relate(p, s), ST_IsValid(p), ST_Distance(p, s), ST_Simplify(p, 1), ST_Buffer(p, 1),
+        ST_Union(p, s), ST_Intersection(p, s)",
+    "ST_Covers(p::geography, s::geography), ST_Distance(p::geography, s::geography),
+        ST_Intersection(p::geography, s::geography), ST_Buffer(p::geography, 1)",
 ];
 
 /// Applies a pattern. The first byte selects the language; a newline separates pattern and subject.
