@@ -22,6 +22,7 @@ import time
 import psycopg
 from peers import Postgres
 from soak_cluster import MIB, Cluster, Nemesis, disk_mib, wait_for
+from soak_features import FEATURES, ROUTINES, Listener
 from soak_report import MIN_DATA_TO_CACHE, Journal, report
 from soak_workloads import Bank, Client, SchemaChanges, Values, Vectors
 
@@ -59,6 +60,8 @@ class Soak:
         self.attempt("placement", lambda: wait_for("enough data on every node", self.is_spread, 300))
         self.run_workloads()
         is_intact = self.check("The cluster has exactly the acknowledged rows", lambda: self.verify(self.cluster))
+        self.check("Every notification has arrived", lambda: wait_for("notifications", self.listener.receive))
+        self.check("The tablespace is in place", lambda: self.verify_placement(self.cluster))
         is_intact &= self.check("The subscriber has the same rows", self.verify_subscriber)
         is_intact &= self.check("The replicas are identical", self.verify_replicas)
         self.check("The archive has the last commit", self.wait_for_archive)
@@ -72,6 +75,8 @@ class Soak:
         self.check("The backups are undamaged", lambda: self.cluster.cli("backup", "verify", self.repository))
         if self.check("A new cluster of three nodes restores the backup", self.restore):
             self.check("The restored cluster has the same rows", lambda: self.verify(self.restored))
+            self.check("The restored tablespace is in place", lambda: self.verify_placement(self.restored))
+            self.check("The restored features accept writes", self.write_restored)
         self.journal.write("finished", True)
 
     def stop(self):
@@ -115,6 +120,12 @@ class Soak:
     def load(self):
         self.cluster.start()
         client = Client("load", self.cluster, self.journal)
+        client.retry(lambda connection: connection.execute(Client.schema))
+        client.retry(lambda connection: connection.execute("CREATE TABLESPACE eu WITH (regions = 'eu')"))
+        # The oldest tables stay in the first shard, where a shipped routine can also take its
+        # advisory lock and write its notification.
+        for feature in FEATURES:
+            feature.load(client)
         for workload in self.workloads:
             client.retry(lambda connection: connection.execute(workload.schema))
         for workload in self.workloads:
@@ -137,6 +148,7 @@ class Soak:
         self.subscriber.psql(
             "ALTER SYSTEM SET max_wal_size = '256MB'",
             "SELECT pg_reload_conf()",
+            Client.schema,
             *(workload.schema for workload in self.published),
             f"CREATE SUBSCRIPTION soak CONNECTION '{source} dbname=postgres user=subscriber password={password}'"
             " PUBLICATION soak",
@@ -175,6 +187,10 @@ class Soak:
             ("vectors", self.vectors.step, 3),
             ("ddl", self.ddl.step, 0.2),
         ]
+        self.listener = Listener(ROUTINES, self.cluster.nodes[0])
+        clients.append(("features/listener", self.listener.receive, 1))
+        for feature in FEATURES:
+            clients += [(f"features/{feature.table}-{n + 1}", feature.step, feature.rate) for n in range(feature.clients)]
         nemesis = Nemesis(self.cluster, self.journal, {workload.table: workload.rows for workload in self.workloads})
         threads = [self.spawn(client[0], self.repeat, *client) for client in clients]
         threads.append(self.spawn("nemesis", nemesis.run, self.is_done, self.seconds))
@@ -236,11 +252,20 @@ class Soak:
     def verify(self, cluster):
         def verify(connection):
             connection.execute("SET statement_timeout = '10min'")
-            for workload in [*self.workloads, self.ddl]:
+            for workload in [*self.workloads, self.ddl, *FEATURES]:
                 workload.verify(connection)
             self.vectors.verify_index(connection)
 
         Client("verify", cluster, self.journal).retry(verify)
+
+    def verify_placement(self, cluster):
+        query = "SELECT bool_and(problem IS NULL) FROM cairn_internal.placement WHERE tablespace = 'eu'"
+        wait_for("the replicas of the tablespace", lambda: cluster.sql(query)[0].bool_and, 300)
+
+    def write_restored(self):
+        client = Client("restored", self.restored, self.journal)
+        for feature in FEATURES:
+            feature.step(client)
 
     def verify_subscriber(self):
         Client("last", self.cluster, self.journal).commit(lambda _: None)

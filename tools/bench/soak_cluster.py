@@ -45,6 +45,8 @@ class Node(launcher.Node):
         options = ["--certs-dir", cluster.certs, "--max-sql-memory", "1GiB"]
         # With the defaults, the store would take much of the run to reach its steady size.
         options += ["--history-retention", "1min", "--dead-node-timeout", "1min"]
+        # With one region and a zone for each node, a tablespace can exist, and any placement is valid.
+        options += ["--locality", f"region=eu,zone={name}"]
         super().__init__(cluster.args.binary, cluster.root / name, options, port, cluster.args.out / f"{name}.log")
         self.cluster, self.cache_mib = cluster, cluster.args.cache_mib
         # False from just before an intended exit until the next start.

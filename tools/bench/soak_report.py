@@ -79,16 +79,19 @@ class Journal:
         self.write("failure", " ".join(f"{source}: {message}".split())[:1000])
 
     def count(self, source, outcome, seconds=None):
+        """Counts an outcome. Sources with the same prefix before a slash share a line in the charts."""
         with self.lock:
             self.outcomes[source][outcome] += 1
             if seconds is not None:
-                self.latencies[source].append(1000 * seconds)
+                self.latencies[source.partition("/")[0]].append(1000 * seconds)
 
     def error(self, source, error, node="node-1", was_stopped=False):
-        """Records a SQL error. Only a node that was stopped may end its sessions."""
+        """Records a SQL error. A running node may end a session only after an unknown outcome."""
         code = error.sqlstate or "connection lost"
         self.count(source, code)
-        if code in ROLLED_BACK or code == "40003" or was_stopped and error.sqlstate in (None, "57P01"):
+        # An unknown outcome ends the session if the transaction has changed a temporary table.
+        is_unknown = code == "40003" or code == "57P01" and "unknown outcome" in str(error)
+        if code in ROLLED_BACK or is_unknown or was_stopped and error.sqlstate in (None, "57P01"):
             self.write("error", f"{source}: {code} at {node}: {error}")
         else:
             self.fail(source, f"{code} at {node}: {error}")

@@ -21,6 +21,8 @@ from soak_report import ROLLED_BACK
 class Client:
     """A session that retries. It changes its node now and then, unless it is given one."""
 
+    schema = "CREATE TABLE clients (id text PRIMARY KEY, version int)"
+
     def __init__(self, name, cluster, journal, node=None):
         self.name, self.cluster, self.journal, self.fixed_node = name, cluster, journal, node
         self.connection, self.expiry = None, 0
@@ -94,8 +96,7 @@ class Bank:
     """Transfers between shards at all isolation levels, with a queue of the latest ones."""
 
     table, rows, shards = "accounts", 200, 2
-    schema = """CREATE TABLE clients (id text PRIMARY KEY, version int);
-        CREATE TABLE accounts (id int PRIMARY KEY, balance bigint);
+    schema = """CREATE TABLE accounts (id int PRIMARY KEY, balance bigint);
         CREATE TABLE transfers (client text, version int, account int REFERENCES accounts, amount int,
             PRIMARY KEY (client, version))"""
     # The number of transfers that each client keeps.
