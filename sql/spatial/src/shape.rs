@@ -257,15 +257,17 @@ impl Shape {
         self.map_paths(&|path| path.iter().inspect(|_| checkpoint()).map(|p| change(*p)).collect())
     }
 
+    /// Converts a shape for the library. Adding 0 gives equal coordinates one representation.
     pub(crate) fn to_geo(&self) -> geo::Geometry {
-        let line = |path: &[Coord]| geo::LineString(path.to_vec());
+        let line = |path: &[Coord]| geo::LineString(path.iter().map(|p| *p + Coord::zero()).collect());
         let polygon = |rings: &[Vec<Coord>]| {
             geo::Polygon::new(line(&rings[0]), rings[1..].iter().map(|ring| line(ring)).collect())
         };
         let mut all: Vec<geo::Geometry> = vec![
             geo::MultiPolygon(self.polygons().into_iter().map(polygon).collect()).into(),
             geo::MultiLineString(self.paths_of(1).into_iter().map(line).collect()).into(),
-            geo::MultiPoint(self.paths_of(0).iter().map(|path| path[0].into()).collect()).into(),
+            geo::MultiPoint(self.paths_of(0).into_iter().flat_map(|path| line(path).into_points()).collect())
+                .into(),
         ];
         all.retain(|geometry| !geo::HasDimensions::is_empty(geometry));
         if all.len() == 1 {
