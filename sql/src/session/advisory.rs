@@ -36,7 +36,7 @@ use cairn_sql_expr::func::AsyncOp;
 use cairn_sql_types::Datum;
 use cairn_txn::cluster_version::COMBINED_LOCK_REQUESTS;
 use cairn_txn::strength::StrengthSet;
-use cairn_txn::{LockStrength, Txn, TxnError};
+use cairn_txn::{CompanionRelease, LockStrength, Txn, TxnError};
 
 use super::Session;
 use crate::proto::AdvisoryLock;
@@ -262,11 +262,10 @@ impl AdvisoryLocks {
     }
 
     /// Tries to make the commit of `txn` release all locks, which saves a round trip. If this
-    /// returns true, [`AdvisoryLocks::finish_commit`] must follow that commit.
-    pub fn release_with_commit(&self, txn: &mut Txn) -> bool {
-        self.counts.by_session.is_empty()
-            && self.counts_at_start.by_session.is_empty()
-            && self.lock_txn.as_ref().is_some_and(|lock_txn| txn.release_with_commit(lock_txn))
+    /// succeeds, [`AdvisoryLocks::finish_commit`] must follow that commit.
+    pub fn release_with_commit(&self, txn: &mut Txn) -> Option<CompanionRelease> {
+        let is_possible = self.counts.by_session.is_empty() && self.counts_at_start.by_session.is_empty();
+        CompanionRelease::request(txn, self.lock_txn.as_ref().filter(|_| is_possible)?)
     }
 
     /// Releases the locks, unless the commit has certainly done so. Even one that has failed may

@@ -477,10 +477,11 @@ impl Session {
         let has_temporary_writes = self.temp_space.tables().is_some_and(|store| store.writer().is_some());
         let is_quiet = !self.has_advisory && !self.notifications.is_committing();
         // After a schema change, the next holder must wait until this node has published it.
-        let releases_advisory = self.has_advisory
-            && !txn.changes.has_shared_changes()
-            && self.advisory.try_lock().is_ok_and(|advisory| advisory.release_with_commit(&mut txn.txn));
-        let route = releases_advisory.then(|| txn.txn.route_version());
+        let release = if self.has_advisory && !txn.changes.has_shared_changes() {
+            self.advisory.try_lock().ok().and_then(|advisory| advisory.release_with_commit(&mut txn.txn))
+        } else {
+            None
+        };
         let outcome =
             if !txn.changes.has_shared_changes() {
                 match txn.txn.try_commit(early_ack && is_quiet).await {
@@ -494,8 +495,8 @@ impl Session {
             } else {
                 Box::pin(self.node.commit_changes(&mut txn.txn, &txn.changes)).await.map(|_| ())
             };
-        if let Some(route) = route {
-            let is_released = outcome.is_ok() && route == txn.txn.route_version();
+        if let Some(release) = release {
+            let is_released = outcome.is_ok() && release.holds(&txn.txn);
             Box::pin(self.advisory.lock()).await.finish_commit(is_released).await;
         }
         if outcome.as_ref().is_err_and(|error| error.fields().retryable) {

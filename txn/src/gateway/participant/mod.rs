@@ -316,7 +316,7 @@ impl Participant {
         matches!(self, Participant::Remote(remote) if remote.handle.add_to_report(key))
     }
 
-    /// See [`crate::Txn::release_with_commit`].
+    /// See [`crate::CompanionRelease::request`].
     pub(crate) fn set_companion(&mut self, companion: &Participant) -> bool {
         match (self, companion) {
             (Participant::Remote(own), Participant::Remote(other)) => own.handle.set_companion(&other.handle),

@@ -4,6 +4,7 @@
 //! Locks on catalog objects may involve several shards ([`crate::gateway::catalog`]).
 
 pub(crate) mod catalog;
+pub(crate) mod companion;
 pub(crate) mod prefetch;
 
 use std::sync::Arc;
@@ -12,11 +13,9 @@ use bytes::Bytes;
 use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
-use cairn_raft::store::FIRST_SHARD;
 
 use super::moves::following_moves;
 use super::routing::TxnParts;
-use crate::cluster_version::COMBINED_LOCK_REQUESTS;
 use crate::error::leaseholder_changed;
 use crate::gateway::deadlock::with_deadlock_detection;
 use crate::gateway::participant::LockingRead;
@@ -136,25 +135,6 @@ impl Txn {
         let state = state.filter(|state| state.has_locks() && self.intents.is_none());
         self.locks.forbids_moves = state.is_some_and(|state| state.participant.add_to_report(key));
         self.locks.forbids_moves
-    }
-
-    /// Tries to make the next commit also release the locks of `companion`, which are all at the
-    /// first shard. If this returns true, the caller must end `companion` right after that commit.
-    /// It may just drop it, which takes no round trip, if the commit has succeeded and
-    /// [`Txn::route_version`] is unchanged.
-    pub fn release_with_commit(&mut self, companion: &Txn) -> bool {
-        let is_supported = self.db.cluster_version() >= COMBINED_LOCK_REQUESTS;
-        // A participant with locks takes part in every kind of commit.
-        let own =
-            self.participants.iter_mut().find(|state| state.shard_id == FIRST_SHARD && state.has_locks());
-        let both = own.zip(companion.participants.at_shard(FIRST_SHARD)).filter(|_| is_supported);
-        both.is_some_and(|(own, other)| own.participant.set_companion(&other.participant))
-    }
-
-    /// Returns a value that changes when the transaction follows a move, or this node learns of a
-    /// new lease of the first shard.
-    pub fn route_version(&self) -> impl PartialEq + Send + Sync + use<> {
-        (self.moves.count, self.db.first_shard.client.newest_lease())
     }
 
     /// Like [`Txn::lock`], but returns false instead of waiting.
