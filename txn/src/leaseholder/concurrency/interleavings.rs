@@ -177,6 +177,7 @@ fn waiter_wakes_a_writer_that_delays_its_release() {
         let (delayed, _) = latch(leaseholder, 1);
         scope(|threads| {
             threads.spawn(|| drop(latch(leaseholder, 2)));
+            delayed.set().commit(Vec::new());
             block_on(delayed.set().contended());
             drop(delayed);
         });

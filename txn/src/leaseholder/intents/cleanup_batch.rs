@@ -141,11 +141,18 @@ impl Leaseholder {
                 None => pending().await,
             }
         };
+        let delay = async {
+            self.store.env().runtime.sleep(self.cleanup_delay(BATCH_DELAY)).await;
+            if latched.is_some_and(|set| set.expects_follower()) {
+                // The follower would have to wait for a separate entry.
+                self.store.env().runtime.sleep(BUSY_DELAY).await;
+            }
+        };
         tokio::select! {
             biased;
             applied = &mut applied => return applied.is_ok(),
             () = urgent => {}
-            () = self.store.env().runtime.sleep(self.cleanup_delay(BATCH_DELAY)) => {}
+            () = delay => {}
         }
         let queued = self.cleanup_batch.lock().queued.remove(&number);
         match queued {
