@@ -61,7 +61,8 @@ def check_leases(args, nodes):
     table = {"everyday": "events", "queue": "jobs"}.get(args.workload, "helpdesk.tickets")
     holders = list({row["shard_id"]: row["lease_holder"] for row in nodes[0].ranges(table)}.values())
     counts = [holders.count(str(node.number)) for node in nodes]
-    if max(counts) - min(counts) > 1 if args.distribute else counts[0] < len(holders):
+    is_misplaced = counts[-1] > 0 if args.zone == "far" else counts[0] < len(holders)
+    if max(counts) - min(counts) > 1 or min(counts) == 0 if args.distribute else is_misplaced:
         sys.exit(f"the run is void: the nodes hold {counts} leases of {table}")
 
 
