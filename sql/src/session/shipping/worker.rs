@@ -160,6 +160,8 @@ pub(super) fn probe(
     });
     let mut session = cache.open_session(node, request, modes, (txn, &attempt))?;
     session.shipping.is_probe = true;
+    // In a transaction block, a query without tables would wait for a REPEATABLE READ snapshot.
+    session.txn.as_deref_mut()?.explicit = false;
     session.advisory.try_lock().ok()?.is_probe = true;
     let mut sink = WorkerSink::new(&attempt);
     drop(pin!(session.run_request(request, false, &mut sink)).poll(&mut Context::from_waker(Waker::noop())));
