@@ -124,7 +124,7 @@ fn a_function_with_an_advisory_lock_survives_the_end_of_the_lease_at_each_trip()
             fixture.add_delay();
             let work = async {
                 assert_eq!(client.sql("SELECT row_first(1)").await, ["1"]);
-                client.run("COMMIT").await.map(drop).map_err(|error| error.state().as_str().to_owned())
+                client.sql("COMMIT").await;
             };
             let interrupt = async {
                 fixture.cluster.sleep_ms(2 + 10 * trip).await;
@@ -134,12 +134,9 @@ fn a_function_with_an_advisory_lock_survives_the_end_of_the_lease_at_each_trip()
                     assert!(fixture.cluster.transfer_lease(fixture.leaseholder, fixture.third).await);
                 }
             };
-            let (committed, ()) = join!(work, interrupt);
+            join!(work, interrupt);
             assert_eq!(other.sql(TRY_LOCK).await, ["t"], "trip {trip}, crash: {crashes}");
-            let found = (committed, other.sql("SELECT lock_first(1)").await);
-            println!("FIGURE failover {trip} {crashes} {found:?}");
-            let balance = if found.0.is_ok() { "2" } else { "1" };
-            assert_eq!(found.1, [balance], "trip {trip}, crash: {crashes}");
+            assert_eq!(other.sql("SELECT lock_first(1)").await, ["2"], "trip {trip}, crash: {crashes}");
         });
     }
 }

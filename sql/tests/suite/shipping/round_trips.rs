@@ -87,7 +87,6 @@ fn a_commit_over_several_shards_takes_two_trips() {
             let first = fixture.trips(&mut client, &["BEGIN", both, "COMMIT"]).await;
             let second = fixture.trips(&mut client, &["BEGIN", WRITE, both, "COMMIT"]).await;
             let alone = fixture.trips(&mut client, &[both]).await;
-            println!("FIGURE commit {size} {first:?} {second:?} {alone:?}");
             assert_eq!((first[2], second[3]), (2, 2), "{size} nodes");
             assert!(alone[0] <= first[1] + 2, "{size} nodes: {alone:?} against {first:?}");
         });
@@ -119,7 +118,6 @@ fn the_trips_of_a_large_statement_follow_its_intent_flushes() {
                     fixture.trips(&mut client, &["BEGIN", work, "SELECT pay(1), pay(2)", "ROLLBACK"]).await;
                 let second = fixture.trips(&mut client, &["BEGIN", WRITE, work, "COMMIT"]).await;
                 let alone = fixture.trips(&mut client, &[work]).await;
-                println!("FIGURE flush {size} {first:?} {second:?} {alone:?}");
                 let found = format!("{size} nodes, {work}: {first:?}, {second:?}, {alone:?}");
                 assert!(first[1] <= budget && first[2] == 1 && second[2] <= budget, "{found}");
                 // The commit flushes the rest of the buffer first.
@@ -146,7 +144,6 @@ fn the_trips_for_a_sequence_grow_with_the_logarithm_of_its_values() {
                 fixture.shipped(&mut client, &work).await;
                 let inside = fixture.trips(&mut client, &["BEGIN", WRITE, &work, "COMMIT"]).await[2];
                 let alone = fixture.trips(&mut client, &[&work]).await[0];
-                println!("FIGURE sequence {size} {is_split} {count} {inside} {alone}");
                 // The counter is in the first shard. A worker elsewhere also sends a request for
                 // each refill, and makes 8 of them before it doubles their size.
                 let log = u64::from(count.ilog2());
