@@ -91,6 +91,12 @@ fn mutated_shapes_cause_no_panic() {
     assert!(rejected > cases, "only {rejected} inputs were invalid");
 }
 
+#[test]
+fn the_sign_of_zero_does_not_affect_relations() {
+    let [a, b] = ["LINESTRING(0 0,1 1)", "LINESTRING(-0 0,1 0)"].map(|text| wkt::read(text).unwrap().shape);
+    assert_eq!(matrix(&a, &b).unwrap(), "FF1F00102");
+}
+
 /// Changes the coordinates of a valid shape, then the bytes of its encoding, and parses those.
 fn mutated_shape(rng: &SimRng, kind: TypeKind) -> Option<Shape> {
     // Equal coordinates stay equal, so that rings stay closed.
