@@ -81,8 +81,8 @@ impl SortedKeys {
         (positions, unmatched)
     }
 
-    /// Releases unused capacity, and narrows the span to `[start, end)`, which must contain all keys.
-    /// Lists of the same keys and span are equal.
+    /// Releases unused capacity, and narrows the span to `[start, end)`, which must contain all
+    /// keys. Lists of the same keys and span are equal.
     pub(super) fn compact(&mut self, start: &[u8], end: &[u8]) {
         let mut narrowed = SortedKeys::within(start, end);
         if let Some(added @ 1..) = narrowed.prefix.len().checked_sub(self.prefix.len()) {

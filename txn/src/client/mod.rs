@@ -1098,8 +1098,8 @@ impl RemoteTxnHandle {
             && self.client.open_txns.lock().add_to_report(self.txn.number, lock)
     }
 
-    /// Sets [`TxnRef::companion`] for subsequent requests. Returns false if the leaseholder does not
-    /// have both transactions under the same gateway.
+    /// Sets [`TxnRef::companion`] for subsequent requests. Returns false if the leaseholder does
+    /// not have both transactions under the same gateway.
     pub(crate) fn set_companion(&mut self, companion: &RemoteTxnHandle) -> bool {
         let is_possible = self.is_open() && companion.is_open() && self.gateway == companion.gateway;
         self.txn.companion = if is_possible { companion.txn.number } else { 0 };

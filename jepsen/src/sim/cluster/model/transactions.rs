@@ -370,8 +370,9 @@ impl Transaction {
         kept.map(|read| read.result.ts).max().unwrap_or_default()
     }
 
-    /// Checks that the read set has all that the transaction has learned without a lock. A read that
-    /// is missing there gives a wrong result only if another transaction happens to change its keys.
+    /// Checks that the read set has all that the transaction has learned without a lock. A read
+    /// that is missing there gives a wrong result only if another transaction happens to change its
+    /// keys.
     fn check_read_set(&self, spans: &[(Bytes, Bytes)], violations: &mut Violations) {
         let kept = self.reads.iter().filter(|read| {
             let ObservedRead { start, end, rows, usage, .. } = &read.result;
