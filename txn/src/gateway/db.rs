@@ -16,7 +16,6 @@ use super::catalog::CoveredVersions;
 use super::contention_queue::ContentionQueues;
 use super::disk_full::DiskFullState;
 use super::partial_changes::PartialChanges;
-use super::proposals::ProposalBackoffs;
 use super::read_leases::ReadLeases;
 use crate::client::task_slot::TaskSlot;
 use crate::cluster_version::{ClusterVersion, ROW_FORWARDING};
@@ -37,7 +36,9 @@ pub struct Db {
     pub(crate) partial_changes: PartialChanges,
     /// One shard of each node that held leases when all were last asked; empty if unknown.
     pub(crate) shard_per_node: Mutex<Vec<ShardId>>,
-    pub(crate) proposal_backoffs: ProposalBackoffs,
+    /// Number of upcoming multi-shard commits that propose no timestamp, because one was
+    /// rejected recently.
+    pub(crate) proposal_backoff: AtomicU64,
     pub(crate) contention_queues: Arc<ContentionQueues>,
     pub(crate) disk_full: DiskFullState,
     /// Claimed by the task that reports long snapshots.
@@ -82,7 +83,7 @@ impl Db {
             covered_versions: Mutex::default(),
             partial_changes: PartialChanges::default(),
             shard_per_node: Mutex::default(),
-            proposal_backoffs: ProposalBackoffs::default(),
+            proposal_backoff: AtomicU64::new(0),
             contention_queues: Arc::default(),
             disk_full: DiskFullState::default(),
             snapshot_reporter: TaskSlot::default(),

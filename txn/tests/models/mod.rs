@@ -5,7 +5,6 @@
 //! variants, each of which drops one rule, show that the rules are needed and that the check works.
 
 mod commit_fence;
-mod committed_latch;
 mod cross_shard_commit;
 mod handover;
 mod partial_change;

@@ -72,11 +72,10 @@ fn build_commit_index(mut reader: LogReader) -> Result<CommitIndex> {
                     _ => {}
                 }
             }
-            let mut removed = removed_intents(effects)?;
-            // A second version of the key belongs to the entry's own transaction.
+            let removed = removed_intents(effects)?;
             for write in &effects.writes {
                 commits.extend(
-                    removed.remove(&write.key[..]).map(|id| (id, (Timestamp(write.ts), state(entry.status)))),
+                    removed.get(&write.key[..]).map(|id| (*id, (Timestamp(write.ts), state(entry.status)))),
                 );
             }
             // Skip the common case of a one-entry commit, which holds its own writes and a marker.
@@ -111,7 +110,7 @@ impl Writes {
         let Some(Body::Command(effects)) = entry.payload.as_ref().map(|payload| &payload.body) else {
             return Ok(());
         };
-        let (transaction, mut removed) = (CommandTxn::from_effects(effects)?, removed_intents(effects)?);
+        let (transaction, removed) = (CommandTxn::from_effects(effects)?, removed_intents(effects)?);
         let is_selected = |key: &[u8]| self.spans.iter().any(|(start, end)| in_span(key, start, end));
         for write in effects.writes.iter().filter(|write| is_selected(&write.key)) {
             let operation = match (&write.value, &write.log_entry) {
@@ -122,7 +121,7 @@ impl Writes {
             let outcome = (Timestamp(write.ts), state(entry.status));
             rows.push(self.row(
                 entry,
-                (removed.remove(&write.key[..]).or(transaction.id), outcome),
+                (removed.get(&write.key[..]).copied().or(transaction.id), outcome),
                 &write.key,
                 operation,
                 write.value.as_ref(),

@@ -83,9 +83,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ],
             ),
             "advisory" => {
-                // A lock without a session is being released by a commit. ACCESS SHARE is internal.
-                let is_shown = lock.requester.session != 0 && lock.strength != LockStrength::AccessShare;
-                let Some([class, object, parts]) = advisory_key(lock).filter(|_| is_shown) else { continue };
+                let Some([class, object, parts]) = advisory_key(lock) else { continue };
                 let cells = [
                     ("database", database.clone()),
                     ("classid", class),

@@ -1,7 +1,6 @@
 //! Statement shipping on a simulated cluster. The SQL scripts and the simulator compare its results
 //! with those of a single node.
 
-mod advisory;
 mod failures;
 mod large;
 mod round_trips;

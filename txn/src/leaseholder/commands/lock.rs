@@ -22,7 +22,6 @@
 //! fails and the transaction continues.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -99,9 +98,8 @@ impl Leaseholder {
     /// Locks `key`, waiting for other transactions. Returns `None` if it was already held strongly
     /// enough.
     ///
-    /// On return, [`Leaseholder::read_locked`] finds the newest version of the key, and no other
-    /// transaction can write one while the lock is held. KEY SHARE excludes only those that change
-    /// the key.
+    /// On return, no other transaction has an in-flight write or an intent on the key, and neither
+    /// can appear while the lock is held. KEY SHARE excludes only those that change the key.
     pub async fn lock(
         &self,
         requester: Requester,
@@ -146,7 +144,6 @@ impl Leaseholder {
         };
         let before = match &attempt {
             LockAttempt::AlreadyHeld => {
-                self.wait_for_inherited_commit(own, key, hash, wait_policy.cancel).await?;
                 if let Some(own) = own {
                     self.resolve_below_block(own, key, wait_policy.cancel).await?;
                 }
@@ -209,8 +206,7 @@ impl Leaseholder {
         }
     }
 
-    /// Waits until no other transaction has an undecided write or an intent on a newly locked key,
-    /// apart from the intents of a committed latch set.
+    /// Waits until no other transaction has an in-flight write or an intent on a newly locked key.
     async fn wait_for_writes_and_intents(
         &self,
         requester: Requester,
@@ -221,11 +217,7 @@ impl Leaseholder {
     ) -> Result<(), TxnError> {
         let LockGuard { key, hash, before, .. } = guard;
         loop {
-            let committed = self.wait_for_outcome_of_writer(key, *hash, wait_policy.cancel).await?;
-            committed
-                .iter()
-                .filter(|_| strength != LockStrength::KEY_SHARE)
-                .for_each(|set| set.expect_follower());
+            self.wait_for_writer_of(key, *hash, wait_policy.cancel).await?;
             let Some((holder, held)) = self.conflicting_intent(key, own, strength)? else { return Ok(()) };
             if !wait_policy.waits() && !holder.is_ending() {
                 return Err(TxnError::LockTimeout);
@@ -245,50 +237,6 @@ impl Leaseholder {
                 self.wait_for_resolution(holder, key, wait_policy.cancel).await?;
             }
         }
-    }
-
-    /// Waits for a commit that an earlier leaseholder has left unresolved on a locked key. The lock
-    /// may have been granted over its committed set, and then taken over without a wait.
-    #[inline]
-    pub(crate) async fn wait_for_inherited_commit(
-        &self,
-        own: Option<&Arc<IntentHolder>>,
-        key: &[u8],
-        hash: KeyHash,
-        cancel: &CancelToken,
-    ) -> Result<(), TxnError> {
-        while self.may_have_inherited_commit(own, key, hash)? {
-            Box::pin(self.wait_for_outcome_of_writer(key, hash, cancel)).await?;
-            if let Some(holder) = self.ending_holder_of(own, key)? {
-                self.wait_for_resolution(holder, key, cancel).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns whether [`Leaseholder::wait_for_inherited_commit`] has to wait.
-    #[inline]
-    pub(crate) fn may_have_inherited_commit(
-        &self,
-        own: Option<&Arc<IntentHolder>>,
-        key: &[u8],
-        hash: KeyHash,
-    ) -> Result<bool, TxnError> {
-        Ok(safeguard!(
-            ignore_inherited_commit,
-            self.has_inherited_commits.load(Ordering::Relaxed)
-                && (self.writer_of(key, hash).is_some_and(|set| !set.is_committed())
-                    || self.ending_holder_of(own, key)?.is_some())
-        ))
-    }
-
-    /// Returns another transaction with an intent on `key` that is being committed or aborted.
-    fn ending_holder_of(
-        &self,
-        own: Option<&Arc<IntentHolder>>,
-        key: &[u8],
-    ) -> Result<Option<Arc<IntentHolder>>, TxnError> {
-        Ok(self.intent_of_other(key, own)?.filter(|holder| !holder.is_pending()))
     }
 
     /// Resolves other transactions' intents below the caller's own intent block. The caller may
@@ -377,7 +325,7 @@ impl Leaseholder {
                     if strength != LockStrength::KEY_SHARE && !set.may_be_acknowledged_at(read_ts) {
                         break false;
                     }
-                    self.wait_for_outcome_of_writer(key, hash, cancel).await?;
+                    self.wait_for_writer_of(key, hash, cancel).await?;
                 }
                 match self
                     .conflicting_intent(key, own.map(|own| own.holder), strength)?
