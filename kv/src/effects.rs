@@ -194,8 +194,8 @@ pub struct Applier<'a> {
     batch: WriteBatch,
     /// Number of batch operations that are reflected in the lookup structures below.
     indexed_ops: usize,
-    /// Number of batch operations that belong to earlier effects. One [`Effects`] names each key at
-    /// most once, so it never needs to read its own operations.
+    /// Number of batch operations that belong to earlier effects, or to earlier commits in these.
+    /// One commit names each key at most once, so it never needs to read its own operations.
     earlier_ops: usize,
     /// Indexed writes to `data`: for each key, the number of spans cleared before the write, and
     /// the encoded newest version.
@@ -309,7 +309,11 @@ impl<'a> Applier<'a> {
         effects.check_format()?;
         self.earlier_ops = self.batch.ops.len();
         self.batch.ops.reserve(2 * effects.writes.len() + effects.locks.len() + effects.local.len() + 1);
+        let mut previous_ts = 0;
         for write in &effects.writes {
+            if std::mem::replace(&mut previous_ts, write.ts) != write.ts {
+                self.earlier_ops = self.batch.ops.len();
+            }
             if let Some(entry) = &write.log_entry {
                 self.put_log_entry(&write.key, Timestamp(write.ts), entry);
                 continue;

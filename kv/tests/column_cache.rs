@@ -19,6 +19,8 @@ struct Store {
     engine: MemEngine,
     cache: ColumnCache,
     now: u64,
+    /// Whether scans attempt first fills.
+    is_bulk: bool,
 }
 
 /// A fill that has read its rows.
@@ -37,7 +39,8 @@ fn key(table: u8, row: u8) -> Bytes {
 impl Store {
     /// Each table has `rows` rows with even numbers.
     fn new(capacity: usize, tables: u8, rows: u8) -> Store {
-        let mut store = Store { engine: MemEngine::new(), cache: ColumnCache::new(capacity), now: 10 };
+        let mut store =
+            Store { engine: MemEngine::new(), cache: ColumnCache::new(capacity), now: 10, is_bulk: false };
         for table in 0..tables {
             (0..rows).for_each(|row| store.write(key(table, 2 * row), true, |_| {}));
         }
@@ -63,6 +66,8 @@ impl Store {
             (Bytes::from(vec![table, 0]), Bytes::from(vec![column]), Timestamp(self.now - age));
         let (lookup, end) =
             self.cache.lookup((&start, &vec![table + 1].into()), ts, std::slice::from_ref(&id));
+        let is_first = self.is_bulk && matches!(lookup, ColumnLookup::Miss);
+        let first_fill = is_first.then(|| self.cache.begin_first_fill((&start, &end), ts, 1)).flatten();
         let (mut scanner, mut rows) =
             (Scanner::new(&self.engine, &start, &end, ts, false).unwrap(), Rows::new());
         let add = |rows: &mut Rows, key: &[u8], value: &[u8]| {
@@ -70,7 +75,7 @@ impl Store {
             true
         };
         scanner.for_each(&mut |key, value, _| add(&mut rows, key, value)).unwrap();
-        match lookup {
+        match first_fill.map_or(lookup, ColumnLookup::Fill) {
             ColumnLookup::Hit(hit) => {
                 let mut changed = Rows::new();
                 let merge = hit.read_changes(&self.engine, &mut |key, value| add(&mut changed, key, value));
@@ -78,10 +83,13 @@ impl Store {
                 assert_eq!((merge.rows(), merge.apply(base, &changed)), (rows.len(), rows));
                 (if hit.changed.is_empty() { "hit" } else { "merge" }, None)
             }
-            ColumnLookup::Fill(fill) => (
-                "fill",
-                scanner.has_read_only_newest().then_some(PendingFill { fill, span: (start, end), id, rows }),
-            ),
+            ColumnLookup::Fill(fill) if scanner.has_read_only_newest() => {
+                ("fill", Some(PendingFill { fill, span: (start, end), id, rows }))
+            }
+            ColumnLookup::Fill(fill) => {
+                self.cache.abandon_fill(fill);
+                ("abandoned", None)
+            }
             ColumnLookup::Miss => {
                 self.cache.record_scan((&start, &end), ScannedRows { rows: 64, bytes: 0 }, ts);
                 ("miss", None)
@@ -119,9 +127,10 @@ proptest! {
     #[test]
     fn cached_scans_match_the_engine(
         rows in 0..8_u8,
+        is_bulk: bool,
         steps in prop::collection::vec((0..16_u8, any::<u8>(), any::<bool>()), 80),
     ) {
-        let (mut store, mut pending) = (Store::new(1 << 20, 1, rows), Vec::new());
+        let (mut store, mut pending) = (Store { is_bulk, ..Store::new(1 << 20, 1, rows) }, Vec::new());
         for (action, number, flag) in steps {
             let written = key(0, number % (2 * rows + 2));
             match action {
@@ -154,6 +163,17 @@ fn group_survives_few_writes_and_is_filled_again() {
     assert_eq!(outcomes, ["merge", "fill", "hit"]);
     drop(store.cache.begin_ingestion(Cf::Data, &[0, 9], &[1]));
     assert_eq!(scan_all(&store), ["miss", "hit", "fill"]);
+}
+
+#[test]
+fn first_fill_needs_the_newest_rows_and_free_memory() {
+    let mut store = Store { is_bulk: true, ..Store::new(1 << 20, 100, 2) };
+    store.write(key(0, 0), true, |store| assert_eq!(store.scan(1), "miss"));
+    assert_eq!(store.begin_scan(0, 0, 1).0, "abandoned");
+    assert_eq!(store.cache.boundary_after(&key(0, 0), 1), None);
+    let mut outcomes: Vec<_> = (0..100).map(|table| store.scan(table)).collect();
+    outcomes.dedup();
+    assert_eq!((outcomes, store.scan(0)), (vec!["fill", "miss"], "hit"));
 }
 
 #[test]

@@ -233,20 +233,29 @@ fn txn_has_one_read_path() {
         "reads.add_span(",
         ".add_referenced(",
         ".add_checked_span(",
-        "start_ts = ts",
+        "start_ts.get_or_insert(",
         ".confirm(source",
     ] {
         let lines = txn_lines_with(&[step]);
         assert_eq!(lines.len(), 1, "{step}: {lines:#?}");
     }
+    let zeros = txn_lines_with(&["read_ts.is_zero", "start_ts.is_zero", "_ts().is_zero"]);
+    assert!(zeros.is_empty(), "ask `Snapshot` whether it has been acquired: {zeros:#?}");
     let tests = txn_lines_with(&[
         ".is_remote",
-        ".is_local",
+        ".is_local(",
         "as_remote",
         "as_local(",
         "Participant::Local",
         "Participant::Remote",
         ".direct_leaseholder",
+        "Target::Local",
+        "Target::Remote",
+        ".leaseholder()",
+        ".local_leaseholders(",
+        ".has_lease",
+        ".leads_all_shards(",
+        ".serves(",
     ]);
     assert!(tests.len() <= 10, "let `Participant` decide what depends on locality: {tests:#?}");
 }

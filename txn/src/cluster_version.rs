@@ -63,9 +63,16 @@ pub const SETVAL_MARKS_TABLES: ClusterVersion = 4;
 /// From this version on, a gateway may ship statements, and a commit marker may hold a result.
 pub const STATEMENT_SHIPPING: ClusterVersion = 4;
 
-/// From this version on, a batch of scans can carry table locks, and a leaseholder confirms its
-/// lease before it answers a request for one lock.
+/// From this version on, a batch of scans can carry table locks, a leaseholder confirms its lease
+/// before it answers a request for one lock, and a commit can release the locks of a companion.
 pub const COMBINED_LOCK_REQUESTS: ClusterVersion = 4;
+
+/// From this version on, a log entry can resolve an intent and also write the next version of its
+/// key.
+pub const FOLLOWED_LATCHES: ClusterVersion = 4;
+
+/// From this version on, a participant waits for a proposed timestamp that is ahead of its clock.
+pub const PROPOSALS_AHEAD: ClusterVersion = 4;
 
 /// An inclusive range of cluster versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

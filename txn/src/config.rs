@@ -266,6 +266,10 @@ pub struct TestingKnobs {
     pub hide_intents_from_worker: bool,
     /// Grants a shipped statement an advisory lock without taking it.
     pub skip_shipped_advisory_lock: bool,
+    /// Acknowledges a commit while its companion still holds advisory locks.
+    pub ignore_companion: bool,
+    /// Releases the row locks of a shipped statement while it waits for an advisory lock.
+    pub release_paused_locks: bool,
     /// Keeps the cached sequence values that a shipped statement has used.
     pub reuse_lent_values: bool,
     /// Omits the locks of a state that has returned in pages from the report to a new leaseholder.
@@ -300,6 +304,8 @@ pub struct TestingKnobs {
     pub late_votes: bool,
     /// Removes a prepare record before the anchor has stored the outcome.
     pub forget_vote: bool,
+    /// Reads a key from the engine although a committed latch set has a newer version.
+    pub ignore_committed_latches: bool,
     /// Writes intent blocks without looking for earlier intents on their keys.
     pub blocks_ignore_intents: bool,
     /// Continues a pipeline of intent blocks after a command that has failed its checks.

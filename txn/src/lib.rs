@@ -66,6 +66,7 @@ pub use state::scan::Scan;
 pub use temporary::TempStore;
 pub use txn::locks::PendingLocks;
 pub use txn::locks::catalog::{OpaquePlan, PlanValidator};
+pub use txn::locks::companion::CompanionRelease;
 pub use txn::read::fragment::FragmentCall;
 pub use txn::read::locked::LockedVersion;
 pub use txn::snapshot::Snapshot;

@@ -14,7 +14,10 @@ fn check(history: &str) -> Result<(), String> {
         let words: Vec<&str> = step.split(' ').collect();
         let ts = Timestamp(words.get(2).map_or(0, |ts| ts.parse().unwrap()));
         let value = words.get(3).map(|value| Bytes::copy_from_slice(value.as_bytes()));
+        let read_set = Vec::from_iter(value.clone().map(|end| (Bytes::from_static(b"a"), end)));
         let event = match words[1] {
+            "collides" => TxnEvent::Duplicate(&key),
+            "validates" => TxnEvent::Validate(&read_set),
             "begins" => TxnEvent::Begin,
             "reads" => {
                 let read = ObservedRead::point(&key, ts, value.as_deref());
@@ -72,6 +75,16 @@ fn model_rejects_each_anomaly() {
     ] {
         let violation = check(&format!("{start}; {rest}")).unwrap_err();
         assert!(violation.contains(rule), "{rest}: {violation}");
+    }
+}
+
+#[test]
+fn read_set_must_have_what_was_learned_without_a_lock() {
+    let start = "1 begins; 1 stores 10 a";
+    for (learns, is_needed) in [("reads 20 a", true), ("collides", true), ("locks 20 a", false)] {
+        // The read set begins below the key, and ends at the last word.
+        assert_eq!(check(&format!("{start}; 1 {learns}; 1 validates 0 z")), Ok(()));
+        assert_eq!(check(&format!("{start}; 1 {learns}; 1 validates 0 key")).is_err(), is_needed, "{learns}");
     }
 }
 

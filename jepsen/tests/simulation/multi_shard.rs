@@ -126,6 +126,14 @@ fn detects_aborting_intents_without_checking_the_record() {
 }
 
 #[test]
+fn detects_reads_that_miss_an_unresolved_commit() {
+    crate::find_failing_seed(&["read"], |seed| {
+        let injected_bug = Some(ClusterInjectedBug::IgnoreCommittedLatches);
+        run(&ClusterConfig { injected_bug, ..ClusterConfig::multi_shard(seed, 3) }).failure
+    });
+}
+
+#[test]
 fn detects_recovery_that_commits_an_aborted_transaction() {
     let faults = [(TargetedFault::OtherMoves, FaultPoint::TimestampChosen); 5];
     assert_detected(

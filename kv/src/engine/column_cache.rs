@@ -11,6 +11,9 @@
 //! Database", VLDB 2020). A group with too many changes is removed, and one whose merges have cost
 //! more than a fill is filled again.
 //!
+//! A span that is too large for the block cache costs far more to read than to encode. Its first
+//! scan may therefore create and fill each group in one step, a *first fill*.
+//!
 //! # Consistency
 //!
 //! Apart from the changed keys, a base has the newest versions in `data` (invariant
@@ -45,7 +48,7 @@ const NARROW_ROW_BYTES: usize = 512;
 
 /// Encoding this many columns costs about as much as a scan. A scan that needs more columns fills
 /// them in only after further misses.
-const COLUMNS_PER_MISS: usize = 8;
+pub const COLUMNS_PER_MISS: usize = 8;
 
 /// A group may have one changed key for this many rows, plus [`SPARE_CHANGES`]. With more, reading
 /// them one by one can cost as much as a scan.
@@ -118,6 +121,8 @@ pub struct ColumnFill {
     start: Bytes,
     group_id: u64,
     read_ts: Timestamp,
+    /// Whether the group was created for this fill, which then determines its end.
+    is_first: bool,
 }
 
 /// The amount of data that a scan has read.
@@ -228,9 +233,44 @@ impl ColumnCache {
             group.changed = Arc::default();
         }
         group.misses = 0;
-        let fill = ColumnFill { start: start.clone(), group_id: group.id, read_ts };
+        let fill = ColumnFill { start: start.clone(), group_id: group.id, read_ts, is_first: false };
         self.insert(&mut state, start, group);
         (ColumnLookup::Fill(fill), part_end)
+    }
+
+    /// Creates a row group at the start of `[start, end)`, and returns the permission to fill it
+    /// with `columns` columns. Returns `None` if the span overlaps a group, a write is in progress,
+    /// the columns are too many, or the cache is full, because the span may never be read again.
+    pub fn begin_first_fill(
+        &self,
+        (start, end): (&[u8], &[u8]),
+        read_ts: Timestamp,
+        columns: usize,
+    ) -> Option<ColumnFill> {
+        let mut state = self.state.lock();
+        let before = state.groups.range::<[u8], _>((Unbounded, Excluded(end))).next_back();
+        if before.is_some_and(|(_, group)| &group.end[..] > start)
+            || self.writes.load(Ordering::SeqCst) > 0
+            || columns > COLUMNS_PER_MISS
+            || !state.has_room(self.capacity)
+        {
+            return None;
+        }
+        let size = ScannedRows { rows: tunable!(MAX_GROUP_ROWS), bytes: 0 };
+        let (start, group) = (Bytes::copy_from_slice(start), state.new_group(end, size, read_ts));
+        let fill = ColumnFill { start: start.clone(), group_id: group.id, read_ts, is_first: true };
+        self.insert(&mut state, start, group);
+        Some(fill)
+    }
+
+    /// Ends a fill that adds no columns. Removes the group of a first fill, which may be far too
+    /// large.
+    pub fn abandon_fill(&self, fill: ColumnFill) {
+        let mut state = self.state.lock();
+        if fill.is_first && state.groups.get(&fill.start).is_some_and(|group| group.id == fill.group_id) {
+            state.remove(&fill.start);
+            self.evict(&mut state);
+        }
     }
 
     /// Returns the end of the `count`-th row group from `key` on, or of the last one. Returns
@@ -258,20 +298,7 @@ impl ColumnCache {
         if state.remove(&start).is_some()
             || size.weight() >= tunable!(MIN_GROUP_ROWS) && state.admits(self.capacity, read_ts)
         {
-            state.counter += 1;
-            let group = RowGroup {
-                id: state.counter,
-                end: Bytes::copy_from_slice(end),
-                size,
-                keys: None,
-                since: Timestamp::ZERO,
-                changed: Arc::default(),
-                merged: 0,
-                columns: Vec::new(),
-                misses: 0,
-                last_use: state.counter,
-                used_at: read_ts,
-            };
+            let group = state.new_group(end, size, read_ts);
             self.insert(&mut state, start, group);
         }
     }
@@ -291,6 +318,7 @@ impl ColumnCache {
         columns: impl FnOnce(Option<&[u32]>) -> Vec<CachedColumn>,
     ) {
         assert_eq!(keys.len(), size.rows, "each row has a key");
+        keys.compact(&fill.start, end);
         let find_base = |state: &RowGroups| {
             let group = state.groups.get(&fill.start).filter(|group| group.id == fill.group_id)?;
             Some(group.keys.clone().filter(|_| group.end == end && size.rows > 0))
@@ -300,7 +328,6 @@ impl ColumnCache {
         let differing = base.as_deref().filter(|base| **base != keys);
         let (positions, unmatched) = differing.map(|base| base.positions_in(&keys)).unzip();
         let columns = columns(positions.as_deref());
-        keys.shrink_to_fit();
         let mut state = self.state.lock();
         // An id has at most one base.
         if find_base(&state).is_none_or(|now| now.is_some() != base.is_some()) {
@@ -433,6 +460,13 @@ impl RowMerge {
     }
 }
 
+impl ColumnFill {
+    /// Returns whether the fill should end its group after reading this much.
+    pub fn is_complete(&self, size: ScannedRows) -> bool {
+        if self.is_first { size.weight() >= tunable!(MAX_GROUP_ROWS) } else { size.is_oversized() }
+    }
+}
+
 impl Drop for WriteGuard<'_> {
     fn drop(&mut self) {
         self.0.writes.fetch_sub(1, Ordering::SeqCst);
@@ -456,6 +490,24 @@ impl RowGroups {
         before.filter(|(_, group)| key < &group.end[..])
     }
 
+    /// Returns a group without a base, which is not listed yet.
+    fn new_group(&mut self, end: &[u8], size: ScannedRows, read_ts: Timestamp) -> RowGroup {
+        self.counter += 1;
+        RowGroup {
+            id: self.counter,
+            end: Bytes::copy_from_slice(end),
+            size,
+            keys: None,
+            since: Timestamp::ZERO,
+            changed: Arc::default(),
+            merged: 0,
+            columns: Vec::new(),
+            misses: 0,
+            last_use: self.counter,
+            used_at: read_ts,
+        }
+    }
+
     /// Marks an existing group as the most recently used one.
     fn touch(&mut self, start: &[u8], read_ts: Timestamp) -> &mut RowGroup {
         let group = self.groups.get_mut(start).expect("the group exists");
@@ -466,11 +518,13 @@ impl RowGroups {
         group
     }
 
+    fn has_room(&self, capacity: usize) -> bool {
+        self.bytes < capacity - capacity / 16
+    }
+
     fn admits(&mut self, capacity: usize, now: Timestamp) -> bool {
         let oldest = self.by_use.first_key_value().map(|(_, start)| &self.groups[start]);
-        if self.bytes < capacity - capacity / 16
-            || oldest.is_none_or(|old| old.used_at < now.sub_micros(IDLE_MICROS))
-        {
+        if self.has_room(capacity) || oldest.is_none_or(|old| old.used_at < now.sub_micros(IDLE_MICROS)) {
             return true;
         }
         self.proposals += 1;

@@ -22,7 +22,7 @@ mod sorted_keys;
 pub use ascending::AscendingReader;
 pub use cache_budget::{CacheBudget, CacheCharge, cached_heap_bytes};
 pub use column_cache::{
-    CachedColumn, ColumnCache, ColumnFill, ColumnHit, ColumnLookup, RowMerge, ScannedRows,
+    COLUMNS_PER_MISS, CachedColumn, ColumnCache, ColumnFill, ColumnHit, ColumnLookup, RowMerge, ScannedRows,
 };
 pub use mem::MemEngine;
 pub use overlay::OverlayEngine;

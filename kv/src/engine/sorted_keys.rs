@@ -23,7 +23,11 @@ impl SortedKeys {
     /// Appends a key of the span that is above all others.
     #[inline]
     pub fn push(&mut self, key: &[u8]) {
-        let suffix = &key[self.prefix.len()..];
+        self.push_suffix(&key[self.prefix.len()..]);
+    }
+
+    #[inline]
+    fn push_suffix(&mut self, suffix: &[u8]) {
         if self.len == 0 {
             self.width = suffix.len();
         } else if self.ends.is_empty() && suffix.len() != self.width {
@@ -77,7 +81,14 @@ impl SortedKeys {
         (positions, unmatched)
     }
 
-    pub(super) fn shrink_to_fit(&mut self) {
+    /// Releases unused capacity, and narrows the span to `[start, end)`, which must contain all
+    /// keys. Lists of the same keys and span are equal.
+    pub(super) fn compact(&mut self, start: &[u8], end: &[u8]) {
+        let mut narrowed = SortedKeys::within(start, end);
+        if let Some(added @ 1..) = narrowed.prefix.len().checked_sub(self.prefix.len()) {
+            (0..self.len).for_each(|position| narrowed.push_suffix(&self.suffix(position)[added..]));
+            *self = narrowed;
+        }
         // The allocator may keep a block that shrinks in place at its old size.
         (self.suffixes, self.ends) = (self.suffixes.clone(), self.ends.clone());
     }

@@ -75,6 +75,9 @@ pub enum TxnEvent<'a> {
     Restart,
     /// The transaction looks for its leaseholders again.
     Reroute,
+    /// A SERIALIZABLE commit begins with these spans in its read set, in ascending order of their
+    /// start keys. An empty end key means no upper bound.
+    Validate(&'a [(Bytes, Bytes)]),
     /// The commit is acknowledged. Without writes, `ts` is the snapshot.
     Commit {
         ts: Timestamp,

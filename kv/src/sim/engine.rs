@@ -16,6 +16,9 @@ use super::trace::{Digest, Trace, hash_bytes};
 const ROW_CACHE_BYTES: usize = 16 << 10;
 const COLUMN_CACHE_BYTES: usize = 2 << 20;
 
+/// See [`Engine::is_bulk_span`].
+const BULK_SPAN_BYTES: u64 = 2 << 20;
+
 type ReadCheck = Box<dyn Fn(&[u8]) -> Result<()> + Send + Sync>;
 
 /// Wraps an engine for one incarnation of a simulated node.
@@ -226,6 +229,10 @@ impl Engine for TracedEngine {
         let powered = self.operation()?;
         self.trace.event("engine", &[6, hash_bytes(name.as_bytes())], || format!("discard {name}"));
         if powered { self.inner.discard_sst(name) } else { Ok(()) }
+    }
+
+    fn is_bulk_span(&self, start: &[u8], end: &[u8]) -> Result<bool> {
+        Ok(self.approximate_size(Cf::Data, start, end)? > crate::tunable!(BULK_SPAN_BYTES))
     }
 
     fn approximate_size(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {

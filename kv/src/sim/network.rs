@@ -65,6 +65,8 @@ struct State {
     /// The arguments of [`SimNetwork::set_late_copies`].
     late_copies: (u64, u64),
     links: BTreeMap<(NodeId, NodeId), Link>,
+    /// See [`SimNetwork::delay_channel`].
+    channel_delays: BTreeMap<(NodeId, Channel), u64>,
     frames_sent: BTreeMap<Channel, u64>,
     inboxes: BTreeMap<(NodeId, Channel), Inbox>,
     /// For each slow link and channel, the time at which its queued frames will have been
@@ -117,6 +119,11 @@ impl SimNetwork {
         if let Some(inbox) = self.shared.state.lock().inboxes.get_mut(&(node, channel)) {
             inbox.stalled_until_nanos = inbox.stalled_until_nanos.max(nanos);
         }
+    }
+
+    /// Adds `nanos` to the delay of each frame that is sent to `node` on `channel` from now on.
+    pub fn delay_channel(&self, node: NodeId, channel: Channel, nanos: u64) {
+        self.shared.state.lock().channel_delays.insert((node, channel), nanos);
     }
 
     /// Delivers `per_mille` of all frames once more, up to `max_delay_nanos` later. Unlike a slow
@@ -209,10 +216,11 @@ impl Transport for Endpoint {
             return;
         }
         let shared = &self.network.shared;
-        let (delivers_directly, (late_per_mille, max_late_nanos)) = {
+        let (delivers_directly, (late_per_mille, max_late_nanos), channel_nanos) = {
             let mut state = shared.state.lock();
             *state.frames_sent.entry(channel).or_default() += 1;
-            (state.delivers_directly, state.late_copies)
+            let channel_nanos = state.channel_delays.get(&(to, channel)).copied().unwrap_or(0);
+            (state.delivers_directly, state.late_copies, channel_nanos)
         };
         let from = self.node;
         let link = self.network.link(from, to);
@@ -225,7 +233,8 @@ impl Transport for Endpoint {
         let has_late_copy = !lost && late_per_mille > 0 && shared.rng.below(1000) < late_per_mille;
         for copy in 0..copies + u64::from(has_late_copy) {
             let late = if copy == copies { shared.rng.below(max_late_nanos) } else { 0 };
-            let nanos = queued + late + shared.rng.between(link.delay_nanos.0, link.delay_nanos.1);
+            let nanos =
+                queued + late + channel_nanos + shared.rng.between(link.delay_nanos.0, link.delay_nanos.1);
             let delivery =
                 Delivery { shared: Arc::clone(shared), route: (from, to, channel), frame: frame.clone() };
             let delivery = Waker::from(Arc::new(delivery));

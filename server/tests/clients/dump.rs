@@ -52,6 +52,62 @@ fn dump_and_restore_preserves_the_database() {
     node.stop();
 }
 
+#[test]
+#[ignore = "needs pg_dumpall 18"]
+fn a_cluster_dump_keeps_tablespaces_and_the_placement_of_tables() {
+    let root = tempfile::tempdir().unwrap();
+    let [source, target] = ["source", "target"].map(|name| Node::start(&root.path().join(name), &[]));
+    // One node cannot satisfy a placement, which causes a warning.
+    let psql = |node: &Node, sql: &str| {
+        run(
+            node,
+            "psql",
+            &["-XAtq", "-v", "ON_ERROR_STOP=1", "-c", "SET client_min_messages = error", "-c", sql],
+        )
+    };
+    for sql in [
+        "CREATE TABLESPACE eu WITH (regions = 'eu')",
+        "CREATE TABLESPACE us WITH (regions = 'us,eu,ap', survive = 'region')",
+        "CREATE DATABASE european TABLESPACE eu",
+        "CREATE TABLE plain (id int PRIMARY KEY);
+        CREATE TABLE orders (id serial PRIMARY KEY, code text UNIQUE) TABLESPACE us;
+        CREATE TABLE users (region text PRIMARY KEY) PARTITION BY LIST (region);
+        CREATE TABLE users_eu PARTITION OF users FOR VALUES IN ('eu') TABLESPACE eu;
+        INSERT INTO users VALUES ('eu')",
+    ] {
+        psql(&source, sql);
+    }
+    let script = run(&source, "pg_dumpall", &[])
+        .replace("CREATE ROLE postgres;", "")
+        .replace("SET client_min_messages = warning;", "");
+    let file = root.path().join("cluster.sql").to_str().unwrap().to_owned();
+    std::fs::write(&file, script).unwrap();
+    let quiet = "options=-cclient_min_messages=error";
+    run(&target, "psql", &["-Xq", "-v", "ON_ERROR_STOP=1", "-f", &file, quiet]);
+
+    let placement = "
+        SELECT spcname, array_to_string(spcoptions, ' ') FROM pg_tablespace WHERE spcoptions IS NOT NULL
+        UNION ALL SELECT datname, spcname FROM pg_database JOIN pg_tablespace t ON t.oid = dattablespace
+            WHERE spcname <> 'pg_default'
+        UNION ALL SELECT relname, spcname FROM pg_class JOIN pg_tablespace t ON t.oid = reltablespace
+            WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'i')
+        ORDER BY 1";
+    let expected = [
+        "eu|regions='eu' survive=zone",
+        "european|eu",
+        "orders|us",
+        "orders_code_key|us",
+        "orders_pkey|us",
+        "us|regions='us,eu,ap' survive=region",
+        "users_eu|eu",
+        "users_eu_pkey|eu",
+    ];
+    assert_eq!(psql(&target, placement).lines().collect::<Vec<_>>(), expected);
+    assert_eq!(psql(&target, "TABLE users_eu"), "eu\n");
+    source.stop();
+    target.stop();
+}
+
 /// Fails with the first line that differs.
 fn assert_same(first: &str, second: &str) {
     let differs = first.lines().zip(second.lines()).find(|(a, b)| a != b);

@@ -36,7 +36,7 @@ use cairn_sql_expr::func::AsyncOp;
 use cairn_sql_types::Datum;
 use cairn_txn::cluster_version::COMBINED_LOCK_REQUESTS;
 use cairn_txn::strength::StrengthSet;
-use cairn_txn::{LockStrength, Txn, TxnError};
+use cairn_txn::{CompanionRelease, LockStrength, Txn, TxnError};
 
 use super::Session;
 use crate::proto::AdvisoryLock;
@@ -44,6 +44,10 @@ use crate::{Result, SqlError, SqlState};
 
 /// The key of the commit fence. No function has 0 arguments.
 const FENCE: AdvisoryKey = [ADVISORY_LOCK, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+
+/// A key that is locked only as ACCESS SHARE, so no request waits for it. A transaction that holds
+/// it has a lock at the first shard, and needs no trip for the fence or to release advisory locks.
+pub(super) const FIRST_SHARD_KEY: AdvisoryKey = [ADVISORY_LOCK, 0, 0, 0, 0, 0, 0, 0, 0, 1];
 
 /// The advisory locks of a session.
 #[derive(Default)]
@@ -62,6 +66,8 @@ pub struct AdvisoryLocks {
     pub refused: Vec<AdvisoryLock>,
     /// In a worker, a lock that the gateway must take before it ships the statement again.
     pub wanted: Option<AdvisoryLock>,
+    /// A probe assumes that its locks are granted. `wanted` is the first.
+    pub is_probe: bool,
 }
 
 /// The locks that the session has requested and not yet unlocked.
@@ -255,6 +261,23 @@ impl AdvisoryLocks {
         self.counts = self.counts_at_start.clone();
     }
 
+    /// Tries to make the commit of `txn` release all locks, which saves a round trip. If this
+    /// succeeds, [`AdvisoryLocks::finish_commit`] must follow that commit.
+    pub fn release_with_commit(&self, txn: &mut Txn) -> Option<CompanionRelease> {
+        let is_possible = self.counts.by_session.is_empty() && self.counts_at_start.by_session.is_empty();
+        CompanionRelease::request(txn, self.lock_txn.as_ref().filter(|_| is_possible)?)
+    }
+
+    /// Releases the locks, unless the commit has certainly done so. Even one that has failed may
+    /// have.
+    #[boxed]
+    pub async fn finish_commit(&mut self, is_released: bool) {
+        self.held.clear();
+        if let Some(mut lock_txn) = self.lock_txn.take().filter(|_| !is_released) {
+            lock_txn.rollback().await;
+        }
+    }
+
     /// Releases or downgrades the locks that are no longer needed. Called after a statement.
     #[boxed]
     pub async fn release_unneeded(&mut self) {
@@ -297,8 +320,10 @@ impl AdvisoryLocks {
             return Some(false);
         }
         if !self.lent.iter().any(|lent| lent.key == lock.key && (is_shared || !lent.is_shared)) {
+            // A loop of try-locks might never end if all succeeded.
+            let is_assumed = self.is_probe && (!nowait || self.wanted.is_none());
             self.wanted.get_or_insert(lock);
-            return None;
+            return is_assumed.then_some(true);
         }
         self.counts.by_transaction.push((key, strength(is_shared)));
         Some(true)

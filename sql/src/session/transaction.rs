@@ -476,6 +476,12 @@ impl Session {
         let has_temporary_ddl = self.temp_guard.is_some() && txn.changes.count != self.session_changes.count;
         let has_temporary_writes = self.temp_space.tables().is_some_and(|store| store.writer().is_some());
         let is_quiet = !self.has_advisory && !self.notifications.is_committing();
+        // After a schema change, the next holder must wait until this node has published it.
+        let release = if self.has_advisory && !txn.changes.has_shared_changes() {
+            self.advisory.try_lock().ok().and_then(|advisory| advisory.release_with_commit(&mut txn.txn))
+        } else {
+            None
+        };
         let outcome =
             if !txn.changes.has_shared_changes() {
                 match txn.txn.try_commit(early_ack && is_quiet).await {
@@ -489,6 +495,10 @@ impl Session {
             } else {
                 Box::pin(self.node.commit_changes(&mut txn.txn, &txn.changes)).await.map(|_| ())
             };
+        if let Some(release) = release {
+            let is_released = outcome.is_ok() && release.holds(&txn.txn);
+            Box::pin(self.advisory.lock()).await.finish_commit(is_released).await;
+        }
         if outcome.as_ref().is_err_and(|error| error.fields().retryable) {
             self.txn = Some(txn);
             return outcome;

@@ -111,6 +111,31 @@ fn cached_columns_have_the_stored_values() {
     });
 }
 
+#[test]
+fn first_scan_of_a_bulk_span_caches_narrow_columns() {
+    let cluster = Cluster::new(0, config());
+    cluster.run(async {
+        let mut sessions = Sessions::open(&cluster, cluster.start_all().await).await;
+        let setup = "CREATE TABLE t (id int PRIMARY KEY, a int, day date, huge int8, tag text, memo text);
+            INSERT INTO t SELECT g, g % 7, nullif(date '2020-01-01' + g % 9, '2020-01-03'), -g, g % 3,
+                repeat(md5(g::text), 6) FROM generate_series(1, 20000) g";
+        sessions.cached.sql(setup).await;
+        cluster.sleep_ms(1000).await;
+        for (query, is_cached) in [
+            ("SELECT sum(id) FROM t WHERE a = 3", false),
+            ("SELECT a, count(day), max(day), sum(huge) FROM t GROUP BY 1 ORDER BY 1", true),
+            ("SELECT sum(huge) FROM t WHERE tag = '1'", false),
+            ("SELECT sum(a) FROM t WHERE tag = '2'", true),
+        ] {
+            let (expected, hits) = (sessions.uncached.sql(query).await, sessions.hits());
+            assert_eq!(sessions.cached.sql(query).await, expected, "{query}");
+            assert_eq!(sessions.hits() > hits, is_cached, "{query}");
+            let change = "UPDATE t SET a = a + 1, day = NULL, huge = 5 WHERE id = 15000";
+            sessions.cached.sql(change).await;
+        }
+    });
+}
+
 const ACCOUNTS: &str = "CREATE TABLE t (id int PRIMARY KEY, v int);
     INSERT INTO t SELECT 2 * g, 1 FROM generate_series(1, 18000) g";
 const SUMMARY: &str = "SELECT count(*), sum(v), sum(v * id) FROM t";

@@ -1098,6 +1098,14 @@ impl RemoteTxnHandle {
             && self.client.open_txns.lock().add_to_report(self.txn.number, lock)
     }
 
+    /// Sets [`TxnRef::companion`] for subsequent requests. Returns false if the leaseholder does
+    /// not have both transactions under the same gateway.
+    pub(crate) fn set_companion(&mut self, companion: &RemoteTxnHandle) -> bool {
+        let is_possible = self.is_open() && companion.is_open() && self.gateway == companion.gateway;
+        self.txn.companion = if is_possible { companion.txn.number } else { 0 };
+        is_possible
+    }
+
     /// Returns whether no further sequenced request is possible.
     pub fn has_ended(&self) -> bool {
         self.is_ended || self.is_lost
@@ -1272,7 +1280,8 @@ impl RemoteTxnHandle {
         let client = Arc::clone(&self.client);
         let (gateway, committed) = (self.gateway, self.committed.0);
         let lease = client.open_txns.lock().lease(self.txn.number);
-        let txn = TxnRef { request_seq: self.txn.request_seq + 1, lease, ..self.txn };
+        // After a move, the commit may continue with another handle, so the companion must stay.
+        let txn = TxnRef { request_seq: self.txn.request_seq + 1, lease, companion: 0, ..self.txn };
         self.is_ended = true;
         // Once removed, the transaction is reported as ended by every request, including this one.
         // For a committed transaction, that would end it before the leaseholder learns of the

@@ -20,9 +20,7 @@ use cairn_raft::ShardId;
 use futures_util::future::join_all;
 
 use crate::leaseholder::lease::keys::coverage_of;
-use crate::rpc::convert::malformed;
-use crate::rpc::{NodeRequest, NodeResponse, RequestBody, ResponseBody, Span};
-use crate::shards::router::Target;
+use crate::rpc::{NodeRequest, NodeResponse, Span};
 use crate::{CancelToken, CatalogVersion, Db, TxnError, UnavailableCause, unless_canceled};
 
 /// The delay between attempts grows by this much, from zero to [`MAX_BACKOFF`].
@@ -70,8 +68,11 @@ impl Db {
         };
         let mut backoff = Duration::ZERO;
         while env.clock.monotonic_nanos() < deadline {
-            let requests: Vec<_> =
-                sources.iter().map(|shard_id| self.ask_node(*shard_id, request, planned, cancel)).collect();
+            let ask = |shard_id: ShardId| async move {
+                let expected = planned.map(|planned| self.expected_version_at(shard_id, planned));
+                self.shard(shard_id).ask_node(self.node, request, expected, cancel).await
+            };
+            let requests: Vec<_> = sources.iter().copied().map(ask).collect();
             let mut by_node = BTreeMap::new();
             for response in join_all(requests).await {
                 match response {
@@ -116,28 +117,5 @@ impl Db {
             by_node.entry(self.store().leaseholder_hint(shard_id)).or_insert(shard_id);
         }
         by_node.into_values().collect()
-    }
-
-    async fn ask_node(
-        &self,
-        shard_id: ShardId,
-        request: &NodeRequest,
-        planned: Option<CatalogVersion>,
-        cancel: &CancelToken,
-    ) -> Result<NodeResponse, TxnError> {
-        let expected = planned.map(|planned| self.expected_version_at(shard_id, planned));
-        match self.shard(shard_id).target() {
-            Target::Local(leaseholder) => {
-                let response = leaseholder.serve_for_node(self.node, request, cancel).await?;
-                leaseholder.check_catalog_version(self.node, expected).map(|()| response)
-            }
-            Target::Remote(client) => {
-                let request = RequestBody::ForNode(request.clone());
-                match client.send_idempotent(None, request, expected, cancel).await?.body {
-                    ResponseBody::ForNode(response) => Ok(response),
-                    _ => Err(malformed()),
-                }
-            }
-        }
     }
 }

@@ -103,14 +103,6 @@ impl Db {
         Ok(version)
     }
 
-    /// Returns a shard that is led on this node or in its region, and can stand in for the first.
-    pub fn nearby_shard(&self) -> Option<ShardId> {
-        let (has_first, shards) = (self.has_lease(), self.other_shards.read());
-        let mut local = shards.values().take_while(|_| !has_first).filter_map(|shard| shard.leaseholder());
-        let local = local.find(|local| !local.has_lost_lease()).map(|local| local.shard_id);
-        local.or_else(|| Some(self.shard_id_of(&self.nearby_key()?)))
-    }
-
     /// Returns whether a shard's leaseholder promptly confirms that no catalog commit has notified
     /// it since the first shard's version `cached`.
     pub async fn confirm_catalog_at(

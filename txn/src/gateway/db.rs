@@ -16,6 +16,7 @@ use super::catalog::CoveredVersions;
 use super::contention_queue::ContentionQueues;
 use super::disk_full::DiskFullState;
 use super::partial_changes::PartialChanges;
+use super::proposals::ProposalBackoffs;
 use super::read_leases::ReadLeases;
 use crate::client::task_slot::TaskSlot;
 use crate::cluster_version::{ClusterVersion, ROW_FORWARDING};
@@ -36,9 +37,7 @@ pub struct Db {
     pub(crate) partial_changes: PartialChanges,
     /// One shard of each node that held leases when all were last asked; empty if unknown.
     pub(crate) shard_per_node: Mutex<Vec<ShardId>>,
-    /// Number of upcoming multi-shard commits that propose no timestamp, because one was
-    /// rejected recently.
-    pub(crate) proposal_backoff: AtomicU64,
+    pub(crate) proposal_backoffs: ProposalBackoffs,
     pub(crate) contention_queues: Arc<ContentionQueues>,
     pub(crate) disk_full: DiskFullState,
     /// Claimed by the task that reports long snapshots.
@@ -83,7 +82,7 @@ impl Db {
             covered_versions: Mutex::default(),
             partial_changes: PartialChanges::default(),
             shard_per_node: Mutex::default(),
-            proposal_backoff: AtomicU64::new(0),
+            proposal_backoffs: ProposalBackoffs::default(),
             contention_queues: Arc::default(),
             disk_full: DiskFullState::default(),
             snapshot_reporter: TaskSlot::default(),

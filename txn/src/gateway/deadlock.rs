@@ -124,14 +124,10 @@ async fn find_cycle(db: &Db, session_id: SessionId, timeout: Duration) -> Option
 
 /// Fetches the wait queues of all shards concurrently. Returns one list per shard.
 pub(crate) async fn all_wait_queues(db: &Db, timeout: Duration) -> Vec<Vec<LockEntry>> {
-    let mut tables = LockTables::new();
+    let mut tables = LockTables::from_iter(db.wait_queues());
     let mut by_node: BTreeMap<Option<NodeId>, Vec<Arc<Shard>>> = BTreeMap::new();
-    for shard in db.shards() {
-        if let Some(leaseholder) = shard.leaseholder() {
-            tables.insert(shard.id, leaseholder.locks.wait_queues());
-        } else {
-            by_node.entry(shard.client.confirmed_target()).or_default().push(shard);
-        }
+    for shard in db.shards().into_iter().filter(|shard| !tables.contains_key(&shard.id)) {
+        by_node.entry(shard.client.confirmed_target()).or_default().push(shard);
     }
     let requests = by_node.into_iter().map(|(node, shards)| fetch_wait_queues(db, node, shards, timeout));
     let response = join_all(requests).await;

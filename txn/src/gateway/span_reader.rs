@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::engine::{Cf, ColumnCache, ColumnLookup, ScannedRows};
+use cairn_kv::engine::{Cf, ColumnCache, ColumnFill, ColumnLookup, ScannedRows};
 use cairn_kv::mvcc::{ScanMode, Scanner};
 use cairn_kv::probe::{Event, ObservedRead};
 use cairn_kv::version::in_span;
@@ -19,10 +19,10 @@ use futures_util::FutureExt;
 
 use crate::client::LeaseholderClient;
 use crate::client::follower::LocalScan;
-use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commands::read::RowCallback;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::snapshot_registry::{SnapshotPin, SnapshotRegistry};
+use crate::leaseholder::{Leaseholder, gc};
 use crate::{CancelToken, Scan, TxnError};
 
 /// Reads a span at a transaction's snapshot.
@@ -118,12 +118,9 @@ impl SpanReader {
     /// Like [`ColumnCache::lookup`] for part of the span. The caller must call
     /// [`SpanReader::confirm`] before using the columns.
     pub fn lookup_columns(&self, start: &Bytes, end: &Bytes, ids: &[Bytes]) -> (ColumnLookup, Bytes) {
-        // Check intents first: their resolution updates the row group before they disappear.
-        let has_intents = matches!(&self.source, ReadSource::Leaseholder(leaseholder)
-            if !leaseholder.intent_holders.committed(start, end, self.read_ts).is_empty());
-        let mut found = match self.column_cache() {
-            Some(cache) if !has_intents && start < end => cache.lookup((start, end), self.read_ts, ids),
-            _ => (ColumnLookup::Miss, end.clone()),
+        let mut found = match self.column_cache_for(start, end) {
+            Some(cache) => cache.lookup((start, end), self.read_ts, ids),
+            None => (ColumnLookup::Miss, end.clone()),
         };
         if let (ColumnLookup::Hit(hit), ReadSource::Leaseholder(leaseholder)) = (&mut found.0, &self.source)
             && injected!(leaseholder.faults, unmerged_row_groups, !hit.changed.is_empty())
@@ -133,6 +130,24 @@ impl SpanReader {
         found
     }
 
+    /// Returns whether the span is too large for the block cache.
+    pub fn is_bulk(&self) -> bool {
+        self.mode == ScanMode::Bulk
+    }
+
+    /// Like [`ColumnCache::begin_first_fill`] for part of the span.
+    pub fn begin_first_fill(&self, start: &[u8], end: &[u8], columns: usize) -> Option<ColumnFill> {
+        self.column_cache_for(start, end)?.begin_first_fill((start, end), self.read_ts, columns)
+    }
+
+    /// Returns the column cache unless `[start, end)` is empty or has committed intents. This must
+    /// precede a lookup, because their resolution updates the row group before they disappear.
+    fn column_cache_for(&self, start: &[u8], end: &[u8]) -> Option<&ColumnCache> {
+        let has_intents = matches!(&self.source, ReadSource::Leaseholder(leaseholder)
+            if !leaseholder.intent_holders.committed(start, end, self.read_ts).is_empty());
+        self.column_cache().filter(|_| !has_intents && start < end)
+    }
+
     /// Like [`ColumnCache::record_scan`].
     pub fn record_scan(&self, start: &[u8], end: &[u8], size: ScannedRows) {
         if let Some(cache) = self.column_cache().filter(|_| start < end) {
@@ -140,7 +155,7 @@ impl SpanReader {
         }
     }
 
-    /// Like [`SpanReader::scan`], for a part whose lookup has returned [`ColumnLookup::Fill`].
+    /// Like [`SpanReader::scan`], for a part for which the caller has a [`ColumnFill`].
     /// Returns the end of what it has read, and whether the rows may be cached.
     pub fn scan_for_fill(
         &self,
@@ -162,6 +177,9 @@ impl SpanReader {
             }
             continues
         })?;
+        if let ReadSource::Leaseholder(leaseholder) = &self.source {
+            gc::report_dead_entries(leaseholder, start, &end, scanner.skipped());
+        }
         Ok((end, scanner.has_read_only_newest()))
     }
 

@@ -37,7 +37,7 @@ mod size_report;
 pub mod snapshot_registry;
 pub(crate) mod strong_locks;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -51,6 +51,7 @@ use self::catalog_version::CatalogCommitCounter;
 use self::remote_txn::GatewayRegistry;
 use self::snapshot_registry::SnapshotRegistry;
 use self::strong_locks::WeakLockGate;
+use crate::cluster_version::{ClusterVersion, FIRST_VERSION};
 use crate::error::leaseholder_changed;
 use crate::leaseholder::gc::CompactionTracker;
 use crate::leaseholder::load_sampler::LoadSampler;
@@ -118,6 +119,8 @@ pub struct Leaseholder {
     partial_change_at: AtomicU64,
     /// The transactions that are prepared here for a multi-shard commit.
     pub prepared: PreparedTxns,
+    /// Whether the lease has begun with unresolved intents of transactions that had ended.
+    has_inherited_commits: AtomicBool,
     /// Admits large transactions until their commit timestamp is fixed.
     large_commits: Gate,
     /// Admits the chunks of local scans.
@@ -219,6 +222,7 @@ impl Leaseholder {
             keys_gained_at: Timestamp(since.unwrap_or(0)),
             partial_change_at: AtomicU64::new(lease.start.0),
             prepared: PreparedTxns::default(),
+            has_inherited_commits: AtomicBool::new(false),
             large_commits: Gate::default(),
             local_scans: Gate::default(),
             intent_batches: Gate::default(),
@@ -266,6 +270,11 @@ impl Leaseholder {
     /// Returns the access to other shards and nodes. Fails if the node has stopped.
     fn routing(&self) -> Result<Arc<dyn Routing>, TxnError> {
         self.routing.upgrade().ok_or_else(leaseholder_changed)
+    }
+
+    /// Returns the active cluster version, or the lowest one if the node has stopped.
+    fn cluster_version(&self) -> ClusterVersion {
+        self.local_gateway.upgrade().map_or(FIRST_VERSION, |gateway| gateway.cluster_version())
     }
 
     /// Returns whether the node has stopped, after which no request to another shard can succeed.

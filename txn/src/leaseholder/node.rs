@@ -18,6 +18,7 @@ use super::commands::fragment::FragmentRunner;
 use super::lock_waits::LockWaitCounters;
 use super::serve::execute::{StatementWork, WorkResult};
 use super::strong_locks::StrongLocks;
+use crate::cluster_version::ClusterVersion;
 use crate::rpc::inline_tasks::InlineSpawner;
 use crate::rpc::{NodeId, RequestBody, ResponseBody, TxnKey};
 use crate::sequence::{Sequence, SequenceState};
@@ -86,6 +87,9 @@ pub(crate) trait LocalGateway: Send + Sync {
     /// Has a worker run a shipped statement. The worker has stopped using the locks when the result
     /// arrives.
     fn run_statement(self: Arc<Self>, work: StatementWork) -> BoxFuture<'static, WorkResult>;
+
+    /// See [`crate::Db::cluster_version`].
+    fn cluster_version(&self) -> ClusterVersion;
 
     /// Returns those of `txns` that are still open at the gateway of `node`, if it responds.
     fn filter_open_txns(&self, node: NodeId, txns: Vec<TxnKey>) -> BoxFuture<'_, Option<Vec<TxnKey>>>;

@@ -302,8 +302,8 @@ impl GatewayRegistry {
         resumed.clone()
     }
 
-    /// Removes a transaction that has missed a request, and prevents it from beginning again.
-    /// Returns it.
+    /// Removes a transaction that ends without a final request, and prevents it from beginning
+    /// again. Returns it.
     pub fn remove_lost(&self, gateway: GatewayId, number: u64) -> Option<Arc<RemoteTxn>> {
         let mut known = self.by_node.lock();
         let entry = known.get_mut(&gateway.node).filter(|known| known.incarnation == gateway.incarnation)?;

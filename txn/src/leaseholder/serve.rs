@@ -5,6 +5,7 @@
 //! ([`super::remote_txn`]), which orders and deduplicates them.
 
 mod batch;
+mod companion;
 mod confirmation;
 pub(crate) mod execute;
 
@@ -646,6 +647,7 @@ impl Leaseholder {
             }
             if std::mem::take(&mut state.is_validated) {
                 self.locks.set_validated(remote_txn.requester.owner, false);
+                self.set_companion_validated(gateway, txn, false);
             }
         }
         let is_commit = matches!(body, RequestBody::Commit(_));
@@ -735,9 +737,15 @@ impl Leaseholder {
         {
             self.report_remote_txn(name, true);
             self.clean_up_remote_txn(&remote_txn, state).await;
+            if txn.companion != 0 && matches!(response, ResponseBody::Committed(_) | ResponseBody::Done(_)) {
+                self.end_companion(gateway, txn).await;
+            }
             remote_txn.finish_final_request(Some(response.clone()));
             self.gateways.record_ended(gateway, txn, execute::response_to_keep(&response));
         } else {
+            if state.is_validated {
+                self.set_companion_validated(gateway, txn, true);
+            }
             remote_txn.finish_request(state, response.clone());
         }
         Ok(response)
@@ -880,6 +888,7 @@ impl Leaseholder {
                 .await
                 .map(|()| DONE);
         };
+        self.wait_for_inherited_commit(holder.as_ref(), &key, hash, ctx.wait_policy.cancel).await?;
         let acquires_snapshot = read.read_ts == 0;
         let mut read_ts = self.read_ts_or_now(read.read_ts).await?;
         if let (Some(holder), Some(view)) = (&holder, &read.own) {

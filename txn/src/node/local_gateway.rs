@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_kv::Timestamp;
 use cairn_kv::env::BoxFuture;
 
+use crate::cluster_version::ClusterVersion;
 use crate::leaseholder::node::{LocalGateway, LoggedValues};
 use crate::leaseholder::serve::execute::{StatementWork, WorkResult};
 use crate::rpc::{NodeId, RequestBody, ResponseBody, TxnKey, TxnKeys};
@@ -15,6 +16,10 @@ use crate::{CancelToken, Db, Locking, Scan, TxnError, TxnOptions, history_pin};
 impl LocalGateway for Db {
     fn run_statement(self: Arc<Db>, work: StatementWork) -> BoxFuture<'static, WorkResult> {
         Box::pin(crate::txn::shipping::ShippedStatement::submit(self, work))
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        Db::cluster_version(self)
     }
 
     fn filter_open_txns(&self, node: NodeId, txns: Vec<TxnKey>) -> BoxFuture<'_, Option<Vec<TxnKey>>> {

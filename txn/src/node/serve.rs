@@ -5,13 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
+use cairn_raft::injected;
 use cairn_raft::store::FIRST_SHARD;
-use cairn_raft::{ShardId, injected};
 use prost::Message;
 
 use crate::Db;
 use crate::client::not_leaseholder_response;
-use crate::leaseholder::concurrency::lock_table::LockEntry;
 use crate::rpc::endpoint::RpcServer;
 use crate::rpc::{NodeId, Request, RequestBody, Response, ResponseBody, TxnKeys, WIRE_VERSION, WaitQueues};
 
@@ -60,7 +59,10 @@ impl Db {
             Some(Request {
                 shard_id: range, gateway, body: Some(RequestBody::ListOpenTxns(list)), ..
             }) => {
-                self.store().update_range_cache(list.ranges.clone());
+                // Nothing may rely on this update (invariant `descriptors-are-hints`).
+                if !cairn_kv::probe::should_fail("announcement of ranges") {
+                    self.store().update_range_cache(list.ranges.clone());
+                }
                 self.store().update_cached_lease(*range, list.lease, gateway.node);
             }
             _ => {}
@@ -86,13 +88,6 @@ impl Db {
             Some(leaseholder) => leaseholder.serve(request).await,
             None => shard.client.not_leaseholder(),
         }
-    }
-
-    /// Returns the locks on contended keys for each shard that this node still leads.
-    fn wait_queues(&self) -> Vec<(ShardId, Vec<LockEntry>)> {
-        let serving =
-            self.local_leaseholders().into_iter().filter(|leaseholder| !leaseholder.has_lost_lease());
-        serving.map(|leaseholder| (leaseholder.shard_id, leaseholder.locks.wait_queues())).collect()
     }
 }
 

@@ -44,7 +44,7 @@ use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::lease::keys::routing_key;
 use crate::rpc::convert::malformed;
-use crate::rpc::{NodeId, RequestBody, ResponseBody, Span, Spans};
+use crate::rpc::{NodeId, NodeRequest, NodeResponse, RequestBody, ResponseBody, Span, Spans};
 use crate::shards::router::{Router, Target};
 use crate::state::commit::TxnIdentity;
 use crate::{CancelToken, TxnError};
@@ -146,6 +146,30 @@ impl Shard {
     pub(crate) fn retire_leaseholder(&self, leaseholder: &Leaseholder) {
         self.set_target(Target::Remote(Arc::clone(&self.client)));
         leaseholder.end();
+    }
+
+    /// Has the leaseholder execute `request` for all shards that its node leads. `node` is the
+    /// caller's, and `expected` is checked as in [`Shard::get_timestamp`].
+    pub(crate) async fn ask_node(
+        &self,
+        node: NodeId,
+        request: &NodeRequest,
+        expected: Option<CatalogVersion>,
+        cancel: &CancelToken,
+    ) -> Result<NodeResponse, TxnError> {
+        match self.target() {
+            Target::Local(leaseholder) => {
+                let response = leaseholder.serve_for_node(node, request, cancel).await?;
+                leaseholder.check_catalog_version(node, expected).map(|()| response)
+            }
+            Target::Remote(client) => {
+                let request = RequestBody::ForNode(request.clone());
+                match client.send_idempotent(None, request, expected, cancel).await?.body {
+                    ResponseBody::ForNode(response) => Ok(response),
+                    _ => Err(malformed()),
+                }
+            }
+        }
     }
 
     /// Returns a timestamp from the leaseholder's clock, which is above every commit that it has

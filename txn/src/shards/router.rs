@@ -216,6 +216,13 @@ impl Router {
         Some(self.find_shard(shard_id)?.leaseholder()?.shard_load())
     }
 
+    /// Returns the locks on contended keys for each shard that this node still leads.
+    pub(crate) fn wait_queues(&self) -> Vec<(ShardId, Vec<LockEntry>)> {
+        let serving =
+            self.local_leaseholders().into_iter().filter(|leaseholder| !leaseholder.has_lost_lease());
+        serving.map(|leaseholder| (leaseholder.shard_id, leaseholder.locks.wait_queues())).collect()
+    }
+
     /// Fetches the lock table of one shard.
     pub(crate) async fn lock_table(
         &self,

@@ -89,6 +89,14 @@ impl Router {
         *self.local_region.get_or_init(Default::default).write() = LocalRegion { nodes, key };
     }
 
+    /// Returns a shard that is led on this node or in its region, and can stand in for the first.
+    pub fn nearby_shard(&self) -> Option<ShardId> {
+        let (has_first, shards) = (self.has_lease(), self.other_shards.read());
+        let mut local = shards.values().take_while(|_| !has_first).filter_map(|shard| shard.leaseholder());
+        let local = local.find(|local| !local.has_lost_lease()).map(|local| local.shard_id);
+        local.or_else(|| Some(self.shard_id_of(&self.nearby_key()?)))
+    }
+
     /// Returns a key of a shard that is led in this node's region, if there are tablespaces.
     #[inline]
     pub fn nearby_key(&self) -> Option<Bytes> {

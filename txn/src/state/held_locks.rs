@@ -215,6 +215,13 @@ impl HeldLocks {
         lock.observed = Some(ObservedVersion { version, ..observed });
     }
 
+    /// Like [`HeldLocks::record_observed`], for a version of which only the timestamp is known.
+    pub fn record_observed_ts(&mut self, key: &[u8], hash: KeyHash, ts: Timestamp) {
+        let position = self.position(key, hash).expect("it was locked before it was read");
+        let observed = ObservedVersion { ts, upto: ts, slot_version: SlotVersion::UNKNOWN, version: None };
+        self.locks[position].observed.get_or_insert(observed);
+    }
+
     /// Records that a version was read under the lock on `key`. The remote leaseholder keeps the
     /// details.
     pub fn record_remote_observed(&mut self, key: &[u8], hash: KeyHash, observed: ObservedVersion) {

@@ -129,7 +129,7 @@ impl Txn {
             participants: Participants::new(first),
             options,
             finished: false,
-            snapshot: Snapshot::new(),
+            snapshot: Snapshot::default(),
             writes: Writes::new(),
             locks: PendingLocks::default(),
             strong_lock_activity: None,

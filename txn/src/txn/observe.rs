@@ -1,10 +1,12 @@
 //! Reports a transaction's results to the simulator's model ([`cairn_kv::probe`]). Reads are
 //! reported as the caller receives them, so the check is the same for every replica and cache.
 
+use bytes::Bytes;
 use cairn_kv::mvcc::block::Row;
 use cairn_kv::probe::{Event, Freshness, ObservedRead, ReadUse, TxnEvent};
 use cairn_kv::{Timestamp, probe};
 
+use crate::leaseholder::concurrency::admit::next_key;
 use crate::{Isolation, Purpose, Read, Txn};
 
 impl Txn {
@@ -56,6 +58,20 @@ impl Txn {
                 self.report(|| TxnEvent::HoldsLock { key, strength, shard, session });
             }
         }
+    }
+
+    /// Reports the reads that the commit is about to validate.
+    pub(crate) fn report_read_set(&self) {
+        let at_shards = self.participants.iter().flat_map(|state| [&state.earlier_reads, &state.reads]);
+        let mut spans: Vec<(Bytes, Bytes)> = Vec::new();
+        for set in at_shards.chain(self.leased.iter().map(|leased| &leased.reads)) {
+            let points = (0..set.point_count()).map(|index| set.point(index)).chain(set.referenced());
+            spans.extend(points.map(|read| (Bytes::copy_from_slice(read.key), next_key(read.key).into())));
+            spans.extend(set.checked_spans().iter().map(|span| (span.start.clone(), span.end.clone())));
+            spans.extend_from_slice(set.spans());
+        }
+        spans.sort_unstable();
+        self.report(|| TxnEvent::Validate(&spans));
     }
 
     /// Reports a bulk write, once before it is sent and once, as certain, after it has succeeded.

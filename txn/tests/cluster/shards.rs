@@ -198,6 +198,134 @@ fn a_proposed_timestamp_saves_a_round_trip() {
     assert_eq!((commit_round_trips(false, true), commit_round_trips(true, true)), (3, 2));
 }
 
+/// The delay of every link in [`setup_distant_shards`].
+const DISTANT_MS: u64 = 20;
+
+/// Like [`setup_shards`], with delayed links. Returns the leaseholder of each key.
+async fn setup_distant_shards(cluster: &Cluster) -> [Arc<Db>; 3] {
+    setup_shards(cluster).await;
+    for from in 0..NODES {
+        for to in (0..NODES).filter(|to| *to != from) {
+            cluster.network.set_link(id(from), id(to), delayed(DISTANT_MS));
+        }
+    }
+    // The nodes measure their distances.
+    cluster.sleep_ms(3_000).await;
+    let first = cluster.wait_for_leaseholder(b"a", 0).await;
+    [0, 1, 2].map(|number| cluster.db((first + number) % NODES).expect("node is running"))
+}
+
+/// Returns the result of `work`, and the number of round trips that it takes.
+async fn with_round_trips<T>(cluster: &Cluster, work: impl Future<Output = T>) -> (T, u64) {
+    let start_ms = cluster.now_ms();
+    (work.await, (cluster.now_ms() - start_ms) / (2 * DISTANT_MS))
+}
+
+#[test]
+fn the_next_transaction_does_not_wait_for_the_resolution_of_a_commit() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let [db, ..] = setup_distant_shards(&cluster).await;
+        // The next writer is in one shard or two, and locks its key or not.
+        let writers =
+            [(&KEYS[..1], true, 1), (&KEYS[..1], false, 1), (&KEYS[..2], true, 2), (&KEYS[..2], false, 2)];
+        for isolation in [Isolation::ReadCommitted, Isolation::Serializable] {
+            for (keys, locks, commit_trips) in writers {
+                let case = format!("{isolation:?}, {keys:?}, locks: {locks}");
+                cluster.sleep_ms(500).await;
+                let mut first = db.begin(TxnOptions::default());
+                for key in ["a", "t"] {
+                    first.put(bytes(key), bytes(&case)).await.expect("put");
+                }
+                let first_ts = first.commit().await.expect("no conflict");
+                let mut next = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
+                let read = async {
+                    next.begin_statement().await.expect("begin");
+                    next.snapshot.expect_one_shard(&next.options);
+                    if locks { next.get_for_update(b"a").await } else { next.get(b"a").await }
+                };
+                let (found, trips) = with_round_trips(&cluster, read).await;
+                assert_eq!((found.expect("readable"), trips), (Some(bytes(&case)), 0), "{case}");
+                for key in keys {
+                    next.put(bytes(key), bytes("next")).await.expect("put");
+                }
+                let (next_ts, trips) = with_round_trips(&cluster, next.commit()).await;
+                assert_eq!(trips, commit_trips, "{case}");
+                cluster.sleep_ms(500).await;
+                for (ts, value) in [(first_ts, &case[..]), (next_ts.expect("no conflict"), "next")] {
+                    for node in 0..NODES {
+                        let (db, mut stored) = (cluster.db(node).expect("node is running"), Vec::new());
+                        cairn_kv::mvcc::get(&**db.store().engine(), b"a", ts, &mut stored).expect("readable");
+                        assert_eq!(stored, value.as_bytes(), "{case}: node {node}");
+                    }
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn a_lock_that_was_granted_before_the_resolution_survives_a_lease_change() {
+    for (seed, reads_first) in (0..8).zip([true, false].into_iter().cycle()) {
+        let cluster = Cluster::new(seed, DbConfig::default());
+        cluster.run(async {
+            setup_shards(&cluster).await;
+            let holder = cluster.wait_for_leaseholder(b"m", 0).await;
+            let (anchor, gateway) = ((holder + NODES - 1) % NODES, (holder + 1) % NODES);
+            let db = cluster.db(gateway).expect("node is running");
+            put_blindly(Arc::clone(&db), &KEYS[..2]).await.expect("no conflict");
+            let mut next =
+                db.begin(TxnOptions { isolation: Isolation::ReadCommitted, ..TxnOptions::default() });
+            next.begin_statement().await.expect("begin");
+            if reads_first {
+                assert_eq!(next.get_for_update(b"m").await.expect("free"), Some(bytes("new")));
+            } else {
+                next.lock_row(b"m", LockStrength::Exclusive).await.expect("free");
+            }
+            // The next leaseholder learns the outcome late.
+            cluster.network.set_link(id(gateway), id(anchor), delayed(40));
+            assert!(cluster.transfer_lease_of(b"m", gateway).await);
+            assert_eq!(next.get_for_update(b"m").await.expect("held"), Some(bytes("new")), "seed {seed}");
+            next.put(bytes("m"), bytes("next")).await.expect("put");
+            next.commit().await.expect("no conflict");
+            assert_eq!(get_all_with_retry(&db).await[1], Some(bytes("next")), "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn a_reader_costs_only_the_first_commit_at_its_shard_more_round_trips() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let [db, busy, _] = setup_distant_shards(&cluster).await;
+        let reader = async {
+            loop {
+                let mut txn =
+                    busy.begin(TxnOptions { isolation: Isolation::ReadCommitted, ..TxnOptions::default() });
+                txn.begin_statement().await.expect("begin");
+                txn.snapshot.expect_one_shard(&txn.options);
+                txn.get(b"m").await.expect("readable");
+                txn.rollback().await;
+                // No clock is ahead of the wall clocks, which are equal.
+                let wall_micros = busy.store().env().clock.wall_micros();
+                assert!(busy.store().hlc().last().micros() <= wall_micros + 1);
+                cluster.sleep_ms(1).await;
+            }
+        };
+        let writer = async {
+            let mut trips = Vec::new();
+            for keys in [["a", "m"], ["a", "m"], ["a", "t"], ["a", "m"]] {
+                cluster.sleep_ms(500).await;
+                let (outcome, count) = with_round_trips(&cluster, put_blindly(Arc::clone(&db), &keys)).await;
+                trips.push(outcome.map(|_| count).expect("no conflict"));
+            }
+            trips
+        };
+        let trips = tokio::select! { biased; trips = writer => trips, trips = reader => trips };
+        assert!(trips[0] > 2 && trips[1..] == [2, 2, 2], "{trips:?}");
+    });
+}
+
 #[test]
 fn a_commit_over_ranges_of_one_shard_takes_one_round_trip() {
     assert_eq!(commit_round_trips(true, false), 1);

@@ -4,6 +4,9 @@
 //! The gateway's requests arrive at any time, repeatedly or never, leases change, and status
 //! recovery may start while the gateway is still waiting. Shard 0 is the anchor. A commit at a
 //! negotiated timestamp has a subset of these behaviors, because nothing prepares after a vote.
+//!
+//! The proposed timestamp is ahead of all clocks at first. A barrier is set at the time of its
+//! query, so it forbids the vote only if that time has passed.
 
 use stateright::Property;
 
@@ -25,6 +28,10 @@ enum Bug {
     RemoveRecordEarly,
     /// A new leaseholder refuses a resent request, which its predecessor may have executed.
     RefuseResentRequest,
+    /// A participant refuses without waiting for the proposed time.
+    RefuseEarly,
+    /// The gateway asks the anchor without waiting for the proposed time.
+    QueryEarly,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq)]
@@ -56,6 +63,10 @@ struct CrossShardCommit {
     shards: [Shard; SHARDS],
     /// Whether the anchor's record is marked as committed.
     is_explicit: bool,
+    /// Whether the clocks have reached the proposed timestamp.
+    is_due: bool,
+    /// The outcome that the gateway has learned from the anchor.
+    recovered: Option<bool>,
 }
 
 impl CrossShardCommit {
@@ -91,15 +102,24 @@ impl Protocol for CrossShardCommit {
         let is_staging = anchor.has_record && !self.is_explicit;
         let bars = bug != Some(Bug::LateVote);
         let is_quiescent = |shard: Shard| shard.writes != InFlight || bug == Some(Bug::IgnoreVoteInFlight);
+        // A split can separate the intents from the record, so each asks the anchor on its own.
+        let anchor_answers = !is_staging && is_quiescent(anchor);
+        steps.add("reach the proposed time", !self.is_due, |s| s.is_due = true);
+        let may_query = self.is_due || bug == Some(Bug::QueryEarly);
+        steps.add("ask the anchor", may_query && anchor_answers && self.recovered.is_none(), |s| {
+            s.recovered = Some(self.is_explicit);
+            s.shards[0].is_barred |= bars && self.is_due;
+        });
         for (at, shard) in self.shards.into_iter().enumerate() {
             // The leaseholder confirms its lease at the commit timestamp before it votes or
             // refuses.
-            steps.add("vote", !shard.is_barred, |s| {
+            steps.add("vote", self.is_due && !shard.is_barred, |s| {
                 (s.shards[at].writes, s.shards[at].is_barred) = (InFlight, true);
             });
             let may_refuse = !shard.is_barred || bug == Some(Bug::RefuseResentRequest);
+            let may_refuse = may_refuse && (self.is_due || bug == Some(Bug::RefuseEarly));
             steps.add("refuse", may_refuse && shard.response.is_none(), |s| {
-                (s.shards[at].response, s.shards[at].is_barred) = (Some(false), true);
+                (s.shards[at].response, s.shards[at].is_barred) = (Some(false), self.is_due);
             });
             steps.add("lose the entry", shard.writes == InFlight, |s| s.shards[at].writes = Absent);
             steps.add("log the vote", shard.writes == InFlight, |s| {
@@ -120,8 +140,6 @@ impl Protocol for CrossShardCommit {
                 s.resolve(at, self.reported() == Some(true));
                 s.shards[at].has_record &= bug != Some(Bug::ForgetVote);
             });
-            // A split can separate the intents from the record, so each asks on its own.
-            let anchor_answers = !is_staging && is_quiescent(anchor);
             steps.add("follow the anchor", anchor_answers, |s| {
                 s.shards[0].is_barred |= bars;
                 s.resolve(at, anchor.has_record);
@@ -147,7 +165,7 @@ impl Protocol for CrossShardCommit {
         vec![
             Property::always(ATOMIC, |_, s: &Self| {
                 let is_seen = |is_committed| {
-                    s.reported() == Some(is_committed)
+                    [s.reported(), s.recovered].contains(&Some(is_committed))
                         || s.shards.iter().any(|shard| shard.writes == Writes::Resolved { is_committed })
                 };
                 let lacks_writes = s.shards.iter().any(|shard| shard.writes == Writes::Absent);
@@ -173,8 +191,16 @@ fn commit_is_atomic() {
 
 #[test]
 fn detects_broken_variants() {
-    use Bug::{ForgetVote, IgnoreVoteInFlight, LateVote, RefuseResentRequest, RemoveRecordEarly};
-    for bug in [LateVote, IgnoreVoteInFlight, ForgetVote, RemoveRecordEarly, RefuseResentRequest] {
+    use Bug::*;
+    for bug in [
+        LateVote,
+        IgnoreVoteInFlight,
+        ForgetVote,
+        RemoveRecordEarly,
+        RefuseResentRequest,
+        RefuseEarly,
+        QueryEarly,
+    ] {
         assert_violates::<CrossShardCommit>(bug, ATOMIC);
     }
 }

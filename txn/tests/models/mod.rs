@@ -5,6 +5,7 @@
 //! variants, each of which drops one rule, show that the rules are needed and that the check works.
 
 mod commit_fence;
+mod committed_latch;
 mod cross_shard_commit;
 mod handover;
 mod partial_change;

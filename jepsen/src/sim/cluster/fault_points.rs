@@ -109,7 +109,8 @@ impl FaultPoints {
     }
 
     /// Delays tasks that reach `point` by up to `max_ms`, for at most 1 / `ratio` of the time. A
-    /// rare step is thus always slow, and a frequent one does not stop the workload.
+    /// rare step is thus always slow, and a frequent one does not stop the workload. A `ratio` of
+    /// zero delays every task.
     pub fn slow_down(&self, point: FaultPoint, ratio: u64, max_ms: u64) {
         self.slow.lock().insert(point, SlowPoint { ratio, max_ms, next_at_ms: 0 });
     }

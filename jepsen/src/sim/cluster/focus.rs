@@ -159,12 +159,15 @@ impl FaultFocus {
 }
 
 /// Generates the faults that last for a whole swarm run of `ms` milliseconds: slow protocol steps,
-/// and late copies of frames.
-pub(super) fn generate_delays(seed: u64, ms: u64) -> Vec<FaultEvent> {
+/// and late copies of frames. The resolution of a seed's few rows is always slow if they stand for
+/// those of `bulk_writes`.
+pub(super) fn generate_delays(seed: u64, ms: u64, bulk_writes: bool) -> Vec<FaultEvent> {
     let (rng, mut events) = (SimRng::stream(seed, "schedule of delays"), Vec::new());
     let mut add = |fault, duration_ms| events.push(FaultEvent { at_ms: 0, node: 0, fault, duration_ms });
     for &point in FaultPoint::ALL {
-        if RESOLUTION_STEPS.contains(&point) && rng.one_in(2) {
+        if bulk_writes && point == FaultPoint::ResolutionDue {
+            add(ClusterFault::SlowPoint(point, *rng.choose(&[0, 2])), *rng.choose(&[15, 60]));
+        } else if RESOLUTION_STEPS.contains(&point) && rng.one_in(2) {
             add(ClusterFault::SlowPoint(point, *rng.choose(&[2, 5])), *rng.choose(&[15, 60]));
         } else if rng.one_in(3) {
             add(ClusterFault::SlowPoint(point, *rng.choose(&[10, 40])), *rng.choose(&[5, 20]));

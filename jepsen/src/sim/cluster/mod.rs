@@ -136,6 +136,8 @@ pub enum ClusterInjectedBug {
     LateVotes,
     /// A participant removes its prepare record before the anchor has stored the outcome.
     ForgetVote,
+    /// A read misses a multi-shard commit whose outcome is known but not yet resolved.
+    IgnoreCommittedLatches,
     /// Values read under a lock that a savepoint rollback releases are not added to the read set.
     ForgetReleased,
     /// A retried transaction is not checked against the results that its client has received.
@@ -176,6 +178,9 @@ pub struct ClusterConfig {
     pub focus: Option<FaultFocus>,
     /// While faults are injected, no leaseholder hands its open transactions over.
     pub loses_handovers: bool,
+    /// While faults are injected, gateways miss the ranges that new leaseholders announce, and
+    /// their own replicas lag in turn. They thus learn of splits and merges late.
+    pub has_stale_routes: bool,
     /// Let gateways propose the timestamps of multi-shard commits, where possible.
     pub propose_commit_ts: bool,
     /// Duration of fault injection in virtual milliseconds.
@@ -223,6 +228,7 @@ impl ClusterConfig {
             swarm: false,
             focus: None,
             loses_handovers: false,
+            has_stale_routes: false,
             propose_commit_ts: true,
             fault_ms: 8_000,
             events: None,
@@ -316,6 +322,9 @@ impl ClusterConfig {
             resizes: rng.one_in(8),
             stragglers: rng.one_in(2),
             loses_handovers: rng.one_in(if focus == Some(FaultFocus::Leases) { 2 } else { 4 }),
+            has_stale_routes: multi_shard
+                && SimRng::stream(seed, "stale routes").below(8)
+                    < if focus == Some(FaultFocus::Shards) { 5 } else { 1 },
             operations: SimRng::stream(seed, "operations").one_in(if focus.is_some() { 12 } else { 2 }),
             ..base
         }
@@ -330,6 +339,10 @@ impl ClusterConfig {
             self.consumers = true;
         }
         self
+    }
+
+    fn favors_bulk_writes(&self) -> bool {
+        self.random_sql.as_ref().is_some_and(|scenario| scenario.focus == Some(Feature::BulkWrites))
     }
 
     fn has_tablespaces(&self) -> bool {
@@ -379,7 +392,7 @@ impl ClusterConfig {
             events = swarm::draw_schedule(seed, self.fault_ms, slowdown, self.focus.is_some(), |ms| {
                 [self.generate_events(ms, 0), schedule::generate_swarm_events(seed, nodes, ms)].concat()
             });
-            events.extend(focus::generate_delays(seed, self.fault_ms));
+            events.extend(focus::generate_delays(seed, self.fault_ms, self.favors_bulk_writes()));
             events.extend(
                 self.focus.iter().flat_map(|focus| focus.generate(seed, nodes, self.fault_ms, slowdown)),
             );
@@ -389,6 +402,9 @@ impl ClusterConfig {
             }
         } else {
             events = self.generate_events(self.fault_ms, shards);
+        }
+        if self.has_stale_routes {
+            events.extend(schedule::generate_stale_replicas(seed, nodes, self.fault_ms));
         }
         if self.operations {
             events.extend(schedule::generate_operations(seed, nodes, self.fault_ms));
@@ -527,7 +543,7 @@ fn run_on_this_thread(config: &ClusterConfig, probe: &Arc<ClusterProbe>) -> Clus
     db.propose_commit_ts = config.propose_commit_ts;
     if config.swarm {
         swarm::draw_limits(config.seed, &mut store, &mut db);
-        if config.random_sql.as_ref().is_some_and(|scenario| scenario.focus == Some(Feature::BulkWrites)) {
+        if config.favors_bulk_writes() {
             swarm::favor_bulk_writes(&mut db);
         }
     }
@@ -660,6 +676,7 @@ fn configs(injected_bug: Option<ClusterInjectedBug>) -> (StoreConfig, DbConfig) 
         Some(ClusterInjectedBug::KeepDeadGateways) => db.faults.keep_dead_gateways = true,
         Some(ClusterInjectedBug::LateVotes) => db.faults.late_votes = true,
         Some(ClusterInjectedBug::ForgetVote) => db.faults.forget_vote = true,
+        Some(ClusterInjectedBug::IgnoreCommittedLatches) => db.faults.ignore_committed_latches = true,
         Some(ClusterInjectedBug::ForgetReleased) => db.faults.forget_released = true,
         Some(ClusterInjectedBug::UncheckedRetry) => db.faults.unchecked_retry = true,
     }
@@ -1001,6 +1018,9 @@ impl ClusterRun<'_> {
             ClusterFault::Mute => others.for_each(|other| self.cut(node, other)),
             ClusterFault::Suspend => machine.env.executor.pause_until(until_nanos),
             ClusterFault::Stall(channel) => world.network.stall_until(world.id(node), channel, until_nanos),
+            ClusterFault::SlowChannel(channel, delay_ms) => {
+                world.network.delay_channel(world.id(node), channel, delay_ms * 1_000_000)
+            }
             ClusterFault::LateCopies { per_mille, delay_ms } => {
                 world.network.set_late_copies(per_mille, delay_ms * 1_000_000)
             }
@@ -1238,6 +1258,9 @@ impl ClusterRun<'_> {
     fn revert(&self, event: &FaultEvent) {
         let node = event.node;
         match event.fault {
+            ClusterFault::SlowChannel(channel, _) => {
+                self.world.network.delay_channel(self.world.id(node), channel, 0)
+            }
             ClusterFault::LateCopies { .. } => self.world.network.set_late_copies(0, 0),
             ClusterFault::Isolate | ClusterFault::Deafen | ClusterFault::Mute | ClusterFault::Lag(_) => {
                 for other in self.nodes().filter(|other| *other != node) {

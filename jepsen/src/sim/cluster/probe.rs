@@ -70,6 +70,7 @@ impl ClusterProbe {
         if loses_handovers {
             own_ratios.insert("handover", 1);
         }
+        own_ratios.insert("announcement of ranges", u64::from(config.has_stale_routes));
         ClusterProbe {
             model: Mutex::default(),
             triggers: Mutex::default(),

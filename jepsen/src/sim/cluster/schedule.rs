@@ -41,6 +41,8 @@ pub enum ClusterFault {
     Suspend,
     /// Holds back the frames that the node receives on one channel.
     Stall(Channel),
+    /// Delays the frames that the node receives on one channel by this many milliseconds.
+    SlowChannel(Channel, u64),
     /// Delivers some frames of all nodes again.
     LateCopies {
         per_mille: u64,
@@ -111,7 +113,7 @@ pub enum ClusterFault {
     /// Arms a fault for the next task, on any node, that reaches this fault point.
     AtPoint(FaultPoint, PointFault),
     /// From now on, delays tasks at a fault point by up to the event's duration, for at most the
-    /// reciprocal of this number as a share of the time.
+    /// reciprocal of this number as a share of the time, or always if it is zero.
     SlowPoint(FaultPoint, u64),
     /// Flushes the engine.
     Flush,
@@ -281,6 +283,20 @@ pub fn generate_lags(seed: u64, nodes: usize, ms: u64) -> Vec<FaultEvent> {
         let fault = ClusterFault::Lag(*rng.choose(&[5, 20, 40]));
         events.push(FaultEvent { at_ms, node: lagging, fault, duration_ms });
         at_ms += duration_ms + rng.between(1, 100);
+    }
+    events
+}
+
+/// Generates periods in which one node receives Raft messages later than requests and responses. It
+/// keeps up well enough not to prevent merges, but its replicas show each split or merge late.
+pub fn generate_stale_replicas(seed: u64, nodes: usize, ms: u64) -> Vec<FaultEvent> {
+    let rng = SimRng::stream(seed, "schedule of stale replicas");
+    let (mut events, mut at_ms) = (Vec::new(), 0);
+    while at_ms < ms {
+        let (node, duration_ms) = (rng.below(nodes as u64) as usize, rng.between(200, 600));
+        let fault = ClusterFault::SlowChannel(Channel::Raft, *rng.choose(&[5, 15, 40]));
+        events.push(FaultEvent { at_ms, node, fault, duration_ms });
+        at_ms += duration_ms + rng.between(5, 50);
     }
     events
 }

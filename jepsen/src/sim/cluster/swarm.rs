@@ -29,6 +29,7 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
         ("SEGMENT_ROWS", &[2, 8]),
         ("MIN_GROUP_ROWS", &[1]),
         ("MAX_GROUP_ROWS", &[2, 8, 64]),
+        ("BULK_SPAN_BYTES", &[0, 2 << 20]),
     ],
     // Other parallel work.
     &[
@@ -73,6 +74,7 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
     // Commits.
     &[("MAX_POINTS", &[2, 8]), ("MAX_SPANS", &[2, 8])],
     &[("MAX_LATCH_WAITS", &[0]), ("MAX_INLINE_KEYS", &[0, 2]), ("MAX_CACHED_VALUE", &[0])],
+    &[("MIN_ROUND_TRIP_MICROS", &[0])],
     &[("MAX_CACHED_RESPONSES", &[1, 2])],
     // The gateway.
     &[("MAX_KEYS_PER_REQUEST", &[1, 3]), ("MAX_CLAIM_BYTES", &[200]), ("MAX_VERIFIED_KEYS", &[1])],

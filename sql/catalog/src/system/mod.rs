@@ -162,6 +162,8 @@ impl SystemView {
             "replication_slots" => return Ok(()),
             // Drivers read it, with the role of their application.
             "live_nodes" => return Ok(()),
+            // It hides what `pg_stat_statements` hides.
+            "statements" => return Ok(()),
             _ if self.schema == inspect::SCHEMA => "table",
             "pg_shadow" => "view",
             _ => return Ok(()),

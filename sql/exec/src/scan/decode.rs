@@ -15,7 +15,9 @@ use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::large_value::value_length;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::row::{self, AttributeLocation, ColumnSlot, RowLayout, RowReader};
-use cairn_sql_catalog::rowenc::value::{ColumnAppender, appender_for, encode_datum, validate_column};
+use cairn_sql_catalog::rowenc::value::{
+    ColumnAppender, appender_for, encode_datum, fixed_size, validate_column,
+};
 use cairn_sql_types::batch::{Batch, Column, ColumnValues};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
 
@@ -71,6 +73,7 @@ struct ValueColumn {
 }
 
 /// Describes how to decode key-value pairs into a set of output columns.
+#[derive(Clone)]
 pub struct BatchDecoder {
     layout: Arc<TableLayout>,
     /// The type of each output column.
@@ -221,6 +224,33 @@ impl BatchDecoder {
         self
     }
 
+    /// Returns a copy whose further outputs are up to `count` other fixed-width columns that the
+    /// column cache can hold, with up to `bytes` bytes together. Adds none unless the decoder reads
+    /// a column of the value, because it may be for a secondary index.
+    pub(super) fn with_fixed_width_columns(&self, count: usize, mut bytes: usize) -> BatchDecoder {
+        let (mut wider, layout) = (self.clone(), self.layout());
+        let columns = if self.value_columns.is_empty() { 0..0 } else { 0..layout.width() };
+        let fitting = columns.filter(|&column| {
+            let kind = layout.kind(column);
+            let is_candidate = matches!(layout.location(column), AttributeLocation::Fixed(_))
+                && has_typed_vector(kind)
+                && self.value_columns.iter().all(|stored| stored.slot.column() != column);
+            let width = fixed_size(kind).filter(|width| is_candidate && *width <= bytes);
+            bytes -= width.unwrap_or(0);
+            width.is_some()
+        });
+        for column in fitting.take(count) {
+            let (output, kind) = (wider.kinds.len(), layout.kind(column));
+            wider.kinds.push(kind);
+            wider.value_columns.push(ValueColumn {
+                output,
+                slot: layout.slot(column),
+                push: appender_for(kind),
+            });
+        }
+        wider
+    }
+
     /// Returns whether any output comes from the value of an entry, and not from its key.
     pub fn reads_values(&self) -> bool {
         !(self.value_columns.is_empty() && self.xids.is_empty() && self.lengths.is_empty())
@@ -237,9 +267,7 @@ impl BatchDecoder {
 
     fn column_id(&self, output: usize) -> Option<Bytes> {
         let kind = self.kinds[output];
-        if matches!(Column::new(kind, 0).values(), ColumnValues::Any(_))
-            || self.omitted_columns.contains(&output)
-        {
+        if !has_typed_vector(kind) || self.omitted_columns.contains(&output) {
             return None;
         }
         let (part, column) = match self.locate(output).map(|(_, location)| location) {
@@ -526,6 +554,10 @@ impl LazyBatch<'_> {
         }
         Ok(())
     }
+}
+
+fn has_typed_vector(kind: TypeKind) -> bool {
+    !matches!(Column::new(kind, 0).values(), ColumnValues::Any(_))
 }
 
 fn push_key_element(

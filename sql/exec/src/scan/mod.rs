@@ -328,7 +328,8 @@ impl Operator for TableScan {
                             self.filter.enable_prefilter(decoder, cx.eval);
                         }
                         let (filter, cached) = (self.filter.clone(), decoder.column_ids());
-                        let pipeline = ScanPipeline { decoder: decoder.clone(), filter, cached };
+                        let pipeline =
+                            ScanPipeline { decoder: decoder.clone(), filter, cached, row_bytes: 0 };
                         let workers =
                             if plan.limit.is_some() { 0 } else { crate::parallel::max_workers(cx.eval) };
                         self.parallel = bucket_scan::start(cx, cursor, pipeline, workers).await?;
@@ -367,7 +368,7 @@ impl Operator for TableScan {
                             let mut chunk =
                                 ScanChunk::with_capacity(decoder, &self.filter, wanted as usize, capacity);
                             cursor.visit(cx, &mut |key, value| chunk.add(key, value)).await?;
-                            let rows = chunk.rows();
+                            let (rows, row_bytes) = (chunk.rows(), chunk.bytes() / chunk.rows().max(1));
                             plan.counter.add(cx.node, 0, rows);
                             self.scanned += rows.max(chunk.bytes() >> 10);
                             self.loads_values |= chunk.needs_load();
@@ -394,6 +395,7 @@ impl Operator for TableScan {
                                     decoder: decoder.clone(),
                                     filter: self.filter.clone(),
                                     cached: decoder.column_ids(),
+                                    row_bytes,
                                 };
                                 let start = start_parallel_scan(cx, plan, pipeline, cursor, first, rows);
                                 self.parallel = start.await?;

@@ -29,7 +29,7 @@ use tokio::sync::{Notify, Semaphore};
 use super::ScanChunk;
 use super::decode::BatchDecoder;
 use super::filter::ScanFilter;
-use super::row_group::{ColumnIds, RowGroup};
+use super::row_group::{ColumnIds, FirstFill, RowGroup};
 use crate::ExecEnv;
 use crate::background::catch_panic;
 use crate::parallel::run_with_time_limit;
@@ -74,10 +74,14 @@ pub struct ScanPipeline {
     pub filter: ScanFilter,
     /// Set if the scan uses the column cache.
     pub(super) cached: Option<ColumnIds>,
+    /// The mean size of the stored values that the scan has read so far, or 0 if that is unknown.
+    pub(super) row_bytes: usize,
 }
 
 struct ParallelScanState {
     pipeline: ScanPipeline,
+    /// Set if the scan fills the column cache even where that has no row groups yet.
+    first_fill: Option<FirstFill>,
     /// Set for a scan of buckets, whose caller may have a deadline.
     keeps_empty_batches: bool,
     reader: SpanReader,
@@ -175,7 +179,11 @@ impl ParallelScan {
             is_closed: false,
             needs_load: false,
         };
+        let fills_at_once = pipeline.cached.is_some() && reader.is_bulk();
         let shared = Arc::new(ParallelScanState {
+            first_fill: fills_at_once
+                .then(|| FirstFill::new(&pipeline.decoder, pipeline.row_bytes))
+                .flatten(),
             pipeline,
             keeps_empty_batches: sample.is_none(),
             reader,
@@ -426,6 +434,12 @@ impl ParallelScanState {
                     .map(|group| (group, part_end.clone())),
                 ColumnLookup::Fill(fill) => {
                     RowGroup::fill((reader, fill), (start, &part_end), &pipeline.decoder, needed)?
+                }
+                ColumnLookup::Miss
+                    if let Some(FirstFill { decoder, columns }) = &self.first_fill
+                        && let Some(fill) = reader.begin_first_fill(start, &part_end, columns.ids.len()) =>
+                {
+                    RowGroup::fill((reader, fill), (start, &part_end), decoder, columns)?
                 }
                 ColumnLookup::Miss => None,
             };

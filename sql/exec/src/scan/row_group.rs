@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::engine::{CachedColumn, ColumnFill, ColumnHit, Engine, ScannedRows, SortedKeys};
+use cairn_kv::engine::{
+    COLUMNS_PER_MISS, CachedColumn, ColumnFill, ColumnHit, Engine, ScannedRows, SortedKeys,
+};
 use cairn_sql_types::Result;
 use cairn_txn::{SpanReader, TxnError};
 
@@ -19,11 +21,33 @@ pub struct ColumnIds {
     pub ids: Vec<Bytes>,
 }
 
+/// The columns that the first scan of a bulk span adds to the cache.
+///
+/// Reading such a row costs far more than decoding a few of its bytes. The fill therefore includes
+/// narrow columns that only later queries may need, which spares them another scan.
+pub struct FirstFill {
+    /// Its leading outputs are those of the scan.
+    pub decoder: BatchDecoder,
+    pub columns: ColumnIds,
+}
+
 /// The rows of a span, before any filter.
 pub struct RowGroup {
     pub rows: usize,
     /// Each with its position in the scan's output.
     columns: Vec<(usize, Arc<PackedColumn>)>,
+}
+
+impl FirstFill {
+    /// Chooses the columns for a scan with this decoder, whose stored values have about `row_bytes`
+    /// bytes each. Returns `None` if the scan cannot use the cache.
+    pub fn new(decoder: &BatchDecoder, row_bytes: usize) -> Option<FirstFill> {
+        /// The added columns make up at most this part of a row.
+        const ROW_BYTES_PER_ADDED_BYTE: usize = 8;
+        let room = COLUMNS_PER_MISS.saturating_sub(decoder.column_ids()?.ids.len());
+        let decoder = decoder.with_fixed_width_columns(room, row_bytes / ROW_BYTES_PER_ADDED_BYTE);
+        Some(FirstFill { columns: decoder.column_ids()?, decoder })
+    }
 }
 
 impl RowGroup {
@@ -66,16 +90,23 @@ impl RowGroup {
         let (mut builder, mut size, mut is_decoded) =
             (decoder.start(super::SCAN_ROWS), ScannedRows::default(), true);
         let mut keys = SortedKeys::within(start, end);
-        let (end, is_newest) = reader.scan_for_fill(start, end, &mut |key, value| {
+        let scanned = reader.scan_for_fill(start, end, &mut |key, value| {
             keys.push(key);
             size = ScannedRows { rows: size.rows + 1, bytes: size.bytes + value.len() };
             is_decoded = builder.add(key, value).is_ok() && !builder.needs_load();
-            is_decoded && !size.is_oversized()
-        })?;
-        let Some(Ok(decoded)) = is_decoded.then(|| builder.finish()) else { return Ok(None) };
+            is_decoded && !fill.is_complete(size)
+        });
+        let cache = reader.column_cache().expect("the cache has permitted the fill");
+        let ((end, is_newest), decoded) = match (scanned, is_decoded.then(|| builder.finish())) {
+            (Ok(scanned), Some(Ok(decoded))) => (scanned, decoded),
+            (scanned, _) => {
+                cache.abandon_fill(fill);
+                return Ok(scanned.map(|_| None)?);
+            }
+        };
         let pack = |output: &usize| (*output, Arc::new(PackedColumn::new(&decoded[*output])));
         let columns: Vec<_> = needed.outputs.iter().map(pack).collect();
-        if let Some(cache) = reader.column_cache().filter(|_| is_newest) {
+        if is_newest {
             cache.finish_fill(fill, &end, size, keys, |rows| {
                 let cached = needed.ids.iter().zip(&columns).map(|(id, (output, column))| {
                     let column = match rows {
@@ -86,6 +117,9 @@ impl RowGroup {
                 });
                 cached.collect()
             });
+        } else {
+            cache.abandon_fill(fill);
+            reader.record_scan(start, &end, size);
         }
         Ok(Some((RowGroup { rows: size.rows, columns }, end)))
     }

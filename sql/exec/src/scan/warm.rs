@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::encoding::prefix_end;
 use cairn_kv::tunable;
 
 use crate::Context;
@@ -23,10 +24,15 @@ const SAMPLE_KEYS: usize = 8;
 const GROUP_KEYS: usize = 32;
 
 /// Starts a worker for `keys`, which the caller is about to fetch in order, unless most of their
-/// rows are cached or absent.
+/// rows are cached or absent, or may be in unresolved intents.
 pub(crate) fn warm_row_cache(cx: &Context<'_>, keys: &[Bytes]) {
     // A remote leaseholder reads its own engine.
     if keys.len() < tunable!(MIN_WARMED_KEYS) || cx.txn.should_prefetch() {
+        return;
+    }
+    // After a bulk change, the fetch finds the rows in its intents. The worker would read the old
+    // versions for nothing, and compete with their resolution for the CPUs.
+    if cx.txn.db.has_unresolved_commit(&keys[0], &prefix_end(&keys[0])) {
         return;
     }
     let engine = Arc::clone(cx.node.db().store().engine());

@@ -57,7 +57,12 @@ impl FullTableReader {
         let decoder = Arc::new(BatchDecoder::for_rows(table, &layout, columns));
         let storage = table.row_storage();
         let Scan { start, end, .. } = storage.scan_rows();
-        let pipeline = ScanPipeline { decoder: decoder.clone(), filter: ScanFilter::default(), cached: None };
+        let pipeline = ScanPipeline {
+            decoder: decoder.clone(),
+            filter: ScanFilter::default(),
+            cached: None,
+            row_bytes: 0,
+        };
         let sample = KeySample { first: start.clone(), last: start.clone(), rows: 0 };
         let span = Span { start: start.clone(), end: end.clone() };
         let eval = EvalContext::constant();

@@ -94,6 +94,7 @@ impl Session {
                 .find(|(conditions, _)| conditions.iter().any(|c| c.matches(error.state())));
             let Some((_, at)) = found else { continue };
             let (at, state, message) = (*at, handlers.state, handlers.message);
+            self.shipping.has_caught = true;
             self.discard_effects().await;
             self.rollback_to_position(block.savepoint).await?;
             self.release_savepoints_from(block.savepoint);

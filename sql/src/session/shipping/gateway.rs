@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ShardId, injected};
 use cairn_sql_catalog::notify::NotifyMessage;
 use cairn_sql_exec::copy::Format;
@@ -14,13 +15,15 @@ use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, Utility};
 use cairn_sql_types::encoding::Encoding;
 use cairn_sql_types::{Datum, Type, TypeKind, interrupt};
 use cairn_txn::shipping::{self, DeclineReason, Outgoing, Shipped};
-use cairn_txn::{ShippingMode, Txn, TxnError};
+use cairn_txn::strength::StrengthSet;
+use cairn_txn::{LockStrength, ShippingMode, Txn, TxnError};
 use prost::Message;
 
 use super::worker::{self, MAX_DATA_BYTES};
 use super::{History, codec, policy};
 use crate::Result;
 use crate::proto::{AdvisoryLock, OutputItem, StatementRequest, StatementResult};
+use crate::session::advisory::FIRST_SHARD_KEY;
 use crate::session::prepared::plan_cache::{Compiled, Executable};
 use crate::session::prepared::portal::{Prepared, utility_of};
 use crate::session::run::FetchOptions;
@@ -169,8 +172,15 @@ impl Session {
         let needs_row_ids = is_auto && self.node.shipping_history.admit(key)?
             || candidate.executable.is_some_and(policy::inserts_row_ids);
         let mut row_ids = if needs_row_ids { FIRST_ROW_IDS } else { 0 };
-        let home = self.choose_home(candidate, is_auto)?;
+        let (home, first_lock) = self.choose_home(candidate, is_auto)?;
         let mut request = self.build_request(candidate)?;
+        // At the first shard, the worker of a whole transaction takes its own locks. A predicted
+        // lock is not waited for, because the probe may have run a routine that has been replaced.
+        if let Some(lock) = first_lock.filter(|_| home != FIRST_SHARD || !self.is_whole_txn(candidate)) {
+            self.lock_for_worker(&lock, false, home, &mut request)
+                .await
+                .map_err(|_| DeclineReason::AdvisoryLock)?;
+        }
         let mut rounds = 0;
         let (shipped, result) = loop {
             let (shipped, result) = match self.send(candidate, home, &mut request, row_ids).await {
@@ -184,9 +194,9 @@ impl Session {
                 }
                 // After an error the gateway runs the statement, whose handlers may catch it.
                 (Some(DeclineReason::AdvisoryLock), Some(lock)) => {
-                    if !self.lock_for_worker(lock).await.map_err(|_| DeclineReason::AdvisoryLock)? {
-                        request.refused_locks.push(lock.clone());
-                    }
+                    self.lock_for_worker(lock, true, home, &mut request)
+                        .await
+                        .map_err(|_| DeclineReason::AdvisoryLock)?;
                 }
                 _ => break (shipped, result),
             }
@@ -256,13 +266,14 @@ impl Session {
         &mut self.txn.as_deref_mut().expect("statements run in transactions").txn
     }
 
-    /// Returns the shard at which the statement is expected to find its rows.
+    /// Returns the shard at which the statement is expected to find its rows, and an advisory lock
+    /// that it takes before it uses any table, if one is known.
     fn choose_home(
         &mut self,
         candidate: &Candidate<'_>,
         is_auto: bool,
-    ) -> Result<ShardId, Option<DeclineReason>> {
-        let (node, mut key) = (self.node.clone(), None);
+    ) -> Result<(ShardId, Option<AdvisoryLock>), Option<DeclineReason>> {
+        let (node, mut key, mut lock) = (self.node.clone(), None, None);
         let only_reads = candidate.executable.is_some_and(|plan| !plan.writes && !plan.calls_routines);
         if let Some(executable) = candidate.executable.filter(|_| node.db().is_multi_shard()) {
             let footprint = executable.footprint().evaluate(&self.eval_context(candidate.params.clone(), 0));
@@ -273,9 +284,10 @@ impl Session {
         }
         if key.is_none() && node.db().is_multi_shard() {
             let request = self.build_request(candidate)?;
-            key = worker::probe(&node, self.shipping.probe_cache.get_or_insert_default(), &request);
+            let cache = self.shipping.probe_cache.get_or_insert_default();
+            (key, lock) = worker::probe(&node, cache, &request).unwrap_or_default();
         }
-        shipping::home_shard(self.shipped_txn(), key.as_deref(), only_reads && is_auto)
+        Ok((shipping::home_shard(self.shipped_txn(), key.as_deref(), only_reads && is_auto)?, lock))
     }
 
     fn build_request(&mut self, candidate: &Candidate<'_>) -> Result<StatementRequest, DeclineReason> {
@@ -439,13 +451,41 @@ impl Session {
         !needs_catalog(columns) && (columns.is_empty() || self.settings.encoding() == Encoding::default())
     }
 
-    /// Takes an advisory lock until the statement ends. Returns false if a try-lock failed.
-    async fn lock_for_worker(&mut self, lock: &AdvisoryLock) -> Result<bool> {
+    /// Takes an advisory lock until the statement ends, or adds a failed try-lock to `request`.
+    /// Without `may_wait`, any other lock that is busy is left for the worker to name.
+    #[boxed]
+    async fn lock_for_worker(
+        &mut self,
+        lock: &AdvisoryLock,
+        may_wait: bool,
+        home: ShardId,
+        request: &mut StatementRequest,
+    ) -> Result<()> {
         let (view, timeout) = (self.derived().view.clone(), self.settings.timeout("lock_timeout"));
         let op = AsyncOp::Lock { shared: lock.is_shared, transaction_level: true, nowait: lock.nowait };
         self.has_advisory = true;
         self.effects.lock().uses_advisory = true;
-        self.advisory.lock().await.acquire_wanted(lock, timeout, || view.begin_advisory_txn(op)).await
+        let mut advisory = self.advisory.lock().await;
+        let txn = &mut self.txn.as_deref_mut().expect("statements run in transactions").txn;
+        let join_first_shard = async {
+            if home == FIRST_SHARD {
+                Ok(())
+            } else {
+                txn.lock(&FIRST_SHARD_KEY, LockStrength::AccessShare).await
+            }
+        };
+        let asked = AdvisoryLock { nowait: lock.nowait || !may_wait, ..lock.clone() };
+        let acquire = advisory.acquire_wanted(&asked, timeout, || view.begin_advisory_txn(op));
+        let (is_granted, joined) = tokio::join!(acquire, join_first_shard);
+        joined?;
+        if !is_granted? && lock.nowait {
+            request.refused_locks.push(asked);
+            if home != FIRST_SHARD && !advisory.holds_any() {
+                // The commit need not involve the first shard.
+                txn.unlock(&FIRST_SHARD_KEY, StrengthSet::NONE).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Applies the result of an attempt that was not declined, and returns its command tag or

@@ -42,6 +42,8 @@ pub(super) struct ShippingState {
     pub resolved: Option<Arc<ResolvedSettings>>,
     /// The worker session runs at the gateway, and only until the statement needs a table.
     is_probe: bool,
+    /// An exception handler has run. In a probe, it may be one that the statement would not reach.
+    pub has_caught: bool,
     /// The key at which a probe has stopped.
     first_key: Option<Bytes>,
     /// In a worker, the number of plans with tables so far.

@@ -24,7 +24,9 @@ use cairn_txn::{CancelToken, Savepoint, ShippingMode, Txn, TxnOptions};
 use prost::Message;
 
 use super::{codec, policy};
-use crate::proto::{OutputItem, QueuedNotification, SequenceValues, StatementRequest, StatementResult};
+use crate::proto::{
+    AdvisoryLock, OutputItem, QueuedNotification, SequenceValues, StatementRequest, StatementResult,
+};
 use crate::session::commands::constraints::check_all_deferred;
 use crate::session::commands::notify::message_of;
 use crate::session::commands::run_utility;
@@ -117,12 +119,18 @@ pub(super) async fn serve(
     let mut result = session.export_consumed().await;
     [result.cached_values, result.unspent_values] =
         session.effects.lock().sequences.changes_to(&request.cached_values, start_nanos);
-    if shipped.has_new_row_locks(&session.txn.as_deref().expect("a worker never ends it").txn) {
-        // Taking the advisory lock first would reverse the statement's order of locks.
-        result.wanted_lock = None;
-    }
+    // Without its row locks, the next attempt would take its locks in another order.
+    let has_row_locks = shipped
+        .has_new_row_locks(&session.txn.as_deref().expect("a worker never ends it").txn)
+        && !cairn_txn::injected!(node.db().faults(), release_paused_locks);
+    let paused_for = result.wanted_lock.take_if(|_| has_row_locks);
     let if_declined = result.encode_to_vec().into();
-    let ending = session.export_result(outcome, sink, shipped.is_whole_txn(), &mut result).await;
+    let ending = if paused_for.is_some() && attempt.declined() == Some(DeclineReason::AdvisoryLock) {
+        result.wanted_lock = paused_for;
+        Ok(Ending::Pause)
+    } else {
+        session.export_result(outcome, sink, shipped.is_whole_txn(), &mut result).await
+    };
     let ending = ending.unwrap_or_else(|reason| {
         attempt.decline(reason);
         Ending::Continue
@@ -134,13 +142,14 @@ pub(super) async fn serve(
     Some(session)
 }
 
-/// Runs a statement on this node until it needs a table or would wait, and returns a key that it
-/// was about to access. The transaction is read-only, so this has no effect.
+/// Runs a statement on this node until it needs a table or would wait. Returns a key that it was
+/// about to access, and the first advisory lock that it has asked for. The transaction is read-only
+/// and takes no lock, so this has no effect.
 pub(super) fn probe(
     node: &Arc<SqlNode>,
     cache: &mut WorkerCache,
     request: &StatementRequest,
-) -> Option<Bytes> {
+) -> Option<(Option<Bytes>, Option<AdvisoryLock>)> {
     // Under READ COMMITTED, even a query without tables would take a snapshot.
     let modes = TxnModes { isolation: ast::Isolation::RepeatableRead, read_only: true, deferrable: false };
     let attempt = Arc::<Attempt>::default();
@@ -151,10 +160,17 @@ pub(super) fn probe(
     });
     let mut session = cache.open_session(node, request, modes, (txn, &attempt))?;
     session.shipping.is_probe = true;
+    // In a transaction block, a query without tables would wait for a REPEATABLE READ snapshot.
+    session.txn.as_deref_mut()?.explicit = false;
+    session.advisory.try_lock().ok()?.is_probe = true;
     let mut sink = WorkerSink::new(&attempt);
     drop(pin!(session.run_request(request, false, &mut sink)).poll(&mut Context::from_waker(Waker::noop())));
     drop(cache.close_session(&mut session));
-    session.shipping.first_key.take()
+    // The statement will have other volatile values, and need not be read-only.
+    let is_predictive =
+        !session.shipping.has_caught && session.effects.lock().volatile_log.consumed().is_empty();
+    let wanted = session.advisory.try_lock().ok()?.wanted.take().filter(|_| is_predictive);
+    Some((session.shipping.first_key.take(), wanted))
 }
 
 fn txn_options(modes: TxnModes) -> TxnOptions {

@@ -72,10 +72,11 @@ fn build_commit_index(mut reader: LogReader) -> Result<CommitIndex> {
                     _ => {}
                 }
             }
-            let removed = removed_intents(effects)?;
+            let mut removed = removed_intents(effects)?;
+            // A second version of the key belongs to the entry's own transaction.
             for write in &effects.writes {
                 commits.extend(
-                    removed.get(&write.key[..]).map(|id| (*id, (Timestamp(write.ts), state(entry.status)))),
+                    removed.remove(&write.key[..]).map(|id| (id, (Timestamp(write.ts), state(entry.status)))),
                 );
             }
             // Skip the common case of a one-entry commit, which holds its own writes and a marker.
@@ -110,7 +111,7 @@ impl Writes {
         let Some(Body::Command(effects)) = entry.payload.as_ref().map(|payload| &payload.body) else {
             return Ok(());
         };
-        let (transaction, removed) = (CommandTxn::from_effects(effects)?, removed_intents(effects)?);
+        let (transaction, mut removed) = (CommandTxn::from_effects(effects)?, removed_intents(effects)?);
         let is_selected = |key: &[u8]| self.spans.iter().any(|(start, end)| in_span(key, start, end));
         for write in effects.writes.iter().filter(|write| is_selected(&write.key)) {
             let operation = match (&write.value, &write.log_entry) {
@@ -121,7 +122,7 @@ impl Writes {
             let outcome = (Timestamp(write.ts), state(entry.status));
             rows.push(self.row(
                 entry,
-                (removed.get(&write.key[..]).copied().or(transaction.id), outcome),
+                (removed.remove(&write.key[..]).or(transaction.id), outcome),
                 &write.key,
                 operation,
                 write.value.as_ref(),

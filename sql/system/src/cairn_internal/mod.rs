@@ -41,6 +41,7 @@ pub mod objects;
 mod placement;
 mod ranges;
 mod replicas;
+mod statements;
 mod tables;
 mod versions;
 
@@ -67,6 +68,7 @@ static TABLES: &[(&SystemView, &str)] = &[
     ),
     (&live_nodes::VIEW, "Nodes that respond to this one, with their SQL addresses and localities."),
     (&placement::VIEW, "Shards of the tablespaces that have regions, and what each placement lacks."),
+    (&statements::VIEW, "Statistics of this node's statements: where they ran, and their remote requests."),
     (&tables::VIEW, "The views in this schema."),
 ];
 

@@ -83,7 +83,9 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ],
             ),
             "advisory" => {
-                let Some([class, object, parts]) = advisory_key(lock) else { continue };
+                // A lock without a session is being released by a commit. ACCESS SHARE is internal.
+                let is_shown = lock.requester.session != 0 && lock.strength != LockStrength::AccessShare;
+                let Some([class, object, parts]) = advisory_key(lock).filter(|_| is_shown) else { continue };
                 let cells = [
                     ("database", database.clone()),
                     ("classid", class),

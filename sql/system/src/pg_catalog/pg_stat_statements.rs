@@ -11,14 +11,17 @@ views! { PG_CATALOG {
     INFO "pg_stat_statements_info" 12401 info { "dealloc" Int8, "stats_reset" TimestampTz }
 } }
 
+/// Returns `queryid` and `query`. Every role can see who ran a statement, but these may be hidden.
+pub(crate) fn id_and_query(statement: &StatementEntry) -> (Datum, Datum) {
+    match &statement.text {
+        Some(sql) => (Datum::Int8(statement.key.id), text(sql)),
+        None => (Datum::Null, text("<insufficient privilege>")),
+    }
+}
+
 fn statements(source: &dyn CatalogSource) -> Vec<Row> {
     let row = |statement: StatementEntry| {
-        let stats = statement.stats;
-        // Every role can see who ran a statement, but its id and text may be hidden.
-        let (id, query) = match statement.text {
-            Some(sql) => (Datum::Int8(statement.key.id), text(&sql)),
-            None => (Datum::Null, text("<insufficient privilege>")),
-        };
+        let (stats, (id, query)) = (statement.stats, id_and_query(&statement));
         let mut row = STATEMENTS.row(&[
             ("userid", oid(statement.key.role)),
             ("dbid", oid(statement.key.database)),

@@ -86,13 +86,13 @@ fn a_read_sees_the_commit_that_its_table_lock_has_waited_for() {
 }
 
 #[test]
-fn an_advisory_lock_costs_one_trip_to_take_and_one_to_release() {
+fn an_advisory_lock_costs_one_trip_and_a_commit_releases_it() {
     with_clients(&[], async |cluster, mut client, mut other| {
         let (lock, update) = ("SELECT pg_advisory_xact_lock(1)", "UPDATE a SET v = 1 WHERE id = 1");
         assert_eq!(trips(cluster, &mut client, &[lock]).await, [2]);
         let without = trips(cluster, &mut client, &["BEGIN", update, "COMMIT"]).await;
         let with = trips(cluster, &mut client, &["BEGIN", lock, update, "COMMIT"]).await;
-        assert_eq!(with, [0, 1, without[1], without[2] + 1]);
+        assert_eq!(with, [0, 1, without[1], without[2]]);
         assert_eq!(other.sql("SELECT pg_try_advisory_xact_lock(1)::int").await, ["1"]);
         // Each statement under a session-level lock confirms it first.
         let session = ["SELECT pg_advisory_lock(1)", "SELECT pg_advisory_unlock(1)"];

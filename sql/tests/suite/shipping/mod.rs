@@ -1,6 +1,7 @@
 //! Statement shipping on a simulated cluster. The SQL scripts and the simulator compare its results
 //! with those of a single node.
 
+mod advisory;
 mod failures;
 mod large;
 mod round_trips;

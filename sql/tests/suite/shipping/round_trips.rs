@@ -14,6 +14,9 @@ const TRIGGER: &str = "
         INSERT INTO audit (account) VALUES (new.id); INSERT INTO note VALUES (new.id); RETURN new; END $$;
     CREATE TRIGGER copy AFTER UPDATE OF boss ON account FOR EACH ROW EXECUTE FUNCTION copy()";
 
+/// Precedes a statement in a transaction block.
+const WRITE: &str = "UPDATE account SET balance = 0 WHERE id = 20";
+
 /// Statements, and whether they write.
 const WORK: [(&str, bool); 7] = [
     ("SELECT b.id FROM account a JOIN account b ON b.id = a.boss WHERE a.id > 16", false),
@@ -39,7 +42,7 @@ impl Fixture<'_> {
     }
 
     /// Returns the trips of each statement. The best of 3 runs excludes cold caches and refills.
-    async fn trips(&self, client: &mut Client, statements: &[&str]) -> Vec<u64> {
+    pub(super) async fn trips(&self, client: &mut Client, statements: &[&str]) -> Vec<u64> {
         let mut best = vec![u64::MAX; statements.len()];
         for _ in 0..3 {
             for (sql, best) in statements.iter().zip(&mut best) {
@@ -65,7 +68,7 @@ fn a_statement_takes_one_trip_and_its_commit_adds_one() {
                     [1 + u64::from(writes)],
                     "{size} nodes: {sql}"
                 );
-                let block = ["BEGIN", "UPDATE account SET balance = 0 WHERE id = 20", sql, "COMMIT"];
+                let block = ["BEGIN", WRITE, sql, "COMMIT"];
                 assert_eq!(fixture.trips(&mut client, &block).await, [0, 1, 1, 2], "{size} nodes: {sql}");
             }
         });
@@ -73,18 +76,102 @@ fn a_statement_takes_one_trip_and_its_commit_adds_one() {
 }
 
 #[test]
-fn the_trips_of_a_large_loop_follow_its_intent_flushes() {
+fn a_commit_over_several_shards_takes_two_trips() {
+    for size in [3, 9] {
+        with_cluster(size, config(), async |fixture, mut client, _| {
+            client.sql("SET cairn.statement_shipping = auto").await;
+            fixture.split(&mut client).await;
+            fixture.add_delay();
+            let both = "WITH paid AS (UPDATE account SET balance = 1 WHERE id = 3)
+                INSERT INTO kind VALUES (3) ON CONFLICT (id) DO UPDATE SET id = 3";
+            let first = fixture.trips(&mut client, &["BEGIN", both, "COMMIT"]).await;
+            let second = fixture.trips(&mut client, &["BEGIN", WRITE, both, "COMMIT"]).await;
+            let alone = fixture.trips(&mut client, &[both]).await;
+            assert_eq!((first[2], second[3]), (2, 2), "{size} nodes");
+            assert!(alone[0] <= first[1] + 2, "{size} nodes: {alone:?} against {first:?}");
+        });
+    }
+}
+
+#[test]
+fn the_trips_of_a_large_statement_follow_its_intent_flushes() {
     for size in [3, 9] {
         let config = DbConfig { max_buffer_bytes: 8 << 10, ..config() };
         with_cluster(size, config, async |fixture, mut client, _| {
-            client.sql("INSERT INTO account SELECT generate_series(21, 200), 0, 0").await;
+            client
+                .sql(
+                    "INSERT INTO account SELECT generate_series(21, 200), 0, 0;
+                CREATE FUNCTION pay_next() RETURNS trigger LANGUAGE plpgsql AS
+                    'BEGIN PERFORM pay(new.id + 100); RETURN new; END';
+                CREATE TRIGGER pay_next AFTER UPDATE OF boss ON account FOR EACH ROW EXECUTE FUNCTION pay_next();
+                SET cairn.statement_shipping = auto",
+                )
+                .await;
+            fixture.add_delay();
+            // Each writes 200 rows, which fill the buffer twice.
+            let budget = 1 + 2 * 2;
+            for work in [
+                "DO $$ BEGIN FOR i IN 1..200 LOOP PERFORM pay(i); END LOOP; END $$",
+                "UPDATE account SET boss = boss WHERE id <= 100",
+            ] {
+                let first =
+                    fixture.trips(&mut client, &["BEGIN", work, "SELECT pay(1), pay(2)", "ROLLBACK"]).await;
+                let second = fixture.trips(&mut client, &["BEGIN", WRITE, work, "COMMIT"]).await;
+                let alone = fixture.trips(&mut client, &[work]).await;
+                let found = format!("{size} nodes, {work}: {first:?}, {second:?}, {alone:?}");
+                assert!(first[1] <= budget && first[2] == 1 && second[2] <= budget, "{found}");
+                // The commit flushes the rest of the buffer first.
+                assert!(second[3] <= 2 + 2 && alone[0] <= budget + 2 + 2, "{found}");
+            }
+        });
+    }
+}
+
+#[test]
+fn the_trips_for_a_sequence_grow_with_the_logarithm_of_its_values() {
+    for (size, is_split) in [(3, false), (3, true), (9, false), (9, true)] {
+        with_cluster(size, config(), async |fixture, mut client, _| {
+            client.sql("SET cairn.statement_shipping = auto").await;
+            if is_split {
+                fixture.split(&mut client).await;
+            }
+            fixture.add_delay();
+            for count in [64_u64, 4_096] {
+                let work = format!(
+                    "DO $$ BEGIN PERFORM pay(1); FOR i IN 1..{count} LOOP PERFORM nextval('audit_id_seq');
+                    END LOOP; END $$"
+                );
+                fixture.shipped(&mut client, &work).await;
+                let inside = fixture.trips(&mut client, &["BEGIN", WRITE, &work, "COMMIT"]).await[2];
+                let alone = fixture.trips(&mut client, &[&work]).await[0];
+                // The counter is in the first shard. A worker elsewhere also sends a request for
+                // each refill, and makes 8 of them before it doubles their size.
+                let log = u64::from(count.ilog2());
+                let budget = 1 + log + if is_split { 8 + log } else { 0 };
+                assert!(inside <= budget && alone <= budget + 1, "{size} nodes, {count}: {inside}, {alone}");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_temporary_table_takes_a_trip_only_for_permanent_objects() {
+    // DDL reads the privileges of the database and its event triggers.
+    let (statements, expected): (Vec<&str>, Vec<u64>) = [
+        ("CREATE TEMP TABLE own (id serial PRIMARY KEY, v int)", 1),
+        ("INSERT INTO own (v) SELECT generate_series(1, 100)", 0),
+        ("SELECT count(*) FROM own", 0),
+        ("DROP TABLE own", 1),
+    ]
+    .into_iter()
+    .unzip();
+    for size in [3, 9] {
+        with_cluster(size, config(), async |fixture, mut client, _| {
             client.sql("SET cairn.statement_shipping = auto").await;
             fixture.add_delay();
-            // The state has up to 3 pages, and one command writes all intents.
-            let work = "DO $$ BEGIN FOR i IN 1..200 LOOP PERFORM pay(i); END LOOP; END $$";
-            let trips =
-                fixture.trips(&mut client, &["BEGIN", work, "SELECT pay(1), pay(2)", "ROLLBACK"]).await;
-            assert!(trips[1] <= 3 + 2 && trips[2] == 1, "{size} nodes: {trips:?}");
+            assert_eq!(fixture.trips(&mut client, &statements).await, expected, "{size} nodes");
+            client.sql(&format!("BEGIN; {WRITE}")).await;
+            assert_eq!(fixture.trips(&mut client, &statements).await, expected, "{size} nodes");
         });
     }
 }
@@ -185,6 +272,28 @@ fn explain_analyze_shows_where_a_statement_ran() {
         assert_eq!(plan[plan.len() - 2..], [node.as_str(), "Remote Requests: 1"]);
         let plan = other.sql("EXPLAIN ANALYZE SELECT pay(1)").await;
         assert_eq!(plan[plan.len() - 2], "Not Shipped: shipping is disabled");
+    });
+}
+
+#[test]
+fn statement_statistics_show_where_a_statement_ran() {
+    with_fixture(async |_, mut client, _| {
+        client.sql("CREATE EXTENSION pg_stat_statements; CREATE ROLE clerk").await;
+        client.sql("SELECT pay(1)").await;
+        client.sql("SELECT pg_stat_statements_reset()").await;
+        for sql in ["SELECT pay(1)", "SELECT pay(2)", "SELECT pay(3), pg_sleep(0)"] {
+            client.sql(sql).await;
+        }
+        let query = "SELECT s.calls, shipped_calls, remote_requests = s.calls, coalesce(not_shipped, '')
+            FROM cairn_internal.statements s JOIN pg_stat_statements p USING (userid, dbid, queryid)
+            WHERE p.query LIKE 'SELECT pay%' ORDER BY 1";
+        assert_eq!(client.sql(query).await, ["1|0|f|uses state of the session or its node", "2|2|t|"]);
+        client.sql("SET ROLE clerk").await;
+        client.sql("SELECT count(*) FROM pg_class").await;
+        let visible =
+            "SELECT DISTINCT userid::regrole::text, queryid IS NULL, query = '<insufficient privilege>'
+            FROM cairn_internal.statements ORDER BY 1";
+        assert_eq!(client.sql(visible).await, ["clerk|f|f", "postgres|t|t"]);
     });
 }
 

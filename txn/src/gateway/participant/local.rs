@@ -343,7 +343,7 @@ impl LocalParticipant {
         ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         released: &[LockRelease],
-        read_ts: Timestamp,
+        read_ts: Option<Timestamp>,
         reads: &mut ReadSet,
     ) -> Result<(), TxnError> {
         self.check_may_lock(ctx)?;
@@ -355,9 +355,9 @@ impl LocalParticipant {
                 }
             }
         }
-        let (owner, cancel) = (self.requester.owner, &ctx.options.cancel);
-        let slot_versions = self.leaseholder.release_locks(owner, locks, released, read_ts, cancel).await?;
-        if !read_ts.is_zero() {
+        let (owner, at, cancel) = (self.requester.owner, read_ts.unwrap_or_default(), &ctx.options.cancel);
+        let slot_versions = self.leaseholder.release_locks(owner, locks, released, at, cancel).await?;
+        if read_ts.is_some() {
             add_released_reads(reads, released, slot_versions);
         }
         Ok(())
@@ -410,6 +410,7 @@ impl LocalParticipant {
     pub(crate) async fn write_blocks(
         &self,
         ctx: &RequestContext<'_>,
+        _: &HeldLocks,
         rows: &[BlockRow],
         conditions: IntentConditions,
     ) -> Result<usize, TxnError> {

@@ -233,13 +233,17 @@ requests! {
     /// Locks those of `keys` that no other transaction holds, and returns their positions.
     fn lock_skip_locked(keys: &[Bytes], request: SkipLockedParams) -> Vec<u32>;
 
-    /// Releases or downgrades locks. Unless `read_ts` is zero, the versions observed under them are
-    /// added to `reads`.
-    fn release_locks(released: &[LockRelease], read_ts: Timestamp, reads: &mut ReadSet) -> ();
+    /// Releases or downgrades locks. With `read_ts`, the versions observed under them are added to
+    /// `reads`.
+    fn release_locks(released: &[LockRelease], read_ts: Option<Timestamp>, reads: &mut ReadSet) -> ();
 
     /// Writes a batch of intents, ascending by key, and releases the in-memory locks that they make
     /// redundant.
     fn write_intents(part: &[(Bytes, BufferEntry)], points: &ReadPoints, conditions: IntentConditions) -> ();
+
+    /// Writes leading rows as intent blocks, and returns their number. Zero means that they need
+    /// individual intents instead.
+    fn write_blocks(rows: &[BlockRow], conditions: IntentConditions) -> usize;
 
     /// Commits writes that fit in one Raft command, and returns the commit timestamp.
     fn commit(reads: &mut ReadSet, writes: CommitWrites) -> Timestamp;
@@ -310,6 +314,14 @@ impl Participant {
 
     pub(crate) fn add_to_report(&self, key: &'static [u8]) -> bool {
         matches!(self, Participant::Remote(remote) if remote.handle.add_to_report(key))
+    }
+
+    /// See [`crate::CompanionRelease::request`].
+    pub(crate) fn set_companion(&mut self, companion: &Participant) -> bool {
+        match (self, companion) {
+            (Participant::Remote(own), Participant::Remote(other)) => own.handle.set_companion(&other.handle),
+            _ => false,
+        }
     }
 
     /// Returns how a handover names this participant, and the last request that it must reflect.
@@ -588,6 +600,8 @@ impl Participant {
     ) -> Result<Unconfirmed<LockedReadResult>, TxnError> {
         match self {
             Participant::Local(local) => {
+                let (own, cancel) = (local.holder.as_ref(), &ctx.options.cancel);
+                local.leaseholder.wait_for_inherited_commit(own, key, hash, cancel).await?;
                 let found = local.read_locked(ctx, key, hash, at.local(), out)?;
                 Ok(Unconfirmed::new(found, Condition::Lease(ctx.db.store().hlc().last())))
             }
@@ -623,21 +637,6 @@ impl Participant {
             Participant::Remote(remote) => remote.handle.set_intent_coverage(coverage),
         }
         Ok(())
-    }
-
-    /// Writes leading rows as intent blocks, and returns their number. Zero means that they need
-    /// individual intents instead.
-    pub(crate) async fn write_blocks(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        locks: &mut HeldLocks,
-        rows: &[BlockRow],
-        conditions: IntentConditions,
-    ) -> Result<usize, TxnError> {
-        match self {
-            Participant::Local(local) => local.write_blocks(ctx, rows, conditions).await,
-            Participant::Remote(remote) => Box::pin(remote.write_blocks(ctx, locks, rows, conditions)).await,
-        }
     }
 
     /// Checks that the prepared transaction's reads and locks at this shard hold at the commit

@@ -548,7 +548,7 @@ impl RemoteParticipant {
         ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         released: &[LockRelease],
-        read_ts: Timestamp,
+        read_ts: Option<Timestamp>,
         reads: &mut ReadSet,
     ) -> Result<(), TxnError> {
         for lock in released {
@@ -569,7 +569,10 @@ impl RemoteParticipant {
                 was_observed: lock.was_observed,
                 retained: lock.retained.bits(),
             });
-            let body = RequestBody::Release(ReleaseRequest { locks: releases.collect(), read_ts: read_ts.0 });
+            let body = RequestBody::Release(ReleaseRequest {
+                locks: releases.collect(),
+                read_ts: read_ts.map_or(0, |ts| ts.0),
+            });
             // The plan that the deferred locks belong to is no longer relevant, so skip the catalog
             // check.
             let response = self.send_with_catalog_check(ctx, locks, body, None).await?;
@@ -580,7 +583,7 @@ impl RemoteParticipant {
                 return Err(malformed());
             }
             locks.record_release(part);
-            if !read_ts.is_zero() && part.iter().any(|lock| lock.was_observed) {
+            if read_ts.is_some() && part.iter().any(|lock| lock.was_observed) {
                 self.note_slot_version_lease(response.lease);
                 add_released_reads(reads, part, versions.into_iter().map(SlotVersion));
             }
@@ -675,6 +678,7 @@ impl RemoteParticipant {
         Ok(())
     }
 
+    #[boxed]
     pub(crate) async fn write_blocks(
         &mut self,
         ctx: &RequestContext<'_>,

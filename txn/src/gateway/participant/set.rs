@@ -375,7 +375,7 @@ impl ParticipantState {
         let ParticipantState { participant, locks, reads, .. } = self;
         let of = |key: Bytes| LockRelease { hash: KeyHash::of(&key), key, was_observed: false, retained };
         let released: Vec<LockRelease> = keys.into_iter().map(of).collect();
-        let outcome = participant.release_locks(ctx, locks, &released, Timestamp::ZERO, reads).await;
+        let outcome = participant.release_locks(ctx, locks, &released, None, reads).await;
         outcome.inspect_err(|_| locks.record_release(&released))
     }
 

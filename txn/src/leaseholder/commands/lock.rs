@@ -22,6 +22,7 @@
 //! fails and the transaction continues.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -98,8 +99,9 @@ impl Leaseholder {
     /// Locks `key`, waiting for other transactions. Returns `None` if it was already held strongly
     /// enough.
     ///
-    /// On return, no other transaction has an in-flight write or an intent on the key, and neither
-    /// can appear while the lock is held. KEY SHARE excludes only those that change the key.
+    /// On return, [`Leaseholder::read_locked`] finds the newest version of the key, and no other
+    /// transaction can write one while the lock is held. KEY SHARE excludes only those that change
+    /// the key.
     pub async fn lock(
         &self,
         requester: Requester,
@@ -144,6 +146,7 @@ impl Leaseholder {
         };
         let before = match &attempt {
             LockAttempt::AlreadyHeld => {
+                self.wait_for_inherited_commit(own, key, hash, wait_policy.cancel).await?;
                 if let Some(own) = own {
                     self.resolve_below_block(own, key, wait_policy.cancel).await?;
                 }
@@ -206,7 +209,8 @@ impl Leaseholder {
         }
     }
 
-    /// Waits until no other transaction has an in-flight write or an intent on a newly locked key.
+    /// Waits until no other transaction has an undecided write or an intent on a newly locked key,
+    /// apart from the intents of a committed latch set.
     async fn wait_for_writes_and_intents(
         &self,
         requester: Requester,
@@ -217,7 +221,11 @@ impl Leaseholder {
     ) -> Result<(), TxnError> {
         let LockGuard { key, hash, before, .. } = guard;
         loop {
-            self.wait_for_writer_of(key, *hash, wait_policy.cancel).await?;
+            let committed = self.wait_for_outcome_of_writer(key, *hash, wait_policy.cancel).await?;
+            committed
+                .iter()
+                .filter(|_| strength != LockStrength::KEY_SHARE)
+                .for_each(|set| set.expect_follower());
             let Some((holder, held)) = self.conflicting_intent(key, own, strength)? else { return Ok(()) };
             if !wait_policy.waits() && !holder.is_ending() {
                 return Err(TxnError::LockTimeout);
@@ -237,6 +245,50 @@ impl Leaseholder {
                 self.wait_for_resolution(holder, key, wait_policy.cancel).await?;
             }
         }
+    }
+
+    /// Waits for a commit that an earlier leaseholder has left unresolved on a locked key. The lock
+    /// may have been granted over its committed set, and then taken over without a wait.
+    #[inline]
+    pub(crate) async fn wait_for_inherited_commit(
+        &self,
+        own: Option<&Arc<IntentHolder>>,
+        key: &[u8],
+        hash: KeyHash,
+        cancel: &CancelToken,
+    ) -> Result<(), TxnError> {
+        while self.may_have_inherited_commit(own, key, hash)? {
+            Box::pin(self.wait_for_outcome_of_writer(key, hash, cancel)).await?;
+            if let Some(holder) = self.ending_holder_of(own, key)? {
+                self.wait_for_resolution(holder, key, cancel).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether [`Leaseholder::wait_for_inherited_commit`] has to wait.
+    #[inline]
+    pub(crate) fn may_have_inherited_commit(
+        &self,
+        own: Option<&Arc<IntentHolder>>,
+        key: &[u8],
+        hash: KeyHash,
+    ) -> Result<bool, TxnError> {
+        Ok(safeguard!(
+            ignore_inherited_commit,
+            self.has_inherited_commits.load(Ordering::Relaxed)
+                && (self.writer_of(key, hash).is_some_and(|set| !set.is_committed())
+                    || self.ending_holder_of(own, key)?.is_some())
+        ))
+    }
+
+    /// Returns another transaction with an intent on `key` that is being committed or aborted.
+    fn ending_holder_of(
+        &self,
+        own: Option<&Arc<IntentHolder>>,
+        key: &[u8],
+    ) -> Result<Option<Arc<IntentHolder>>, TxnError> {
+        Ok(self.intent_of_other(key, own)?.filter(|holder| !holder.is_pending()))
     }
 
     /// Resolves other transactions' intents below the caller's own intent block. The caller may
@@ -325,7 +377,7 @@ impl Leaseholder {
                     if strength != LockStrength::KEY_SHARE && !set.may_be_acknowledged_at(read_ts) {
                         break false;
                     }
-                    self.wait_for_writer_of(key, hash, cancel).await?;
+                    self.wait_for_outcome_of_writer(key, hash, cancel).await?;
                 }
                 match self
                     .conflicting_intent(key, own.map(|own| own.holder), strength)?

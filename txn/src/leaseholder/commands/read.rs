@@ -70,6 +70,13 @@ fn written(value: Option<Bytes>) -> BufferedValue {
     value.map_or(BufferedValue::Deleted, BufferedValue::Value)
 }
 
+/// Replaces the contents of `out` with `value`. Returns whether there is one.
+fn copy_value(value: Option<&Bytes>, out: &mut Vec<u8>) -> bool {
+    out.clear();
+    out.extend_from_slice(value.map_or(&[], |value| &value[..]));
+    value.is_some()
+}
+
 /// Looks up strictly ascending keys in a transaction's intent blocks.
 pub struct BlockReader<'a> {
     holder: &'a Arc<IntentHolder>,
@@ -261,13 +268,20 @@ impl Leaseholder {
         let slot_version = loop {
             match self.admit_point(key, hash, (ts, ts), own) {
                 Ok(slot_version) => break slot_version,
-                Err(blocker) => Box::pin(self.wait_for(blocker, ts, cancel)).await?,
+                Err(blocker) => match blocker.committed_version(key, ts) {
+                    Some(_) if injected!(self.faults, ignore_committed_latches) => {
+                        break SlotVersion::UNKNOWN;
+                    }
+                    Some(version) => {
+                        let exists = copy_value(version.value.as_ref(), out);
+                        return Ok(PointLookup::new(exists, Timestamp(version.ts), SlotVersion::UNKNOWN));
+                    }
+                    None => Box::pin(self.wait_for(blocker, ts, cancel)).await?,
+                },
             }
         };
         if let Some((written, commit_ts)) = self.unresolved_value(key, ts)? {
-            out.clear();
-            out.extend_from_slice(written.value().map_or(&[], |value| &value[..]));
-            return Ok(PointLookup::new(written.value().is_some(), commit_ts, slot_version));
+            return Ok(PointLookup::new(copy_value(written.value(), out), commit_ts, slot_version));
         }
         let found = mvcc::get(self.engine(), key, ts, out)?;
         self.check_not_collected(ts)?;
@@ -310,6 +324,10 @@ impl Leaseholder {
     ) -> Result<LockedLookup, TxnError> {
         sim_assert!(self.owns_key(key), "a leaseholder reads only its own keys");
         let slot_version = self.slots.version(hash);
+        if let Some(version) = self.committed_version(key, hash) {
+            let (ts, exists) = (Timestamp(version.ts), copy_value(version.value.as_ref(), out));
+            return Ok(LockedLookup { ts, exists, newer: ts > read_ts, slot_version });
+        }
         let found = mvcc::get(self.engine(), key, Timestamp::MAX, out)?;
         let newer = found.ts > read_ts || (found.ts.is_zero() && self.was_deleted_since(key, read_ts)?);
         Ok(LockedLookup { ts: found.ts, exists: found.exists, newer, slot_version })

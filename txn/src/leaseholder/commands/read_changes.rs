@@ -31,10 +31,12 @@ impl Leaseholder {
         let query = ChangeQuery { start, end, after, upto, resume_ts, selects_logs, selects_spans };
         let page = if let Some(key) = forwarded_key(&query.start, &query.end).filter(|_| !selects_spans) {
             // A statement is waiting, and a few seeks answer it. Other keys do not matter.
-            let interval = (upto, Timestamp::ZERO);
-            while let Err(blocker) = self.admit_span(&query.start, &query.end, interval, OwnWrites::default())
-            {
-                self.wait_for(blocker, upto, &CancelToken::default()).await?;
+            // The reader may have locked the row while its version was only in a committed set.
+            let (interval, own) = ((upto, Timestamp::ZERO), OwnWrites::default());
+            for (start, end) in [(&query.start[..], &query.end[..]), (key, &next_key(key)[..])] {
+                while let Err(blocker) = self.admit_span(start, end, interval, own) {
+                    self.wait_for(blocker, upto, &CancelToken::default()).await?;
+                }
             }
             let mut page = read_page(self.engine(), &ChangeBuffer::default(), &query)?;
             if let Some(ts) = self.first_deletion(key, after, upto)? {

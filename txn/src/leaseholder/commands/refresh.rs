@@ -37,6 +37,9 @@ impl Leaseholder {
     ) -> Result<RefreshStatus<SlotVersion>, TxnError> {
         let now = match self.admit_point(key, hash, (upto, after), own) {
             Ok(now) => now,
+            Err(blocker) if blocker.committed_version(key, after).is_some() => {
+                return Ok(RefreshStatus::Unchanged(SlotVersion::UNKNOWN));
+            }
             Err(blocker) => return Ok(RefreshStatus::Blocked(blocker)),
         };
         if now == slot_version || !mvcc::changed_since(self.engine(), key, after, &mut Vec::new())? {
@@ -165,10 +168,15 @@ impl Leaseholder {
             }
         }
         let mut value = Vec::new();
-        for read in reads.referenced() {
+        'keys: for read in reads.referenced() {
             let slot_version = loop {
                 match self.admit_point(read.key, read.hash, (ts, Timestamp::ZERO), own) {
                     Ok(slot_version) => break slot_version,
+                    Err(blocker)
+                        if blocker.committed_version(read.key, ts).is_some_and(|new| new.value.is_some()) =>
+                    {
+                        continue 'keys;
+                    }
                     Err(blocker) => self.wait_as(own, blocker, ts, cancel).await?,
                 }
             };

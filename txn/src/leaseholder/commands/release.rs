@@ -74,7 +74,7 @@ impl Leaseholder {
     /// Validates a version observed under a lock that is still held, and records it as read at
     /// `ts`. The caller must confirm the lease afterwards ([`Leaseholder::confirm_read`]).
     ///
-    /// This never needs to wait: no write of a locked key is in flight, and a large transaction has
+    /// This never needs to wait: no write of a locked key is undecided, and a large transaction has
     /// no intent on it even if it has some nearby. A transaction that commits at its snapshot
     /// therefore never waits after choosing that timestamp. That matters because the timestamp may
     /// come from another clock and equal that of a writer here
@@ -89,11 +89,13 @@ impl Leaseholder {
         if !injected!(self.faults, no_timestamp_cache) {
             self.slots.read(hash, ts);
         }
+        let committed = self.committed_version(key, hash).map(|version| Timestamp(version.ts));
         let slot_version = self.slots.version(hash);
         if cairn_kv::safeguard!(
             s21_validate_observed,
-            slot_version != observed.slot_version
-                && mvcc::changed_since(self.engine(), key, observed.upto, &mut Vec::new())?
+            committed.is_some_and(|ts| ts > observed.upto.max(observed.ts))
+                || slot_version != observed.slot_version
+                    && mvcc::changed_since(self.engine(), key, observed.upto, &mut Vec::new())?
         ) {
             return Err(self.with_other_session(concurrent_update(key)));
         }

@@ -102,17 +102,25 @@ impl Leaseholder {
         let identity = &holder.identity;
         unless_canceled(wait_policy.cancel, self.wait_for_write_capacity()).await??;
         let lease = self.lease()?;
-        let (latch, _taken) = match self.try_latch_for_write(holder.requester, Some(holder), &writes)? {
-            Some(latch) => (latch, Vec::new()),
-            None => {
-                // A move must not wait for another transaction, which it may be holding back.
-                *admitted = None;
-                let latched =
-                    self.latch_for_write(holder.requester, Some(holder), &mut writes, wait_policy).await?;
-                *admitted = Some(self.intent_batches.reenter());
-                latched
-            }
-        };
+        let (latch, _taken) =
+            match self.try_latch_for_write(holder.requester, Some(holder), &writes, Timestamp::ZERO)? {
+                Some(latch) => (latch, Vec::new()),
+                None => {
+                    // A move must not wait for another transaction, which it may be holding back.
+                    *admitted = None;
+                    let latched = self
+                        .latch_for_write(
+                            holder.requester,
+                            Some(holder),
+                            &mut writes,
+                            Timestamp::ZERO,
+                            wait_policy,
+                        )
+                        .await?;
+                    *admitted = Some(self.intent_batches.reenter());
+                    latched
+                }
+            };
         self.validate_writes(&writes, isolation, read_ts, Some(holder))?;
         let mut committed = match absent {
             Some(_) => self.observe_committed(&mut writes)?,

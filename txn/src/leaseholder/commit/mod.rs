@@ -117,7 +117,9 @@ impl Leaseholder {
         let CommitArgs { deadline, locks, reads, wait_policy, early_ack, result, .. } = request;
         let lease = self.lease()?;
         // Any locks taken here must be released after the latches.
-        let (mut latch, taken) = self.latch_for_write(requester, None, &mut writes, wait_policy).await?;
+        let follows_upto = max_followed_ts(isolation, read_ts);
+        let (mut latch, taken) =
+            self.latch_for_write(requester, None, &mut writes, follows_upto, wait_policy).await?;
         latch.mark_unacknowledged();
         let context = CommitContext { node, isolation, read_ts, reads };
         let commit_ts = self.validate_and_choose(&mut latch, &mut writes, context, floor).await?;
@@ -188,10 +190,20 @@ impl Leaseholder {
     pub(super) fn validate_latched(
         &self,
         latch: &mut LatchGuard,
-        writes: &[KeyWrite],
+        writes: &mut [KeyWrite],
         context: &CommitContext<'_>,
     ) -> Result<(), TxnError> {
         let CommitContext { node, isolation, read_ts, reads } = *context;
+        // The engine may not have the versions that blind writes supersede.
+        for set in latch.followed() {
+            for write in writes.iter_mut().filter(|write| write.observed.is_none()) {
+                write.observed = set.committed_version(&write.key).map(|version| {
+                    let (ts, slot_version) = (Timestamp(version.ts), self.slots.version(write.hash));
+                    ObservedVersion { ts, upto: ts, slot_version, version: None }
+                });
+            }
+        }
+        let writes = &*writes;
         let (first, last) = (&writes[0].key, &writes.last().expect("a commit has writes").key);
         latch.set_catalog_commit(self.catalog_commits.begin(node, first, last, Some(writes)));
         latch.set_subscribed_commit(self.subscription.begin(first, last));
@@ -254,22 +266,26 @@ impl Leaseholder {
     ///
     /// A key that this transaction has not locked must not be locked by another, nor have its
     /// intent. In that case, waits without holding latches, and locks the key for the duration of
-    /// the write.
+    /// the write. Follows the committed sets up to `follows_upto`; see [`max_followed_ts`].
     pub(super) async fn latch_for_write(
         self: &Arc<Leaseholder>,
         requester: Requester,
         own: Option<&Arc<IntentHolder>>,
         writes: &mut [KeyWrite],
+        follows_upto: Timestamp,
         wait_policy: WaitPolicy<'_>,
     ) -> Result<(LatchGuard, Vec<LockGuard>), TxnError> {
+        for write in writes.iter().filter(|write| write.locked) {
+            self.wait_for_inherited_commit(own, &write.key, write.hash, wait_policy.cancel).await?;
+        }
         let (mut taken, mut waits) = (Vec::new(), 0);
         let mut keys: Vec<HashedKey> = writes.iter().map(|write| (write.key.clone(), write.hash)).collect();
         loop {
-            let latch = match self.latches.try_acquire(keys) {
+            let latch = match self.latches.try_acquire(keys, |set| may_follow(set, writes, follows_upto)) {
                 Ok(latch) => latch,
                 Err((returned, other)) => {
                     keys = returned;
-                    Box::pin(self.while_leased(wait_policy.cancel, other.released())).await?;
+                    Box::pin(self.while_leased(wait_policy.cancel, other.released_or_committed())).await?;
                     if other.is_poisoned() {
                         return Err(self.outcome_unknown());
                     }
@@ -303,9 +319,17 @@ impl Leaseholder {
         requester: Requester,
         own: Option<&Arc<IntentHolder>>,
         writes: &[KeyWrite],
+        follows_upto: Timestamp,
     ) -> Result<Option<LatchGuard>, TxnError> {
+        for write in writes.iter().filter(|write| write.locked) {
+            if self.may_have_inherited_commit(own, &write.key, write.hash)? {
+                return Ok(None);
+            }
+        }
         let keys = writes.iter().map(|write| (write.key.clone(), write.hash)).collect();
-        let Ok(latch) = self.latches.try_acquire(keys) else { return Ok(None) };
+        let Ok(latch) = self.latches.try_acquire(keys, |set| may_follow(set, writes, follows_upto)) else {
+            return Ok(None);
+        };
         let is_free = self.held_by_other(requester, own, writes)?.is_none();
         Ok((is_free && self.read_leases.find_written(writes).is_none()).then_some(latch))
     }
@@ -512,6 +536,24 @@ pub fn commit_marker(identity: &TxnIdentity, commit_ts: Timestamp) -> RawWrite {
         key: local_keys::commit_marker(&identity.anchor, identity.start_ts, &identity.txn_id),
         value: Some(local_keys::commit_marker_value(commit_ts)),
     }
+}
+
+/// Returns the highest timestamp of a committed set that a commit may follow.
+///
+/// Validation searches the engine for versions that are newer than the snapshot, or than the one
+/// that a lock has observed. It would miss those of a followed set, so they must not be among them.
+pub(super) fn max_followed_ts(isolation: Isolation, read_ts: Timestamp) -> Timestamp {
+    if isolation == Isolation::ReadCommitted { Timestamp::MAX } else { read_ts }
+}
+
+/// Returns whether the committed `set` is at or below `upto`, and has every version that `writes`
+/// have observed on its keys.
+fn may_follow(set: &LatchSet, writes: &[KeyWrite], upto: Timestamp) -> bool {
+    let is_seen = |write: &KeyWrite| {
+        let version = set.committed_version(&write.key);
+        version.is_some_and(|new| write.observed.as_ref().is_none_or(|seen| seen.ts == Timestamp(new.ts)))
+    };
+    set.held_at() <= upto && set.keys().iter().filter_map(|(key, _)| find(writes, key)).all(is_seen)
 }
 
 fn find<'a>(writes: &'a [KeyWrite], key: &[u8]) -> Option<&'a KeyWrite> {

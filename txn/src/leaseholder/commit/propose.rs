@@ -16,6 +16,7 @@ use cairn_raft::{Applied, CommitNotifier, Lease, ProposeError, Store};
 use crate::error::{commit_abandoned, leaseholder_changed, quorum_lacks_space, store_unavailable};
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::concurrency::latch::LatchGuard;
+use crate::leaseholder::intents::cleanup_batch::ProposedCleanup;
 use crate::{CancelToken, TxnError};
 
 /// How long a canceled request still waits for its outcome. Usually the outcome is known by then
@@ -29,6 +30,14 @@ pub(crate) struct InFlightCommand {
     leaseholder: Arc<Leaseholder>,
     latch: Option<LatchGuard>,
     outcome: Option<BoxFuture<'static, Result<Applied, ProposeError>>>,
+}
+
+enum CommandKind {
+    /// A one-phase commit, which queued cleanup work joins.
+    Commit {
+        early_ack: bool,
+    },
+    Other,
 }
 
 impl Leaseholder {
@@ -71,7 +80,7 @@ impl Leaseholder {
         latch: Option<LatchGuard>,
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
-        self.propose_inner(lease, effects, latch, false, cancel).await.map(|_| ())
+        self.propose_inner(lease, effects, latch, CommandKind::Other, cancel).await.map(|_| ())
     }
 
     /// Like [`Leaseholder::propose`], for a commit. With `early_ack`, this may return as soon as
@@ -84,16 +93,16 @@ impl Leaseholder {
         early_ack: bool,
         cancel: &CancelToken,
     ) -> Result<Option<InFlightCommand>, TxnError> {
-        self.propose_inner(lease, effects, Some(latch), early_ack, cancel).await
+        self.propose_inner(lease, effects, Some(latch), CommandKind::Commit { early_ack }, cancel).await
     }
 
     #[boxed]
     async fn propose_inner(
         self: &Arc<Leaseholder>,
         lease: Lease,
-        effects: Effects,
+        mut effects: Effects,
         mut latch: Option<LatchGuard>,
-        early_ack: bool,
+        kind: CommandKind,
         cancel: &CancelToken,
     ) -> Result<Option<InFlightCommand>, TxnError> {
         // Refuse to propose without liveness support, because the command could wait forever.
@@ -101,14 +110,27 @@ impl Leaseholder {
         if let Some(cause) = quorum_lacks_space(&self.store, self.shard_id) {
             return Err(TxnError::Unavailable(cause));
         }
+        let followed = latch.as_ref().map_or(&[][..], LatchGuard::followed);
+        let (cleanup, early_ack) = match kind {
+            CommandKind::Commit { early_ack } => {
+                (self.add_cleanup(&mut effects, followed, cancel).await?, early_ack)
+            }
+            CommandKind::Other => {
+                assert!(followed.is_empty(), "only a commit follows a latch set (committed-latches)");
+                (None, false)
+            }
+        };
         if let Some(latch) = &mut latch {
             latch.will_write();
         }
         let writes_catalog = latch.as_ref().is_some_and(LatchGuard::writes_catalog);
         let notifier = (early_ack && !writes_catalog).then(CommitNotifier::default);
         let (store, shard, early) = (Arc::clone(&self.store), self.shard_id, notifier.clone());
-        let outcome =
-            Box::pin(async move { store.propose_with_notifier(shard, lease, effects, early).await });
+        let outcome = Box::pin(async move {
+            let applied = store.propose_with_notifier(shard, lease, effects, early).await?;
+            cleanup.into_iter().for_each(ProposedCleanup::finish);
+            Ok(applied)
+        });
         let mut in_flight = InFlightCommand { leaseholder: Arc::clone(self), latch, outcome: Some(outcome) };
         let proposed = in_flight.outcome.as_mut().expect("set above");
         let proposed = until_committed(proposed, notifier.as_ref());

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::effects::VersionWrite;
 use cairn_kv::sim_assert;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
@@ -22,6 +23,18 @@ pub enum ReadBlocker {
     Latch(Arc<LatchSet>),
     /// A transaction with intents, and the state that it must reach.
     Commit(Arc<IntentHolder>, WaitCondition),
+}
+
+impl ReadBlocker {
+    /// Returns the version that a read of `key` at `ts` sees, if [`Leaseholder::admit_point`] has
+    /// found nothing in its way but a committed set. The read then need not wait.
+    pub(crate) fn committed_version(&self, key: &[u8], ts: Timestamp) -> Option<&VersionWrite> {
+        match self {
+            // The set may have been raised since it was found.
+            ReadBlocker::Latch(set) => set.committed_version(key).filter(|version| version.ts <= ts.0),
+            ReadBlocker::Commit(..) => None,
+        }
+    }
 }
 
 impl Leaseholder {
@@ -114,7 +127,10 @@ impl Leaseholder {
                     LatchState::Poisoned => return Err(self.outcome_unknown()),
                     LatchState::Blocking if is_tie(held_at) => return Err(read_write_conflict(b"")),
                     LatchState::Blocking => {
-                        self.while_leased(cancel, set.released_or_raised(held_at)).await?
+                        self.while_leased(cancel, set.changed(held_at)).await?;
+                        if set.is_committed() {
+                            return Ok(());
+                        }
                     }
                 }
             },
@@ -140,20 +156,49 @@ impl Leaseholder {
         if may_have_writer { self.latches.holding(key) } else { None }
     }
 
-    /// Waits until no write of `key` is in flight at any timestamp.
+    /// Waits for the writes of `key` that are in flight now, at any timestamp.
     pub async fn wait_for_writer_of(
         &self,
         key: &[u8],
         hash: KeyHash,
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
-        while let Some(set) = self.writer_of(key, hash) {
+        // Under load, each writer may latch the key before the previous one has released it.
+        let sets = self.writer_of(key, hash).map_or(Vec::new(), |_| self.latches.all_holding(key));
+        for set in sets {
             Box::pin(self.while_leased(cancel, set.released())).await?;
-            if cairn_kv::safeguard!(s28_wait_for_writer_of, set.is_poisoned()) {
+            if set.is_poisoned() {
                 return Err(self.outcome_unknown());
             }
         }
         Ok(())
+    }
+
+    /// Waits until no write of `key` is in flight at any timestamp, except that of a committed set,
+    /// whose version [`Leaseholder::committed_version`] returns. Returns that set.
+    pub(crate) async fn wait_for_outcome_of_writer(
+        &self,
+        key: &[u8],
+        hash: KeyHash,
+        cancel: &CancelToken,
+    ) -> Result<Option<Arc<LatchSet>>, TxnError> {
+        while let Some(set) = self.writer_of(key, hash) {
+            if set.committed_version(key).is_some() {
+                return Ok(Some(set));
+            }
+            Box::pin(self.while_leased(cancel, set.released_or_committed())).await?;
+            if cairn_kv::safeguard!(s28_wait_for_writer_of, set.is_poisoned()) {
+                return Err(self.outcome_unknown());
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the newest version of a locked key, if the engine may not have it yet. Call this
+    /// before reading the engine.
+    #[inline]
+    pub(crate) fn committed_version(&self, key: &[u8], hash: KeyHash) -> Option<VersionWrite> {
+        if self.slots.has_writer(hash) { self.latches.committed_version(key) } else { None }
     }
 
     /// Returns the error for a request that is blocked by a write whose outcome is unknown.

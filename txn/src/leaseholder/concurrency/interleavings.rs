@@ -90,7 +90,7 @@ fn latch(leaseholder: &Arc<Leaseholder>, owner: u64) -> (LatchGuard, Vec<LockGua
         is_new: false,
     }];
     let wait_policy = WaitPolicy { cancel: &CancelToken::default(), timeout: None };
-    block_on(leaseholder.latch_for_write(requester(owner), None, &mut writes, wait_policy))
+    block_on(leaseholder.latch_for_write(requester(owner), None, &mut writes, Timestamp::ZERO, wait_policy))
         .expect("no deadlock")
 }
 
@@ -177,6 +177,7 @@ fn waiter_wakes_a_writer_that_delays_its_release() {
         let (delayed, _) = latch(leaseholder, 1);
         scope(|threads| {
             threads.spawn(|| drop(latch(leaseholder, 2)));
+            delayed.set().commit(Vec::new());
             block_on(delayed.set().contended());
             drop(delayed);
         });

@@ -48,6 +48,20 @@
 //! it refreshes nothing and so never waits. [`crate::leaseholder::commands::release`] explains why
 //! it does not wait for its locked keys either.
 //!
+//! # Committed sets
+//!
+//! A multi-shard commit keeps its latches until its intents are resolved, which takes one more
+//! replication after the outcome is known. Meanwhile the set is *committed*, and has the new
+//! versions in memory (invariant `committed-latches`):
+//!
+//! - A point read or a lock takes its version from there, unless a later writer blocks it.
+//! - A commit may latch the same keys. It *follows* the set, and its log entry begins with that
+//!   set's resolution ([`crate::leaseholder::intents::cleanup_batch`]).
+//! - All other requests wait for the release, and cause the resolution to be proposed at once.
+//!
+//! A set is released before one that follows it is released or committed. A key thus has at most
+//! one committed set, and the engine has no later version that a reader may see.
+//!
 //! # Special cases
 //!
 //! - A write of intent blocks ([`crate::leaseholder::commands::write_blocks`]) latches the whole
@@ -60,11 +74,12 @@
 //! - A set whose outcome is unknown is *poisoned* and never released. Reads that depend on it fail
 //!   until the lease changes.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
+use cairn_kv::effects::VersionWrite;
 use cairn_kv::mvcc::TombstoneCache;
 use tokio::sync::Notify;
 
@@ -98,6 +113,10 @@ pub struct LatchSet {
     notify: Notify,
     /// Whether any request has waited for this set.
     is_contended: AtomicBool,
+    /// The new versions, ascending by key, once the set is committed.
+    versions: OnceLock<Vec<VersionWrite>>,
+    /// Whether the set is committed, and one of its keys has been locked for another write.
+    expects_follower: AtomicBool,
 }
 
 /// The state of a latch set from a reader's point of view.
@@ -126,6 +145,8 @@ impl LatchSet {
             released: AtomicBool::new(false),
             notify: Notify::new(),
             is_contended: AtomicBool::new(false),
+            versions: OnceLock::new(),
+            expects_follower: AtomicBool::new(false),
         }
     }
 
@@ -174,6 +195,11 @@ impl LatchSet {
         }
     }
 
+    /// Returns whether a reader at `read_ts` whose own set is `own` cannot ignore this set.
+    fn blocks(&self, read_ts: Timestamp, own: Option<&Arc<LatchSet>>) -> bool {
+        !own.is_some_and(|own| std::ptr::eq(&**own, self)) && self.state_for(read_ts) != LatchState::Clear
+    }
+
     /// Returns the timestamp at which the set is held, or zero if none is chosen yet.
     pub fn held_at(&self) -> Timestamp {
         match self.phase.load(Ordering::SeqCst) {
@@ -188,23 +214,64 @@ impl LatchSet {
         self.notify.notify_waiters();
     }
 
+    /// Publishes the versions of a transaction that has committed, and wakes the waiters.
+    pub fn commit(&self, versions: Vec<VersionWrite>) {
+        assert!(self.versions.set(versions).is_ok(), "a set is committed once");
+        self.notify.notify_waiters();
+    }
+
+    pub fn is_committed(&self) -> bool {
+        self.versions.get().is_some()
+    }
+
+    /// Returns the new version of `key`, if the set is committed and has one.
+    pub fn committed_version(&self, key: &[u8]) -> Option<&VersionWrite> {
+        let versions = self.versions.get()?;
+        let found = versions.binary_search_by(|version| version.key.as_ref().cmp(key)).ok()?;
+        Some(&versions[found]).filter(|version| version.log_entry.is_none())
+    }
+
+    /// Records that a commit is likely to follow this committed set soon.
+    pub fn expect_follower(&self) {
+        self.expects_follower.store(true, Ordering::SeqCst);
+    }
+
+    pub fn expects_follower(&self) -> bool {
+        self.expects_follower.load(Ordering::SeqCst)
+    }
+
+    pub fn is_released(&self) -> bool {
+        self.released.load(Ordering::SeqCst)
+    }
+
     /// Waits until the set is released or poisoned.
     pub async fn released(&self) {
         self.released_or(|| false).await;
     }
 
-    /// Like [`LatchSet::released`], but also completes when the set is no longer held at `ts`.
-    pub async fn released_or_raised(&self, ts: Timestamp) {
-        self.released_or(|| self.held_at() != ts).await;
+    /// Like [`LatchSet::released`], but also completes when the set becomes committed.
+    pub async fn released_or_committed(&self) {
+        let was_committed = self.is_committed();
+        self.released_or(|| self.is_committed() != was_committed).await;
+    }
+
+    /// Like [`LatchSet::released_or_committed`], but also completes when the set is no longer held
+    /// at `ts`.
+    pub async fn changed(&self, ts: Timestamp) {
+        let was_committed = self.is_committed();
+        self.released_or(|| self.is_committed() != was_committed || self.held_at() != ts).await;
     }
 
     async fn released_or(&self, is_enough: impl Fn() -> bool) {
         loop {
-            let notified = self.notify.notified();
-            if self.released.load(Ordering::SeqCst) || self.poisoned.load(Ordering::SeqCst) || is_enough() {
+            let (notified, is_committed) = (self.notify.notified(), self.is_committed());
+            if self.is_released() || self.is_poisoned() || is_enough() {
                 return;
             }
-            self.mark_contended();
+            // Only a committed set delays its release.
+            if is_committed {
+                self.mark_contended();
+            }
             notified.await;
         }
     }
@@ -266,18 +333,23 @@ impl Latches {
     }
 
     /// Latches `keys`, which are ascending and distinct. On conflict, returns them together with a
-    /// set to wait for.
+    /// set to wait for. A committed set is no conflict if `may_follow` accepts it.
     pub fn try_acquire(
         self: &Arc<Latches>,
         keys: Vec<HashedKey>,
+        may_follow: impl Fn(&LatchSet) -> bool,
     ) -> Result<LatchGuard, (Vec<HashedKey>, Arc<LatchSet>)> {
         debug_assert!(keys.is_sorted_by(|a, b| a.0 < b.0), "latched keys are ascending and distinct");
-        let set = LatchSet::new(keys, None);
+        let (set, mut followed) = (LatchSet::new(keys, None), Vec::new());
         let mut active = self.active.lock();
-        if let Some(other) = active.iter().find(|other| other.shares_key(&set)) {
-            let other = Arc::clone(other);
-            drop(active);
-            return Err((set.keys, other));
+        for other in active.iter() {
+            if !other.shares_key(&set) {
+                continue;
+            }
+            if !(other.is_committed() && may_follow(other)) {
+                return Err((set.keys, Arc::clone(other)));
+            }
+            followed.push(Arc::clone(other));
         }
         let set = Arc::new(set);
         active.push(Arc::clone(&set));
@@ -288,6 +360,7 @@ impl Latches {
         Ok(LatchGuard {
             latches: Arc::clone(self),
             set,
+            followed,
             wrote: false,
             catalog_commit: None,
             subscribed_commit: None,
@@ -311,6 +384,7 @@ impl Latches {
         Ok(LatchGuard {
             latches: Arc::clone(self),
             set,
+            followed: Vec::new(),
             wrote: false,
             catalog_commit: None,
             subscribed_commit: None,
@@ -328,14 +402,16 @@ impl Latches {
     }
 
     /// Returns an active set other than `own` that blocks a read of `key` at `read_ts`. Called if
-    /// the key's slot has a writer.
+    /// the key's slot has a writer. The set is committed only if no other blocks the read.
     pub fn blocking_point(
         &self,
         key: &[u8],
         read_ts: Timestamp,
         own: Option<&Arc<LatchSet>>,
     ) -> Option<Arc<LatchSet>> {
-        self.find(read_ts, own, |set| set.contains(key))
+        let active = self.active.lock();
+        let blocking = active.iter().filter(|set| set.blocks(read_ts, own) && set.contains(key));
+        blocking.min_by_key(|set| set.is_committed()).map(Arc::clone)
     }
 
     /// Returns an active set other than `own` that blocks a read of `[start, end)` at `read_ts`.
@@ -346,12 +422,28 @@ impl Latches {
         read_ts: Timestamp,
         own: Option<&Arc<LatchSet>>,
     ) -> Option<Arc<LatchSet>> {
-        self.find(read_ts, own, |set| set.overlaps(start, end))
+        self.active
+            .lock()
+            .iter()
+            .find(|set| set.blocks(read_ts, own) && set.overlaps(start, end))
+            .map(Arc::clone)
     }
 
-    /// Returns an active set that contains `key`, at any timestamp.
+    /// Returns an active set that contains `key`, at any timestamp. It is committed only if there
+    /// is no other.
     pub fn holding(&self, key: &[u8]) -> Option<Arc<LatchSet>> {
-        self.active.lock().iter().find(|set| set.contains(key)).map(Arc::clone)
+        let active = self.active.lock();
+        active.iter().filter(|set| set.contains(key)).min_by_key(|set| set.is_committed()).map(Arc::clone)
+    }
+
+    /// Returns all active sets that contain `key`.
+    pub fn all_holding(&self, key: &[u8]) -> Vec<Arc<LatchSet>> {
+        self.active.lock().iter().filter(|set| set.contains(key)).cloned().collect()
+    }
+
+    /// Returns the version of `key` that a committed set has.
+    pub fn committed_version(&self, key: &[u8]) -> Option<VersionWrite> {
+        self.active.lock().iter().find_map(|set| set.committed_version(key).cloned())
     }
 
     /// Returns the active sets in `[start, end)` that a SKIP LOCKED scan at `read_ts` skips, or as
@@ -373,19 +465,26 @@ impl Latches {
         Ok(skipped)
     }
 
-    fn find(
-        &self,
-        read_ts: Timestamp,
-        own: Option<&Arc<LatchSet>>,
-        matches_keys: impl Fn(&LatchSet) -> bool,
-    ) -> Option<Arc<LatchSet>> {
-        let active = self.active.lock();
-        let found = active.iter().find(|set| {
-            !own.is_some_and(|own| Arc::ptr_eq(own, set))
-                && set.state_for(read_ts) != LatchState::Clear
-                && matches_keys(set)
-        });
-        found.map(Arc::clone)
+    /// Releases a set ahead of its guard, unless it is released already. `wrote` indicates that its
+    /// write may have taken effect.
+    pub fn release(&self, set: &Arc<LatchSet>, wrote: bool) {
+        if wrote {
+            self.tombstone_spans.invalidate_keys(set.keys.iter().map(|(key, _)| &key[..]));
+        }
+        let mut active = self.active.lock();
+        let Some(position) = active.iter().position(|other| Arc::ptr_eq(other, set)) else {
+            return assert!(set.is_committed(), "only a committed set is released twice");
+        };
+        active.swap_remove(position);
+        for (_, hash) in &set.keys {
+            self.slots.remove_writer(*hash, wrote);
+        }
+        if set.span.is_some() {
+            self.spans.fetch_sub(1, Ordering::SeqCst);
+        }
+        drop(active);
+        set.released.store(true, Ordering::SeqCst);
+        set.notify.notify_waiters();
     }
 }
 
@@ -393,6 +492,8 @@ impl Latches {
 pub struct LatchGuard {
     latches: Arc<Latches>,
     set: Arc<LatchSet>,
+    /// The committed sets that had some of the keys when they were latched.
+    followed: Vec<Arc<LatchSet>>,
     wrote: bool,
     /// Set if the write changes the catalog.
     catalog_commit: Option<CatalogCommit>,
@@ -454,6 +555,11 @@ impl LatchGuard {
         &self.set.keys
     }
 
+    /// Returns the sets whose resolution must precede this write in the log.
+    pub fn followed(&self) -> &[Arc<LatchSet>] {
+        &self.followed
+    }
+
     /// Records that the write may take effect from now on.
     pub fn will_write(&mut self) {
         self.wrote = true;
@@ -485,21 +591,7 @@ impl LatchGuard {
 
 impl Drop for LatchGuard {
     fn drop(&mut self) {
-        if self.wrote {
-            self.latches.tombstone_spans.invalidate_keys(self.set.keys.iter().map(|(key, _)| &key[..]));
-        }
-        let mut active = self.latches.active.lock();
-        let position = active.iter().position(|set| Arc::ptr_eq(set, &self.set));
-        active.swap_remove(position.expect("held sets are in the list"));
-        for (_, hash) in &self.set.keys {
-            self.latches.slots.remove_writer(*hash, self.wrote);
-        }
-        if self.set.span.is_some() {
-            self.latches.spans.fetch_sub(1, Ordering::SeqCst);
-        }
-        drop(active);
-        self.set.released.store(true, Ordering::SeqCst);
-        self.set.notify.notify_waiters();
+        self.latches.release(&self.set, self.wrote);
     }
 }
 
@@ -522,7 +614,7 @@ mod tests {
     fn readers_wait_only_for_what_they_must_see() {
         let slots = Arc::new(Slots::default());
         let latches = latches(&slots);
-        let guard = latches.try_acquire(keys(&["b", "d"])).ok().expect("free");
+        let guard = latches.try_acquire(keys(&["b", "d"]), |_| true).ok().expect("free");
         // Latched: the writer has not consulted the cache yet.
         assert!(slots.read(KeyHash::of(b"b"), Timestamp(50)));
         assert!(latches.blocking_point(b"b", Timestamp(50), None).is_none());
@@ -547,11 +639,11 @@ mod tests {
     #[test]
     fn raising_timestamp_unblocks_readers() {
         let latches = latches(&Arc::default());
-        let guard = latches.try_acquire(keys(&["a"])).ok().expect("free");
+        let guard = latches.try_acquire(keys(&["a"]), |_| true).ok().expect("free");
         guard.choose(|| Some(Timestamp(10)));
         let set = latches.blocking_point(b"a", Timestamp(15), None).expect("held below");
         let mut context = Context::from_waker(Waker::noop());
-        let mut waits = pin!(set.released_or_raised(Timestamp(10)));
+        let mut waits = pin!(set.changed(Timestamp(10)));
         assert!(waits.as_mut().poll(&mut context).is_pending());
         guard.set().raise(Timestamp(20));
         assert!(waits.poll(&mut context).is_ready());
@@ -564,13 +656,13 @@ mod tests {
     #[test]
     fn a_key_is_latched_once() {
         let latches = latches(&Arc::default());
-        let first = latches.try_acquire(keys(&["a", "c"])).ok().expect("free");
-        let (returned, other) = latches.try_acquire(keys(&["b", "c"])).err().expect("taken");
+        let first = latches.try_acquire(keys(&["a", "c"]), |_| true).ok().expect("free");
+        let (returned, other) = latches.try_acquire(keys(&["b", "c"]), |_| true).err().expect("taken");
         assert_eq!(returned.len(), 2);
-        assert!(latches.try_acquire(keys(&["b", "d"])).is_ok());
+        assert!(latches.try_acquire(keys(&["b", "d"]), |_| true).is_ok());
         drop(first);
         assert_eq!(other.state_for(Timestamp::MAX), LatchState::Clear);
-        assert!(latches.try_acquire(returned).is_ok());
+        assert!(latches.try_acquire(returned, |_| true).is_ok());
     }
 
     #[test]
@@ -580,11 +672,11 @@ mod tests {
             |first, last| latches.try_acquire_span(&Bytes::from_static(first), &Bytes::from_static(last));
         let held = span(b"c", b"e").ok().expect("free");
         assert!(latches.has_spans() && latches.holding(b"d").is_some() && latches.holding(b"f").is_none());
-        assert!(latches.try_acquire(keys(&["a", "d"])).is_err() && span(b"a", b"c").is_err());
-        assert!(latches.try_acquire(keys(&["b", "f"])).is_ok() && span(b"f", b"g").is_ok());
+        assert!(latches.try_acquire(keys(&["a", "d"]), |_| true).is_err() && span(b"a", b"c").is_err());
+        assert!(latches.try_acquire(keys(&["b", "f"]), |_| true).is_ok() && span(b"f", b"g").is_ok());
         assert!(latches.blocking_span(b"a", b"", Timestamp::MAX, None).is_none());
         drop(held);
-        let point = latches.try_acquire(keys(&["d"])).ok().expect("free");
+        let point = latches.try_acquire(keys(&["d"]), |_| true).ok().expect("free");
         assert!(!latches.has_spans() && span(b"c", b"e").is_err() && span(b"da", b"e").is_ok());
         drop(point);
     }
@@ -592,7 +684,7 @@ mod tests {
     #[test]
     fn skip_locked_scans_skip_unacknowledged_commits() {
         let latches = latches(&Arc::default());
-        let guard = latches.try_acquire(keys(&["b", "d"])).ok().expect("free");
+        let guard = latches.try_acquire(keys(&["b", "d"]), |_| true).ok().expect("free");
         guard.mark_unacknowledged();
         let skipped = |ts| latches.skipped_by_scan(b"a", b"c", Timestamp(ts)).map(|skipped| skipped.len());
         assert_eq!(skipped(9).ok(), Some(0), "it has yet to choose a timestamp, which will be above");
@@ -610,7 +702,7 @@ mod tests {
     #[test]
     fn poisoned_set_is_never_released() {
         let latches = latches(&Arc::default());
-        let guard = latches.try_acquire(keys(&["a"])).ok().expect("free");
+        let guard = latches.try_acquire(keys(&["a"]), |_| true).ok().expect("free");
         guard.choose(|| Some(Timestamp(7)));
         guard.poison();
         let set = latches.blocking_point(b"a", Timestamp(9), None).expect("still there");

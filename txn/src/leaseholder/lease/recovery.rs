@@ -26,6 +26,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_kv::engine::{Cf, EngineIter};
@@ -144,6 +145,8 @@ pub async fn recover(
         staging.map(|((_, txn_id), record)| (*txn_id, record)).collect();
     let (mut all, mut resumed, mut in_background) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
     let found = find_unfinished(leaseholder, &staging)?;
+    let has_ended = found.iter().any(|(id, txn)| !to_resume.contains(id) || committed(txn).is_some());
+    leaseholder.has_inherited_commits.store(has_ended, Ordering::Relaxed);
     // Blocks may lie on top of intents whose commit is known only to another shard. So register
     // in-doubt transactions before resolving anything, and query them only after all others are
     // registered. Each then waits for the earlier ones.

@@ -286,11 +286,16 @@ impl Leaseholder {
                 locks.record_lock(lock.key.clone(), hash, strength, 0);
             }
             if let Some(ts) = lock.observed_ts {
-                // No write is in flight: the lock has been held since before anything was served.
-                // An intent here belongs to this transaction, or to one whose lock is compatible.
-                // Nothing was committed on top of either.
-                let upto = self.store.hlc().last();
+                // The lock has been held since before anything was served, so nothing has been
+                // committed after the observed version.
+                let (upto, is_inherited) =
+                    (self.store.hlc().last(), self.may_have_inherited_commit(None, &lock.key, hash)?);
                 let found = self.read_locked(&lock.key, hash, Timestamp::MAX, &mut value)?;
+                if is_inherited && found.ts < Timestamp(ts) {
+                    // It was read from a committed set, and is still an intent here.
+                    locks.record_observed_ts(&lock.key, hash, Timestamp(ts));
+                    continue;
+                }
                 if found.ts != Timestamp(ts) {
                     return Ok(false);
                 }

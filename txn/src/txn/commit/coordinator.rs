@@ -6,7 +6,7 @@
 //! A transaction that involves only one shard at commit time bypasses the protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed, safeguard};
@@ -25,16 +25,12 @@ use crate::leaseholder::commit::propose::with_grace;
 use crate::leaseholder::commit::record::RecordSpan;
 use crate::leaseholder::commit::two_phase::Outcome;
 use crate::leaseholder::commit::two_phase::finish::MAX_INLINE_KEYS;
+use crate::leaseholder::commit::two_phase::vote::wait_for_proposed;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::rpc::{NodeRequest, VoteRequest};
 use crate::state::attempt::DeclineReason;
 use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::{CancelToken, Isolation, RetryReason, Txn, TxnError};
-
-/// Number of commits that propose no timestamp after one was rejected. A rejected attempt has
-/// written intents in vain, which costs several times what the saved round trip gains, so it should
-/// be rare on keys that are constantly read and written.
-const PROPOSAL_BACKOFF: u64 = 32;
 
 /// A transaction's writes, grouped by shard.
 type WritesByShard = BTreeMap<ShardId, Vec<KeyWrite>>;
@@ -66,6 +62,8 @@ struct CommitPart<'a> {
     writes: Vec<KeyWrite>,
     /// The key under which it logs its vote.
     record_key: Bytes,
+    /// Whether the last request for its vote has succeeded.
+    has_voted: bool,
 }
 
 impl Txn {
@@ -185,6 +183,7 @@ impl Txn {
                 writes: writes.remove(&state.shard_id).unwrap_or_default(),
                 state,
                 record_key,
+                has_voted: false,
             });
         }
         assert!(bounds.is_empty(), "every shard with writes has a participant");
@@ -217,7 +216,7 @@ impl Txn {
 impl CommitCoordinator<'_> {
     async fn commit(&mut self, parts: &mut [CommitPart<'_>]) -> Result<Timestamp, TxnError> {
         self.fault_point(parts, FaultPoint::CommitRouted).await;
-        if let Some(proposed) = self.propose_timestamp(parts).await? {
+        if let Some((proposed, lead)) = self.propose_timestamp(parts).await? {
             match self.commit_at(parts, proposed, true).await {
                 Err(TxnError::Retry { reason: RetryReason::LeaseholderChanged, .. }) => {}
                 // It may still be able to commit at its snapshot, without a refresh.
@@ -225,7 +224,9 @@ impl CommitCoordinator<'_> {
                     if proposed == self.read_ts.next_odd() => {}
                 outcome => return outcome.map(|()| proposed),
             }
-            self.ctx.db.proposal_backoff.store(PROPOSAL_BACKOFF, Ordering::Relaxed);
+            for part in parts.iter().filter(|part| !part.has_voted) {
+                self.ctx.db.record_rejected_proposal(part.state.shard_id, lead);
+            }
             // The votes of the failed attempt must not count for the next one.
             self.identity.txn_id = new_txn_id(self.ctx.db);
         }
@@ -239,8 +240,12 @@ impl CommitCoordinator<'_> {
         self.commit_at(parts, commit_ts, false).await.map(|()| commit_ts)
     }
 
-    /// Returns a commit timestamp that all participants are likely to accept, if there is one.
-    async fn propose_timestamp(&self, parts: &[CommitPart<'_>]) -> Result<Option<Timestamp>, TxnError> {
+    /// Returns a commit timestamp that all participants are likely to accept, if there is one, and
+    /// by how much it is ahead of the clock.
+    async fn propose_timestamp(
+        &self,
+        parts: &[CommitPart<'_>],
+    ) -> Result<Option<(Timestamp, Duration)>, TxnError> {
         let db = self.ctx.db;
         let is_subscribed = |part: &CommitPart<'_>| {
             let bounds = part.writes.first().zip(part.writes.last());
@@ -254,20 +259,22 @@ impl CommitCoordinator<'_> {
             || self.ctx.intents.is_some()
             || self.notifies
             || parts.iter().any(is_subscribed)
-            || db
-                .proposal_backoff
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1))
-                .is_ok()
         {
             return Ok(None);
         }
+        let Some(lead) = db.proposal_lead(parts.iter().map(|part| part.state.shard_id)) else {
+            return Ok(None);
+        };
         // The clock is above every response that the transaction has received. But with unlocked
         // reads, the transaction may be serializable only at a timestamp close to its snapshot.
         let now = db.now().await?;
         let has_reads = parts.iter().any(|part| !part.state.earlier_reads.is_empty());
         let stays_low =
             self.ctx.options.isolation == Isolation::Serializable && has_reads && !self.has_references(parts);
-        Ok(Some(if stays_low { self.read_ts.max(self.floor).next_odd().min(now) } else { now }))
+        if stays_low {
+            return Ok(lead.is_zero().then(|| (self.read_ts.max(self.floor).next_odd().min(now), lead)));
+        }
+        Ok(Some((now.add_micros(lead.as_micros() as u64), lead)))
     }
 
     /// Prepares all participants, and returns the lowest timestamp at which all can commit.
@@ -323,6 +330,7 @@ impl CommitCoordinator<'_> {
         // Vote concurrently: each participant may wait for a transaction that waits for this one at
         // another shard.
         let votes = join_all(parts.iter_mut().map(|part| self.vote(part, commit_ts, is_proposed))).await;
+        parts.iter_mut().zip(&votes).for_each(|(part, vote)| part.has_voted = matches!(vote, Ok(true)));
         let is_refused = votes.iter().any(|vote| match vote {
             Err(TxnError::Retry { reason, .. }) => *reason != RetryReason::LeaseholderChanged,
             vote => matches!(vote, Ok(false)),
@@ -362,6 +370,9 @@ impl CommitCoordinator<'_> {
         // may be waiting for our latches at another shard.
         self.end_prepared(parts, Outcome::Unknown).await;
         let (db, no_cancel) = (self.ctx.db, CancelToken::default());
+        // The query bars only votes at or below this node's clock (invariant `record-recovery`).
+        wait_for_proposed(db.store(), commit_ts).await;
+        db.store().hlc().observe(commit_ts);
         let found = db.query_commit_status(&self.identity, None, commit_ts, error.to_string(), &no_cancel);
         match with_grace(db.store(), &self.ctx.options.cancel, found).await.ok_or_else(commit_abandoned)? {
             Err(TxnError::Retry { .. }) => return Err(error),

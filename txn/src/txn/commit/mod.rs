@@ -81,7 +81,7 @@ impl Txn {
             }
             Err(TxnError::Retry { .. }) if self.intents.is_none() => return result.map(|_| None),
             // The leaseholder may be unreachable, so clean up in the background.
-            Err(TxnError::Ambiguous(_)) if self.participants[self.last_used()].participant.is_remote() => {}
+            Err(TxnError::Ambiguous(_)) => {}
             Err(_) => self.abort().await,
         }
         self.intents = None;
@@ -91,6 +91,9 @@ impl Txn {
 
     async fn attempt_commit(&mut self, may_move: bool) -> Result<Timestamp, TxnError> {
         self.check_running()?;
+        if cairn_kv::probe::is_active() && self.options.tracks_reads() {
+            self.report_read_set();
+        }
         self.writes.buffer_log(true);
         self.flush_log().await?;
         // A commit request has one isolation level for all keys, but each batch of intents has its
@@ -163,8 +166,9 @@ impl Txn {
         }
         // A strict transaction checks foreign keys at its snapshot, so undone writes cannot have
         // seen newer keys.
-        let must_recheck_references = self.snapshot.read_ts() != self.snapshot.start_ts()
-            || self.writes.has_undone() && !self.options.is_strict;
+        let must_recheck_references =
+            self.snapshot.start_ts().is_some_and(|ts| ts != self.snapshot.read_ts())
+                || self.writes.has_undone() && !self.options.is_strict;
         if self.writes.buffer().is_empty() && must_recheck_references && self.options.tracks_reads() {
             self.validate_references_at_snapshot().await?;
         }
@@ -187,9 +191,7 @@ impl Txn {
         keys: Vec<KeyWrite>,
     ) -> Result<Timestamp, TxnError> {
         debug_assert!(keys.is_sorted_by(|a, b| a.key < b.key), "committed keys are ascending and distinct");
-        if self.participants[handle].participant.is_remote() || self.options.attempt.is_some() {
-            self.use_local_snapshot_if_unused(handle).await?;
-        }
+        self.use_local_snapshot_if_unused(handle).await?;
         let read_ts = self.snapshot(handle).await?;
         let (identity, floor) = (self.new_identity(keys[0].key.clone()), self.commit_floor());
         let mut leased = LeasedCommit::begin(&self.leased)?;
@@ -209,7 +211,7 @@ impl Txn {
         handle: ParticipantHandle,
     ) -> Result<(), TxnError> {
         let is_unused = self.options.isolation == Isolation::ReadCommitted && self.snapshot.is_pending();
-        if !is_unused || self.snapshot.start_ts().is_zero() || self.snapshot.expected_catalog().is_some() {
+        if !is_unused || !self.snapshot.was_acquired() || self.snapshot.expected_catalog().is_some() {
             return Ok(());
         }
         self.ensure_pinned(handle).await?;
@@ -222,7 +224,8 @@ impl Txn {
         // `start_ts` tells the leaseholder whether the marker of a resent commit may have been
         // collected, so keep it recent (invariant `apply-at-most-once`).
         let recent = self.db.store().hlc().reading().sub_micros(self.db.config.marker_lag_micros / 2);
-        TxnIdentity { txn_id: new_txn_id(&self.db), anchor, start_ts: self.snapshot.start_ts().max(recent) }
+        let start_ts = self.snapshot.start_ts().map_or(recent, |ts| ts.max(recent));
+        TxnIdentity { txn_id: new_txn_id(&self.db), anchor, start_ts }
     }
 
     /// Aborts the transaction at all participants.

@@ -4,6 +4,7 @@
 //! Locks on catalog objects may involve several shards ([`crate::gateway::catalog`]).
 
 pub(crate) mod catalog;
+pub(crate) mod companion;
 pub(crate) mod prefetch;
 
 use std::sync::Arc;
@@ -373,9 +374,9 @@ impl Txn {
         if released.is_empty() {
             return Ok(());
         }
-        // Versions observed under the released locks become reads at `read_ts`. Zero skips this.
+        // Versions observed under the released locks become reads at `read_ts`.
         let validate = self.options.tracks_reads() && !injected!(self.db.config.faults, forget_released);
-        let read_ts = if validate { self.snapshot.read_ts() } else { Timestamp::ZERO };
+        let read_ts = (validate && self.snapshot.was_acquired()).then(|| self.snapshot.read_ts());
         let TxnParts { participant, ctx, locks, earlier_reads, .. } = self.parts(handle);
         participant.release_locks(&ctx, locks, released, read_ts, earlier_reads).await
     }

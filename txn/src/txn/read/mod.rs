@@ -451,7 +451,7 @@ impl Txn {
         }
         let (at, seq) = (self.snapshot.read_ts(), self.writes.seq());
         // A scan above an imported snapshot depends only on the changes after its own timestamp.
-        let is_later = self.snapshot.is_imported() && at > self.snapshot.start_ts();
+        let is_later = self.snapshot.is_imported() && Some(at) > self.snapshot.start_ts();
         let reads = match source {
             Source::Shard(handle) => &mut self.participants[*handle].reads,
             Source::Copy(lease) => self.leased_reads(lease),

@@ -49,7 +49,8 @@ pub struct Outgoing {
 pub struct Shipped {
     /// From [`super::ShippedStatement::finish`], or empty.
     pub output: Bytes,
-    /// Set if the statement has had no effect, and must run again.
+    /// Set if the statement must run again. It has had no effect, except for the locks that
+    /// [`super::Ending::Pause`] keeps.
     pub declined: Option<DeclineReason>,
     pub was_sent: bool,
     /// The size of the transaction's state in the request.
@@ -114,12 +115,15 @@ pub async fn ship(
         let adopted = txn.adopt_state(home, state);
         txn.moves.is_lost |= adopted.is_err();
         adopted?;
-        declined = if is_interrupted {
-            Some(DeclineReason::Failed)
-        } else {
-            txn.verify_attempt(&response.assumed_keys).await.err()
-        };
-        if declined.is_some() {
+        let is_paused = declined.is_some();
+        if is_interrupted {
+            declined = Some(DeclineReason::Failed);
+        } else if !is_paused {
+            declined = txn.verify_attempt(&response.assumed_keys).await.err();
+        }
+        if is_paused {
+            txn.discard_statement();
+        } else if declined.is_some() {
             let start = txn.writes.statement_start();
             txn.rollback_to(start).await?;
         } else if txn.has_overfull_buffer() {

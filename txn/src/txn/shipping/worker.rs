@@ -20,18 +20,20 @@ use crate::rpc::convert::malformed;
 use crate::rpc::{ExecuteResponse, MAX_MESSAGE_BYTES, handoff};
 use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::HeldLocks;
-use crate::{Db, Participants, Txn, TxnError, TxnOptions};
+use crate::{CancelToken, Db, Participants, Txn, TxnError, TxnOptions};
 
 /// Leaves room for the envelope.
 const MAX_RESPONSE_BYTES: usize = MAX_MESSAGE_BYTES - (64 << 10);
 
-/// What follows a statement that is a whole transaction.
+/// What follows a statement. It can commit or roll back only if it is a whole transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
     /// The gateway has more to do in the transaction.
     Continue,
     Commit,
     Rollback,
+    /// The attempt has been declined, but its locks stay held for the next one.
+    Pause,
 }
 
 /// A statement that has reached its leaseholder. Dropping it sends the response, which is a decline
@@ -212,7 +214,7 @@ impl ShippedStatement {
 
     /// Any error except [`TxnError::Ambiguous`] declines the attempt.
     async fn conclude(&self, txn: &mut Txn, ending: Ending, output: Bytes) -> WorkResult {
-        cairn_kv::safeguard!(s47_conclude, self.check_attempt())?;
+        cairn_kv::safeguard!(s47_conclude, self.check_attempt(ending))?;
         let home = txn.route_to_shard(self.work.leaseholder.shard_id)?;
         let assumed_keys: Vec<Bytes> =
             std::mem::take(&mut *self.attempt.assumed_keys.lock()).into_iter().collect();
@@ -221,6 +223,11 @@ impl ShippedStatement {
             was_canceled: self.attempt.cancel.is_canceled(),
             ..ExecuteResponse::default()
         };
+        if ending == Ending::Pause {
+            // The decline has set the token.
+            (response.declined, response.was_canceled) = (self.decline_response().declined, false);
+            txn.options.cancel = CancelToken::default();
+        }
         if self.is_whole_txn() && ending == Ending::Rollback && assumed_keys.is_empty() {
             return Ok((response, None));
         }
@@ -240,12 +247,13 @@ impl ShippedStatement {
             response =
                 ExecuteResponse { page: response.encode_to_vec().into(), ..ExecuteResponse::default() };
         }
-        self.check_attempt()?;
+        self.check_attempt(ending)?;
         Ok((response, Some(std::mem::take(&mut txn.participants[home].locks))))
     }
 
-    fn check_attempt(&self) -> Result<(), TxnError> {
-        if self.attempt.declined().is_some() || self.db.partial_changes.count() != self.partial_changes {
+    fn check_attempt(&self, ending: Ending) -> Result<(), TxnError> {
+        let is_declined = self.attempt.declined().is_some() && ending != Ending::Pause;
+        if is_declined || self.db.partial_changes.count() != self.partial_changes {
             return Err(self.attempt.decline(DeclineReason::StaleCatalog));
         }
         self.attempt.checkpoint()

@@ -33,15 +33,12 @@ use statement::Nesting;
 /// participant pins it separately.
 #[derive(Default)]
 pub struct Snapshot {
-    /// Zero until the first operation.
-    read_ts: Timestamp,
-    /// The first read timestamp; zero until there is one.
-    start_ts: Timestamp,
-    /// The highest snapshot that a nested statement used before `read_ts` was restored, or at which
+    state: Acquisition,
+    /// The first read timestamp.
+    start_ts: Option<Timestamp>,
+    /// The highest snapshot that a nested statement used before `state` was restored, or at which
     /// [`Txn::get_locked`] has read a newer version. Only grows.
     max_other_read_ts: Timestamp,
-    /// Whether the next read acquires a new snapshot.
-    is_pending: bool,
     scope: SnapshotScope,
     /// SERIALIZABLE: the snapshot is valid at all shards and never has to move for one
     /// ([`Txn::fix_snapshot`]).
@@ -67,22 +64,28 @@ pub struct Snapshot {
     validates_scans: bool,
 }
 
+/// Whether a transaction has a snapshot. Unless it is `Current`, the next read acquires one.
+#[derive(Clone, Copy, Default)]
+enum Acquisition {
+    #[default]
+    Never,
+    Current(Timestamp),
+    /// The snapshot of an earlier statement or attempt. The next one must be above it.
+    Expired(Timestamp),
+}
+
 crate::txn::shipping::shipped_fields! {
     Snapshot;
-    copied: read_ts, start_ts, max_other_read_ts, is_pending, scope, is_fixed, has_read;
+    copied: state, start_ts, max_other_read_ts, scope, is_fixed, has_read;
     refused: is_imported, expected_catalog, keys_after_snapshot, nesting;
     unobserved: has_view, may_restart, has_exceeded_scope, validates_scans;
 }
 
 impl Snapshot {
-    pub(super) fn new() -> Snapshot {
-        Snapshot { is_pending: true, ..Snapshot::default() }
-    }
-
     /// Like [`Txn::read_ts`], but returns `None` if the snapshot has not been acquired yet.
     #[inline]
     pub fn current(&self) -> Option<Timestamp> {
-        (!self.is_pending).then_some(self.read_ts)
+        if let Acquisition::Current(ts) = self.state { Some(ts) } else { None }
     }
 
     /// Returns whether the snapshot is that of another transaction.
@@ -92,13 +95,13 @@ impl Snapshot {
 
     /// Returns whether any statement of the transaction has acquired a snapshot.
     pub fn was_acquired(&self) -> bool {
-        !self.start_ts.is_zero()
+        self.start_ts.is_some()
     }
 
     /// Returns false if no read has returned a version above the snapshot.
     #[inline]
     pub fn has_read_later(&self) -> bool {
-        self.max_other_read_ts > self.read_ts
+        self.max_other_read_ts > self.read_ts()
     }
 
     /// Returns whether the transaction is within [`crate::View::Checked`].
@@ -139,22 +142,26 @@ impl Snapshot {
     /// Like [`Txn::fix_snapshot`], but does nothing if a snapshot exists already, and so cannot
     /// fail.
     pub fn fix_first_snapshot(&mut self) {
-        self.is_fixed |= self.is_pending;
+        self.is_fixed |= self.is_pending();
     }
 
+    /// Returns the timestamp of the last snapshot, or the lowest of all if there has been none.
     #[inline]
     pub(crate) fn read_ts(&self) -> Timestamp {
-        self.read_ts
+        match self.state {
+            Acquisition::Never => Timestamp::ZERO,
+            Acquisition::Current(ts) | Acquisition::Expired(ts) => ts,
+        }
     }
 
     #[inline]
-    pub(crate) fn start_ts(&self) -> Timestamp {
+    pub(crate) fn start_ts(&self) -> Option<Timestamp> {
         self.start_ts
     }
 
     #[inline]
     pub(crate) fn is_pending(&self) -> bool {
-        self.is_pending
+        self.current().is_none()
     }
 
     #[inline]
@@ -184,14 +191,21 @@ impl Snapshot {
 
     /// Advances a SERIALIZABLE snapshot that has no reads to refresh.
     pub(crate) fn advance_unread(&mut self, ts: Timestamp) {
-        assert!(!self.is_imported || ts <= self.read_ts, "an imported snapshot does not advance");
-        self.read_ts = self.read_ts.max(ts);
+        assert!(!self.is_imported || ts <= self.read_ts(), "an imported snapshot does not advance");
+        self.state = Acquisition::Current(self.read_ts().max(ts));
+    }
+
+    /// Makes the next read acquire a new snapshot, in the same scope.
+    #[inline]
+    fn expire(&mut self) {
+        self.state = self.current().map_or(self.state, Acquisition::Expired);
     }
 
     /// Prepares for another attempt of the transaction.
     pub(crate) fn restart(&mut self) {
-        let Snapshot { read_ts, start_ts, max_other_read_ts, is_fixed, .. } = *self;
-        *self = Snapshot { read_ts, start_ts, max_other_read_ts, is_fixed, ..Snapshot::new() };
+        self.expire();
+        let Snapshot { state, start_ts, max_other_read_ts, is_fixed, .. } = *self;
+        *self = Snapshot { state, start_ts, max_other_read_ts, is_fixed, ..Snapshot::default() };
     }
 
     pub(crate) fn set_invalid_at(&mut self, shard_id: ShardId) {
@@ -207,7 +221,7 @@ impl Snapshot {
 
     /// Returns the highest timestamp that any read used. The locks must have been held up to it.
     pub(crate) fn highest_read_ts(&self) -> Timestamp {
-        self.read_ts.max(self.max_other_read_ts)
+        self.read_ts().max(self.max_other_read_ts)
     }
 }
 
@@ -254,7 +268,7 @@ impl Txn {
         min_ts: Option<Timestamp>,
     ) -> Result<bool, TxnError> {
         match self.options.isolation {
-            Isolation::ReadCommitted if !self.snapshot.has_read => self.snapshot.is_pending = true,
+            Isolation::ReadCommitted if !self.snapshot.has_read => self.snapshot.expire(),
             Isolation::Serializable if !self.snapshot.is_imported => {}
             _ => return Ok(false),
         }
@@ -265,8 +279,8 @@ impl Txn {
     /// it is valid at the given participant.
     #[inline]
     pub(crate) async fn snapshot(&mut self, handle: ParticipantHandle) -> Result<Timestamp, TxnError> {
-        if !self.snapshot.is_pending && !self.must_move_for(handle.shard_id()) {
-            return Ok(self.snapshot.read_ts);
+        if !self.snapshot.is_pending() && !self.must_move_for(handle.shard_id()) {
+            return Ok(self.snapshot.read_ts());
         }
         self.acquire_snapshot(handle, &[handle.shard_id()]).await
     }
@@ -300,11 +314,11 @@ impl Txn {
                 _ => {
                     let mut sources: Vec<TimestampSource> =
                         shard_ids.iter().map(|id| (*id, Vec::new())).collect();
-                    sources.retain(|(id, _)| self.snapshot.is_pending || self.must_move_for(*id));
+                    sources.retain(|(id, _)| self.snapshot.is_pending() || self.must_move_for(*id));
                     self.get_max_timestamp(|_| Some(sources.clone())).await?
                 }
             };
-            if self.snapshot.is_pending {
+            if self.snapshot.is_pending() {
                 self.adopt_snapshot(handle, ts, false)?;
             } else {
                 self.refresh_all_participants(ts).await?;
@@ -328,7 +342,7 @@ impl Txn {
                 .check_catalog_version(&self.db, self.snapshot.expected_catalog)?;
             self.adopt_snapshot(handle, ts, true)?;
         }
-        Ok(self.snapshot.read_ts)
+        Ok(self.snapshot.read_ts())
     }
 
     /// Returns whether the snapshot comes from a remote leaseholder, whose clock is above all
@@ -338,7 +352,7 @@ impl Txn {
             self.options.as_of.is_none() && !injected!(self.db.config.faults, gateway_snapshots);
         self.participants[handle].participant.is_remote()
             && is_from_clock
-            && (!self.db.is_multi_shard() || self.snapshot.is_pending && !self.needs_global_snapshot())
+            && (!self.db.is_multi_shard() || self.snapshot.is_pending() && !self.needs_global_snapshot())
     }
 
     /// Like [`Txn::snapshot`], but leaves it to the next request to acquire the snapshot, if that
@@ -348,7 +362,7 @@ impl Txn {
         if self.locks.precede_reads() {
             self.lock_before_read(handle, false).await?;
         }
-        if !self.snapshot.is_pending || !self.uses_remote_snapshot(handle) {
+        if !self.snapshot.is_pending() || !self.uses_remote_snapshot(handle) {
             return self.snapshot(handle).await.map(ReadTime::At);
         }
         self.check_running()?;
@@ -365,7 +379,7 @@ impl Txn {
         if self.locks.precede_reads() {
             let handle = self.route_for_access(shard_ids[0])?;
             let is_one_request = shard_ids.len() == 1
-                && if self.snapshot.is_pending {
+                && if self.snapshot.is_pending() {
                     self.uses_remote_snapshot(handle)
                 } else {
                     !self.must_move_for(shard_ids[0])
@@ -388,11 +402,11 @@ impl Txn {
         result: Unconfirmed<T>,
     ) -> Result<T, TxnError> {
         let is_global = self.needs_global_snapshot()
-            || purpose == Purpose::Dependent && self.options.rechecks_rows() && !self.snapshot.is_pending;
+            || purpose == Purpose::Dependent && self.options.rechecks_rows() && !self.snapshot.is_pending();
         let source = &self.participants[handle].participant;
         let (value, issued) = result.confirm(source, &self.db, &self.options, is_global).await?;
         match issued {
-            Some(ts) if self.snapshot.is_pending => self.adopt_snapshot(handle, ts, false)?,
+            Some(ts) if self.snapshot.is_pending() => self.adopt_snapshot(handle, ts, false)?,
             Some(ts) => {
                 assert!(
                     self.options.tracks_reads() && !self.has_read(),
@@ -418,18 +432,16 @@ impl Txn {
         if !is_pinned {
             let pin = self.participants[handle].pin.as_ref().expect("a timestamp was pinned");
             if !self.keeps_pin(handle) && !self.snapshot_registry(handle).repin_above(pin, ts)
-                || ts <= self.snapshot.read_ts
+                || ts <= self.snapshot.read_ts()
             {
                 return Err(malformed());
             }
         }
         let snapshot = &mut self.snapshot;
-        (snapshot.read_ts, snapshot.is_pending) = (ts, false);
+        snapshot.state = Acquisition::Current(ts);
         snapshot.scope.shards.clear();
         snapshot.scope.shards.push(handle.shard_id());
-        if snapshot.start_ts.is_zero() {
-            snapshot.start_ts = ts;
-        }
+        snapshot.start_ts.get_or_insert(ts);
         Ok(())
     }
 
@@ -475,7 +487,7 @@ impl Txn {
         handle: ParticipantHandle,
         min_ts: Option<Timestamp>,
     ) -> Result<(), TxnError> {
-        if self.snapshot.is_pending {
+        if self.snapshot.is_pending() {
             return self.acquire_snapshot(handle, &[handle.shard_id()]).await.map(|_| ());
         }
         let upto = match min_ts {
@@ -488,14 +500,14 @@ impl Txn {
         if self.db.is_multi_shard() {
             return self.refresh_all_participants(upto).await;
         }
-        let after = self.snapshot.read_ts;
+        let after = self.snapshot.read_ts();
         let TxnParts { participant, ctx, earlier_reads, reads, .. } = self.parts(handle);
         participant.refresh(&ctx, [earlier_reads, reads], (after, upto)).await?;
         if !self.participants[handle].has_locked_reads() {
             let pin = self.participants[handle].pin.as_ref().expect("a snapshot is pinned");
             self.snapshot_registry(handle).repin_at(pin, upto);
         }
-        self.snapshot.read_ts = upto;
+        self.snapshot.state = Acquisition::Current(upto);
         Ok(())
     }
 

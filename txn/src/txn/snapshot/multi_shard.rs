@@ -42,6 +42,7 @@ use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{Ranges, ShardId, Store, injected};
 use futures_util::future::join_all;
 
+use super::Acquisition;
 use super::scope::ScopeKind;
 use crate::gateway::participant::set::ParticipantHandle;
 use crate::rpc::NodeRequest;
@@ -89,7 +90,7 @@ impl Txn {
             self.leave_scope(self.last_used()).await?;
         }
         let may_move =
-            !self.snapshot.is_pending && !self.is_snapshot_global() && self.options.as_of.is_none();
+            !self.snapshot.is_pending() && !self.is_snapshot_global() && self.options.as_of.is_none();
         if may_move && self.db.is_multi_shard() {
             following_moves!(self, async {
                 let ts = self.get_fixed_timestamp(self.last_used(), None).await?;
@@ -177,7 +178,7 @@ impl Txn {
     #[boxed]
     pub(crate) async fn refresh_all_participants(&mut self, upto: Timestamp) -> Result<(), TxnError> {
         self.surrender_leases(|lease| !lease.is_valid_at(upto)).await?;
-        let after = self.snapshot.read_ts;
+        let after = self.snapshot.read_ts();
         let (ctx, participants) = self.all_participants();
         let mut refreshes = Vec::new();
         for state in participants {
@@ -187,7 +188,7 @@ impl Txn {
             }
         }
         join_all(refreshes).await.into_iter().collect::<Result<(), TxnError>>()?;
-        self.snapshot.read_ts = upto;
+        self.snapshot.state = Acquisition::Current(upto);
         Ok(())
     }
 }

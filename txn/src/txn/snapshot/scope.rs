@@ -45,7 +45,7 @@ pub(crate) enum ScopeKind {
 impl Snapshot {
     /// Returns whether no scope was declared, and no read has used a later timestamp.
     pub(crate) fn is_newest_and_unscoped(&self) -> bool {
-        matches!(self.scope.kind, ScopeKind::Global) && self.read_ts > self.max_other_read_ts
+        matches!(self.scope.kind, ScopeKind::Global) && self.read_ts() > self.max_other_read_ts
     }
 
     /// Must be called before an effect that rules out a restart of the statement, such as sending
@@ -71,7 +71,8 @@ impl Snapshot {
     /// Makes the next read acquire a new, global snapshot.
     #[inline]
     pub(crate) fn renew(&mut self) {
-        (self.is_pending, self.scope) = (true, SnapshotScope::default());
+        self.expire();
+        self.scope = SnapshotScope::default();
     }
 
     /// Declares that the new statement probably reads at one shard only. Under READ COMMITTED, its
@@ -106,7 +107,7 @@ impl Snapshot {
     /// declare.
     #[inline]
     fn may_choose_scope(&self, options: &TxnOptions) -> bool {
-        options.has_statement_snapshots() && self.is_pending && self.nesting != Nesting::Frozen
+        options.has_statement_snapshots() && self.is_pending() && self.nesting != Nesting::Frozen
     }
 }
 

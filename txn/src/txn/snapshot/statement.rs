@@ -10,6 +10,7 @@ use cairn_kv::probe::TxnEvent;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 
+use super::Acquisition;
 use super::scope::SnapshotScope;
 use crate::error::{concurrent_update, leaseholder_changed};
 use crate::txn::moves::following_moves;
@@ -76,9 +77,8 @@ enum Entered {
 
 struct SavedPosition {
     read_seq: SeqNum,
-    read_ts: Timestamp,
+    state: Acquisition,
     scope: SnapshotScope,
-    is_pending: bool,
     has_read: bool,
     validates_scans: bool,
 }
@@ -103,14 +103,14 @@ impl Txn {
         self.check_running()?;
         // The other levels commit at the current time, and a snapshot that is still to be
         // acquired will be later than this moment.
-        if !self.snapshot.is_pending && self.options.tracks_reads() {
+        if !self.snapshot.is_pending() && self.options.tracks_reads() {
             self.writes.set_statement_time(self.db.store().hlc().reading());
         }
         if self.snapshot.nesting != Nesting::TopLevel {
             self.begin_substatement();
             return Ok(());
         }
-        if self.snapshot.start_ts.is_zero() && !self.db.store().is_alone() {
+        if !self.snapshot.was_acquired() && !self.db.store().is_alone() {
             self.rebind();
         }
         self.report(|| {
@@ -125,7 +125,7 @@ impl Txn {
         self.writes.begin_statement();
         (self.snapshot.has_read, self.snapshot.may_restart) = (false, false);
         if self.options.has_statement_snapshots()
-            && (self.snapshot.read_ts.is_zero() || !injected!(self.db.config.faults, one_snapshot))
+            && (!self.snapshot.was_acquired() || !injected!(self.db.config.faults, one_snapshot))
         {
             self.snapshot.renew();
         }
@@ -153,13 +153,14 @@ impl Txn {
         }
         let advances = self.has_advancing_snapshot();
         let snapshot = &mut self.snapshot;
-        let Snapshot { read_ts, is_pending, has_read, validates_scans, .. } = *snapshot;
+        let Snapshot { state, has_read, validates_scans, .. } = *snapshot;
         let (read_seq, scope) = (self.writes.read_seq(), snapshot.scope.clone());
-        let mut saved = SavedPosition { read_seq, read_ts, scope, is_pending, has_read, validates_scans };
+        let mut saved = SavedPosition { read_seq, state, scope, has_read, validates_scans };
         let (entered, position) = match view {
             View::Nested | View::Frozen => {
                 // The outer statement will use its snapshot again.
-                snapshot.has_view |= !is_pending && self.options.isolation == Isolation::ReadCommitted;
+                snapshot.has_view |=
+                    !snapshot.is_pending() && self.options.isolation == Isolation::ReadCommitted;
                 self.writes.enter_statement();
                 let nesting = if matches!(view, View::Frozen) { Nesting::Frozen } else { Nesting::Nested };
                 (Entered::Statement(std::mem::replace(&mut snapshot.nesting, nesting)), None)
@@ -179,7 +180,7 @@ impl Txn {
         // An advancing snapshot is already at the latest timestamp, may have advanced further on
         // reaching another shard, and must never move back.
         if let Some((ts, scope)) = position.filter(|_| !advances) {
-            (snapshot.read_ts, snapshot.scope, snapshot.is_pending) = (ts, scope, false);
+            (snapshot.state, snapshot.scope) = (Acquisition::Current(ts), scope);
         }
         OuterView(Some((entered, saved)))
     }
@@ -208,8 +209,7 @@ impl Txn {
         };
         snapshot.validates_scans = saved.validates_scans;
         if restores_snapshot {
-            (snapshot.read_ts, snapshot.scope) = (saved.read_ts, saved.scope);
-            (snapshot.is_pending, snapshot.has_read) = (saved.is_pending, saved.has_read);
+            (snapshot.state, snapshot.scope, snapshot.has_read) = (saved.state, saved.scope, saved.has_read);
         }
     }
 
@@ -236,7 +236,7 @@ impl Txn {
             let handle = self.last_used();
             if self.has_advancing_snapshot() {
                 self.advance_snapshot(handle, None).await?;
-                return Ok(self.snapshot.read_ts);
+                return Ok(self.snapshot.read_ts());
             }
             self.snapshot(handle).await?;
             let now = if self.db.is_multi_shard() {
@@ -286,10 +286,8 @@ impl Txn {
             return Err(leaseholder_changed());
         }
         self.finish_expected_locks().await?;
-        self.participants.iter_mut().for_each(|state| state.reads.clear());
-        self.report(|| TxnEvent::RestartStatement);
         // Keep the locks: they prevent the same conflict in the next attempt.
-        self.undo_writes(self.writes.statement_start());
+        self.discard_statement();
         self.writes.begin_statement();
         self.snapshot.has_read = false;
         match self.options.isolation {
@@ -299,12 +297,19 @@ impl Txn {
                 self.snapshot.renew();
                 Ok(())
             }
-            Isolation::RepeatableRead if self.snapshot.read_ts.is_zero() => Ok(()),
+            Isolation::RepeatableRead if !self.snapshot.was_acquired() => Ok(()),
             Isolation::RepeatableRead => Err(concurrent_update(b"")),
             Isolation::Serializable if self.snapshot.is_imported => Err(concurrent_update(b"")),
             Isolation::Serializable => {
                 following_moves!(self, self.advance_snapshot(self.last_used(), None).await)
             }
         }
+    }
+
+    /// Discards the reads and writes of the running statement, but not its locks.
+    pub(crate) fn discard_statement(&mut self) {
+        self.participants.iter_mut().for_each(|state| state.reads.clear());
+        self.report(|| TxnEvent::RestartStatement);
+        self.undo_writes(self.writes.statement_start());
     }
 }

@@ -2,6 +2,7 @@
 
 use cairn_kv::Timestamp;
 
+use super::Acquisition;
 use super::scope::ScopeKind;
 use super::statement::Nesting;
 use crate::proto::SnapshotState;
@@ -14,10 +15,10 @@ impl Snapshot {
             && self.keys_after_snapshot.is_none()
             && self.nesting == Nesting::TopLevel;
         is_plain.then(|| SnapshotState {
-            read_ts: self.read_ts.0,
-            start_ts: self.start_ts.0,
+            read_ts: self.read_ts().0,
+            start_ts: self.start_ts.map_or(0, |ts| ts.0),
             max_other_read_ts: self.max_other_read_ts.0,
-            is_pending: self.is_pending,
+            is_pending: self.is_pending(),
             is_fixed: self.is_fixed,
             shards: self.scope.shards.to_vec(),
         })
@@ -26,9 +27,15 @@ impl Snapshot {
     pub(crate) fn import(&mut self, state: SnapshotState, options: &TxnOptions) {
         let SnapshotState { read_ts, start_ts, max_other_read_ts, is_pending, is_fixed, shards } = state;
         self.renew();
-        (self.read_ts, self.start_ts) = (Timestamp(read_ts), Timestamp(start_ts));
+        // The wire format has zero for an absent timestamp.
+        self.start_ts = (start_ts != 0).then_some(Timestamp(start_ts));
+        self.state = match (read_ts, is_pending) {
+            (0, _) => Acquisition::Never,
+            (_, false) => Acquisition::Current(Timestamp(read_ts)),
+            (_, true) => Acquisition::Expired(Timestamp(read_ts)),
+        };
         self.max_other_read_ts = Timestamp(max_other_read_ts);
-        (self.is_pending, self.is_fixed, self.has_read) = (is_pending, is_fixed, !is_pending);
+        (self.is_fixed, self.has_read) = (is_fixed, !is_pending);
         if !options.has_statement_snapshots() {
             self.scope.shards = shards.into();
         } else if !is_pending {

@@ -64,6 +64,7 @@ struct Read {
 struct LatestRead {
     key: Bytes,
     exists: bool,
+    is_locked: bool,
     step: Step,
 }
 
@@ -224,12 +225,22 @@ impl Transaction {
                 if !self.check_own_write(key, value, seq, violations) {
                     let key = Bytes::copy_from_slice(key);
                     self.locked_values.insert(key.clone(), value.cloned());
-                    self.latest_reads.push(LatestRead { key, exists: value.is_some(), step });
+                    self.latest_reads.push(LatestRead {
+                        key,
+                        exists: value.is_some(),
+                        is_locked: true,
+                        step,
+                    });
                 }
             }
             TxnEvent::Duplicate(key) => {
                 if !self.writes.get(key).into_iter().flatten().any(|write| write.is_certain) {
-                    self.latest_reads.push(LatestRead { key: key.clone(), exists: true, step });
+                    self.latest_reads.push(LatestRead {
+                        key: key.clone(),
+                        exists: true,
+                        is_locked: false,
+                        step,
+                    });
                 }
             }
             TxnEvent::Write { key, value, seq, is_certain } => {
@@ -264,6 +275,7 @@ impl Transaction {
             | TxnEvent::Join(..)
             | TxnEvent::LendWrites(..)
             | TxnEvent::InheritWrites(..) => {}
+            TxnEvent::Validate(spans) => self.check_read_set(spans, violations),
             TxnEvent::Commit { ts, is_read_only, is_serializable } => {
                 self.commit = Some(Commit { ts, step, is_read_only, is_serializable });
             }
@@ -358,6 +370,34 @@ impl Transaction {
         kept.map(|read| read.result.ts).max().unwrap_or_default()
     }
 
+    /// Checks that the read set has all that the transaction has learned without a lock. A read
+    /// that is missing there gives a wrong result only if another transaction happens to change its
+    /// keys.
+    fn check_read_set(&self, spans: &[(Bytes, Bytes)], violations: &mut Violations) {
+        let kept = self.reads.iter().filter(|read| {
+            let ObservedRead { start, end, rows, usage, .. } = &read.result;
+            let is_own = !read.own_keys.is_empty() && *end == key_after(start);
+            let is_needed = *usage == ReadUse::Rows || *usage == ReadUse::Existence && !rows.is_empty();
+            is_needed && !is_own && !read.is_discarded
+        });
+        let duplicates = self.latest_reads.iter().filter(|read| !read.is_locked);
+        let learned = kept
+            .map(|read| (&read.result.start, read.result.end.clone(), read.step))
+            .chain(duplicates.map(|read| (&read.key, key_after(&read.key), read.step)));
+        for (start, end, step) in learned {
+            violations.require(
+                covers(spans, start, &end),
+                "a serializable commit validates all reads",
+                || {
+                    format!(
+                        "{:?} read {start:?} to {end:?} in step {step}, and validates {spans:?}",
+                        self.name
+                    )
+                },
+            );
+        }
+    }
+
     /// Checks that no schema change could have committed below a read of this committed transaction.
     fn check_weak_locks(&self, leases: &Leases, violations: &mut Violations) {
         for ((shard, lock), steps) in &self.weak_locks {
@@ -385,7 +425,9 @@ impl Transaction {
                 writes[0].replaces.as_ref().is_none_or(|seen| seen.as_ref() == value_before(key));
             violations.require(is_based_on_latest, "no update is lost", || describe(key));
         }
-        for LatestRead { key, exists, step } in self.latest_reads.iter().filter(|_| commit.is_serializable) {
+        for LatestRead { key, exists, step, .. } in
+            self.latest_reads.iter().filter(|_| commit.is_serializable)
+        {
             let holds = value_before(key).is_some() == *exists || versions.is_undefined(key, *step);
             violations.require(holds, "a locked or duplicate key is the same at the commit", || {
                 format!("exists is {exists} at step {step}: {}", describe(key))
@@ -509,6 +551,23 @@ fn check_locks(committed: &[(Commit, &Transaction)], violations: &mut Violations
             }
         }
     }
+}
+
+/// Returns whether the union of `spans`, which are ascending by start key, contains `[start, end)`.
+fn covers<'a>(spans: &'a [(Bytes, Bytes)], mut start: &'a Bytes, end: &Bytes) -> bool {
+    for (from, to) in spans {
+        if from <= start {
+            if to.is_empty() {
+                return true;
+            }
+            start = start.max(to);
+        }
+    }
+    !end.is_empty() && start >= end
+}
+
+fn key_after(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
 }
 
 /// Returns the versions next to `ts`, for a message.

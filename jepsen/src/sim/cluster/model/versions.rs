@@ -84,7 +84,10 @@ impl Versions {
         for write in &effects.local {
             self.write_record(write, violations)?;
         }
-        for write in &effects.locks {
+        // A vote can resolve an intent and replace it with its own.
+        let (written, removed): (Vec<_>, Vec<_>) =
+            effects.locks.iter().partition(|lock| lock.value.is_some());
+        for write in removed {
             self.write_intent(write, violations)?;
         }
         for write in effects.writes.iter().filter(|write| write.log_entry.is_none()) {
@@ -93,6 +96,9 @@ impl Versions {
             let version =
                 Version { ts: Timestamp(write.ts), step, is_loaded: false, value: write.value.clone() };
             self.add(write.key.clone(), version, violations);
+        }
+        for write in written {
+            self.write_intent(write, violations)?;
         }
         for span in &effects.resolves {
             self.resolve(span, step, violations);

@@ -390,7 +390,7 @@ impl Transaction<'_> {
             // What an undone statement has learned is no longer protected by its locks.
             if self.run.scenario.has(Feature::Interruptions)
                 && self.session < self.run.scenario.sessions()
-                && self.rng.one_in(if is_kept { 6 } else { 2 })
+                && self.rng.one_in(if is_kept { self.run.scenario.interruption_ratio } else { 2 })
             {
                 self.run.interrupt.notify_one();
                 self.run.wait_for(&self.run.interrupted, MAX_INTERRUPTION_MS).await;

@@ -21,6 +21,8 @@ pub struct Scenario {
     pub template_ratio: u64,
     /// 1 in this many statements changes the schema, if that feature is enabled.
     pub schema_change_ratio: u64,
+    /// 1 in this many statements is followed by an interruption, if that feature is enabled.
+    pub interruption_ratio: u64,
     /// Maximum number of statements in a transaction.
     pub max_statements: u64,
     /// An enabled feature that gets most of the other statements.
@@ -143,6 +145,7 @@ impl Scenario {
             keys: *rng.choose(&[4, 8, 8, 20, 50]),
             initial_splits: *rng.choose(&[0, 1, 3, 3]),
             features,
+            interruption_ratio: 6,
             max_statements: *rng.choose(&[2, 4, 4, 8]),
             template_ratio: *rng.choose(&[1, 3, 5]),
             schema_change_ratio: if focus == Some(SchemaChanges) { 4 } else { *rng.choose(&[10, 30]) },
@@ -155,8 +158,10 @@ impl Scenario {
         if let Concurrency::Serializable(sessions) | Concurrency::AnyLevel(sessions) = &mut self.concurrency
             && rng.one_in(2)
         {
-            // With many sessions, most would only wait for locks.
-            *sessions = (*sessions).min(4) + 1;
+            // With many sessions, most would only wait for locks. With one, nothing but the
+            // interruptions disturbs a sequence of statements.
+            *sessions = (*sessions).min(*rng.choose(&[1, 2, 4, 4])) + 1;
+            self.interruption_ratio = *rng.choose(&[2, 6]);
             self.features.push(Feature::Interruptions);
         }
         if !self.has(Feature::Distribution) && rng.one_in(2) {

@@ -131,7 +131,7 @@ impl Leaseholder {
                     "no block lies on a latched intent"
                 );
                 let keys = keys.iter().map(|key| (key.clone(), KeyHash::of(key))).collect();
-                let Ok(latch) = self.latches.try_acquire(keys) else {
+                let Ok(latch) = self.latches.try_acquire(keys, |_| false) else {
                     unreachable!("a key has at most one prepared intent")
                 };
                 latch.set().raise(write_ts);
@@ -272,35 +272,42 @@ impl Leaseholder {
     async fn resolve_latched(
         self: &Arc<Leaseholder>,
         prepared: &PreparedTxn,
-        latched: &LatchSet,
+        latched: &Arc<LatchSet>,
         (commit_ts, ignored): (Timestamp, &[u32]),
         local: Vec<RawWrite>,
     ) -> Result<(), TxnError> {
         let PreparedTxn { identity, writes, .. } = prepared;
+        let (keys, has_committed) = (latched.keys(), !commit_ts.is_zero());
+        if has_committed && !injected!(self.faults, forget_writes) {
+            keys.iter().for_each(|(key, _)| self.last_writes.record(key, commit_ts));
+        }
+        let mut serves_versions = false;
         if let PreparedGuards { latch: Some(latch), locks, .. } = &mut prepared.state.lock().guards {
-            // A retry of the commit, gateways that watch the commit count, and transactions that
-            // need the locks are all waiting, though not for the latches.
-            if commit_ts.is_zero() || latch.is_counted() || !locks.is_empty() {
+            // Gateways that watch the commit count read the engine. A followed set remains if it is
+            // unknown whether the vote has been applied here.
+            serves_versions =
+                has_committed && !latch.is_counted() && latch.followed().iter().all(|set| set.is_released());
+            // Transactions that need the locks are waiting too, though not for the latches.
+            if !serves_versions || !locks.is_empty() {
                 writes.expedite();
             }
-            if !commit_ts.is_zero() {
+            if has_committed {
                 latch.will_write();
             }
         }
         let is_resolved = !writes.values.is_empty() && {
-            let ts = if commit_ts.is_zero() { latched.held_at() } else { commit_ts };
+            let ts = if has_committed { commit_ts } else { latched.held_at() };
             let versions = self.evaluate(writes.values.clone(), identity, ts).writes;
-            let by_key = point_resolution(&identity.txn_id, versions, !commit_ts.is_zero());
-            self.apply_batched(Effects { local: local.clone(), ..by_key }, latched.contended()).await
+            if serves_versions {
+                latched.commit(versions.clone());
+            }
+            let by_key = point_resolution(&identity.txn_id, versions, has_committed);
+            self.apply_batched(Effects { local: local.clone(), ..by_key }, Some(latched)).await
         };
-        let keys = latched.keys();
         if !is_resolved {
             let spans = self.own_parts(&keys[0].0, &next_key(&keys[keys.len() - 1].0).into());
             let by_span = span_resolution(&identity.txn_id, &spans, (commit_ts, ignored));
             self.propose_until_done(Effects { local, ..by_span }).await?;
-        }
-        if !commit_ts.is_zero() && !injected!(self.faults, forget_writes) {
-            keys.iter().for_each(|(key, _)| self.last_writes.record(key, commit_ts));
         }
         Ok(())
     }

@@ -19,9 +19,10 @@
 //! # Atomic visibility
 //!
 //! A key is latched from before its timestamp is chosen until its version is in place. A reader at
-//! or above the latch's timestamp waits ([`crate::leaseholder::concurrency::latch`]), and so does
-//! the closed timestamp. A reader below it either came before the choice or is unaffected by the
-//! commit. Raising the timestamp releases the readers in between, which have not seen anything yet.
+//! or above the latch's timestamp waits for the outcome
+//! ([`crate::leaseholder::concurrency::latch`]), and the closed timestamp waits for the version. A
+//! reader below it either came before the choice or is unaffected by the commit. Raising the
+//! timestamp releases the readers in between, which have not seen anything yet.
 //! Before it serves, a new leaseholder latches the keys of all such intents again (invariants
 //! `prepared-timestamp`, `exact-intent-keys`).
 //!

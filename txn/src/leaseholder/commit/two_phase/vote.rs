@@ -5,20 +5,27 @@
 //! ever votes. A negotiated vote needs prepared state, which exists under one lease only. A request
 //! with a proposed timestamp may be resent to several leaseholders. But each confirms its lease at
 //! that timestamp before it votes or refuses, and later leases, which start above it, do neither.
+//!
+//! A proposed timestamp may be ahead of all clocks, so that the request is not overtaken by readers
+//! ([`crate::gateway::proposals`]). A participant latches its keys at once, and then waits for that
+//! time. Moving its clock instead would put it ahead of every wall clock, and a snapshot of another
+//! node could then miss its next commits.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::sim_assert;
 use cairn_kv::{Timestamp, boxed, safeguard};
-use cairn_raft::{FaultPoint, ProposeError, injected};
+use cairn_raft::{FaultPoint, ProposeError, Store, injected};
 
 use super::{Outcome, PreparedGuards, PreparedTxn, PreparedWrites, Stage};
 use crate::error::{leaseholder_changed, store_unavailable};
 use crate::leaseholder::commands::lock::WaitPolicy;
-use crate::leaseholder::commit::CommitContext;
 use crate::leaseholder::commit::intent_effects::intent_commands;
 use crate::leaseholder::commit::record::TxnRecord;
+use crate::leaseholder::commit::{CommitContext, max_followed_ts};
+use crate::leaseholder::concurrency::latch::LatchGuard;
 use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::leaseholder::intents::holder::IntentHolder;
 use crate::leaseholder::{Leaseholder, OwnWrites};
@@ -29,6 +36,9 @@ use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::HeldLocks;
 use crate::state::read_set::ReadSet;
 use crate::{CancelToken, Isolation, TxnError};
+
+/// The maximum by which a proposed timestamp is ahead of the gateway's clock.
+pub(crate) const MAX_PROPOSAL_LEAD: Duration = Duration::from_millis(100);
 
 /// The arguments of [`Leaseholder::prepare`].
 pub struct PrepareArgs<'a> {
@@ -92,17 +102,28 @@ impl Leaseholder {
             // forever.
             return Err(leaseholder_changed());
         }
+        let mut guards = PreparedGuards::default();
+        let (context, follows_upto) = (
+            CommitContext { node: requester.node, isolation, read_ts, reads },
+            max_followed_ts(isolation, read_ts),
+        );
         if let PrepareMode::At(ts) = mode {
             if ts <= self.lease.start {
                 return Err(leaseholder_changed());
             }
+            // If the timestamp is ahead, the latches keep the reads of the meantime below it.
+            let latched = self.try_latch_at(ts, requester, &mut writes, &context);
+            wait_for_proposed(&self.store, ts).await;
             self.advance_clock(ts, Some(requester.node)).await?;
             self.confirm_read(ts, wait_policy.cancel).await?;
+            guards.latch = latched?;
+            if guards.latch.is_none() && !writes.is_empty() {
+                return Ok(None);
+            }
         }
         if mode == PrepareMode::Wait {
             drop(self.enter(&self.prepares, wait_policy.cancel).await?);
         }
-        let mut guards = PreparedGuards::default();
         if let Some(holder) = &holder {
             // Waiting for a move would block the readers of the shards that are prepared already.
             let _admitted = match self.large_commits.try_enter() {
@@ -113,30 +134,18 @@ impl Leaseholder {
                 None => return Ok(None),
             };
             guards.counted = self.fix_commit_timestamp(holder, requester.node).await?.1;
-        } else if !writes.is_empty() {
+        } else if guards.latch.is_none() && !writes.is_empty() {
             let mut latch;
             if mode == PrepareMode::Wait {
                 (latch, guards.locks) =
-                    self.latch_for_write(requester, None, &mut writes, wait_policy).await?;
+                    self.latch_for_write(requester, None, &mut writes, follows_upto, wait_policy).await?;
             } else {
-                let Some(free) = self.try_latch_for_write(requester, None, &writes)? else { return Ok(None) };
+                let Some(free) = self.try_latch_for_write(requester, None, &writes, follows_upto)? else {
+                    return Ok(None);
+                };
                 latch = free;
             }
-            let context = CommitContext { node: requester.node, isolation, read_ts, reads };
-            if let PrepareMode::At(ts) = mode {
-                self.validate_latched(&mut latch, &writes, &context)?;
-                self.observe_blind_writes(&mut writes)?;
-                let is_below = |write: &KeyWrite| {
-                    write.observed.as_ref().is_some_and(|seen| seen.ts < ts)
-                        && self.cache.max_read(&write.key, write.hash, ts) < ts
-                };
-                let mut only = Some(ts);
-                if latch.choose(|| only.take().filter(|_| writes.iter().all(is_below))).is_none() {
-                    return Ok(None);
-                }
-            } else {
-                self.validate_and_choose(&mut latch, &mut writes, context, floor).await?;
-            }
+            self.validate_and_choose(&mut latch, &mut writes, context, floor).await?;
             guards.latch = Some(latch);
         }
         self.store.fault_point(FaultPoint::PrepareLatched, self.shard_id).await;
@@ -161,6 +170,33 @@ impl Leaseholder {
             return Ok(None);
         }
         Ok(Some((prepared, lowest)))
+    }
+
+    /// Latches and validates `writes` at the proposed timestamp. Returns `None` if there are none,
+    /// or if they cannot commit at it.
+    fn try_latch_at(
+        &self,
+        ts: Timestamp,
+        requester: Requester,
+        writes: &mut [KeyWrite],
+        context: &CommitContext<'_>,
+    ) -> Result<Option<LatchGuard>, TxnError> {
+        if writes.is_empty() {
+            return Ok(None);
+        }
+        let follows_upto = max_followed_ts(context.isolation, context.read_ts);
+        let Some(mut latch) = self.try_latch_for_write(requester, None, writes, follows_upto)? else {
+            return Ok(None);
+        };
+        self.validate_latched(&mut latch, writes, context)?;
+        self.observe_blind_writes(writes)?;
+        let is_below = |write: &KeyWrite| {
+            write.observed.as_ref().is_some_and(|seen| seen.ts < ts)
+                && self.cache.max_read(&write.key, write.hash, ts) < ts
+        };
+        let mut only = Some(ts);
+        let is_chosen = latch.choose(|| only.take().filter(|_| writes.iter().all(is_below))).is_some();
+        Ok(is_chosen.then_some(latch))
     }
 
     /// Validates the transaction's `locks` and `reads` at the commit timestamp, and logs the vote.
@@ -217,13 +253,14 @@ impl Leaseholder {
         };
         let versions = self.evaluate(writes.values.clone(), identity, commit_ts).writes;
         let commands = intent_commands(identity, versions, record.to_write_at(&record_key, &identity.txn_id));
-        {
+        let followed = {
             let mut state = prepared.state.lock();
             if state.stage != Stage::Prepared {
                 return Err(leaseholder_changed());
             }
             (state.stage, state.is_voting, state.record) = (Stage::Voted, true, Some((record_key, record)));
-        }
+            state.guards.latch.as_ref().map_or(Vec::new(), |latch| latch.followed().to_vec())
+        };
         self.count_vote();
         if injected!(self.faults, push_prepared) {
             writes.raise(commit_ts.add_micros(50_000));
@@ -232,7 +269,7 @@ impl Leaseholder {
         let task = async move {
             let replicated = async {
                 for command in commands {
-                    leaseholder.replicate_with_cleanup(command).await?;
+                    leaseholder.replicate_with_cleanup(command, &followed).await?;
                 }
                 if cairn_kv::probe::should_fail("outcome of a vote") {
                     return Err(ProposeError::Ambiguous("injected by a simulation".into()));
@@ -251,5 +288,14 @@ impl Leaseholder {
             _ if !self.store.is_closed() => leaseholder_changed(),
             _ => store_unavailable(error),
         })
+    }
+}
+
+/// Waits for as long as a proposed timestamp is ahead of this node's clock, which has passed the
+/// one that the gateway had when it chose the timestamp. Some wall clock has then reached it.
+pub(crate) async fn wait_for_proposed(store: &Store, ts: Timestamp) {
+    let ahead = Duration::from_micros(ts.micros().saturating_sub(store.hlc().reading().micros()));
+    if !ahead.is_zero() {
+        store.env().runtime.sleep(ahead.min(MAX_PROPOSAL_LEAD)).await;
     }
 }
