@@ -388,6 +388,42 @@ fn move_waits_for_the_votes_of_a_large_commit() {
     }
 }
 
+/// A transaction has no session in the lock table while it votes. Deadlock detection needs the
+/// session again if the commit fails and the transaction continues.
+#[test]
+fn locks_regain_their_session_after_a_move_interrupts_a_vote() {
+    for offset in 0..NODES {
+        let cluster = Cluster::new(1, DbConfig { propose_commit_ts: false, ..DbConfig::default() });
+        cluster.run(async {
+            let first = cluster.start_all().await;
+            perform(&cluster, &cluster.db(first).unwrap(), Move::Split).await;
+            let (db, next) = (cluster.db((first + offset) % NODES).unwrap(), (first + 1) % NODES);
+            let mut txn = db.begin(TxnOptions { session: 7, ..TxnOptions::default() });
+            increment(&mut txn, &[bytes("c"), bytes("p")]).await.unwrap();
+            assert!(txn.make_resumable().await);
+            // The first vote lasts until the lease has moved, and the next until the locks are listed.
+            for db in (0..NODES).filter_map(|node| cluster.db(node)) {
+                let runtime = Arc::clone(&db.store().env().runtime);
+                db.store().set_fault_hook(Box::new(move |point, _| match point {
+                    FaultPoint::CommitRouted => Some(runtime.sleep(Duration::from_millis(300))),
+                    FaultPoint::VoteValidated => Some(runtime.sleep(Duration::from_millis(100))),
+                    _ => None,
+                }));
+            }
+            let observe = async {
+                cluster.sleep_ms(350).await;
+                assert!(cluster.transfer_lease_of(b"p", next).await);
+                cluster.sleep_ms(250).await;
+                let locks = cluster.db(next).unwrap().local_locks();
+                Vec::from_iter(locks.into_iter().map(|lock| (lock.key, lock.requester.session)))
+            };
+            let (committed, locks) = join(txn.commit(), observe).await;
+            committed.unwrap();
+            assert_eq!(locks, [(bytes("p"), 7)], "gateway {offset}");
+        });
+    }
+}
+
 /// The source cannot move until its intents are resolved.
 #[test]
 fn waiting_merge_does_not_hold_back_its_target() {

@@ -329,6 +329,11 @@ impl LockTable {
         }
     }
 
+    /// Returns the mark of [`LockTable::set_validated`].
+    pub(crate) fn is_validated(&self, owner: LockOwner) -> bool {
+        self.inner.lock().validated.contains(&owner)
+    }
+
     /// Releases the lock if it has no waiters, and returns whether it did.
     pub fn release_if_uncontended(&self, owner: LockOwner, key: &[u8], hash: KeyHash) -> bool {
         let mut inner = self.inner.lock();
@@ -358,6 +363,12 @@ impl LockTable {
         list.extend(inner.external_waits.values().flatten().cloned());
         drop(inner);
         in_listing_order(list)
+    }
+
+    /// Lists the locks that this table has granted, in key order. Unlike [`LockTable::list`], it
+    /// gives the sessions of validated transactions too.
+    pub(crate) fn granted(&self) -> Vec<LockEntry> {
+        in_listing_order(self.inner.lock().entries.iter().flat_map(KeyLocks::granted).collect())
     }
 
     /// Like [`LockTable::list`], but only for keys that have waiters.
@@ -512,6 +523,19 @@ impl KeyLocks {
         self.queue.iter().take_while(is_holder).count()
     }
 
+    /// Lists each strength of each holder.
+    fn granted(&self) -> impl Iterator<Item = LockEntry> {
+        self.holders.iter().flat_map(move |hold| {
+            let (key, requester) = (&self.key.0, hold.requester);
+            hold.strengths.iter().map(move |strength| LockEntry {
+                key: key.clone(),
+                requester,
+                strength,
+                granted: true,
+            })
+        })
+    }
+
     /// Returns whether the key has an ACCESS EXCLUSIVE holder or waiter.
     fn blocks_reads(&self) -> bool {
         let blocking = LockStrength::AccessExclusive;
@@ -529,21 +553,19 @@ impl Inner {
 
     /// Lists an entry's holders, then its queue.
     fn list(&self, entry: &KeyLocks) -> impl Iterator<Item = LockEntry> {
-        let held = entry.holders.iter().flat_map(|hold| {
-            let session =
-                if self.validated.contains(&hold.requester.owner) { 0 } else { hold.requester.session };
-            hold.strengths
-                .iter()
-                .map(move |strength| (Requester { session, ..hold.requester }, strength, true))
+        let held = entry.granted().map(|mut lock| {
+            if self.validated.contains(&lock.requester.owner) {
+                lock.requester.session = 0;
+            }
+            lock
         });
-        let queued = entry.queue.iter().map(|request| (request.requester, request.strength, false));
-        let listed = |(requester, strength, granted)| LockEntry {
+        let queued = entry.queue.iter().map(|request| LockEntry {
             key: entry.key.0.clone(),
-            requester,
-            strength,
-            granted,
-        };
-        held.chain(queued).map(listed)
+            requester: request.requester,
+            strength: request.strength,
+            granted: false,
+        });
+        held.chain(queued)
     }
 
     /// Clears the validated mark of a transaction that has ended, or continues after a failed

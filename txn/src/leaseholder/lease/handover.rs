@@ -24,6 +24,9 @@
 //! A reservation can be dropped at any time, because its transaction cannot commit without a claim.
 //! That happens when the gateway reports that the transaction has ended, or stops responding.
 //!
+//! The locks of a transaction that has validated its commit belong to no session until it claims
+//! them, because the commit may have been acknowledged.
+//!
 //! Waiting requests are not handed over. They fail and are repeated, in any order.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -154,7 +157,7 @@ impl Leaseholder {
             others.extend((!has_local).then_some(requester.owner));
         }
         let mut by_owner: BTreeMap<LockOwner, OwnedState> = BTreeMap::new();
-        for lock in self.locks.list().into_iter().filter(|lock| lock.granted) {
+        for lock in self.locks.granted() {
             let (_, locks, _) =
                 by_owner.entry(lock.requester.owner).or_insert((lock.requester, Vec::new(), None));
             locks.push(OpenLock { key: lock.key, strength: lock.strength.to_wire(), observed_ts: None });
@@ -183,7 +186,11 @@ impl Leaseholder {
                 return None;
             }
             let intent_identity = holder.as_ref().map(|holder| WireTxnIdentity::from(&holder.identity));
-            Some(HandedTxn { session: requester.session, locks: locks.clone(), intent_identity, ..entry })
+            let (session, validated_session) = match self.locks.is_validated(owner) {
+                true => (0, requester.session),
+                false => (requester.session, 0),
+            };
+            Some(HandedTxn { session, validated_session, locks: locks.clone(), intent_identity, ..entry })
         });
         complete.collect()
     }
@@ -221,8 +228,12 @@ impl Leaseholder {
     ) -> Result<(), TxnError> {
         let mut all = self.reservations.by_txn.lock();
         for mut entry in entries {
-            let new = || Reservation::new(self.new_requester(entry.txn, entry.session));
+            let session = entry.session.max(entry.validated_session);
+            let new = || Reservation::new(self.new_requester(entry.txn, session));
             let reservation = all.entry(entry.txn).or_insert_with(new);
+            if entry.validated_session != 0 {
+                self.locks.set_validated(reservation.requester.owner, true);
+            }
             // After a merge, a weak lock can meet a strong lock whose holder is about to wait for
             // it.
             let is_complete = self.reserve_locks(reservation, std::mem::take(&mut entry.locks))?;
@@ -387,6 +398,9 @@ impl Leaseholder {
             return Ok(false);
         }
         (entry.is_claimed, entry.claimed_by) = (true, None);
+        // The transaction continues, so a commit that it had validated has failed.
+        self.locks.set_validated(remote_txn.requester.owner, false);
+        sim_assert!(remote_txn.requester.session == request.session, "a handover keeps the session");
         if let Some(Reservation { entries, .. }) = &mut reservation {
             // The gateway has the responses up to `claim.request_seq` of the origin's own claims.
             entries.retain(|entry| {
