@@ -1,4 +1,4 @@
-//! Finds the expressions that can reach a function or view that has changed since a backup.
+//! Finds the expressions that can reach a definition that has changed since a backup.
 //!
 //! A stored tree lists what it uses. A body that is a string does not, and its names depend on the
 //! caller's search path. It is therefore assumed to use every cast and operator, and every object
@@ -15,10 +15,10 @@ use cairn_sql_types::{Oid, StoredDefinition};
 /// An identifier of this many bytes may be the truncated form of a longer word.
 const MIN_TRUNCATED_BYTES: usize = 60;
 
-/// The functions and views that differ between a backup and the target of a restore.
+/// The definitions that differ between a backup and the target of a restore.
 #[derive(Default)]
 pub(super) struct ChangedCode {
-    /// The OIDs in the target of the changed objects, and of new functions.
+    /// The OIDs in the target of the changed objects, and of new ones.
     objects: BTreeSet<Oid>,
     /// The names in the backup of the objects that were changed or dropped, or have new overloads.
     old_names: BTreeSet<String>,
@@ -38,23 +38,32 @@ impl ChangedCode {
             (_, Some(now)) if (copy.schema, &copy.name) != (now.schema, &now.name) => false,
             (Descriptor::Routine(then), Some(Descriptor::Routine(now))) => then.definition == now.definition,
             (Descriptor::Relation(then), Some(Descriptor::Relation(now))) => then.view == now.view,
+            (Descriptor::Type(then), Some(Descriptor::Type(now))) => then.form == now.form,
+            (Descriptor::Cast(then), Some(Descriptor::Cast(now))) => then.definition == now.definition,
+            (Descriptor::Collation(then), Some(Descriptor::Collation(now))) => then.locale == now.locale,
+            (Descriptor::Operator(then), Some(Descriptor::Operator(now))) => {
+                then.definition == now.definition
+            }
+            (Descriptor::TextSearch(then), Some(Descriptor::TextSearch(now))) => {
+                then.definition == now.definition
+            }
             _ => false,
         };
         let (mut kept, mut names) = (BTreeSet::new(), BTreeSet::new());
-        for object in
-            old.iter().filter(|object| matches!(object.kind, DescriptorKind::Routine | DescriptorKind::View))
-        {
+        for object in old.iter().filter(|object| is_code(object)) {
             let counterpart = counterparts.0.get(&object.id).copied();
             if counterpart.is_some() && counterparts.copy(object).is_ok_and(is_same) {
                 kept.insert(counterpart);
                 names.insert(&object.name);
             } else {
                 changed.objects.extend(counterpart);
-                changed.old_names.insert(object.name.clone());
+                // A name without words matches every string.
+                let is_cast = object.kind == DescriptorKind::Cast;
+                changed.old_names.insert(if is_cast { String::new() } else { object.name.clone() });
             }
         }
         for object in new {
-            if object.kind == DescriptorKind::Routine && !kept.contains(&Some(object.id)) {
+            if is_code(object) && !kept.contains(&Some(object.id)) {
                 changed.objects.insert(object.id);
                 if names.contains(&object.name) {
                     changed.old_names.insert(object.name.clone());
@@ -128,6 +137,20 @@ impl ChangedCode {
             }
         }
     }
+}
+
+/// Returns whether the definition of an object, rather than its rows, can determine a result.
+fn is_code(object: &Descriptor) -> bool {
+    matches!(
+        object.kind,
+        DescriptorKind::Routine
+            | DescriptorKind::View
+            | DescriptorKind::Type
+            | DescriptorKind::Cast
+            | DescriptorKind::Collation
+            | DescriptorKind::Operator
+            | DescriptorKind::TextSearch(_)
+    )
 }
 
 fn words_of(text: &str) -> impl Iterator<Item = String> {

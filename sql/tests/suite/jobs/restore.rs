@@ -446,6 +446,31 @@ fn a_table_is_validated_against_functions_that_changed_after_its_backup() {
 }
 
 #[test]
+fn a_table_is_validated_against_other_objects_that_its_functions_name() {
+    with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
+        admin.script(
+            "CREATE DOMAIN amount AS int; CREATE TYPE mood AS ENUM ('sad')
+             CREATE OPERATOR <<< (FUNCTION = int4lt, LEFTARG = int, RIGHTARG = int)
+             CREATE FUNCTION is_amount(int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN $1::amount IS NOT NULL; END'
+             CREATE FUNCTION is_mood(text) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN $1::mood IS NOT NULL; END'
+             CREATE FUNCTION is_low(int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN $1 <<< 5; END'
+             CREATE TABLE a (v int CHECK (is_amount(v))); INSERT INTO a VALUES (-1)
+             CREATE TABLE m (v text CHECK (is_mood(v))); INSERT INTO m VALUES ('sad')
+             CREATE TABLE l (v int CHECK (is_low(v))); INSERT INTO l VALUES (1)
+             BACKUP INTO 'all'
+             TRUNCATE a, m, l; ALTER TYPE mood ADD VALUE 'glad'
+             RESTORE TABLE m FROM 'all' WITH (new_name = 'm_copy')
+             TRUNCATE m_copy; ALTER TYPE mood RENAME VALUE 'sad' TO 'low'
+             RESTORE TABLE m FROM 'all' WITH (new_name = 'refused') => 22P02
+             ALTER DOMAIN amount ADD CHECK (VALUE > 0)
+             RESTORE TABLE a FROM 'all' WITH (new_name = 'refused') => 23514
+             DROP OPERATOR <<< (int, int); CREATE OPERATOR <<< (FUNCTION = int4gt, LEFTARG = int, RIGHTARG = int)
+             RESTORE TABLE l FROM 'all' WITH (new_name = 'refused') => 23514",
+        ).await;
+    });
+}
+
+#[test]
 fn partial_index_is_rebuilt_if_only_the_oid_in_its_predicate_changes() {
     with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
         admin
