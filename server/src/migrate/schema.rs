@@ -42,6 +42,7 @@ impl Migration<'_> {
         all.extend(self.database_definitions().await?);
         if self.omits_distribution() {
             all.retain(|found| !matches!(&*found.label, "EXTENSION citus" | "COMMENT EXTENSION citus"));
+            all.retain(|found| !found.sql.starts_with("SECURITY LABEL FOR cairn ON SCHEMA "));
             for table in all.iter_mut().filter(|found| found.label.starts_with("TABLE ")) {
                 if let Some(sql) = without_distribution(&table.sql) {
                     table.sql = sql;
@@ -51,8 +52,8 @@ impl Migration<'_> {
         Ok(all)
     }
 
-    /// Returns whether distributed and reference tables become ordinary ones. Their declarations
-    /// affect no result, and PostgreSQL rejects them.
+    /// Returns whether distributed schemas, distributed tables and reference tables become ordinary
+    /// ones. Their declarations affect no result, and PostgreSQL rejects them.
     pub(super) fn omits_distribution(&self) -> bool {
         self.source.is_cairn && !self.target.is_cairn
     }

@@ -112,6 +112,11 @@ fn distributed_tables_become_ordinary_ones_in_postgresql() {
         SELECT create_reference_table('shared'), create_distributed_table('t', 'a, (b'), create_distributed_table('p', 'k');
         INSERT INTO shared VALUES (1); INSERT INTO t (id) VALUES (1); INSERT INTO p VALUES (1), (2)"#,
     );
+    sql(
+        old,
+        "SET citus.enable_schema_based_sharding = on; CREATE SCHEMA tenant;
+        CREATE TABLE tenant.a (id serial PRIMARY KEY); INSERT INTO tenant.a DEFAULT VALUES",
+    );
     migrate(old, new, &["--detach"]).unwrap();
     // The target needs no counterpart of this schema change.
     sql(old, "SELECT undistribute_table('shared')");
@@ -120,8 +125,8 @@ fn distributed_tables_become_ordinary_ones_in_postgresql() {
     sql(new, "INSERT INTO shared VALUES (2); INSERT INTO t (id) VALUES (2)");
     let contents =
         "SELECT sum(k) FROM p; SELECT count(*), count(DISTINCT note) FROM t JOIN shared USING (id);
-        SELECT reloptions FROM pg_class WHERE relname = 't'";
-    assert_eq!(sql(new, contents), "5\n3|1\n{fillfactor=70}\n");
+        SELECT reloptions FROM pg_class WHERE relname = 't'; SELECT id FROM tenant.a";
+    assert_eq!(sql(new, contents), "5\n3|1\n{fillfactor=70}\n1\n");
 }
 
 #[test]
