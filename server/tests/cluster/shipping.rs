@@ -1,5 +1,5 @@
-//! What a worker for shipped statements needs from its process: interrupts, the memory budget,
-//! admission control and the early delivery of notices.
+//! What work from another node needs from its process: interrupts, the memory budget, admission
+//! control and the early delivery of notices.
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -60,6 +60,34 @@ async fn a_worker_forwards_notices_and_obeys_timeouts_and_the_memory_budget() {
     let plan = explain(&gateway.connect().await, "SELECT run(false, 70000000)").await;
     assert!(plan.contains("Not Shipped: failed at the leaseholder"), "{plan}");
     assert_eq!(other.query_one("SELECT v FROM t", &[]).await.unwrap().get::<_, i32>(0), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn fragments_obey_the_memory_budget() {
+    let root = tempfile::tempdir().unwrap();
+    let start = |name: &str, join: &[u16]| {
+        let options = &["--lease-rebalancing=off", "--max-sql-memory=64MiB"];
+        let node =
+            Node::launch_with_options(&root.path().join(name), free_port(), free_port(), join, options);
+        node.wait_until_serving();
+        node
+    };
+    let leaseholder = start("a", &[]);
+    let gateway = start("b", &[leaseholder.rpc_port]);
+    let client = gateway.connect().await;
+    let schema = "SET cairn.statement_shipping = off;
+        CREATE TABLE t (id int PRIMARY KEY, size int) WITH (distribution_column = id);
+        INSERT INTO t SELECT generate_series(1, 3000), 1; ANALYZE t";
+    client.batch_execute(schema).await.unwrap();
+    let query = "SELECT max(length(repeat('x', a.size))) FROM t a JOIN t b USING (id)";
+    let plan = explain(&client, query).await;
+    assert!(plan.contains("fragments="), "{plan}");
+
+    // Without a budget, the leaseholder would return a number, for which the gateway has room.
+    client.batch_execute("UPDATE t SET size = 70000000 WHERE id = 7").await.unwrap();
+    let error = client.batch_execute(query).await.unwrap_err();
+    assert_eq!(error.code(), Some(&SqlState::OUT_OF_MEMORY));
 }
 
 #[cfg(target_os = "linux")]
