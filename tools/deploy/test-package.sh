@@ -44,6 +44,8 @@ start_service() {
 dpkg --install /cairn.deb
 systemd-analyze verify --man=no $unit
 ls /usr/share/man/man1/cairn-start.1.gz
+zgrep -c 'PostgreSQL Global Development Group' /usr/share/doc/cairn/third-party-licenses.gz
+zgrep -ci rocksdb /usr/share/doc/cairn/third-party-licenses.gz
 bash -c '. /usr/share/bash-completion/completions/cairn && complete -p cairn'
 cairn cert create-ca
 cairn cert create-node localhost
