@@ -15,10 +15,12 @@ Fails if any rows differ, or if there are more cliffs than --max-cliffs. --smoke
 
 import argparse
 import collections
+import contextlib
 import itertools
 import os
 import random
 import re
+import signal
 import subprocess
 import sys
 import tempfile
@@ -57,11 +59,10 @@ class Session:
             lines.append(line.rstrip("\n"))
         return Response(lines[:-1], float(re.match(r"Time: ([\d.]+) ms", lines[-1])[1]))
 
-    def run_and_roll_back(self, sql):
-        self.execute("BEGIN")
-        response = self.run(sql)
-        self.execute("ROLLBACK")
-        return response
+    def save_rows(self, table, condition):
+        """Returns a statement that inserts the rows of `table` that now satisfy `condition`."""
+        (rows,) = self.run(f"SELECT quote_literal(coalesce(jsonb_agg(t), '[]')) FROM {table} t WHERE {condition}").lines
+        return f"INSERT INTO {table} SELECT * FROM jsonb_populate_recordset(NULL::{table}, {rows})"
 
     def execute(self, sql):
         """Runs a statement that must succeed without output."""
@@ -85,22 +86,33 @@ def main():
         args.seed, args.queries, args.orders, args.rows_only = 1, 200, 2_000, True
     if args.max_cliffs is None:
         args.max_cliffs = 0 if args.distributed else 5
-    with tempfile.TemporaryDirectory(prefix="cairn-cliffs-") as root:
+    handle_stop_signals(interrupt)
+    with tempfile.TemporaryDirectory(prefix="cairn-cliffs-") as root, contextlib.ExitStack() as running:
         os.chmod(root, 0o755)
         peers = [CairnCluster(root, args.cairn)] if args.distributed else [Postgres(root), Cairn(root, args.cairn)]
-        try:
-            for peer in peers:
-                peer.start()
-            progress(f"seed {args.seed}: loading {args.orders:,} orders")
-            workload = tenant_queries if args.distributed else orm_queries
-            run_in_parallel(peers, lambda peer: peer.psql(*workload.setup(args.orders)))
-            counts = search(args, schema_sessions(*peers) if args.distributed else [Session(peer) for peer in peers])
-        finally:
-            for peer in peers:
-                peer.stop()
+        for peer in peers:
+            running.callback(peer.stop)
+        running.callback(handle_stop_signals, signal.SIG_IGN)
+        for peer in peers:
+            peer.start()
+        progress(f"seed {args.seed}: loading {args.orders:,} orders")
+        workload = tenant_queries if args.distributed else orm_queries
+        run_in_parallel(peers, lambda peer: peer.psql(*workload.setup(args.orders)))
+        counts = search(args, schema_sessions(*peers) if args.distributed else [Session(peer) for peer in peers])
     print(f"| Seed | Queries | Different results | Cliffs | Timed out on {baseline_name(args)} |\n|--:|--:|--:|--:|--:|")
     print("|", " | ".join(map(str, [args.seed, args.queries, *counts.values()])), "|")
     sys.exit(counts["different"] > 0 or counts["cliffs"] > args.max_cliffs)
+
+
+def handle_stop_signals(handler):
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, handler)
+
+
+def interrupt(_number, _frame):
+    """Ends the search. A second signal must not keep the servers from stopping before their files are removed."""
+    handle_stop_signals(signal.SIG_IGN)
+    raise KeyboardInterrupt
 
 
 def baseline_name(args):
@@ -134,11 +146,10 @@ def search(args, sessions):
             for session in sessions:
                 session.execute("DEALLOCATE ALL")
                 session.execute(prepare)
-        # These run only if the first time is too slow. A DELETE would then find no rows, so it
-        # runs beforehand and is rolled back.
-        repetitions = ([session.run(sql) for session in sessions] for _ in range(RUNS - 1))
-        if "DELETE FROM" in (prepare or sql):
-            repetitions = [[session.run_and_roll_back(sql) for session in sessions] for _ in range(RUNS - 1)]
+        deleted = tenant_queries.deleted_rows(prepare, sql)
+        inserts = [[session.save_rows(*rows) for rows in deleted] for session in sessions]
+        # These run only if the first time is too slow.
+        repetitions = ([repeat(session, own, sql) for session, own in zip(sessions, inserts)] for _ in range(RUNS - 1))
         expected = reference.run(sql)
         if has_timed_out(expected):
             counts["timed out"] += 1
@@ -160,6 +171,13 @@ def search(args, sessions):
         if args.distributed:
             print("On plain tables:", *reference.run(f"EXPLAIN {sql}").lines, "", sep="\n", flush=True)
     return counts
+
+
+def repeat(session, inserts, sql):
+    """Runs a statement again, after the `inserts` that restore the rows that it has deleted."""
+    for insert in inserts:
+        session.execute(insert)
+    return session.run(sql)
 
 
 def has_timed_out(response):

@@ -123,12 +123,16 @@ class Cluster:
         return {(r["shard_id"], node["node"]) for node in nodes for r in node["replicas"] if r["role"] == "voter"}
 
     def stop(self):
+        """Shuts the nodes down. None is running afterwards, even if this fails."""
         running = [node for node in self.nodes if node.process]
         for node in running:
             node.process.terminate()
-        for node in running:
-            if node.process.wait(timeout=TIMEOUT_SECONDS) != 0:
-                sys.exit(f"{node.name} did not shut down cleanly")
+        try:
+            failed = [node.name for node in running if node.process.wait(timeout=TIMEOUT_SECONDS) != 0]
+        finally:
+            self.kill()
+        if failed:
+            sys.exit(f"{', '.join(failed)} did not shut down cleanly")
 
     def kill(self):
         for node in self.nodes:

@@ -5,6 +5,8 @@ one of distributed tables. The keys vary as they do in applications: the tenant 
 absent, one table has no key, and one is partitioned. Most indexes lack the tenant.
 """
 
+import re
+
 import orm_queries
 from orm_queries import TENANTS
 
@@ -12,7 +14,7 @@ SCHEMAS = ["plain", "distributed"]
 PARTITIONS = 4
 GLOBAL_INDEXES = ["users_pkey", "users_email_key"]
 
-# Each write can be repeated, because a slow statement runs again.
+# Each write can be repeated, because a slow statement runs again. See also `deleted_rows`.
 WRITES = [
     "UPDATE orders SET total = total + 1 WHERE tenant = <tenant> AND status = <status> AND created >= <since>",
     "UPDATE orders SET details = <document> WHERE tenant = <tenant> AND user_id = <tenant>",
@@ -64,6 +66,19 @@ def random_template(rng):
     if "FROM orders t" in template:
         template = template.replace("GROUP BY t.id", "GROUP BY t.id, t.tenant")
     return template + (" /* one tenant */" if "<tenant>" in template else "")
+
+
+def deleted_rows(prepare, sql):
+    """Returns each table from which a statement deletes, parents first, with the condition on its rows."""
+    found = re.search(r"DELETE FROM (\w+) WHERE (.*)", prepare or sql)
+    if not found:
+        return []
+    table, condition = found.groups()
+    if prepare:
+        values = re.fullmatch(r"EXECUTE q \((.*)\)", sql)[1].split(", ")
+        condition = re.sub(r"\$(\d+)", lambda number: values[int(number[1]) - 1], condition)
+    cascade = ("items", f"(tenant, order_id) IN (SELECT tenant, id FROM orders WHERE {condition})")
+    return [(table, condition), cascade] if table == "orders" else [(table, condition)]
 
 
 def limit_milliseconds(text, plan, baseline):
