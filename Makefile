@@ -104,7 +104,7 @@ test: tools ## run the short tests that need no outside programs; `make suite` a
 suite: setup postgresql test ## also run the long tests, and those that need PostgreSQL, drivers or tools
 	.ci/cargo nextest run --workspace --no-fail-fast --run-ignored only -E 'not test(store_latency::)'
 	.ci/cargo nextest run --workspace --no-fail-fast --run-ignored all --lib \
-		-E 'package(/^cairn-sql(-ddl|-exec|-planner|-system)?$$/)'
+		-E 'package(/^cairn-(server|sql(-ddl|-exec|-planner|-system)?)$$/)'
 
 .PHONY: cluster-sql
 cluster-sql: tools ## run all SQL scripts, or SCRIPTS, on a sharded cluster; also takes SETTINGS, SHARDS, PROTOCOL and CAIRN
