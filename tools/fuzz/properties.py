@@ -27,7 +27,9 @@ def property_tests():
 def main():
     first, rounds = map(int, sys.argv[1:]) if len(sys.argv) == 3 else sys.exit(__doc__)
     selection = f"test(/(^|::)({'|'.join(property_tests())})$/)"
-    command = ".ci/cargo nextest run --workspace --run-ignored all --no-fail-fast --status-level fail -E".split()
+    # `--lib` adds the unit tests that a plain `cargo test` omits.
+    options = "--workspace --lib --tests --run-ignored all --no-fail-fast --status-level fail"
+    command = f".ci/cargo nextest run {options} -E".split()
     failed = []
     for seed in map(str, range(first, first + rounds)):
         print(f"PROPTEST_RNG_SEED={seed}", flush=True)
