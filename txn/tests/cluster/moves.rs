@@ -401,7 +401,7 @@ fn locks_regain_their_session_after_a_move_interrupts_a_vote() {
             let mut txn = db.begin(TxnOptions { session: 7, ..TxnOptions::default() });
             increment(&mut txn, &[bytes("c"), bytes("p")]).await.unwrap();
             assert!(txn.make_resumable().await);
-            // The first vote lasts until the lease has moved, and the next until the locks are listed.
+            // The lease moves during the vote. The locks are listed before the commit is repeated.
             for db in (0..NODES).filter_map(|node| cluster.db(node)) {
                 let runtime = Arc::clone(&db.store().env().runtime);
                 db.store().set_fault_hook(Box::new(move |point, _| match point {
