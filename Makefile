@@ -36,7 +36,7 @@ build: tools
 run: build ## start a durable single node on 127.0.0.1:26432
 	$(CARGO_TARGET_DIR)/bin/cairn start --store $(STORE)
 
-release: tools ## build the binary for benchmarks: up to twice as fast, but slower to compile
+release: tools ## build the binary for benchmarks: faster, but slower to compile
 	.ci/release
 
 measure: tools ## build an optimized binary that rebuilds quickly, to measure a change
