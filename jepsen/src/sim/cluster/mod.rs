@@ -882,6 +882,7 @@ impl ClusterRun<'_> {
         let mut leases: BTreeMap<ShardId, u64> = BTreeMap::new();
         let (mut compared, mut ranges) = (0, BTreeSet::new());
         let (mut view, mut is_sparse) = (PlacementView::default(), false);
+        let (mut crashes, mut before_crash) = (0, BTreeMap::new());
         loop {
             let commits = self.recorder.commits();
             world.sleep(3).await;
@@ -894,9 +895,13 @@ impl ClusterRun<'_> {
             if let Some((node, reason)) = world.find_open_error() {
                 return format!("node {node} does not open: {reason}");
             }
+            if crashes != world.crashes.load(Ordering::SeqCst) {
+                crashes = world.crashes.load(Ordering::SeqCst);
+                before_crash = self.probe.model.lock().applied_indexes();
+            }
             if world.now_ms() >= compared + 500 {
                 compared = world.now_ms();
-                if let Err(difference) = world.compare_replicas() {
+                if let Err(difference) = world.compare_replicas(&before_crash) {
                     return difference;
                 }
             }
@@ -1398,7 +1403,9 @@ impl ClusterRun<'_> {
             }
             let clients = self.clients.load(Ordering::SeqCst);
             if clients == 0 && self.is_healthy() && self.clocks_agree() {
-                indexes = world.compare_replicas()?;
+                // Replicas that have converged are not behind, so the last round compares them all.
+                let highest = self.probe.model.lock().applied_indexes();
+                indexes = world.compare_replicas(&highest)?;
                 if self.has_converged(&indexes) && !(self.plan.swarm && find_unfinished()?.is_some()) {
                     break;
                 }

@@ -15,7 +15,14 @@ use super::world::SimCluster;
 impl SimCluster {
     /// Checks that replicas that have applied the same entry have the same content. Returns the
     /// applied indexes of each shard's replicas.
-    pub fn compare_replicas(&self) -> std::result::Result<BTreeMap<ShardId, Vec<u64>>, String> {
+    ///
+    /// `before_crash` has an index for each shard that no replica had passed at the last crash. A
+    /// node that is behind it is not compared: until it has replayed its log, it may have files
+    /// that later entries have ingested (invariant `logical-checksum`).
+    pub fn compare_replicas(
+        &self,
+        before_crash: &BTreeMap<ShardId, u64>,
+    ) -> std::result::Result<BTreeMap<ShardId, Vec<u64>>, String> {
         let mut first_holders: BTreeMap<(ShardId, u64), usize> = BTreeMap::new();
         let mut applied: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
         for (node, machine) in self.machines.iter().enumerate() {
@@ -24,10 +31,15 @@ impl SimCluster {
             }
             let failed = |error: cairn_kv::Error| format!("node {node}: {error}");
             let mut shared: BTreeMap<usize, Vec<ShardDescriptor>> = BTreeMap::new();
-            for (shard, index) in stored_shards(&machine.engine).map_err(failed)? {
+            let stored = stored_shards(&machine.engine).map_err(failed)?;
+            let may_be_replaying =
+                stored.iter().any(|(shard, index)| before_crash.get(&shard.shard).is_some_and(|i| index < i));
+            for (shard, index) in stored {
                 applied.entry(shard.shard).or_default().push(index);
-                let first = *first_holders.entry((shard.shard, index)).or_insert(node);
-                shared.entry(first).or_default().push(shard);
+                if !may_be_replaying {
+                    let first = *first_holders.entry((shard.shard, index)).or_insert(node);
+                    shared.entry(first).or_default().push(shard);
+                }
             }
             for (other, shards) in shared.range(..node) {
                 let engines = [&*machine.engine, &*self.machines[*other].engine];

@@ -15,6 +15,7 @@ mod versions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_kv::probe::Event;
+use cairn_raft::ShardId;
 use cairn_sql_planner::check::check_tables;
 
 pub use self::leases::LeaseClock;
@@ -79,6 +80,11 @@ impl Model {
     pub fn observe_clocks(&mut self, clocks: Vec<LeaseClock>) {
         self.step += 1;
         self.leases.clocks.push((self.step, clocks));
+    }
+
+    /// Returns the highest index of each log at which any replica has applied a command.
+    pub fn applied_indexes(&self) -> BTreeMap<ShardId, u64> {
+        self.versions.applied.clone()
     }
 
     /// Limits the attempts of each statement from now on.

@@ -21,7 +21,7 @@ pub(super) struct Versions {
     records: BTreeMap<TxnId, Records>,
     cleared: Vec<(Bytes, Bytes, Step)>,
     /// The highest index of each log that any replica has applied.
-    applied: BTreeMap<ShardId, u64>,
+    pub(super) applied: BTreeMap<ShardId, u64>,
     /// When a second shard first applied a command.
     pub(super) sharded_at: Option<Step>,
 }
