@@ -16,6 +16,17 @@ fn random_sql_matches_its_serial_replay() {
 }
 
 #[test]
+fn idle_sessions_do_not_delay_the_cleanup_after_the_final_crash() {
+    let mut config = ClusterConfig::random_sql(1, 3);
+    let scenario = config.random_sql.as_mut().unwrap();
+    (scenario.rtt_micros, scenario.max_pause_micros) = (200, 600_000_000);
+    // A swarm run may omit the final crash.
+    (config.swarm, config.fault_ms, config.events) = (false, 400, Some(Vec::new()));
+    let report = run(&config);
+    assert_eq!((report.failure, report.crashes), (None, 1));
+}
+
+#[test]
 #[ignore = "long"]
 fn replay_detects_injected_bugs() {
     for bug in [ClusterInjectedBug::NoRefresh, ClusterInjectedBug::UncheckedRetry] {

@@ -1362,6 +1362,11 @@ impl ClusterRun<'_> {
         world.harness.trace.note("nemesis", || format!("node {} stays dead", victim + 1));
         world.crash_until(victim, died + CLEANUP_TIMEOUT_MS + CONVERGENCE_TIMEOUT_MS);
         self.stop.store(true, Ordering::SeqCst);
+        // A session that is idle in a transaction rightly keeps its locks, and its pauses can add
+        // up to more than the time for the cleanup.
+        if let Some(random_sql) = &self.random_sql {
+            random_sql.end_pauses();
+        }
         loop {
             self.step_and_restart().await;
             let (clients, elapsed_ms) = (self.clients.load(Ordering::SeqCst), world.now_ms() - died);

@@ -12,6 +12,7 @@ use cairn_kv::sim::SimRng;
 use cairn_kv::{Timestamp, version};
 use cairn_sql::SqlError;
 use cairn_txn::txn::SerialPosition;
+use cairn_txn::{CancelToken, unless_canceled};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -79,6 +80,8 @@ pub struct RandomSql {
     /// Notified to request a transaction of [`Feature::Interruptions`], and when that has ended.
     interrupt: Notify,
     interrupted: Notify,
+    /// Canceled by [`RandomSql::end_pauses`].
+    pauses: CancelToken,
 }
 
 /// A transaction in progress.
@@ -112,6 +115,7 @@ impl RandomSql {
             tickets: Mutex::default(),
             interrupt: Notify::new(),
             interrupted: Notify::new(),
+            pauses: CancelToken::default(),
         }
     }
 
@@ -194,6 +198,11 @@ impl RandomSql {
             }
         }
         while running.next().await.is_some() {}
+    }
+
+    /// Ends the current pauses between statements, and skips all later ones.
+    pub fn end_pauses(&self) {
+        self.pauses.cancel();
     }
 
     /// Checks the constraints and indexes, and completes the history. The cluster must be healthy,
@@ -453,7 +462,8 @@ impl Transaction<'_> {
             // Readers block few others, so they can stay open across several faults.
             let factor = if self.has_only_read { 8 } else { 1 };
             let pause = Duration::from_micros(self.rng.below(factor * self.run.scenario.max_pause_micros));
-            self.run.world.harness.executor.runtime().sleep(pause).await;
+            let runtime = self.run.world.harness.executor.runtime();
+            drop(unless_canceled(&self.run.pauses, runtime.sleep(pause)).await);
         }
         self.run.execute(self.connection, self.session, sql).await
     }
