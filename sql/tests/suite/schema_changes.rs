@@ -433,6 +433,40 @@ fn cursor_keeps_parameter_types_if_catalog_changes_after_bind() {
 }
 
 #[test]
+fn cursor_has_the_columns_of_the_schema_change_that_it_waited_for() {
+    with_node(1, |_, node| async move {
+        let (mut admin, mut user) = (Client::new(&node, 1), Client::new(&node, 2));
+        let changes = [("ALTER v TYPE text USING 'v' || v", "1|v10"), ("ADD w int DEFAULT 5", "1|10|5")];
+        for (change, expected) in changes {
+            admin.sql("CREATE TABLE t (k int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 10)").await;
+            admin.sql(&format!("BEGIN; ALTER TABLE t {change}")).await;
+            futures_util::join!(
+                user.sql("BEGIN; DECLARE c SCROLL CURSOR FOR TABLE t"),
+                admin.sql("SELECT pg_sleep(0.3); COMMIT")
+            );
+            assert_eq!(user.sql("FETCH c").await, [expected]);
+            user.sql("DELETE FROM t WHERE CURRENT OF c; COMMIT").await;
+            assert_eq!(admin.sql("SELECT count(*) FROM t").await, ["0"]);
+            admin.sql("DROP TABLE t").await;
+        }
+    });
+}
+
+#[test]
+fn scroll_cursor_is_refused_if_its_view_starts_to_lock_rows_while_it_waits() {
+    with_node(1, |_, node| async move {
+        let (mut admin, mut user) = (Client::new(&node, 1), Client::new(&node, 2));
+        admin.sql("CREATE TABLE t (k int PRIMARY KEY); CREATE VIEW w AS TABLE t").await;
+        admin.sql("BEGIN; LOCK t; CREATE OR REPLACE VIEW w AS SELECT * FROM t FOR UPDATE").await;
+        let (declared, _) = futures_util::join!(
+            user.run("BEGIN; DECLARE c SCROLL CURSOR FOR TABLE w"),
+            admin.sql("SELECT pg_sleep(0.3); COMMIT")
+        );
+        assert_eq!(declared.unwrap_err().message(), "DECLARE SCROLL CURSOR ... FOR UPDATE is not supported");
+    });
+}
+
+#[test]
 fn parameter_types_survive_alter_type_in_same_session() {
     with_nodes(1, |_, nodes| async move {
         for node in nodes {

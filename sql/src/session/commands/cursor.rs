@@ -228,15 +228,7 @@ pub(crate) async fn declare(
         let message = "DECLARE CURSOR can only be used in transaction blocks";
         return Err(SqlError::new(SqlState::NO_ACTIVE_TRANSACTION, message));
     }
-    if plan.locks_rows && (declare.hold || declare.scroll == Some(true)) {
-        let (what, which) = match declare.hold {
-            true => ("DECLARE CURSOR WITH HOLD", "Holdable"),
-            false => ("DECLARE SCROLL CURSOR", "Scrollable"),
-        };
-        let message = format!("{what} ... FOR UPDATE is not supported");
-        return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
-            .detail(format!("{which} cursors must be READ ONLY.")));
-    }
+    check_row_locking(declare, plan)?;
     if session.cursors.contains(name) || session.portals.contains_key(name.as_str()) {
         let message = format!("cursor \"{name}\" already exists");
         return Err(SqlError::new(SqlState::DUPLICATE_CURSOR, message));
@@ -249,7 +241,8 @@ pub(crate) async fn declare(
         declared_types: plan.parameter_types.iter().copied().map(Some).collect(),
         types: plan.parameter_types.clone(),
         inferred: Default::default(),
-        columns: Some(plan.columns.clone()),
+        // DECLARE reports no columns to the client, so a new plan may have different ones.
+        columns: None,
         compiled: Default::default(),
         origin: None,
     };
@@ -258,6 +251,9 @@ pub(crate) async fn declare(
     let PortalState::Running(running) = state else {
         return Err(SqlError::new(SqlState::INTERNAL, "cursor query is not running after open"));
     };
+    // The query was planned again if a table changed before it was locked.
+    let plan = running.compiled.planned.query().expect("a query").clone();
+    check_row_locking(declare, &plan)?;
     let entry = CursorEntry {
         name: name.clone(),
         statement: work.text.to_string(),
@@ -266,8 +262,22 @@ pub(crate) async fn declare(
         is_scrollable: false,
         created: session.now(),
     };
-    add_cursor(session, entry, plan, running, declare.scroll);
+    add_cursor(session, entry, &plan, running, declare.scroll);
     Ok("DECLARE CURSOR".into())
+}
+
+/// Fails if the query of a holdable or scrollable cursor locks rows.
+fn check_row_locking(declare: &ast::Declare, plan: &QueryPlan) -> Result<()> {
+    if plan.locks_rows && (declare.hold || declare.scroll == Some(true)) {
+        let (what, which) = match declare.hold {
+            true => ("DECLARE CURSOR WITH HOLD", "Holdable"),
+            false => ("DECLARE SCROLL CURSOR", "Scrollable"),
+        };
+        let message = format!("{what} ... FOR UPDATE is not supported");
+        return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
+            .detail(format!("{which} cursors must be READ ONLY.")));
+    }
+    Ok(())
 }
 
 /// Registers a cursor over an opened query.
