@@ -24,6 +24,7 @@ fn check(history: &str) -> Result<(), String> {
                 TxnEvent::Read(ObservedRead { freshness: Freshness::Keys, ..read }, 1)
             }
             "locks" => TxnEvent::LockedRead { key: &key, value: value.as_ref(), seq: 1, snapshot: ts },
+            "discards" => TxnEvent::DiscardLockedRead(&key),
             "writes" => TxnEvent::Write { key: &key, value: value.as_ref(), seq: 1, is_certain: true },
             "holds" => TxnEvent::HoldsLock {
                 key: &key,
@@ -85,6 +86,21 @@ fn read_set_must_have_what_was_learned_without_a_lock() {
         // The read set begins below the key, and ends at the last word.
         assert_eq!(check(&format!("{start}; 1 {learns}; 1 validates 0 z")), Ok(()));
         assert_eq!(check(&format!("{start}; 1 {learns}; 1 validates 0 key")).is_err(), is_needed, "{learns}");
+    }
+}
+
+#[test]
+fn locked_read_must_hold_unless_it_is_discarded() {
+    for (before, after, is_valid) in [
+        ("1 locks 11 a; 1 discards", "1 locks 16", true),
+        ("1 locks 11 a", "1 locks 16", false),
+        ("1 locks 11 a; 1 locks 12 a; 1 discards", "1 locks 16", false),
+        ("1 collides; 1 locks 12 a; 1 discards", "1 locks 16", false),
+        ("1 locks 11 a; 1 discards", "1 locks 16 a", false),
+    ] {
+        // Another transaction deletes the key in between.
+        let history = format!("1 begins; 2 stores 10 a; {before}; 2 stores 15; {after}; 1 commits 20");
+        assert_eq!(check(&history).is_ok(), is_valid, "{history}");
     }
 }
 

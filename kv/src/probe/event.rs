@@ -41,6 +41,8 @@ pub enum TxnEvent<'a> {
         seq: SeqNum,
         snapshot: Timestamp,
     },
+    /// The last `LockedRead` of this key is discarded with its lock. The caller has not seen it.
+    DiscardLockedRead(&'a [u8]),
     /// A write has failed because this key exists.
     Duplicate(&'a Bytes),
     /// A write. One that has failed may have taken effect, and is not certain.

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use cairn_kv::sim::Link;
 use cairn_raft::FaultPoint;
 use cairn_txn::{
-    CancelToken, Db, DbConfig, Isolation, LockStrength, TestingKnobs, Txn, TxnError, TxnOptions, View,
+    CancelToken, Db, DbConfig, ExpectedLock, Isolation, LockKind, LockStrength, TestingKnobs, Txn, TxnError,
+    TxnOptions, View,
 };
 use tokio::sync::Notify;
 
@@ -699,6 +700,39 @@ fn duplicate_insert_keeps_an_earlier_lock_on_the_key() {
         assert!(txn.get_to_insert(b"t").await.expect("held by this transaction").is_some());
         let mut other = db.begin(TxnOptions { lock_timeout: Some(Duration::ZERO), ..TxnOptions::default() });
         assert!(matches!(other.get_for_update(b"t").await, Err(TxnError::LockTimeout)));
+    });
+}
+
+#[test]
+fn duplicate_entry_stays_a_read_when_an_upsert_releases_it() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        setup_shards(&cluster).await;
+        // Only locks in remote shards are batched.
+        let db = cluster.db(cluster.wait_for_leaseholder(b"a", 0).await).expect("node is running");
+        put_blindly(Arc::clone(&db), &["t", "u"]).await.expect("no conflict");
+        let mut deleter = db.begin(TxnOptions::default());
+        deleter.get_for_update(b"u").await.expect("free");
+
+        let (isolation, lock_timeout) = (Isolation::Serializable, Some(Duration::ZERO));
+        let mut txn = db.begin(TxnOptions { isolation, lock_timeout, ..TxnOptions::default() });
+        let (strength, kind) = (LockStrength::Exclusive, LockKind::RowWithValue);
+        txn.expect_locks(["t", "v"].map(|key| ExpectedLock { key: bytes(key), strength, kind }).into());
+        assert!(txn.get_to_insert(b"t").await.expect("free").is_some());
+        // The entry is released before the wait for its row.
+        let found = txn.get_entry_to_update(b"t", &|_: &[u8]| bytes("u"), strength).await;
+        assert!(matches!(found, Err(TxnError::LockTimeout)));
+        txn.finish_expected_locks().await.expect("nothing has changed");
+
+        deleter.get_for_update(b"t").await.expect("released");
+        deleter.delete(bytes("t")).await.expect("locked");
+        deleter.commit().await.expect("no conflict");
+        let outcome = async {
+            assert!(txn.get_for_update(b"t").await?.is_none());
+            txn.put(bytes("w"), bytes("value")).await?;
+            txn.commit().await
+        };
+        assert!(matches!(outcome.await, Err(TxnError::Retry { .. })));
     });
 }
 

@@ -195,6 +195,13 @@ impl Txn {
         true
     }
 
+    /// Returns whether only the lock on `key` protects a read of its existence
+    /// ([`Txn::unlock_existing_later`]).
+    pub(crate) fn has_unrecorded_existence(&self, key: &[u8]) -> bool {
+        let reason = self.locks.prefetch.as_ref().and_then(|prefetch| prefetch.unused.get(key));
+        reason == Some(&UnusedLock::RowExists)
+    }
+
     /// Prepares for a request to lock `key` at the given participant: sends a batch if the lock is
     /// expected, and releases the unused locks if the request may still have to wait. `reads`
     /// indicates that the caller needs the value. Returns the participant with which to continue.

@@ -132,6 +132,10 @@ impl Txn {
         strength: LockStrength,
     ) -> cairn_kv::env::BoxFuture<'a, Result<Option<Value>, TxnError>> {
         Box::pin(async move {
+            // An enclosing statement has seen the entry, and that read must not be discarded below.
+            if self.has_unrecorded_existence(key) {
+                self.release_unused_locks().await?;
+            }
             let row_lock = Locking { strength, ..Locking::RECHECKED_UPSERT };
             let mut waits_left = if self.may_release_new_lock(key)? { MAX_ROW_WAITS } else { 0 };
             let mut awaited: Option<Bytes> = None;
@@ -139,23 +143,30 @@ impl Txn {
                 let entry = self.get_locked(key, Locking::RECHECKED_UPSERT).await?.value;
                 let row = entry.as_deref().map(row_of);
                 if let Some(former) = awaited.take().filter(|former| Some(former) != row.as_ref()) {
-                    self.release_lock(&former, StrengthSet::NONE, false).await?;
+                    self.discard_locked_read(&former).await?;
                 }
                 let Some(row) = row else { return Ok(None) };
                 match self.get_locked(&row, Locking { waits: waits_left == 0, ..row_lock }).await {
                     Err(TxnError::LockTimeout) if waits_left > 0 => waits_left -= 1,
                     locked => return locked.map(|_| entry),
                 }
-                self.release_lock(key, StrengthSet::NONE, false).await?;
+                self.discard_locked_read(key).await?;
                 let may_release_row = self.may_release_new_lock(&row)?;
                 if self.get_locked(&row, row_lock).await?.value.is_some() {
                     awaited = may_release_row.then_some(row);
                 } else if may_release_row {
                     // The holder of the entry may be about to move the row back.
-                    self.release_lock(&row, StrengthSet::NONE, false).await?;
+                    self.discard_locked_read(&row).await?;
                 }
             }
         })
+    }
+
+    /// Releases the lock that the last read of `key` has taken. No result may depend on that read,
+    /// because the commit does not validate it.
+    async fn discard_locked_read(&mut self, key: &[u8]) -> Result<(), TxnError> {
+        self.report(|| TxnEvent::DiscardLockedRead(key));
+        self.release_lock(key, StrengthSet::NONE, false).await
     }
 
     /// Returns false if the transaction has certainly not written `key`.

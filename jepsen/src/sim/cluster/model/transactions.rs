@@ -233,6 +233,14 @@ impl Transaction {
                     });
                 }
             }
+            TxnEvent::DiscardLockedRead(key) => {
+                // Earlier reads of the key have reached the caller, and must still hold.
+                if self.locked_values.remove(key).is_some()
+                    && let Some(last) = self.latest_reads.iter().rposition(|read| &read.key[..] == key)
+                {
+                    self.latest_reads.remove(last);
+                }
+            }
             TxnEvent::Duplicate(key) => {
                 if !self.writes.get(key).into_iter().flatten().any(|write| write.is_certain) {
                     self.latest_reads.push(LatestRead {
