@@ -86,6 +86,45 @@ async fn current_version(db: &Arc<Db>) -> CatalogVersion {
     db.fetch_catalog_version().await.expect("catalog version")
 }
 
+/// The lease moves after a request has entered the lock table, and before it has looked for strong
+/// locks.
+#[test]
+fn weak_lock_request_that_a_move_interrupts_still_waits_for_a_strong_lock() {
+    for (gateway, times_out) in (0..NODES).flat_map(|gateway| [(gateway, false), (gateway, true)]) {
+        let cluster = Cluster::new(1, config(TestingKnobs::default()));
+        cluster.run(async {
+            let (nodes, dbs) = setup_shards(&cluster).await;
+            current_version(&dbs[gateway]).await;
+            let mut strong = begin(&dbs[0], 9);
+            strong.lock(TABLE.as_bytes(), LockStrength::AccessExclusive).await.expect("free");
+            let runtime = Arc::clone(&dbs[1].store().env().runtime);
+            let pause = move || runtime.sleep(Duration::from_millis(500));
+            on_fault_point(&dbs[1], FaultPoint::LockGranted, pause);
+            let is_released = std::cell::Cell::new(false);
+            let waiter = async {
+                let mut weak = begin(&dbs[gateway], 1);
+                if times_out {
+                    // This lock stays reserved, but must not let the next one pass.
+                    weak.options.lock_timeout = Some(Duration::from_millis(100));
+                    let refused = lock_at(&mut weak, "m", TABLE, AccessShare).await;
+                    assert!(matches!(refused, Err(TxnError::LockTimeout)), "gateway {gateway}");
+                    weak.options.lock_timeout = None;
+                }
+                lock_at(&mut weak, "m", TABLE, RowExclusive).await.expect("granted");
+                assert!(is_released.get(), "gateway {gateway}, timeout: {times_out}");
+            };
+            let mover = async {
+                cluster.sleep_ms(50).await;
+                assert!(cluster.transfer_lease_of(b"m", nodes[2]).await);
+                cluster.sleep_ms(1_500).await;
+                is_released.set(true);
+                strong.commit().await.expect("commit");
+            };
+            futures_util::future::join(waiter, mover).await;
+        });
+    }
+}
+
 #[test]
 fn single_row_statements_contact_only_the_rows_leaseholder() {
     let cluster = Cluster::new(1, config(TestingKnobs::default()));

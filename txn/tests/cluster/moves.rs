@@ -151,6 +151,44 @@ fn intents_follow_their_keys() {
     }
 }
 
+/// The keys move after a request has entered the lock table, and before it has looked for intents.
+#[test]
+fn lock_request_that_a_move_interrupts_still_waits_for_an_intent() {
+    let kinds = [Move::Transfer, Move::Split, Move::Merge];
+    for (kind, offset) in kinds.into_iter().flat_map(|kind| [(kind, 0), (kind, 1)]) {
+        let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1_000, ..DbConfig::default() });
+        cluster.run(async {
+            let first = cluster.start_all().await;
+            let (db, other) =
+                (cluster.db((first + offset) % NODES).unwrap(), cluster.db((first + 2) % NODES).unwrap());
+            if matches!(kind, Move::Merge) {
+                perform(&cluster, &other, Move::Split).await;
+            }
+            let case = format!("{kind:?}, gateway {offset}");
+            let mut writer = begin(&other, Isolation::ReadCommitted);
+            writer.begin_statement().await.unwrap();
+            writer.put(bytes("p"), 1u64.to_be_bytes().to_vec().into()).await.unwrap();
+            writer.put(bytes("q"), vec![0; 2_000].into()).await.unwrap();
+            writer.put(bytes("r"), bytes("1")).await.expect("the full buffer is written as intents");
+            slow_down(&cluster, FaultPoint::LockGranted, 500);
+            let waiter = async {
+                let mut txn = begin(&db, Isolation::ReadCommitted);
+                increment(&mut txn, &[bytes("p")]).await.expect(&case);
+                txn.commit().await.expect(&case);
+            };
+            let mover = async {
+                cluster.sleep_ms(50).await;
+                perform(&cluster, &other, kind).await;
+                cluster.sleep_ms(1_500).await;
+                writer.commit().await.expect(&case);
+            };
+            join(waiter, mover).await;
+            let value = begin(&db, Isolation::Serializable).get(b"p").await.unwrap();
+            assert_eq!(value.as_deref().map(number), Some(2), "{case}");
+        });
+    }
+}
+
 #[test]
 fn more_locks_than_a_gateway_tracks_survive_a_transfer() {
     assert!(update_across(DbConfig::default(), 1, 2_500, &[Move::Transfer]));

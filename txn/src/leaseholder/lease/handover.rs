@@ -27,7 +27,10 @@
 //! The locks of a transaction that has validated its commit belong to no session until it claims
 //! them, because the commit may have been acknowledged.
 //!
-//! Waiting requests are not handed over. They fail and are repeated, in any order.
+//! Waiting requests are not handed over. They fail and are repeated, in any order. However, a
+//! request enters the lock table before it looks for intents, so the handover can have a lock that
+//! was about to yield to one. The successor removes such locks
+//! ([`Leaseholder::yield_reserved_locks`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -57,6 +60,7 @@ use crate::rpc::{ClaimRequest, HandedTxn, NodeId, OpenLock, Origin, Span, TxnKey
 use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::HeldLocks;
 use crate::state::key_hash::KeyHash;
+use crate::strength::StrengthSet;
 use crate::{DbConfig, LockStrength, TxnError};
 
 /// Maximum size of a handover that is sent to another node. Transactions that do not fit are lost.
@@ -257,6 +261,44 @@ impl Leaseholder {
             self.store.env().runtime.spawn("reservations", watch_reservations(Arc::downgrade(self)));
         }
         Ok(())
+    }
+
+    /// Gives up the reserved locks that conflict with another transaction's uncommitted intent.
+    /// Must run after all transactions are reserved or resumed, and before any request is served.
+    ///
+    /// Their requests had not checked for intents yet. When repeated, they would find the lock
+    /// held and skip that check. Intents that may be committed are left to
+    /// [`Leaseholder::wait_for_inherited_commit`], because a lock can be granted over those.
+    pub(crate) fn yield_reserved_locks(&self) -> Result<(), TxnError> {
+        if self.intent_holders.is_empty() {
+            return Ok(());
+        }
+        let all = self.reservations.by_txn.lock();
+        for Reservation { requester, locks, .. } in all.values() {
+            for lock in locks.iter() {
+                for other in self.intent_holders.candidates_for(&lock.key, None) {
+                    if other.requester.owner == requester.owner || !other.is_uncommitted() {
+                        continue;
+                    }
+                    let retained = match self.intent_keeps_key(&other, &lock.key)? {
+                        None => continue,
+                        // The request may have been an upgrade from KEY SHARE.
+                        Some(true) => StrengthSet::of(LockStrength::KEY_SHARE),
+                        Some(false) => StrengthSet::NONE,
+                    };
+                    self.locks.downgrade(requester.owner, &lock.key, lock.hash, retained);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether `owner` has a lock on `key` that is reserved and not claimed yet.
+    pub(crate) fn is_reserved(&self, owner: LockOwner, key: &[u8], hash: KeyHash) -> bool {
+        let has_lock =
+            |found: &Reservation| found.requester.owner == owner && found.locks.find(key, hash).is_some();
+        self.reservations.is_used.load(Ordering::SeqCst)
+            && self.reservations.by_txn.lock().values().any(has_lock)
     }
 
     /// Reserves the locks that a node has granted under a read lease. Their transactions request
