@@ -736,6 +736,30 @@ fn duplicate_entry_stays_a_read_when_an_upsert_releases_it() {
     });
 }
 
+/// As in a `DO` block, only a nested statement has had a snapshot.
+#[test]
+fn intents_commit_beside_a_lock_without_an_outer_snapshot() {
+    for gateway in 0..NODES {
+        let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1_000, ..DbConfig::default() });
+        cluster.run(async {
+            setup_shards(&cluster).await;
+            let db = cluster.db(gateway).expect("node is running");
+            let mut txn =
+                db.begin(TxnOptions { isolation: Isolation::ReadCommitted, ..TxnOptions::default() });
+            let outer = txn.enter(View::Nested);
+            txn.begin_statement().await.expect("begin");
+            txn.get_for_update(b"t").await.expect("free");
+            txn.insert_new(vec![(bytes("a"), vec![0; 2_000].into())]).await.expect("absent");
+            txn.leave(outer);
+            tokio::select! {
+                biased;
+                outcome = txn.commit() => assert!(outcome.is_ok(), "{outcome:?}"),
+                () = cluster.sleep_ms(1_000) => panic!("the commit at gateway {gateway} does not end"),
+            }
+        });
+    }
+}
+
 #[test]
 fn blocks_over_in_doubt_intents_are_resolved_after_them() {
     let cluster = Cluster::new(1, DbConfig { resolve_lag_micros: 1_000_000, ..DbConfig::default() });

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::{Timestamp, boxed, safeguard};
+use cairn_kv::{Timestamp, boxed, safeguard, sim_assert};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{FaultPoint, ShardId, injected};
 use futures_util::future::join_all;
@@ -158,6 +158,8 @@ impl Txn {
         let identity = self.intents.as_ref().map(|intents| intents.identity.clone());
         let identity = identity.unwrap_or_else(|| self.new_identity(bounds[&anchor_shard].0.clone()));
         let (read_ts, floor) = (self.snapshot.read_ts(), self.commit_floor());
+        // A participant without writes responds with this timestamp, and zero means "blocked".
+        sim_assert!(!read_ts.is_zero(), "a two-phase commit has a snapshot");
         let max_mark =
             self.relies_on_other_shards().then(|| self.partial.valid_upto(&self.db)).transpose()?;
         let (partial, resolver) = (self.partial, self.commit_resolver.clone());

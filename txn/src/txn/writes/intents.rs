@@ -530,6 +530,10 @@ impl Txn {
                 .except(handle)
                 .any(|state| !state.has_no_dependencies() || self.has_intents_at(state.shard_id))
         {
+            // Under READ COMMITTED, only nested statements may have had snapshots.
+            if self.snapshot.read_ts().is_zero() {
+                self.snapshot(handle).await?;
+            }
             return self.run_two_phase_commit(anchor_shard, BTreeMap::new(), notifies).await;
         }
         self.participants[handle].end_statement();
