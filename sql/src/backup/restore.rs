@@ -259,8 +259,9 @@ impl<'a> Restore<'a> {
             .iter()
             .map(|position| (position.sequence, position.state.clone()))
             .collect();
+        let reserved = self.checkpoint.reserved();
         let (changes, mut warnings) =
-            plan.write(node, &mut txn, &self.checkpoint.reserved(), &positions, owners).await?;
+            plan.write(node, &mut txn, &reserved, &positions, owners, self.is_same_cluster()).await?;
         warnings.extend(dangling);
         // Heartbeats have changed the job's row since the last snapshot.
         txn.begin_statement().await?;

@@ -305,7 +305,7 @@ impl Ddl<'_> {
 }
 
 /// Returns the expressions of a table's indexes and partition key.
-fn key_expressions(table: &TableDesc) -> impl Iterator<Item = &RowExpression> {
+pub(crate) fn key_expressions(table: &TableDesc) -> impl Iterator<Item = &RowExpression> {
     let generated = || table.columns.iter().flat_map(|column| &column.generated);
     table
         .row_expressions()

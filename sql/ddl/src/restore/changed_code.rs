@@ -9,8 +9,10 @@ use std::collections::BTreeSet;
 use cairn_sql_catalog::codec::Renumbering;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::tree::{Definition, NodeMut, Statement, objects_in};
-use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind};
-use cairn_sql_types::{Oid, StoredDefinition};
+use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind, TableDesc};
+use cairn_sql_types::{Oid, Result, SqlError, StoredDefinition};
+
+use crate::index::indexed_objects::key_expressions;
 
 /// An identifier of this many bytes may be the truncated form of a longer word.
 const MIN_TRUNCATED_BYTES: usize = 60;
@@ -75,6 +77,19 @@ impl ChangedCode {
 
     pub(super) fn is_empty(&self) -> bool {
         self.objects.is_empty() && self.old_names.is_empty()
+    }
+
+    /// Fails with 0A000 if an index or the partition key of a restored table may run changed code.
+    /// Its entries were computed before the backup, and would no longer match their rows.
+    pub(super) fn check_keys(&self, catalog: &Catalog, table: &TableDesc) -> Result<()> {
+        let mut with_functions = key_expressions(table).filter(|key| !key.body_objects.is_empty());
+        if with_functions.any(|key| self.is_reachable_from(catalog, &key.text)) {
+            let feature = format!("restoring table \"{}\" with keys that use changed functions", table.name);
+            return Err(SqlError::unsupported(feature)
+                .detail("An index or the partition key can use an object that differs from the backup.")
+                .hint("Restore the database under a new name, and copy the rows from there."));
+        }
+        Ok(())
     }
 
     /// Returns whether a stored expression may run changed code. `catalog` has the target database.

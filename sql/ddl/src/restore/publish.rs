@@ -27,7 +27,7 @@ impl RestorePlan {
     ///
     /// `positions` has the stored state of each sequence, by its OID in the backup. `owners` has
     /// the roles of the backup that restored large objects and values name. Fails with a retryable
-    /// error if the plan is out of date.
+    /// error if the plan is out of date, and with 0A000 if the function of a key has changed.
     #[boxed]
     pub async fn write(
         &self,
@@ -36,6 +36,7 @@ impl RestorePlan {
         reserved: &ReservedOids,
         positions: &BTreeMap<Oid, Bytes>,
         owners: BTreeSet<Oid>,
+        is_same_cluster: bool,
     ) -> Result<(SchemaChanges, Vec<String>)> {
         let selection = &self.selection;
         let is_cluster = matches!(selection.scope, RestoreScope::Cluster);
@@ -95,10 +96,14 @@ impl RestorePlan {
             store::write(txn, &object).await?;
             changes.descriptors.insert(object.id, Some(object));
         }
-        if matches!(selection.scope, RestoreScope::Table { .. }) {
+        if let RestoreScope::Table { database, .. } = selection.scope {
             let mut restored = Catalog::clone(&target);
             changes.apply_to(&mut restored, None);
+            let restored = restored.for_database(database).unwrap_or(restored);
+            // Only now do locks keep the functions from changing again.
+            let changed_code = self.oid_rewriter(&target, is_same_cluster).changed_code;
             for table in changes.descriptors.iter().filter_map(|(id, _)| restored.table(*id)) {
+                changed_code.iter().try_for_each(|code| code.check_keys(&restored, table))?;
                 if !table.is_partitioned() && restored.log_topic(table).is_some() {
                     let name = &table.name;
                     warnings.push(format!("replication slots do not get the rows of table \"{name}\""));

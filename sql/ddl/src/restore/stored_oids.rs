@@ -52,7 +52,7 @@ pub struct OidRewriter {
     cleared: BTreeMap<Oid, (TableWriter, Vec<ConflictDetector>)>,
     has_new_oids: bool,
     /// `None` if no function or view differs from the backup.
-    changed_code: Option<ChangedCode>,
+    pub(super) changed_code: Option<ChangedCode>,
     /// Counts the values of the current table that get another OID.
     changed: usize,
     /// Whether a value of the current table names no object of the target.

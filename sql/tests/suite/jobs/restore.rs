@@ -446,6 +446,34 @@ fn a_table_is_validated_against_functions_that_changed_after_its_backup() {
 }
 
 #[test]
+fn a_table_is_refused_if_the_functions_of_its_keys_have_changed() {
+    for keys in [
+        "; CREATE UNIQUE INDEX ON t (code(n))",
+        "; CREATE INDEX ON t (n) WHERE code(n) > 1",
+        ", EXCLUDE (code(n) WITH =)",
+        " PARTITION BY LIST (code(n)); CREATE TABLE part PARTITION OF t FOR VALUES IN (1, 2)",
+    ] {
+        let table = if keys.starts_with(',') { format!("(n int{keys})") } else { format!("(n int){keys}") };
+        with_cluster(1, &MemoryStorage::default(), async move |_, mut admin, _| {
+            let script = format!(
+                "CREATE FUNCTION scale() RETURNS int IMMUTABLE RETURN 1
+                 CREATE FUNCTION code(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 * scale()'
+                 CREATE FUNCTION unrelated() RETURNS int RETURN 1
+                 CREATE TABLE t {table}; INSERT INTO t VALUES (1), (2)
+                 BACKUP INTO 'all'
+                 DROP TABLE t; CREATE OR REPLACE FUNCTION scale() RETURNS int IMMUTABLE RETURN 0
+                 RESTORE TABLE t FROM 'all' => 0A000
+                 CREATE OR REPLACE FUNCTION scale() RETURNS int IMMUTABLE RETURN 1
+                 CREATE OR REPLACE FUNCTION unrelated() RETURNS int RETURN 2
+                 RESTORE TABLE t FROM 'all'
+                 SELECT n FROM t WHERE code(n) = 2 => 2"
+            );
+            admin.script(&script).await;
+        });
+    }
+}
+
+#[test]
 fn a_table_is_validated_against_other_objects_that_its_functions_name() {
     with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
         admin.script(
