@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 /// rustc copies the code of an `async fn`, and of everything that it awaits, into each codegen unit
 /// that awaits it. Callers of this function share one copy. Unlike [`boxed`](crate::boxed), it
 /// allocates nothing and accepts generic code, but the future stays as large as it was.
+#[inline]
 pub fn outlined<F: Future>(future: F) -> Outlined<F> {
     Outlined(future)
 }

@@ -52,6 +52,7 @@ use cairn_sql_catalog::role::Role;
 use cairn_sql_catalog::settings::{Settings, TcpOptions};
 use cairn_sql_catalog::{DatabaseDesc, oids};
 use cairn_sql_ddl::SchemaChanges;
+use cairn_sql_exec::MemoryAccount;
 use cairn_sql_exec::copy::{CopyIn, Format};
 use cairn_sql_exec::point::PointBuffers;
 use cairn_sql_exec::spill::TempSpace;
@@ -268,6 +269,8 @@ pub struct Session {
     /// Whether the session may hold advisory locks.
     has_advisory: bool,
     scratch: PointBuffers,
+    /// The account of point plans. It has no limit, so all statements can share it.
+    point_memory: MemoryAccount,
     /// State for user-defined routines.
     routines: RoutineState,
     /// Tracks the session's temporary files.
@@ -309,8 +312,8 @@ cairn_txn::shipped_fields! {
     refused: statements, cursors, walsender, session_changes, definer, is_unattended, call_mode,
         stored_call_owner, apply_settings, historical_rows, temp_guard, notifications;
     unobserved: node, settings_version, monitoring, portals, last_portal, journal, recent_writes,
-        copy, reported, private_plans, scratch, temp_space, saved_roles, defers_post_commit,
-        shipping, sync_follows, last_commit, post_commit, follower_reads;
+        copy, reported, private_plans, scratch, point_memory, temp_space, saved_roles,
+        defers_post_commit, shipping, sync_follows, last_commit, post_commit, follower_reads;
 }
 
 /// State computed from the settings and the catalog. Cached until either changes.
@@ -457,6 +460,7 @@ impl Session {
             advisory: Arc::new(AdvisoryLocks::new(node.fenced_lease.clone()).into()),
             has_advisory: false,
             scratch: PointBuffers::default(),
+            point_memory: MemoryAccount::new(usize::MAX),
             routines: RoutineState::default(),
             temp_space: Arc::new(TempSpace::new(stats)),
             session_changes: SchemaChanges::default(),

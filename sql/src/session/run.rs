@@ -110,13 +110,18 @@ pub fn check_not_in_recovery(node: &SqlNode, what: &str) -> Result<()> {
 }
 
 pub fn command_tag(kind: QueryKind, rows: u64) -> String {
-    match kind {
-        QueryKind::Select => format!("SELECT {rows}"),
-        QueryKind::Insert => format!("INSERT 0 {rows}"),
-        QueryKind::Update => format!("UPDATE {rows}"),
-        QueryKind::Delete => format!("DELETE {rows}"),
-        QueryKind::Merge => format!("MERGE {rows}"),
-    }
+    let command = match kind {
+        QueryKind::Select => "SELECT ",
+        QueryKind::Insert => "INSERT 0 ",
+        QueryKind::Update => "UPDATE ",
+        QueryKind::Delete => "DELETE ",
+        QueryKind::Merge => "MERGE ",
+    };
+    // `format!` would be a noticeable part of a point read.
+    let mut tag = Vec::with_capacity(32);
+    tag.extend_from_slice(command.as_bytes());
+    cairn_sql_types::text::write_i64(rows as i64, &mut tag);
+    String::from_utf8(tag).expect("it is ASCII")
 }
 
 impl Session {
@@ -669,8 +674,8 @@ impl Session {
             txn.txn.writes.read_as_of(point);
         }
         if let Some(direct) = executable.direct.as_ref().filter(|_| !fetch.open_only) {
-            let (memory, txn_continues) = (MemoryAccount::new(usize::MAX), txn.explicit);
-            let mut cx = txn.context(&self.node, &mut eval, &memory, &self.cancel);
+            let txn_continues = txn.explicit;
+            let mut cx = txn.context(&self.node, &mut eval, &self.point_memory, &self.cancel);
             let before_rows = sink.mark();
             let mut output = |row: &[Datum]| sink.row(row, &plan.columns, fetch.formats);
             let rows = direct.run(&mut cx, txn_continues, &mut self.scratch, &mut output).await?;

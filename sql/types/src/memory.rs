@@ -117,7 +117,14 @@ pub fn enable_file_blocks(has_space: fn(usize, usize) -> bool) {
 /// global allocator.
 #[inline]
 pub fn may_use_file(bytes: usize) -> bool {
-    bytes >= MIN_FILE_BLOCK_BYTES && used().saturating_add(bytes) > budget() && {
+    bytes >= MIN_FILE_BLOCK_BYTES && has_room_only_in_file(bytes)
+}
+
+/// Is not inlined, because every allocation would have to save the registers that it needs.
+#[cold]
+#[inline(never)]
+fn has_room_only_in_file(bytes: usize) -> bool {
+    used().saturating_add(bytes) > budget() && {
         let limit = if IS_EXEMPT.get() { usize::MAX } else { RAISED_ALLOWANCE.get() };
         HAS_FILE_SPACE.get().is_some_and(|has_space| has_space(bytes, limit))
     }

@@ -95,7 +95,9 @@ impl Txn {
         }
         // End them concurrently, so that one shard does not keep its locks while we wait for
         // another.
-        join_all(remote_ends).await.into_iter().collect::<Result<(), TxnError>>()?;
+        if !remote_ends.is_empty() {
+            join_all(remote_ends).await.into_iter().collect::<Result<(), TxnError>>()?;
+        }
         Ok(read_ts)
     }
 

@@ -315,7 +315,7 @@ impl Txn {
                     let mut sources: Vec<TimestampSource> =
                         shard_ids.iter().map(|id| (*id, Vec::new())).collect();
                     sources.retain(|(id, _)| self.snapshot.is_pending() || self.must_move_for(*id));
-                    self.get_max_timestamp(|_| Some(sources.clone())).await?
+                    Box::pin(self.get_max_timestamp(|_| Some(sources.clone()))).await?
                 }
             };
             if self.snapshot.is_pending() {
