@@ -161,7 +161,7 @@ impl Txn {
         let identity = identity.unwrap_or_else(|| self.new_identity(bounds[&anchor_shard].0.clone()));
         let (read_ts, floor) = (self.snapshot.read_ts(), self.commit_floor());
         // A participant without writes responds with this timestamp, and zero means "blocked".
-        sim_assert!(!read_ts.is_zero(), "a two-phase commit has a snapshot");
+        sim_assert!(self.snapshot.has_timestamp(), "a two-phase commit has a snapshot");
         let max_mark =
             self.relies_on_other_shards().then(|| self.partial.valid_upto(&self.db)).transpose()?;
         let (partial, resolver) = (self.partial, self.commit_resolver.clone());

@@ -98,6 +98,12 @@ impl Snapshot {
         self.start_ts.is_some()
     }
 
+    /// Returns whether there is a current or an expired snapshot. Those of nested statements that
+    /// have ended do not count, unlike in [`Snapshot::was_acquired`].
+    pub(crate) fn has_timestamp(&self) -> bool {
+        !matches!(self.state, Acquisition::Never)
+    }
+
     /// Returns false if no read has returned a version above the snapshot.
     #[inline]
     pub fn has_read_later(&self) -> bool {

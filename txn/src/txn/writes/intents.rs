@@ -531,7 +531,7 @@ impl Txn {
                 .any(|state| !state.has_no_dependencies() || self.has_intents_at(state.shard_id))
         {
             // Under READ COMMITTED, only nested statements may have had snapshots.
-            if self.snapshot.read_ts().is_zero() {
+            if !self.snapshot.has_timestamp() {
                 self.snapshot(handle).await?;
             }
             return self.run_two_phase_commit(anchor_shard, BTreeMap::new(), notifies).await;
