@@ -560,6 +560,7 @@ fn run_on_this_thread(config: &ClusterConfig, probe: &Arc<ClusterProbe>) -> Clus
     let world = Arc::new(config.configure_nodes(world));
     let _log = config.timeline.map(|_| log::capture(world.harness.trace.clone()));
     probe.trace.get_or_init(|| world.harness.trace.clone());
+    probe.cluster.get_or_init(|| Arc::downgrade(&world));
     let recorder = Arc::new(Recorder::new(|| true));
     let sessions = config.random_sql.as_ref().map_or(0, Scenario::sessions);
     let start = |scenario| Arc::new(RandomSql::new(scenario, Arc::clone(&world), Arc::clone(&recorder)));
@@ -789,9 +790,7 @@ impl ClusterRun<'_> {
         let violation = self.monitor_invariants();
         let targeted_faults = world.interceptor.run(world, SimRng::stream(self.plan.seed, "blows"));
         let faults_done = async {
-            if self.plan.swarm {
-                self.probe.cluster.get_or_init(|| Arc::downgrade(world));
-            }
+            self.probe.follows_clocks.store(self.plan.swarm, Ordering::SeqCst);
             self.probe.start_faults();
             self.run_fault_schedule(start_ms).await?;
             self.probe.stop_faults();

@@ -35,8 +35,9 @@ pub(super) struct ClusterProbe {
     pub(super) last_written: Mutex<Bytes>,
     /// Shows when a rule was violated.
     pub(super) trace: OnceLock<Trace>,
-    /// Set if the model follows the clocks of the leaseholders.
     pub(super) cluster: OnceLock<Weak<SimCluster>>,
+    /// Whether the model follows the clocks of the leaseholders.
+    pub(super) follows_clocks: AtomicBool,
     limits: BTreeMap<&'static str, u64>,
     disabled: Vec<String>,
     /// While faults are injected, 1 in this many operations that may fail does.
@@ -77,6 +78,7 @@ impl ClusterProbe {
             last_written: Mutex::default(),
             trace: OnceLock::new(),
             cluster: OnceLock::new(),
+            follows_clocks: AtomicBool::new(false),
             limits,
             disabled: config.disabled_safeguards.clone(),
             failure_ratio: rng.choose(&[None, None, Some(20), Some(100)]).filter(|_| config.swarm),
@@ -98,12 +100,19 @@ impl ClusterProbe {
 
 impl Probe for ClusterProbe {
     fn observe(&self, event: Event<'_>) {
+        let cluster = self.cluster.get().and_then(Weak::upgrade);
+        // After a power cut, the node runs to the end of the poll, but nothing that it does takes
+        // effect. For example, it can apply a command after a sync that never reached the disk.
+        let mut machines = cluster.iter().flat_map(|cluster| &cluster.machines);
+        if machines.any(|machine| !machine.env.executor.is_powered()) {
+            return;
+        }
         if let Event::Txn(_, _, TxnEvent::Write { key, .. }) = &event {
             *self.last_written.lock() = Bytes::clone(key);
         }
         // A transaction reports these two without holding a mutex of its store.
         if matches!(event, Event::Txn(_, _, TxnEvent::Begin | TxnEvent::Statement(Some(_))))
-            && let Some(cluster) = self.cluster.get().and_then(Weak::upgrade)
+            && let Some(cluster) = cluster.filter(|_| self.follows_clocks.load(Ordering::SeqCst))
         {
             let clocks = cluster.lease_clocks();
             self.model.lock().observe_clocks(clocks);
