@@ -112,6 +112,12 @@ impl<'a> Consumers<'a> {
             micros - EPOCH_MICROS
         );
         let time = self.run(connection, &time).await?.concat();
+        while !self.is_restorable(connection, &time).await? {
+            if world.now_ms() > deadline {
+                return Err(format!("the archive does not reach {time}"));
+            }
+            world.sleep(SAMPLE_INTERVAL_MS).await;
+        }
         let restore = "RESTORE DATABASE postgres FROM 'archive' AS OF SYSTEM TIME";
         self.run(connection, &format!("{restore} '{time}' WITH (new_name = 'restored')")).await?;
         while world.now_ms() < deadline + CATCH_UP_TIMEOUT_MS {
@@ -124,6 +130,14 @@ impl<'a> Consumers<'a> {
             world.sleep(SAMPLE_INTERVAL_MS).await;
         }
         Err("the restored database cannot be read".into())
+    }
+
+    /// Returns whether the archive, which lags behind the commits, has reached `time`.
+    async fn is_restorable(&self, connection: &mut SimConnection, time: &str) -> Result<bool, String> {
+        let backups = self.run(connection, "SHOW BACKUPS IN 'archive'").await?;
+        // The last column is `restorable_until`. ISO 8601 times in UTC sort as text.
+        let mut ends = backups.iter().filter_map(|backup| backup.rsplit('|').next());
+        Ok(ends.any(|end| end != "NULL" && end >= time))
     }
 
     /// Records the subscribed rows, unless a fault prevents that or the subscription has not
