@@ -11,8 +11,7 @@
 //!   becomes a holder and then looks at the list. At least one of them sees the other.
 //! - The announcement reaches a valid leaseholder of every key. Any later leaseholder, also of a
 //!   new shard, grants no weak lock until a refresh has begun and ended under its lease. The locks
-//!   that it resumes were granted by its predecessor. A handover can also have the lock of a
-//!   request that had not passed the list, so the repeated request looks at the list again.
+//!   that it resumes or reserves have passed the list of a predecessor.
 //! - A refresh keeps the locks that were announced after it began.
 //!
 //! A blocked request is in no queue, so a later strong lock can overtake it. It then waits as a
@@ -192,29 +191,12 @@ impl Leaseholder {
             && self.strong_blockers(request, before).is_empty()
     }
 
-    /// Waits for the strong locks that block a request whose lock is in the lock table already. The
-    /// previous leaseholder may have handed it over while the request was still blocked.
-    #[boxed]
-    pub(super) async fn check_inherited_weak_lock(
-        &self,
-        request: LockEntry,
-        wait_policy: WaitPolicy<'_>,
-    ) -> Result<(), TxnError> {
-        while !self.may_keep_weak_lock(&request, StrengthSet::NONE) {
-            self.wait_for_strong_locks(&request, None, wait_policy).await?;
-        }
-        Ok(())
-    }
-
     /// Refreshes the list until it has no lock that blocks `request`. The request may then be a
     /// holder in the lock table, also after an error.
-    ///
-    /// `before` is `None` if it is unknown which strengths the transaction relies on. Its entry in
-    /// the lock table then stays as it is.
     pub(super) fn wait_for_strong_locks<'a>(
         &'a self,
         request: &'a LockEntry,
-        before: Option<StrengthSet>,
+        before: StrengthSet,
         wait_policy: WaitPolicy<'a>,
     ) -> BoxFuture<'a, Result<(), TxnError>> {
         Box::pin(async move {
@@ -224,7 +206,7 @@ impl Leaseholder {
             let mut first_owners = None;
             loop {
                 self.while_leased(wait_policy.cancel, strong.refresh(&*routing, awaited)).await??;
-                let mut entries = self.strong_blockers(request, before.unwrap_or(StrengthSet::NONE));
+                let mut entries = self.strong_blockers(request, before);
                 let Some(blocker) = entries.first() else { return Ok(()) };
                 awaited = blocker.requester.node;
                 let waited = Duration::from_nanos(env.clock.monotonic_nanos() - start);
@@ -235,9 +217,7 @@ impl Leaseholder {
                 }
                 let owners = strong.owners_of(&request.key);
                 let first = first_owners.get_or_insert_with(|| owners.clone());
-                if let Some(before) = before
-                    && owners.iter().any(|owner| !first.contains(owner))
-                {
+                if owners.iter().any(|owner| !first.contains(owner)) {
                     self.wait_as_holder(request, before, &entries);
                 }
                 entries.push(request.clone());

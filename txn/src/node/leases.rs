@@ -155,7 +155,6 @@ pub(super) async fn start_leaseholder(db: &Arc<Db>, shard: &Shard, lease: Lease)
     let gc_threshold = store.thresholds().gc.max(Timestamp(1));
     leaseholder.reserve(handed_over, &mut unfinished)?;
     db.resumed_txns.fetch_add(leaseholder.resume_txns(reported, unfinished)?, Ordering::Relaxed);
-    leaseholder.yield_reserved_locks()?;
     let grace_pin =
         if store.is_alone() { None } else { leaseholder.snapshots.pin_reported(None, gc_threshold) };
     let thresholds = raise_thresholds(Arc::downgrade(&leaseholder), db.config.clone());

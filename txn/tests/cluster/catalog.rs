@@ -86,32 +86,49 @@ async fn current_version(db: &Arc<Db>) -> CatalogVersion {
     db.fetch_catalog_version().await.expect("catalog version")
 }
 
-/// The lease moves after a request has entered the lock table, and before it has looked for strong
-/// locks.
 #[test]
 fn weak_lock_request_that_a_move_interrupts_still_waits_for_a_strong_lock() {
-    for (gateway, times_out) in (0..NODES).flat_map(|gateway| [(gateway, false), (gateway, true)]) {
+    interrupt_weak_lock_request(None, LockStrength::AccessExclusive, None);
+    interrupt_weak_lock_request(None, LockStrength::AccessExclusive, Some(AccessShare));
+}
+
+/// The claim of the lock that was held before must not keep the strength that was refused.
+#[test]
+fn upgrade_that_a_move_interrupts_does_not_let_the_next_one_pass_a_strong_lock() {
+    interrupt_weak_lock_request(Some(AccessShare), LockStrength::Exclusive, Some(LockStrength::RowShare));
+}
+
+/// A transaction that has `held` requests `refused`, which times out, and then ROW EXCLUSIVE, while
+/// another has `blocking`. The lease moves after the first of these requests has entered the lock
+/// table, and before it has looked for strong locks.
+fn interrupt_weak_lock_request(
+    held: Option<LockStrength>,
+    blocking: LockStrength,
+    refused: Option<LockStrength>,
+) {
+    for gateway in 0..NODES {
         let cluster = Cluster::new(1, config(TestingKnobs::default()));
         cluster.run(async {
             let (nodes, dbs) = setup_shards(&cluster).await;
             current_version(&dbs[gateway]).await;
-            let mut strong = begin(&dbs[0], 9);
-            strong.lock(TABLE.as_bytes(), LockStrength::AccessExclusive).await.expect("free");
+            let (mut weak, mut strong) = (begin(&dbs[gateway], 1), begin(&dbs[0], 9));
+            if let Some(held) = held {
+                lock_at(&mut weak, "m", TABLE, held).await.expect("free");
+            }
+            strong.lock(TABLE.as_bytes(), blocking).await.expect("free");
             let runtime = Arc::clone(&dbs[1].store().env().runtime);
             let pause = move || runtime.sleep(Duration::from_millis(500));
             on_fault_point(&dbs[1], FaultPoint::LockGranted, pause);
             let is_released = std::cell::Cell::new(false);
             let waiter = async {
-                let mut weak = begin(&dbs[gateway], 1);
-                if times_out {
-                    // This lock stays reserved, but must not let the next one pass.
+                if let Some(refused) = refused {
                     weak.options.lock_timeout = Some(Duration::from_millis(100));
-                    let refused = lock_at(&mut weak, "m", TABLE, AccessShare).await;
-                    assert!(matches!(refused, Err(TxnError::LockTimeout)), "gateway {gateway}");
+                    let outcome = lock_at(&mut weak, "m", TABLE, refused).await;
+                    assert!(matches!(outcome, Err(TxnError::LockTimeout)), "gateway {gateway}");
                     weak.options.lock_timeout = None;
                 }
                 lock_at(&mut weak, "m", TABLE, RowExclusive).await.expect("granted");
-                assert!(is_released.get(), "gateway {gateway}, timeout: {times_out}");
+                assert!(is_released.get(), "gateway {gateway}, refused: {refused:?}");
             };
             let mover = async {
                 cluster.sleep_ms(50).await;

@@ -1,5 +1,5 @@
 //! Acquiring a lock: first in the lock table, then against in-flight writes and intents, which the
-//! table does not know of.
+//! table does not know of. Only then is the lock *checked* ([`LockTable::set_checked`]).
 //!
 //! # SKIP LOCKED
 //!
@@ -144,13 +144,8 @@ impl Leaseholder {
                 .await?
                 .ok_or(TxnError::LockTimeout)?,
         };
-        let is_gated = self.weak_lock_gate.as_ref().is_some_and(|gate| gate.may_block(key, strength));
         let before = match &attempt {
             LockAttempt::AlreadyHeld => {
-                if is_gated {
-                    let request = LockEntry { key: key.clone(), requester, strength, granted: false };
-                    self.check_inherited_weak_lock(request, wait_policy).await?;
-                }
                 self.wait_for_inherited_commit(own, key, hash, wait_policy.cancel).await?;
                 if let Some(own) = own {
                     self.resolve_below_block(own, key, wait_policy.cancel).await?;
@@ -160,6 +155,14 @@ impl Leaseholder {
                         || self.has_lost_lease()
                         || self.intent_of_other(key, own)?.is_none_or(|other| !other.is_committed()),
                     "a locked key has no unresolved commit"
+                );
+                sim_assert!(
+                    strength == LockStrength::KEY_SHARE
+                        || self.has_lost_lease()
+                        || self.intent_of_other(key, own)?.is_none_or(
+                            |other| !other.is_pending() || other.requester.owner == requester.owner
+                        ),
+                    "a locked key has no pending intent of another transaction"
                 );
                 return Ok(None);
             }
@@ -171,14 +174,11 @@ impl Leaseholder {
         let (table, owner) = (Arc::clone(&self.locks), requester.owner);
         let guard = LockGuard { table, owner, key: key.clone(), hash, before, kept: false };
         self.store.fault_point(FaultPoint::LockGranted, self.shard_id).await;
-        if is_gated {
+        if self.weak_lock_gate.as_ref().is_some_and(|gate| gate.may_block(key, strength)) {
             let request = LockEntry { key: key.clone(), requester, strength, granted: false };
-            // A reserved lock may never have passed the gate.
-            let is_known = before == StrengthSet::NONE || !self.is_reserved(owner, key, hash);
-            let relied_on = is_known.then_some(before);
-            while !self.may_keep_weak_lock(&request, relied_on.unwrap_or(StrengthSet::NONE)) {
+            while !self.may_keep_weak_lock(&request, before) {
                 self.locks.downgrade(owner, key, hash, before);
-                self.wait_for_strong_locks(&request, relied_on, wait_policy).await?;
+                self.wait_for_strong_locks(&request, before, wait_policy).await?;
                 let attempt = match wait_policy.waits() {
                     true => self.locks.lock(requester, key, hash, strength),
                     false => self
@@ -192,7 +192,8 @@ impl Leaseholder {
         // A writer without a lock checks the lock table after latching, and large transactions
         // write their intents under those latches. So check latches first, then intents.
         self.wait_for_writes_and_intents(requester, own, &guard, strength, wait_policy).await?;
-        safeguard!(s14_lock_in_table, self.check_lease())?;
+        self.locks
+            .set_checked(owner, key, hash, strength, || safeguard!(s14_lock_in_table, self.check_lease()))?;
         Ok(Some(guard))
     }
 
@@ -418,6 +419,7 @@ impl Leaseholder {
                 seen = Some(newest);
             }
             if let Some(guard) = guard {
+                self.locks.set_checked(owner, key, hash, strength, || self.check_lease())?;
                 guard.keep();
             }
             locks.record_lock(key.clone(), hash, strength, seq);
@@ -462,7 +464,11 @@ impl Leaseholder {
         // An unregistered transaction has either finished, or has its keys latched
         // ([`crate::leaseholder::commit::two_phase`]).
         for holder in self.intent_holders.candidates_for(key, own) {
-            let Some(keeps_key) = self.intent_keeps_key(&holder, key)? else { continue };
+            let single = holder.read_single(self.engine(), key)?.map(|intent| intent.keeps_key);
+            // A bulk update changes no key.
+            let in_block =
+                BlockReader::new(&holder).find(self.engine(), key)?.map(|(_, row)| row.value().is_some());
+            let Some(keeps_key) = single.into_iter().chain(in_block).min() else { continue };
             if keeps_key && LockStrength::NO_KEY_UPDATE.conflicts().contains(strength) {
                 return Ok(Some((holder, LockStrength::NO_KEY_UPDATE)));
             }
@@ -471,19 +477,6 @@ impl Leaseholder {
             }
         }
         Ok(None)
-    }
-
-    /// Returns whether the intent of `holder` on `key` admits KEY SHARE locks, if it has one.
-    pub(crate) fn intent_keeps_key(
-        &self,
-        holder: &Arc<IntentHolder>,
-        key: &[u8],
-    ) -> Result<Option<bool>, TxnError> {
-        let single = holder.read_single(self.engine(), key)?.map(|intent| intent.keeps_key);
-        // A bulk update changes no key.
-        let in_block =
-            BlockReader::new(holder).find(self.engine(), key)?.map(|(_, row)| row.value().is_some());
-        Ok(single.into_iter().chain(in_block).min())
     }
 
     #[boxed]

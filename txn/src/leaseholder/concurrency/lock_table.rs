@@ -42,7 +42,7 @@ use super::sync::{AtomicUsize, Mutex};
 use crate::rpc::NodeId;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
-use crate::{DeadlockCycle, LockStrength};
+use crate::{DeadlockCycle, LockStrength, TxnError};
 
 pub use cairn_txn_types::{LockEntry, LockOwner, Requester};
 
@@ -142,6 +142,9 @@ struct KeyLocks {
 struct LockHolder {
     requester: Requester,
     strengths: StrengthSet,
+    /// The same, without the strength that a request is still checking
+    /// ([`LockTable::set_checked`]).
+    checked: StrengthSet,
 }
 
 struct QueuedRequest {
@@ -193,6 +196,43 @@ impl LockTable {
         attempt.ok_or_else(|| inner.wait_for_validated(requester.owner, key, hash, strength))
     }
 
+    /// Records that a granted request has met no conflict outside this table, such as an intent or
+    /// a strong lock at another shard. Only then is its lock handed over.
+    ///
+    /// `check_lease` runs under the mutex. A handover, which follows the end of the lease,
+    /// therefore has the lock only if this succeeds, and cannot miss it then.
+    pub(crate) fn set_checked(
+        &self,
+        owner: LockOwner,
+        key: &[u8],
+        hash: KeyHash,
+        strength: LockStrength,
+        check_lease: impl FnOnce() -> Result<(), TxnError>,
+    ) -> Result<(), TxnError> {
+        let mut inner = self.inner.lock();
+        check_lease()?;
+        if let Some(entry) = inner.find_mut(key, hash) {
+            entry.set_checked(owner, strength);
+        }
+        Ok(())
+    }
+
+    /// Grants a lock that an earlier leaseholder has checked. Returns false if it conflicts.
+    pub(crate) fn restore(
+        &self,
+        requester: Requester,
+        key: &Bytes,
+        hash: KeyHash,
+        strength: LockStrength,
+    ) -> bool {
+        let mut inner = self.inner.lock();
+        let is_free = inner.try_lock(requester, key, hash, strength).is_some();
+        if is_free {
+            inner.entry(key, hash).set_checked(requester.owner, strength);
+        }
+        is_free
+    }
+
     /// Returns the channel with which [`LockTable::try_lock`] would fail, without taking a lock.
     pub(crate) fn wait_for_validated(
         &self,
@@ -230,6 +270,7 @@ impl LockTable {
         let is_new = !held.covers(intent);
         if is_new {
             entry.grant(by, intent);
+            entry.set_checked(by.owner, intent);
             // The intent's transaction may have queued for the key in the meantime.
             let is_granted = |request: &QueuedRequest| {
                 request.requester.owner == by.owner
@@ -294,7 +335,7 @@ impl LockTable {
         self.downgrade(owner, key, hash, StrengthSet::NONE);
     }
 
-    /// Reduces a lock to the strengths `retained`, which may be empty.
+    /// Reduces a lock to the strengths `retained`, which may be empty and must have been checked.
     pub fn downgrade(&self, owner: LockOwner, key: &[u8], hash: KeyHash, retained: StrengthSet) {
         self.inner.lock().downgrade(owner, key, hash, retained);
     }
@@ -365,10 +406,11 @@ impl LockTable {
         in_listing_order(list)
     }
 
-    /// Lists the locks that this table has granted, in key order. Unlike [`LockTable::list`], it
-    /// gives the sessions of validated transactions too.
-    pub(crate) fn granted(&self) -> Vec<LockEntry> {
-        in_listing_order(self.inner.lock().entries.iter().flat_map(KeyLocks::granted).collect())
+    /// Lists the checked locks in key order. Unlike [`LockTable::list`], it gives the sessions of
+    /// validated transactions too.
+    pub(crate) fn checked(&self) -> Vec<LockEntry> {
+        let inner = self.inner.lock();
+        in_listing_order(inner.entries.iter().flat_map(|entry| entry.granted(|hold| hold.checked)).collect())
     }
 
     /// Like [`LockTable::list`], but only for keys that have waiters.
@@ -481,7 +523,18 @@ impl KeyLocks {
     fn grant(&mut self, requester: Requester, strength: LockStrength) {
         match self.holders.iter_mut().find(|hold| hold.requester.owner == requester.owner) {
             Some(own) => own.strengths = own.strengths.strengthened(strength),
-            None => self.holders.push(LockHolder { requester, strengths: StrengthSet::of(strength) }),
+            None => self.holders.push(LockHolder {
+                requester,
+                strengths: StrengthSet::of(strength),
+                checked: StrengthSet::NONE,
+            }),
+        }
+    }
+
+    fn set_checked(&mut self, owner: LockOwner, strength: LockStrength) {
+        let own = self.holders.iter_mut().find(|hold| hold.requester.owner == owner);
+        if let Some(own) = own.filter(|own| !own.checked.covers(strength)) {
+            own.checked = own.checked.strengthened(strength);
         }
     }
 
@@ -494,6 +547,7 @@ impl KeyLocks {
             self.holders.remove(at);
             return true;
         }
+        self.holders[at].checked = retained;
         std::mem::replace(&mut self.holders[at].strengths, retained) != retained
     }
 
@@ -523,11 +577,11 @@ impl KeyLocks {
         self.queue.iter().take_while(is_holder).count()
     }
 
-    /// Lists each strength of each holder.
-    fn granted(&self) -> impl Iterator<Item = LockEntry> {
+    /// Lists each of the `strengths` of each holder.
+    fn granted(&self, strengths: fn(&LockHolder) -> StrengthSet) -> impl Iterator<Item = LockEntry> {
         self.holders.iter().flat_map(move |hold| {
             let (key, requester) = (&self.key.0, hold.requester);
-            hold.strengths.iter().map(move |strength| LockEntry {
+            strengths(hold).iter().map(move |strength| LockEntry {
                 key: key.clone(),
                 requester,
                 strength,
@@ -553,7 +607,7 @@ impl Inner {
 
     /// Lists an entry's holders, then its queue.
     fn list(&self, entry: &KeyLocks) -> impl Iterator<Item = LockEntry> {
-        let held = entry.granted().map(|mut lock| {
+        let held = entry.granted(|hold| hold.strengths).map(|mut lock| {
             if self.validated.contains(&lock.requester.owner) {
                 lock.requester.session = 0;
             }

@@ -159,11 +159,6 @@ impl IntentHolder {
             && !self.is_outcome_unknown()
     }
 
-    /// Returns whether the transaction certainly has not committed. It may be aborting.
-    pub(crate) fn is_uncommitted(&self) -> bool {
-        matches!(*self.status.lock(), HolderStatus::Pending(_))
-    }
-
     /// Pushes the transaction's commit timestamp above `ts` if it is not fixed yet. Otherwise
     /// returns what a reader of `[start, end)` at `ts` must wait for, if anything. The reader
     /// treats intents committed at or below `known` as versions.

@@ -12,7 +12,7 @@
 //! A claim succeeds only if the transaction's locks have been held without a gap:
 //!
 //! - A leaseholder hands over only after its lease has ended, and reports a lock as granted only if
-//!   the lease was in force after the grant. The handover therefore has every granted lock.
+//!   it was checked under the lease. The handover therefore has every reported lock.
 //! - Only the immediate successor of a lease uses its handover: the shard's next lease, or the one
 //!   that the descriptor names after a split or merge. No other lease has served the keys.
 //! - Each entry names its [`Origin`], the participant that built it, and the spans for which it has
@@ -27,10 +27,9 @@
 //! The locks of a transaction that has validated its commit belong to no session until it claims
 //! them, because the commit may have been acknowledged.
 //!
-//! Waiting requests are not handed over. They fail and are repeated, in any order. However, a
-//! request enters the lock table before it looks for intents, so the handover can have a lock that
-//! was about to yield to one. The successor removes such locks
-//! ([`Leaseholder::yield_reserved_locks`]).
+//! Unfinished requests are not handed over. They fail and are repeated, in any order. This includes
+//! a request that is a holder in the lock table but has not been checked against intents and strong
+//! locks: its repetition would find the lock held, and skip those checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -60,7 +59,6 @@ use crate::rpc::{ClaimRequest, HandedTxn, NodeId, OpenLock, Origin, Span, TxnKey
 use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::HeldLocks;
 use crate::state::key_hash::KeyHash;
-use crate::strength::StrengthSet;
 use crate::{DbConfig, LockStrength, TxnError};
 
 /// Maximum size of a handover that is sent to another node. Transactions that do not fit are lost.
@@ -74,7 +72,7 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a node keeps a leaseholder whose lease has ended, for its successors.
 pub(crate) const RETENTION: Duration = Duration::from_secs(5);
 
-/// The granted locks and the intents of one lock owner.
+/// The checked locks and the intents of one lock owner.
 type OwnedState = (Requester, Vec<OpenLock>, Option<Arc<IntentHolder>>);
 
 /// The state that a leaseholder has taken over, by transaction.
@@ -161,7 +159,7 @@ impl Leaseholder {
             others.extend((!has_local).then_some(requester.owner));
         }
         let mut by_owner: BTreeMap<LockOwner, OwnedState> = BTreeMap::new();
-        for lock in self.locks.granted() {
+        for lock in self.locks.checked() {
             let (_, locks, _) =
                 by_owner.entry(lock.requester.owner).or_insert((lock.requester, Vec::new(), None));
             locks.push(OpenLock { key: lock.key, strength: lock.strength.to_wire(), observed_ts: None });
@@ -263,44 +261,6 @@ impl Leaseholder {
         Ok(())
     }
 
-    /// Gives up the reserved locks that conflict with another transaction's uncommitted intent.
-    /// Must run after all transactions are reserved or resumed, and before any request is served.
-    ///
-    /// Their requests had not checked for intents yet. When repeated, they would find the lock
-    /// held and skip that check. Intents that may be committed are left to
-    /// [`Leaseholder::wait_for_inherited_commit`], because a lock can be granted over those.
-    pub(crate) fn yield_reserved_locks(&self) -> Result<(), TxnError> {
-        if self.intent_holders.is_empty() {
-            return Ok(());
-        }
-        let all = self.reservations.by_txn.lock();
-        for Reservation { requester, locks, .. } in all.values() {
-            for lock in locks.iter() {
-                for other in self.intent_holders.candidates_for(&lock.key, None) {
-                    if other.requester.owner == requester.owner || !other.is_uncommitted() {
-                        continue;
-                    }
-                    let retained = match self.intent_keeps_key(&other, &lock.key)? {
-                        None => continue,
-                        // The request may have been an upgrade from KEY SHARE.
-                        Some(true) => StrengthSet::of(LockStrength::KEY_SHARE),
-                        Some(false) => StrengthSet::NONE,
-                    };
-                    self.locks.downgrade(requester.owner, &lock.key, lock.hash, retained);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns whether `owner` has a lock on `key` that is reserved and not claimed yet.
-    pub(crate) fn is_reserved(&self, owner: LockOwner, key: &[u8], hash: KeyHash) -> bool {
-        let has_lock =
-            |found: &Reservation| found.requester.owner == owner && found.locks.find(key, hash).is_some();
-        self.reservations.is_used.load(Ordering::SeqCst)
-            && self.reservations.by_txn.lock().values().any(has_lock)
-    }
-
     /// Reserves the locks that a node has granted under a read lease. Their transactions request
     /// them again instead of claiming them.
     pub(crate) fn reserve_shared_locks(
@@ -335,7 +295,7 @@ impl Leaseholder {
         {
             let (hash, strength) =
                 (KeyHash::of(&key), LockStrength::from_wire(strength).ok_or_else(malformed)?);
-            are_free &= self.locks.try_lock(reservation.requester, &key, hash, strength).is_ok();
+            are_free &= self.locks.restore(reservation.requester, &key, hash, strength);
             reservation.locks.record_lock(key, hash, strength, 0);
         }
         Ok(are_free)

@@ -95,7 +95,7 @@ impl Leaseholder {
     pub(crate) fn report_start(&self) {
         if probe::is_active() && self.store.can_serve(self.shard_id, self.lease, self.store.hlc().last()) {
             let locks =
-                self.locks.granted().into_iter().map(|lock| (lock.requester.session, lock.key)).collect();
+                self.locks.checked().into_iter().map(|lock| (lock.requester.session, lock.key)).collect();
             probe::observe(|| Event::LeaseBegins { shard: self.shard_id, start: self.lease.start, locks });
         }
     }

@@ -280,7 +280,7 @@ impl Leaseholder {
                 return Ok(false);
             }
             if !locks.covers(&lock.key, hash, strength) {
-                if self.locks.try_lock(requester, &lock.key, hash, strength).is_err() {
+                if !self.locks.restore(requester, &lock.key, hash, strength) {
                     return Ok(false);
                 }
                 locks.record_lock(lock.key.clone(), hash, strength, 0);
