@@ -524,6 +524,25 @@ fn yielding_unblocks_the_intent_holder() -> Result<(), TestCaseError> {
     ])
 }
 
+/// Another transaction of a session waits for a lock that the session's main transaction has
+/// requested. That is a deadlock even if an intent of the latter was discovered on another key.
+#[test]
+fn discovered_intent_does_not_hide_a_wait_for_the_own_session() {
+    let table = LockTable::new(Bytes::new());
+    let (main, auxiliary) = (requester(1), Requester { owner: 2, ..requester(1) });
+    let ((locked, locked_hash), (written, hash)) = (key_and_hash(0), key_and_hash(1));
+    let strength = LockStrength::Exclusive;
+    assert!(matches!(table.lock(main, &locked, locked_hash, strength), LockAttempt::Granted { .. }));
+    let LockAttempt::Granted { before } = table.lock(requester(3), &written, hash, strength) else {
+        panic!("expected the lock")
+    };
+    let discoverer = table.yield_to(requester(3), &written, hash, strength, before, (main, strength));
+    assert!(matches!(discoverer, LockAttempt::Waiting(_)));
+    assert!(matches!(table.lock(auxiliary, &locked, locked_hash, strength), LockAttempt::Deadlock(_)));
+    // The intent may be that of a transaction that has ended.
+    assert!(matches!(table.lock(auxiliary, &written, hash, strength), LockAttempt::Waiting(_)));
+}
+
 /// Thousands of waiters join and leave the queue of one key while others wait elsewhere. No
 /// operation may have to visit all the other waiters.
 #[test]

@@ -59,7 +59,6 @@ use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::change_log::{LogLevel, LogTopic};
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
-use cairn_sql_catalog::descriptor::sequence::SuspensionGuard;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::{Role, SessionRoles};
 use cairn_sql_catalog::rowenc::bucket::IndexStorage;
@@ -108,8 +107,8 @@ pub struct SchemaChanges {
     pub building: Vec<Arc<IndexBuildGuard>>,
     /// Indexes built from rows that differ from those in this transaction's snapshot.
     pub indexes_after_snapshot: Vec<Oid>,
-    /// Guards for the sequence states that this transaction replaces.
-    pub suspended_sequences: Vec<Arc<SuspensionGuard>>,
+    /// The keys of the sequence states that this transaction replaces. The commit writes them.
+    pub suspended_sequences: Vec<Bytes>,
     /// Indexes that must be backfilled after the commit.
     pub pending_backfills: Vec<PendingBackfill>,
     /// A partition whose concurrent detach must be completed after the commit.

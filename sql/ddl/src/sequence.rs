@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cairn_kv::boxed;
-use cairn_sql_catalog::descriptor::sequence::{SequenceState, limits, set_position};
+use cairn_sql_catalog::descriptor::sequence::{SequenceState, limits, set_position, suspend};
 use cairn_sql_catalog::session::CatalogSession;
 use cairn_sql_catalog::{DescriptorKind, ObjectHeader, SequenceDesc, TableDesc};
 use cairn_sql_parser::ast::{
@@ -170,8 +170,9 @@ impl Ddl<'_> {
                 store.with_counter(old.state_id, |_, position| *position).expect("it is a sequence")
             }
             None => {
-                let (position, guard) = self.node.sequences.suspend(self.node.db(), self.txn, old).await?;
-                self.changes.suspended_sequences.push(guard);
+                let counter = old.counter();
+                let position = suspend(self.node.db(), self.txn, &counter).await?;
+                self.changes.suspended_sequences.push(counter.key);
                 position
             }
         };

@@ -25,7 +25,6 @@ use bytes::Bytes;
 use cairn_kv::engine::CacheCharge;
 use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::counter::{self, Counter, counters, format_key, update_key};
-use cairn_sql_catalog::descriptor::sequence::{Sequences, SuspensionGuard};
 use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::store::{self, system_key};
 use cairn_sql_catalog::system::CatalogCacheBudget;
@@ -129,7 +128,6 @@ pub struct ExecEnv {
     publication: Arc<tokio::sync::RwLock<()>>,
     oids: Counter,
     row_ids: Counter,
-    pub sequences: Sequences,
     pub workers: WorkerPool,
     /// Activity counters and automatic statistics of tables.
     pub statistics: StatisticsCache,
@@ -206,7 +204,6 @@ impl ExecEnv {
             context_source: OnceLock::new(),
             oids: Counter::new(system_key(ids::COUNTERS, counters::OIDS), FIRST_USER_OID as u64, 64),
             row_ids: Counter::new(system_key(ids::COUNTERS, counters::ROW_IDS), 1, 1 << 20),
-            sequences: Sequences::default(),
             workers,
             statistics: StatisticsCache::default(),
             vector_segments: SegmentCache::default(),
@@ -387,14 +384,12 @@ impl ExecEnv {
     pub async fn commit_and_publish(
         self: &Arc<ExecEnv>,
         txn: &mut cairn_txn::Txn,
-        leaving: &[Arc<SuspensionGuard>],
         apply: impl FnOnce(&mut Catalog, Timestamp),
     ) -> Result<Timestamp> {
         self.publishing.fetch_add(1, Ordering::SeqCst);
         let mut publication = Publication { node: Arc::clone(self), guard: None, done: false };
         let turn = Arc::clone(&self.publication).write_owned();
         publication.guard = Some(unless_canceled(&txn.options.cancel, turn).await?);
-        leaving.iter().for_each(|leaving| self.sequences.prepare_commit(leaving));
         let outcome = txn.commit().await;
         match &outcome {
             Ok(ts) => self.publish(apply, *ts),

@@ -450,6 +450,13 @@ impl Session {
         self.routines.notices.clear();
         self.shipping.discard_notices();
         self.undo_routines();
+        // The next attempt may need values of a sequence that this one has altered. A failure must
+        // not prevent the retry, which can replace a transaction that has lost its locks.
+        if let Some(txn) = self.txn.as_deref_mut()
+            && let Err(error) = txn.txn.revoke_locks(&txn.changes.suspended_sequences).await
+        {
+            tracing::debug!(%error, "could not unlock a sequence before a retry");
+        }
         if error.fields().stale {
             self.node.refresh_catalog(&self.cancel).await?;
         }

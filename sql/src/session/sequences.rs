@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::SequenceDesc;
+use cairn_sql_catalog::descriptor::sequence::allocate;
 use cairn_sql_types::Oid;
 use cairn_txn::sequence::{Block, CACHE_LEASE, Operation, Sequence, SequenceState, Version};
 use cairn_txn::shipping::DeclineReason;
@@ -216,8 +217,7 @@ impl SessionContext {
                 _ => Operation::Take(missing.max(least).max(desc.cache.unsigned_abs())),
             };
             let sent_nanos = db.store().env().clock.monotonic_nanos();
-            let (mut block, logged_at) =
-                self.node.sequences.allocate(db, &options, &sequence, operation).await?;
+            let (mut block, logged_at) = allocate(db, &options, &sequence, operation).await?;
             if sequence.cycle && !is_local && block.count > missing {
                 // As in PostgreSQL, only values that are needed now make the sequence wrap around.
                 let mut position = block.position;

@@ -736,7 +736,8 @@ impl Session {
         self.undo_to_position(position, false).await
     }
 
-    /// Like [`Session::rollback_to_position`]. With `keeps_locks`, no row lock is released.
+    /// Like [`Session::rollback_to_position`]. With `keeps_locks`, only the locks on the states of
+    /// sequences are released.
     pub(super) async fn undo_to_position(&mut self, position: usize, keeps_locks: bool) -> Result<()> {
         let txn = self.txn.as_deref_mut().expect("savepoints require a transaction");
         let last_portal = txn.savepoints[position].last_portal;
@@ -757,6 +758,7 @@ impl Session {
                 });
             }
         }
+        txn.txn.revoke_locks(&txn.savepoints[position].changes.suspended_sequences).await?;
         let building = std::mem::take(&mut txn.changes.building);
         let garbage = txn.changes.has_garbage;
         let count = txn.changes.count;

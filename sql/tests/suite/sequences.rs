@@ -2,11 +2,12 @@
 
 use cairn_sql::SqlState;
 use cairn_sql::session::SqlNode;
+use cairn_txn::DbConfig;
 use futures_util::future::join_all;
 
 use crate::bulk_operations::move_lease;
 use crate::cluster::{Cluster, NODES};
-use crate::nodes::{Client, config, with_node, with_nodes};
+use crate::nodes::{Client, config, with_configured_nodes, with_node, with_nodes};
 use crate::sink::TextSink;
 
 async fn query_i64(client: &mut Client, sql: &str) -> i64 {
@@ -179,6 +180,45 @@ fn nextval_waits_for_an_alter_on_another_node() {
             assert_eq!(next(&mut client).await, before + 10);
         }
     });
+}
+
+/// In the first configuration all writes become intents, and in the second the row locks do.
+fn large_transaction_configs() -> [DbConfig; 3] {
+    [DbConfig { max_buffer_bytes: 1, ..config() }, DbConfig { max_locks: 4, ..config() }, config()]
+}
+
+#[test]
+fn rollback_to_a_savepoint_unlocks_an_altered_sequence() {
+    for config in large_transaction_configs() {
+        with_configured_nodes(1, config, |_, nodes| async move {
+            for (at, isolation) in [(0, "READ COMMITTED"), (1, "READ COMMITTED"), (1, "SERIALIZABLE")] {
+                let (mut admin, mut other) = (Client::new(&nodes[at], 1), Client::new(&nodes[1 - at], 2));
+                admin.sql("CREATE SEQUENCE s; CREATE TABLE t (k int PRIMARY KEY)").await;
+                admin.sql("SET lock_timeout = '5s'").await;
+                other.sql("SET lock_timeout = '5s'").await;
+                admin.sql(&format!("BEGIN ISOLATION LEVEL {isolation}; SAVEPOINT a")).await;
+                let undone = "ALTER SEQUENCE s RESTART 500; INSERT INTO t SELECT generate_series(1, 20); \
+                              ROLLBACK TO a";
+                admin.sql(undone).await;
+                assert_eq!(next(&mut admin).await, 1);
+                admin.sql(undone).await;
+                assert_eq!(next(&mut other).await, 2);
+                admin.sql(undone).await;
+                admin.sql("SELECT setval('s', 100)").await;
+                assert_eq!(next(&mut other).await, 101);
+
+                // A rollback keeps the lock of an earlier change.
+                admin.sql("ALTER SEQUENCE s INCREMENT 10; SAVEPOINT a").await;
+                admin.sql(undone).await;
+                assert_eq!(next(&mut admin).await, 111);
+                let waited = other.run("SELECT nextval('s')").await.map_err(|error| error.state());
+                assert_eq!(waited, Err(SqlState::LOCK_NOT_AVAILABLE));
+                admin.sql("SET TRANSACTION READ ONLY; COMMIT").await;
+                assert_eq!(next(&mut other).await, 121);
+                admin.sql("DROP SEQUENCE s; DROP TABLE t").await;
+            }
+        });
+    }
 }
 
 #[test]

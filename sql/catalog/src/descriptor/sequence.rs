@@ -2,19 +2,21 @@
 //! the leaseholder ([`cairn_txn::sequence`]); `session/sequences.rs` supplies `nextval`.
 //!
 //! A state is identified by [`SequenceDesc::state_id`]. ALTER SEQUENCE and RESTART create a new one
-//! and mark the old one as [`MOVED`] in their transaction. Sessions that need values meanwhile wait
-//! for that transaction, and replan if it commits.
+//! and lock the old one, which their commit marks as [`MOVED`]. Sessions that need values meanwhile
+//! wait for that transaction, and replan if it commits.
+//!
+//! The mark is not written earlier because it could become an intent, which a rollback to a
+//! savepoint leaves in place. The session's own `nextval` would then wait for it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_sql_expr::func::{BuiltinRoutine, lookup_function};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState, StoredDefinition, TypeKind};
-use cairn_txn::sequence::{Block, MOVED, Operation, Sequence, Version};
+use cairn_txn::sequence::{Block, MOVED, Operation, Sequence};
 use cairn_txn::{Db, Isolation, LockStrength, Locking, OnNewer, Read, Txn, TxnOptions};
-use parking_lot::Mutex;
 
 use crate::counter::retry_after;
 use crate::rowenc::bucket::{BUCKET_BYTES, with_first_byte};
@@ -28,83 +30,50 @@ pub use cairn_txn::sequence::SequenceState;
 /// Maximum number of sequences whose positions are read in one request.
 const READ_BATCH: usize = 4096;
 
-/// A node's access to the counters of sequences.
-#[derive(Default)]
-pub struct Sequences {
-    /// Counters that this node's transactions have suspended, until these begin to commit.
-    suspended: Mutex<BTreeMap<u64, (Version, Weak<SuspensionGuard>)>>,
+/// Executes `Take` or `LogAhead`, waiting under `options` for a transaction that alters the
+/// sequence. Returns the values and the timestamp at which they were logged.
+pub async fn allocate(
+    db: &Arc<Db>,
+    options: &TxnOptions,
+    sequence: &Sequence,
+    operation: Operation,
+) -> Result<(Block, u64)> {
+    if let (Some(store), Operation::Take(count)) = (&options.temporary, operation)
+        && let Some(block) = store.take_values(sequence.id as Oid, count)
+    {
+        return Ok((block, 0));
+    }
+    loop {
+        let response = db.sequence(sequence, operation, &options.cancel).await?;
+        if let Some(block) = response.block {
+            return Ok((block, response.logged_at));
+        }
+        db.wait_for_sequence(sequence, options).await?;
+    }
 }
 
-/// Held by a transaction that replaces a sequence's state with a new one.
-#[derive(Debug)]
-pub struct SuspensionGuard {
-    state_id: Oid,
+/// Locks a state that `txn` replaces, and returns the sequence's position. No values are handed out
+/// until `txn` ends or [revokes](Txn::revoke_locks) the lock. To commit the replacement, pass the
+/// key to [`mark_moved`].
+pub async fn suspend(db: &Db, txn: &mut Txn, sequence: &Sequence) -> Result<SequenceState> {
+    // The state is not transactional. Even this statement can have set it after its snapshot.
+    let is_serializable = txn.options.isolation == Isolation::Serializable;
+    let on_newer = if is_serializable { OnNewer::Advance } else { OnNewer::Return };
+    let lock = Locking { on_newer, ..Locking::from(LockStrength::Exclusive) };
+    txn.lock_revocably(&sequence.key).await?;
+    let stored = sequence.decode(txn.get_locked(&sequence.key, lock).await?.value.as_deref())?;
+    let response = db.sequence(sequence, Operation::Suspend(()), &txn.options.cancel).await?;
+    Ok(response.block.map_or(stored, |block| block.position))
 }
 
-impl Sequences {
-    /// Executes `Take` or `LogAhead`, waiting under `options` for a transaction that alters the
-    /// sequence. Returns the values and the timestamp at which they were logged.
-    pub async fn allocate(
-        &self,
-        db: &Arc<Db>,
-        options: &TxnOptions,
-        sequence: &Sequence,
-        operation: Operation,
-    ) -> Result<(Block, u64)> {
-        if let (Some(store), Operation::Take(count)) = (&options.temporary, operation)
-            && let Some(block) = store.take_values(sequence.id as Oid, count)
-        {
-            return Ok((block, 0));
-        }
-        loop {
-            let response = db.sequence(sequence, operation, &options.cancel).await?;
-            if let Some(block) = response.block {
-                return Ok((block, response.logged_at));
-            }
-            match self.take_undone(sequence.id) {
-                Some(version) => {
-                    db.sequence(sequence, Operation::Resume(version), &options.cancel).await?;
-                }
-                None => db.wait_for_sequence(sequence, options).await?,
-            }
-        }
+/// Writes [`MOVED`] to the keys of [suspended](suspend) states. `txn` must be about to commit.
+pub async fn mark_moved(txn: &mut Txn, keys: &[Bytes]) -> Result<()> {
+    for key in keys {
+        // The transaction may have become READ ONLY after it made the change.
+        txn.options.read_only = false;
+        txn.put(key.clone(), Bytes::from_static(MOVED)).await?;
     }
-
-    /// Returns the suspension of an ALTER that was undone. A statement retry keeps its locks, so
-    /// waiting for the key could mean waiting for the session's own transaction.
-    fn take_undone(&self, id: u64) -> Option<Version> {
-        let mut suspended = self.suspended.lock();
-        suspended.get(&id).filter(|(_, guard)| guard.strong_count() == 0)?;
-        suspended.remove(&id).map(|(version, _)| version)
-    }
-
-    /// Marks a state as moved in `txn`, which must keep the returned guard, and returns the
-    /// sequence's position. No values are handed out until the transaction ends.
-    pub async fn suspend(
-        &self,
-        db: &Db,
-        txn: &mut Txn,
-        desc: &SequenceDesc,
-    ) -> Result<(SequenceState, Arc<SuspensionGuard>)> {
-        let sequence = desc.counter();
-        // The state is not transactional. Even this statement can have set it after its snapshot.
-        let is_serializable = txn.options.isolation == Isolation::Serializable;
-        let on_newer = if is_serializable { OnNewer::Advance } else { OnNewer::Return };
-        let lock = Locking { on_newer, ..Locking::from(LockStrength::Exclusive) };
-        let stored = sequence.decode(txn.get_locked(&sequence.key, lock).await?.value.as_deref())?;
-        txn.put(sequence.key.clone(), Bytes::from_static(MOVED)).await?;
-        let guard = Arc::new(SuspensionGuard { state_id: desc.state_id });
-        let response = db.sequence(&sequence, Operation::Suspend(()), &txn.options.cancel).await?;
-        let Some(block) = response.block else { return Ok((stored, guard)) };
-        self.suspended.lock().insert(sequence.id, (block.version, Arc::downgrade(&guard)));
-        Ok((block.position, guard))
-    }
-
-    /// Records that the transaction that holds the guard is about to commit. From then on, dropping
-    /// the guard no longer means that the change was undone.
-    pub fn prepare_commit(&self, guard: &SuspensionGuard) {
-        self.suspended.lock().remove(&u64::from(guard.state_id));
-    }
+    Ok(())
 }
 
 /// Sets a sequence's position for all nodes, in a transaction of its own with `options`. Returns

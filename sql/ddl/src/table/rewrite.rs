@@ -9,7 +9,7 @@ use std::vec::IntoIter;
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::TableDesc;
-use cairn_sql_catalog::descriptor::sequence::exhausted;
+use cairn_sql_catalog::descriptor::sequence::{allocate, exhausted};
 use cairn_sql_catalog::session::CatalogSession;
 use cairn_sql_expr::{Program, Scalar, SequenceRef, collect_sequences};
 use cairn_sql_types::batch::{Batch, Column};
@@ -127,8 +127,7 @@ impl RewriteValues {
             let AddedValue::FromSequence(table, _) = added else { continue };
             let desc = table.sequence.as_ref().expect("the descriptor is a sequence");
             let sequence = desc.counter();
-            let (mut block, _) =
-                node.sequences.allocate(node.db(), &options, &sequence, Operation::Take(rows)).await?;
+            let (mut block, _) = allocate(node.db(), &options, &sequence, Operation::Take(rows)).await?;
             if block.count < rows {
                 return Err(exhausted(&table.name, desc));
             }

@@ -17,6 +17,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
+use cairn_sql_catalog::descriptor::sequence::mark_moved;
 use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
 use cairn_sql_catalog::rowenc::{OBJECT_LOCK, ids};
 use cairn_sql_catalog::system::NodeEntry;
@@ -207,12 +208,16 @@ impl SqlNode {
     /// Commits a transaction that made schema changes, and applies them to the cached catalog.
     pub async fn commit_changes(&self, txn: &mut Txn, changes: &SchemaChanges) -> Result<Timestamp> {
         let apply = |catalog: &mut Catalog, ts| changes.apply_to(catalog, Some(ts));
+        if let Err(error) = mark_moved(txn, &changes.suspended_sequences).await {
+            txn.rollback().await;
+            return Err(error);
+        }
         let before = self.catalog();
         if let Err(error) = txn.prepare_catalog_commit(commit_resolver(&before, changes)).await {
             txn.rollback().await;
             return Err(error.into());
         }
-        let committed = self.env.commit_and_publish(txn, &changes.suspended_sequences, apply).await?;
+        let committed = self.env.commit_and_publish(txn, apply).await?;
         self.place_new_storage(&before, changes);
         Ok(committed)
     }

@@ -126,11 +126,14 @@ impl Txn {
     /// writes; the next read acquires a new snapshot. Keeps its locks, so that the rows that caused
     /// the conflict cannot change again.
     ///
-    /// Returns false if the locks are lost or the transaction has written intents. The caller then
-    /// needs a new transaction.
+    /// Returns false if the locks are lost, or the transaction has written intents or holds
+    /// [revocable locks](Txn::lock_revocably). The caller then needs a new transaction.
     pub fn restart(&mut self) -> bool {
-        let can_keep_locks =
-            !self.finished && self.intents.is_none() && self.moves.is_settled() && !self.partial.is_overtaken;
+        let can_keep_locks = !self.finished
+            && self.intents.is_none()
+            && self.moves.is_settled()
+            && !self.partial.is_overtaken
+            && self.locks.revocable.is_empty();
         if !can_keep_locks || !self.participants.iter_mut().all(|state| state.participant.restart()) {
             return false;
         }

@@ -7,6 +7,7 @@ pub(crate) mod catalog;
 pub(crate) mod companion;
 pub(crate) mod prefetch;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -45,6 +46,8 @@ pub struct PendingLocks {
     timed_out_lock: Option<(Bytes, LockStrength)>,
     /// See [`Txn::lock_under_later_leases`].
     pub(super) forbids_moves: bool,
+    /// The keys that [`Txn::lock_revocably`] has requested, granted or not.
+    pub(super) revocable: Vec<Bytes>,
 }
 
 impl PendingLocks {
@@ -125,6 +128,33 @@ impl Txn {
             self.check_running()?;
             self.lock_hashed((key, KeyHash::of(key)), lock, LockKind::Row).await.map(drop)
         })
+    }
+
+    /// Locks a row key exclusively until the transaction ends or calls [`Txn::revoke_locks`]. The
+    /// lock stays in memory however large the transaction becomes, unless the key is written.
+    #[boxed]
+    pub async fn lock_revocably(&mut self, key: &Bytes) -> Result<(), TxnError> {
+        self.locks.revocable.push(key.clone());
+        // Only row locks become intents.
+        self.lock(key, LockStrength::Exclusive).await
+    }
+
+    /// Releases the locks of [`Txn::lock_revocably`], except those on the keys in `kept`. The keys
+    /// must not have been written. The commit does not validate what was read under these locks.
+    #[boxed]
+    pub async fn revoke_locks(&mut self, kept: &[Bytes]) -> Result<(), TxnError> {
+        if self.finished || self.locks.revocable == kept {
+            return Ok(());
+        }
+        let kept: BTreeSet<Bytes> = kept.iter().cloned().collect();
+        for at in (0..self.locks.revocable.len()).rev() {
+            let key = self.locks.revocable[at].clone();
+            if !kept.contains(&key) {
+                self.discard_locked_read(&key).await?;
+                self.locks.revocable.remove(at);
+            }
+        }
+        Ok(())
     }
 
     /// Tries to ensure, without a request, that the next [`Txn::try_commit`] holds a shared lock on

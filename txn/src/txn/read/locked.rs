@@ -164,7 +164,7 @@ impl Txn {
 
     /// Releases the lock that the last read of `key` has taken. No result may depend on that read,
     /// because the commit does not validate it.
-    async fn discard_locked_read(&mut self, key: &[u8]) -> Result<(), TxnError> {
+    pub(crate) async fn discard_locked_read(&mut self, key: &[u8]) -> Result<(), TxnError> {
         self.report(|| TxnEvent::DiscardLockedRead(key));
         self.release_lock(key, StrengthSet::NONE, false).await
     }

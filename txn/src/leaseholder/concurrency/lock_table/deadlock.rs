@@ -22,15 +22,17 @@ pub struct OwnerCycle {
 type SearchNode = (LockOwner, usize, bool);
 
 impl Inner {
-    /// Returns whether `holder` cannot release anything while `waiter` waits.
-    fn is_same_party(&self, holder: &Requester, waiter: &Requester) -> bool {
-        holder.owner == waiter.owner || !self.may_have_ended(holder.owner) && holder.is_same_party(waiter)
+    /// Returns whether `holder` cannot release `key` while `waiter` waits.
+    fn is_same_party(&self, holder: &Requester, key: &[u8], waiter: &Requester) -> bool {
+        holder.owner == waiter.owner
+            || holder.is_same_party(waiter) && !self.may_have_ended(holder.owner, key)
     }
 
-    /// Returns whether a holder's session may have moved on to another transaction, which can wait
-    /// until this one's intents are resolved or its end is reported.
-    fn may_have_ended(&self, owner: LockOwner) -> bool {
-        self.discovered.contains_key(&owner) || self.validated.contains(&owner)
+    /// Returns whether the session of a holder of `key` may have moved on to another transaction,
+    /// which can wait until this one's intent is resolved or its end is reported.
+    fn may_have_ended(&self, owner: LockOwner, key: &[u8]) -> bool {
+        self.validated.contains(&owner)
+            || self.discovered.get(&owner).is_some_and(|keys| keys.iter().any(|(found, _)| found[..] == *key))
     }
 
     /// Returns the entry that `owner` waits for, and its position in the queue.
@@ -67,7 +69,7 @@ impl Inner {
             }
             let own_hold = others().find(|hold| {
                 hold.strengths.conflicts_with_any(strengths)
-                    && self.is_same_party(&hold.requester, &own.requester)
+                    && self.is_same_party(&hold.requester, &entry.key.0, &own.requester)
             });
             if let Some(hold) = own_hold {
                 return Some(build_cycle(&reached, next - 1, hold.strengths.conflicts_with(strength)));
@@ -77,7 +79,8 @@ impl Inner {
             }
             for hold in others().filter(|hold| hold.strengths.conflicts_with_any(strengths)) {
                 if let Some(other) = self.waiting.waiter_for(&hold.requester)
-                    && (other == hold.requester.owner || !self.may_have_ended(hold.requester.owner))
+                    && (other == hold.requester.owner
+                        || !self.may_have_ended(hold.requester.owner, &entry.key.0))
                     && visited.insert(other)
                 {
                     reached.push((other, next - 1, hold.strengths.conflicts_with(strength)));
