@@ -215,7 +215,6 @@ impl Leaseholder {
         let (PreparedTxn { identity, writes, .. }, commit_ts) = (&**prepared, Timestamp(commit_ts));
         self.lease()?;
         sim_assert!(commit_ts >= writes.held_at(), "a commit is at or above its prepared timestamps");
-        sim_assert!(!self.read_leases.is_promised(&writes.values), "a key under a read lease is not written");
         // Raise the timestamp before waiting for anything, because others may be waiting for it.
         writes.raise(commit_ts);
         self.check_key(&record_key)?;
@@ -261,6 +260,8 @@ impl Leaseholder {
             (state.stage, state.is_voting, state.record) = (Stage::Voted, true, Some((record_key, record)));
             state.guards.latch.as_ref().map_or(Vec::new(), |latch| latch.followed().to_vec())
         };
+        // Until here, the prepared state may have been ended, and its keys released and leased.
+        sim_assert!(!self.read_leases.is_promised(&writes.values), "a key under a read lease is not written");
         self.count_vote();
         if injected!(self.faults, push_prepared) {
             writes.raise(commit_ts.add_micros(50_000));
