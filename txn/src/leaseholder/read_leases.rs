@@ -188,7 +188,9 @@ impl Leaseholder {
         let is_deleting = |lock: &crate::LockEntry| {
             self.existence_of(&lock.key, lock.strength).is_some_and(|key| in_span(key, start, end))
         };
-        if self.latches.blocking_span(start, end, Timestamp::MAX, None).is_some()
+        // A writer that has no timestamp yet would commit above this read, but it may already have
+        // looked for leases. Check latches first, because intents are announced under a latch.
+        if self.latches.has_writer_in(start, end)
             || self.intent_holders.list().iter().any(|holder| holder.may_overlap(start, end))
             || self.locks.list().iter().any(is_deleting)
         {
@@ -291,5 +293,139 @@ impl Leaseholder {
     fn time_until_expiry(&self, until: Timestamp) -> Duration {
         let expiry = Duration::from_micros(until.micros()) + self.store.max_offset();
         expiry.saturating_sub(Duration::from_micros(self.store.hlc().reading().micros()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_kv::engine::mem::MemEngine;
+    use cairn_kv::sim;
+    use cairn_raft::{Store, StoreConfig};
+    use smallvec::smallvec;
+
+    use super::*;
+    use crate::leaseholder::commands::lock::WaitPolicy;
+    use crate::leaseholder::commit::two_phase::Outcome;
+    use crate::leaseholder::commit::two_phase::vote::{PrepareArgs, PrepareMode};
+    use crate::leaseholder::concurrency::lock_table::Requester;
+    use crate::rpc::VoteRequest;
+    use crate::shards::router::Target;
+    use crate::state::buffer::BufferedValue;
+    use crate::state::commit::TxnIdentity;
+    use crate::state::held_locks::HeldLocks;
+    use crate::state::key_hash::KeyHash;
+    use crate::state::read_set::ReadSet;
+    use crate::{Db, DbConfig, Isolation};
+
+    const KEY: &[u8] = b"mlook1";
+
+    fn span() -> Span {
+        Span { start: Bytes::from_static(b"mlook"), end: Bytes::from_static(b"mlool") }
+    }
+
+    fn with_leaseholder(test: impl AsyncFnOnce(Arc<Leaseholder>)) {
+        let env = sim::Env::new(1);
+        let (engine, environment) = (env.engine(Arc::new(MemEngine::new())), env.env());
+        env.block_on(async move {
+            let store = Store::open(environment, engine, StoreConfig::default()).await.expect("opens");
+            let db = Db::open(store, DbConfig::default()).await.expect("opens");
+            let Target::Local(leaseholder) = db.target() else { unreachable!("the node holds the lease") };
+            test(leaseholder).await;
+        });
+    }
+
+    /// Records whether a write under a read lease has been reported.
+    #[derive(Default)]
+    struct LeasedWrites(AtomicBool);
+
+    impl probe::Probe for LeasedWrites {
+        fn observe(&self, event: Event<'_>) {
+            if matches!(event, Event::Violation { rule: "a key under a read lease is not written", .. }) {
+                self.0.store(true, Ordering::SeqCst);
+            }
+        }
+
+        fn limit(&self, _: &'static str) -> Option<u64> {
+            None
+        }
+
+        fn is_disabled(&self, _: &'static str, _: bool) -> bool {
+            false
+        }
+
+        fn should_fail(&self, _: &'static str) -> bool {
+            false
+        }
+    }
+
+    #[test]
+    fn latch_without_a_timestamp_prevents_a_copy() {
+        with_leaseholder(async |leaseholder: Arc<Leaseholder>| {
+            let is_copied = async || leaseholder.copy_if_quiet(&span()).await.expect("readable").is_some();
+            let keys = vec![(Bytes::from_static(KEY), KeyHash::of(KEY))];
+            let latch = leaseholder.latches.try_acquire(keys, |_| false).ok().expect("free");
+            assert!(!is_copied().await);
+            drop(latch);
+            for (first, last, overlaps) in
+                [("a", "z", true), ("a", "mlook", true), ("a", "m", false), ("mlool", "z", false)]
+            {
+                let latched = leaseholder.latches.try_acquire_span(&Bytes::from(first), &Bytes::from(last));
+                let _latch = latched.ok().expect("free");
+                assert_eq!(is_copied().await, !overlaps, "{first} to {last}");
+            }
+        });
+    }
+
+    /// A leaseholder ends the prepared state of a gateway that seems to be down, and can then lease
+    /// its keys. The gateway may still request the vote.
+    #[test]
+    fn late_vote_does_not_write_under_a_lease() {
+        for is_ended in [true, false] {
+            with_leaseholder(async |leaseholder: Arc<Leaseholder>| {
+                let (key, cancel) = (Bytes::from_static(KEY), CancelToken::default());
+                let read_ts = leaseholder.get_timestamp().await.expect("the store runs");
+                let mut reads = ReadSet::default();
+                let write = KeyWrite {
+                    key: key.clone(),
+                    hash: KeyHash::of(KEY),
+                    values: smallvec![(1, BufferedValue::Deleted)],
+                    locked: false,
+                    observed: None,
+                    is_new: false,
+                };
+                let request = PrepareArgs {
+                    requester: Requester { owner: 1, session: 1, node: 1 },
+                    identity: TxnIdentity { txn_id: [1; 16], anchor: key.clone(), start_ts: read_ts },
+                    is_anchor: true,
+                    isolation: Isolation::ReadCommitted,
+                    read_ts,
+                    floor: Timestamp::ZERO,
+                    writes: vec![write],
+                    holder: None,
+                    ignored: Vec::new(),
+                    reads: &reads,
+                    mode: PrepareMode::NoWait,
+                    wait_policy: WaitPolicy { cancel: &cancel, timeout: None },
+                };
+                let (prepared, ts) = leaseholder.prepare(request).await.expect("valid").expect("free");
+                if is_ended {
+                    leaseholder.end_prepared(&prepared, Outcome::Unknown);
+                }
+                let copy = leaseholder.copy_if_quiet(&span()).await.expect("readable");
+                assert_eq!(copy.is_some(), is_ended);
+                // Promise the span in both cases, to show that a real violation is reported.
+                let (Span { start, end }, holders) = (span(), BTreeMap::from([(2, Timestamp::MAX)]));
+                let leased = LeasedSpan { end, id: 1, holders, is_recalled: false };
+                leaseholder.read_leases.state.lock().spans.insert(start, leased);
+                let reported = Arc::new(LeasedWrites::default());
+                probe::install(Some(Arc::clone(&reported) as Arc<dyn probe::Probe>));
+                let vote = VoteRequest { commit_ts: ts.0, record_key: key, ..VoteRequest::default() };
+                let voted =
+                    leaseholder.vote(&prepared, vote, &HeldLocks::default(), &mut reads, &cancel).await;
+                probe::install(None);
+                assert_eq!(voted.is_err(), is_ended, "{voted:?}");
+                assert_eq!(reported.0.load(Ordering::SeqCst), !is_ended && probe::IS_ENABLED);
+            });
+        }
     }
 }

@@ -157,6 +157,7 @@ impl LatchSet {
         }
     }
 
+    /// Returns whether `[start, end)` has one of the keys. False for a span latch.
     fn overlaps(&self, start: &[u8], end: &[u8]) -> bool {
         let first = self.keys.partition_point(|(own, _)| own.as_ref() < start);
         self.keys.get(first).is_some_and(|(own, _)| end.is_empty() || own.as_ref() < end)
@@ -427,6 +428,15 @@ impl Latches {
             .iter()
             .find(|set| set.blocks(read_ts, own) && set.overlaps(start, end))
             .map(Arc::clone)
+    }
+
+    /// Returns whether any key of the bounded span `[start, end)` is latched. Unlike
+    /// [`Latches::blocking_span`], it also finds span latches and sets without a timestamp.
+    pub fn has_writer_in(&self, start: &[u8], end: &[u8]) -> bool {
+        self.active.lock().iter().any(|set| match &set.span {
+            Some((first, last)) => first.as_ref() < end && start <= last.as_ref(),
+            None => set.overlaps(start, end),
+        })
     }
 
     /// Returns an active set that contains `key`, at any timestamp. It is committed only if there
