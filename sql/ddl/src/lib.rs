@@ -496,8 +496,24 @@ impl Ddl<'_> {
         let changed_at = shared.map(|found| found.changed_at).max();
         if let Some(changed_at) = changed_at {
             self.advance_past(changed_at).await?;
+            self.advance_past_catalog().await?;
         }
         Ok(Some(object))
+    }
+
+    /// Moves a SERIALIZABLE snapshot past all known changes to the catalog.
+    ///
+    /// A statement also relies on the absence of objects, such as a namesake or a dependent, and a
+    /// dropped object leaves no timestamp. If the statement writes nothing or is rolled back, the
+    /// transaction may take effect at its snapshot, where they must be absent already. Otherwise
+    /// the commit would have to validate the same reads.
+    async fn advance_past_catalog(&mut self) -> Result<()> {
+        // A snapshot that is not acquired yet will be later than all known changes.
+        if self.isolation == cairn_txn::Isolation::Serializable && self.txn.snapshot.current().is_some() {
+            let changed_at = self.node.catalog_changed_at();
+            self.advance_past(changed_at).await?;
+        }
+        Ok(())
     }
 
     /// Moves the snapshot past a change of a locked object. An imported snapshot can neither move
@@ -526,7 +542,9 @@ impl Ddl<'_> {
         }
         self.txn.lock(&name_lock(schema, name), LockStrength::Exclusive).await?;
         self.node.refresh_catalog_for(self.txn).await?;
-        Ok(!self.catalog().name_taken(schema, name))
+        let is_free = !self.catalog().name_taken(schema, name);
+        self.advance_past_catalog().await?;
+        Ok(is_free)
     }
 
     /// Locks a new name for a table or view. Fails if a relation has that name, or if a type does,

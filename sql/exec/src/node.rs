@@ -111,6 +111,8 @@ pub struct ExecEnv {
     database_catalogs: DatabaseCatalogs,
     /// `catalog` includes all commits up to this timestamp.
     loaded_at: Mutex<Timestamp>,
+    /// See [`ExecEnv::catalog_changed_at`]. Written under the write lock of `catalog`.
+    changed_at: Mutex<Timestamp>,
     /// `None` if the budget has no room for it.
     historical: Mutex<Option<HistoricalCatalog>>,
     /// Limits `historical` and the cached rows of system views.
@@ -193,6 +195,7 @@ impl ExecEnv {
             catalog: RwLock::new(Arc::new(catalog)),
             database_catalogs: DatabaseCatalogs::default(),
             loaded_at: Mutex::new(loaded_at),
+            changed_at: Mutex::new(Timestamp::ZERO),
             historical: Mutex::default(),
             catalog_cache_budget: CatalogCacheBudget::new(db.store().engine().cache_budget()),
             version: AtomicU64::new(1),
@@ -278,6 +281,17 @@ impl ExecEnv {
     /// Returns the latest cached catalog, covering all databases.
     pub fn catalog(&self) -> Arc<Catalog> {
         self.catalog.read().clone()
+    }
+
+    /// Returns an upper bound of the commit timestamps of the changes that the cached catalog has
+    /// received since startup. Call this after reading the catalog.
+    pub fn catalog_changed_at(&self) -> Timestamp {
+        *self.changed_at.lock()
+    }
+
+    fn record_change(&self, ts: Timestamp) {
+        let mut changed_at = self.changed_at.lock();
+        *changed_at = ts.max(*changed_at);
     }
 
     pub fn catalog_version(&self) -> u64 {
@@ -418,6 +432,7 @@ impl ExecEnv {
         let mut slot = self.catalog.write();
         let mut catalog = (**slot).clone();
         apply(&mut catalog, ts);
+        self.record_change(ts);
         catalog.version += 1;
         self.version.store(catalog.version, Ordering::Release);
         *slot = Arc::new(catalog);
@@ -442,6 +457,7 @@ impl ExecEnv {
         }
         let unchanged = loaded.roles.same_as(&slot.roles);
         loaded.roles.changed_at = if unchanged { slot.roles.changed_at } else { read_at };
+        self.record_change(read_at);
         loaded.version = before + 1;
         self.version.store(loaded.version, Ordering::Release);
         *slot = Arc::new(loaded);

@@ -43,6 +43,44 @@ fn utility_statements_see_remote_ddl() {
     });
 }
 
+/// The transaction would see the second change, but not the update that was committed before it.
+#[test]
+fn serializable_ddl_cannot_rely_on_a_change_after_its_snapshot() {
+    for gateway in 0..2 {
+        with_nodes(1, move |_, nodes| async move {
+            let (mut admin, mut user) = (Client::new(&nodes[0], 1), Client::new(&nodes[gateway], 2));
+            admin.sql("CREATE TABLE t (n int); INSERT INTO t VALUES (0)").await;
+            admin.sql("CREATE TABLE a (n int); CREATE TABLE b (n int); CREATE TABLE c (n int)").await;
+            admin.sql("CREATE VIEW v AS SELECT n FROM c").await;
+            admin.sql("CREATE ROLE keeper; CREATE TABLE d (n int); ALTER TABLE d OWNER TO keeper").await;
+            let conflict = Some(SqlState::SERIALIZATION_FAILURE);
+            for (change, statement, expected) in [
+                ("DROP TABLE a", "CREATE TABLE a (n int)", conflict),
+                ("ALTER TABLE b RENAME TO renamed", "CREATE SEQUENCE b", conflict),
+                ("CREATE TABLE e (n int)", "CREATE TABLE IF NOT EXISTS e (n int)", conflict),
+                ("DROP VIEW v", "DROP TABLE c", conflict),
+                ("DROP TABLE d", "DROP ROLE keeper", conflict),
+                ("DROP TABLE e", "CREATE TEMP TABLE e (n int); DROP TABLE e", None),
+            ] {
+                user.sql("BEGIN ISOLATION LEVEL SERIALIZABLE").await;
+                user.sql("SELECT n FROM t").await;
+                user.sql("SAVEPOINT s").await;
+                admin.sql("UPDATE t SET n = n + 1").await;
+                admin.sql(change).await;
+                let outcome = user.run(&format!("{statement}; ROLLBACK TO s; COMMIT")).await;
+                assert_eq!(outcome.err().map(|error| error.state()), expected, "{statement}");
+                user.sql("ROLLBACK").await;
+            }
+
+            // The snapshot can move if nothing that was read has changed.
+            user.sql("BEGIN ISOLATION LEVEL SERIALIZABLE").await;
+            user.sql("SELECT n FROM t").await;
+            admin.sql("DROP TABLE c").await;
+            user.sql("CREATE TABLE c (n int); COMMIT").await;
+        });
+    }
+}
+
 #[test]
 fn set_constraints_sees_remote_ddl() {
     with_nodes(1, |_, [local, remote]| async move {

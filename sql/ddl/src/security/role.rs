@@ -87,6 +87,7 @@ impl Ddl<'_> {
         self.node.refresh_catalog_for(self.txn).await?;
         let changed_at = self.catalog().roles.changed_at;
         self.advance_past(changed_at).await?;
+        self.advance_past_catalog().await?;
         // The role may have lost privileges since the statement was planned.
         self.acting = self.acting.as_of(&self.catalog().roles);
         Ok(())
