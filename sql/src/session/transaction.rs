@@ -506,7 +506,7 @@ impl Session {
         self.audit_commit(outcome.as_ref().err());
         if outcome.is_ok() {
             self.cursors.commit();
-            self.last_commit = txn.txn.serial_position();
+            self.last_commit = txn.txn.serial_position;
         }
         self.end_portals();
         self.finish_changes(&txn);

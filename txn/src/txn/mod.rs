@@ -68,6 +68,8 @@ pub struct Txn {
     pub locks: PendingLocks,
     /// The transaction's locks and reads at each shard that it uses.
     pub participants: Participants,
+    /// The transaction's place in the serial order. Only its commit sets this.
+    pub serial_position: Option<SerialPosition>,
     /// Unique among this node's transactions and lock owners.
     id: u64,
     finished: bool,
@@ -93,8 +95,6 @@ pub struct Txn {
     scratch: Vec<u8>,
     /// How often [`Txn::check_early_conflict`] has checked the read set.
     early_conflict_checks: u8,
-    /// Set once the transaction has committed.
-    serial_position: Option<SerialPosition>,
 }
 
 crate::txn::shipping::shipped_fields! {

@@ -60,7 +60,9 @@ pub async fn suspend(db: &Db, txn: &mut Txn, sequence: &Sequence) -> Result<Sequ
     let is_serializable = txn.options.isolation == Isolation::Serializable;
     let on_newer = if is_serializable { OnNewer::Advance } else { OnNewer::Return };
     let lock = Locking { on_newer, ..Locking::from(LockStrength::Exclusive) };
-    txn.lock_revocably(&sequence.key).await?;
+    txn.locks.set_revocable(sequence.key.clone());
+    // Unlike a row lock, this one does not become an intent when the transaction grows.
+    txn.lock(&sequence.key, LockStrength::Exclusive).await?;
     let stored = sequence.decode(txn.get_locked(&sequence.key, lock).await?.value.as_deref())?;
     let response = db.sequence(sequence, Operation::Suspend(()), &txn.options.cancel).await?;
     Ok(response.block.map_or(stored, |block| block.position))

@@ -30,11 +30,6 @@ pub struct SerialPosition {
 }
 
 impl Txn {
-    /// Returns the transaction's place in the serial order, if it has committed.
-    pub fn serial_position(&self) -> Option<SerialPosition> {
-        self.serial_position
-    }
-
     /// Commits and returns the commit timestamp, or the read timestamp if nothing was written.
     /// After any error except `Ambiguous`, the transaction is rolled back.
     ///
@@ -127,7 +122,7 @@ impl Txn {
     /// the conflict cannot change again.
     ///
     /// Returns false if the locks are lost, or the transaction has written intents or holds
-    /// [revocable locks](Txn::lock_revocably). The caller then needs a new transaction.
+    /// [revocable locks](Txn::revoke_locks). The caller then needs a new transaction.
     pub fn restart(&mut self) -> bool {
         let can_keep_locks = !self.finished
             && self.intents.is_none()

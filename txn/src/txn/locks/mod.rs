@@ -46,7 +46,7 @@ pub struct PendingLocks {
     timed_out_lock: Option<(Bytes, LockStrength)>,
     /// See [`Txn::lock_under_later_leases`].
     pub(super) forbids_moves: bool,
-    /// The keys that [`Txn::lock_revocably`] has requested, granted or not.
+    /// The keys of [`PendingLocks::set_revocable`], locked or not.
     pub(super) revocable: Vec<Bytes>,
 }
 
@@ -55,6 +55,11 @@ impl PendingLocks {
     /// next row lock. The statement then sees the commit that it has waited for.
     pub fn lock_before_reads(&mut self) {
         self.precede_reads = true;
+    }
+
+    /// Lets [`Txn::revoke_locks`] release the lock that [`Txn::lock`] is about to take on `key`.
+    pub fn set_revocable(&mut self, key: Bytes) {
+        self.revocable.push(key);
     }
 
     #[inline]
@@ -130,17 +135,9 @@ impl Txn {
         })
     }
 
-    /// Locks a row key exclusively until the transaction ends or calls [`Txn::revoke_locks`]. The
-    /// lock stays in memory however large the transaction becomes, unless the key is written.
-    #[boxed]
-    pub async fn lock_revocably(&mut self, key: &Bytes) -> Result<(), TxnError> {
-        self.locks.revocable.push(key.clone());
-        // Only row locks become intents.
-        self.lock(key, LockStrength::Exclusive).await
-    }
-
-    /// Releases the locks of [`Txn::lock_revocably`], except those on the keys in `kept`. The keys
-    /// must not have been written. The commit does not validate what was read under these locks.
+    /// Releases the locks of [`PendingLocks::set_revocable`], except those on the keys in `kept`.
+    /// The keys must not have been written. The commit does not validate what was read under these
+    /// locks.
     #[boxed]
     pub async fn revoke_locks(&mut self, kept: &[Bytes]) -> Result<(), TxnError> {
         if self.finished || self.locks.revocable == kept {
