@@ -344,6 +344,8 @@ pub struct Ddl<'a> {
     pub tables_in_use: Vec<Oid>,
     /// All tables that queries of the session read. No statement may move them to other buckets.
     pub queried_tables: Vec<Oid>,
+    /// Whether the statement has locked anything but temporary objects. False at its start.
+    pub uses_shared_catalog: bool,
     /// Notices to send to the client.
     pub notices: Vec<SqlError>,
     /// The session that runs user-defined functions. The mutex is never contended: it only makes
@@ -491,7 +493,9 @@ impl Ddl<'_> {
             locked.extend(new);
         }
         let catalog = self.catalog();
-        let Some(object) = catalog.get(id).cloned() else { return Ok(None) };
+        let Some(object) = catalog.get(id).cloned() else {
+            return self.advance_past_catalog().await.map(|()| None);
+        };
         let shared = locked.iter().filter_map(|id| catalog.get(*id)).filter(|found| !found.is_temporary());
         let changed_at = shared.map(|found| found.changed_at).max();
         if let Some(changed_at) = changed_at {
@@ -508,12 +512,20 @@ impl Ddl<'_> {
     /// transaction may take effect at its snapshot, where they must be absent already. Otherwise
     /// the commit would have to validate the same reads.
     async fn advance_past_catalog(&mut self) -> Result<()> {
+        self.uses_shared_catalog = true;
         // A snapshot that is not acquired yet will be later than all known changes.
         if self.isolation == cairn_txn::Isolation::Serializable && self.txn.snapshot.current().is_some() {
             let changed_at = self.node.catalog_changed_at();
             self.advance_past(changed_at).await?;
         }
         Ok(())
+    }
+
+    /// Ends a successful statement. Its locks do not keep other sessions from dropping a dependent,
+    /// so it may have seen changes that arrived after its last lock. Fails with 40001 if a
+    /// SERIALIZABLE snapshot cannot move past them.
+    pub async fn finish_statement(&mut self) -> Result<()> {
+        if self.uses_shared_catalog { self.advance_past_catalog().await } else { Ok(()) }
     }
 
     /// Moves the snapshot past a change of a locked object. An imported snapshot can neither move

@@ -82,6 +82,24 @@ fn serializable_ddl_cannot_rely_on_a_change_after_its_snapshot() {
 }
 
 #[test]
+fn serializable_ddl_cannot_rely_on_a_drop_that_it_waited_for() {
+    for gateway in 0..2 {
+        with_nodes(1, move |_, nodes| async move {
+            let (mut admin, mut user) = (Client::new(&nodes[0], 1), Client::new(&nodes[gateway], 2));
+            admin.sql("CREATE TABLE t (n int); INSERT INTO t VALUES (0)").await;
+            admin.sql("CREATE TABLE c (n int); CREATE VIEW v AS SELECT n FROM c").await;
+            user.sql("BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT n FROM t; SAVEPOINT s").await;
+            admin.sql("BEGIN; UPDATE t SET n = n + 1; DROP VIEW v").await;
+            let (outcome, _) = futures_util::join!(
+                user.run("DROP TABLE c; ROLLBACK TO s; COMMIT"),
+                admin.sql("SELECT pg_sleep(0.5); COMMIT")
+            );
+            assert_eq!(outcome.unwrap_err().state(), SqlState::SERIALIZATION_FAILURE);
+        });
+    }
+}
+
+#[test]
 fn set_constraints_sees_remote_ddl() {
     with_nodes(1, |_, [local, remote]| async move {
         Client::new(&local, 1).sql("CREATE TABLE t (a int CONSTRAINT c UNIQUE DEFERRABLE)").await;

@@ -107,6 +107,7 @@ impl DdlEnvironment {
             account: &self.account,
             command,
             strength: LockStrength::SchemaChange,
+            uses_shared_catalog: false,
             notices: Vec::new(),
             session: None,
         }
@@ -407,6 +408,7 @@ async fn try_schema_change(
         Utility::AlterTable(alter) => ddl.alter_table(alter).await,
         _ => Err(SqlError::new(SqlState::INTERNAL, "not a schema change")),
     };
+    let outcome = if outcome.is_ok() { ddl.finish_statement().await } else { outcome };
     let outcome =
         outcome.and_then(|()| if cfg!(debug_assertions) { ddl.check_consistency(&saved) } else { Ok(()) });
     let notices = ddl.notices;
