@@ -669,6 +669,28 @@ fn read_only_transaction_fails_after_losing_its_table_lock() {
     }
 }
 
+/// A transaction that reads no row, such as an `INSERT` whose trigger skips all rows, still relies
+/// on the table's definition at its snapshot.
+#[test]
+fn table_lock_is_validated_if_only_a_snapshot_was_acquired() {
+    let cluster = Cluster::new(1, config(TestingKnobs::default()));
+    cluster.run(async {
+        let first = cluster.start_all().await;
+        cluster.split_new_shard(&bytes("m"), (first + 1) % NODES).await;
+        let db = cluster.db(first).expect("node is running");
+        let mut txn = db.begin(TxnOptions { isolation: Isolation::Serializable, ..TxnOptions::default() });
+        txn.lock(TABLE.as_bytes(), RowExclusive).await.expect("free");
+        // The next leaseholder gets no handover.
+        cluster.isolate(first);
+        cluster.sleep_ms(1_500).await;
+        cluster.network.heal();
+        cluster.sleep_ms(200).await;
+        txn.read_ts().await.expect("the next leaseholder issues a snapshot");
+        let committed = txn.commit().await;
+        assert!(matches!(committed, Err(TxnError::Retry { .. })), "{committed:?}");
+    });
+}
+
 /// At READ COMMITTED, `SELECT f()` has no snapshot of its own. Only the statements inside the
 /// function have one.
 #[test]

@@ -347,11 +347,13 @@ impl ParticipantState {
 
     /// Returns whether a transaction without writes must confirm its locks here when it ends. Reads
     /// at other shards may depend on a table lock, and a remote leaseholder serves reads even if it
-    /// has lost the transaction.
+    /// has lost the transaction. With several shards, even the snapshot of a local participant can
+    /// come from a later lease.
     pub(crate) fn must_confirm_locks(&self, db: &Db, has_others: bool) -> bool {
+        let may_outlive_lease = || self.participant.is_remote() || db.is_multi_shard();
         self.has_locked_reads()
             || self.locks.iter().any(|lock| db.config.is_catalog_lock(&lock.key))
-                && (has_others || safeguard!(unconfirmed_table_locks, self.participant.is_remote()))
+                && (has_others || safeguard!(unconfirmed_table_locks, may_outlive_lease()))
     }
 
     /// Replaces the participant after a move by one that uses RPCs, and returns the former. That is
