@@ -596,12 +596,13 @@ impl Session {
         !txn.should_prefetch() && txn.participants.catalog_version(&txn.db) == self.node.watch()
     }
 
-    /// Verifies the transaction's locks after an internal error (class XX). Rows can look corrupt
-    /// if the table lock was lost at another leaseholder and the table has changed since. In that
-    /// case the lost lock is reported instead.
+    /// Verifies the transaction's locks after an internal error (class XX) or a type mismatch. Rows
+    /// can look corrupt if the table lock was lost at another leaseholder and the table has changed
+    /// since. In that case the lost lock is reported instead.
     #[boxed]
     async fn check_locks_after_error(&mut self, error: &SqlError) -> Result<()> {
-        match self.txn.as_deref_mut().filter(|_| error.state().0.starts_with(b"XX")) {
+        let is_suspect = error.state().0.starts_with(b"XX") || error.state() == SqlState::DATATYPE_MISMATCH;
+        match self.txn.as_deref_mut().filter(|_| is_suspect) {
             Some(txn) => Ok(txn.txn.check_locks(false).await?),
             None => Ok(()),
         }

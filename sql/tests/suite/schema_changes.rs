@@ -551,3 +551,38 @@ fn utility_statements_are_planned_again_after_a_lock_wait() {
         }
     }
 }
+
+/// A variable holds no lock on its row type.
+#[test]
+fn row_value_survives_a_change_of_its_type() {
+    const WIDEN: &str = "ALTER TABLE t ALTER v TYPE bigint";
+    const MISMATCH: std::result::Result<&str, SqlState> = Err(SqlState::DATATYPE_MISMATCH);
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        for (change, result, expected) in [
+            (WIDEN, "doubled(r)", MISMATCH),
+            (WIDEN, "renumbered(r)", MISMATCH),
+            (WIDEN, "(ARRAY[r]::record[])", MISMATCH),
+            (WIDEN, "copied(r)", Ok("(1,30,{2})")),
+            ("ALTER TABLE t ALTER list TYPE bigint[]", "first_of(r) + 1", MISMATCH),
+            ("ALTER TABLE t ADD w int", "json_populate_record(r, '{\"w\": 5}')", Ok("(1,30,{2},5)")),
+        ] {
+            let definitions = format!(
+                "BEGIN; CREATE TABLE t (id int, v int, list int[]);
+                CREATE FUNCTION doubled(r t) RETURNS bigint LANGUAGE plpgsql AS $$BEGIN RETURN r.v * 2; END$$;
+                CREATE FUNCTION first_of(r t) RETURNS bigint LANGUAGE plpgsql AS $$BEGIN
+                    RETURN r.list[1] * 2; END$$;
+                CREATE FUNCTION renumbered(r t) RETURNS bigint LANGUAGE plpgsql AS $$BEGIN
+                    r.id := 2; RETURN r.v * 2; END$$;
+                CREATE FUNCTION copied(r t) RETURNS text LANGUAGE plpgsql AS $$DECLARE copy t; BEGIN
+                    copy := r; RETURN copy; END$$;
+                CREATE FUNCTION f() RETURNS text LANGUAGE plpgsql AS $$DECLARE r t := (1, 30, '{{2}}'); BEGIN
+                    {change}; RETURN ({result})::text; END$$"
+            );
+            client.sql(&definitions).await;
+            let outcome = client.run("SELECT f()").await.map(|rows| rows.concat());
+            assert_eq!(outcome.as_deref().map_err(|error| error.state()), expected, "{result}");
+            client.sql("ROLLBACK").await;
+        }
+    });
+}

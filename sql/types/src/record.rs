@@ -81,16 +81,48 @@ impl Record {
         })
     }
 
-    /// Returns the names and types of the fields of this value, which has the type `kind`.
+    /// Returns the names and types of the fields of this value, which has the type `kind`. If the
+    /// type was altered after the value was built, a field may keep its former type.
     pub fn describe(&self, kind: TypeKind, context: &TextContext) -> Arc<[Field]> {
         match (context.fields(kind), &self.names) {
-            (Some(declared), _) => declared.into(),
+            (Some(declared), _) => {
+                let actual = |(index, field): (usize, &Field)| match self.other_kind(index, field.ty.kind) {
+                    Some(kind) => Field::new(&field.name, Type::new(kind)),
+                    None => field.clone(),
+                };
+                declared.iter().enumerate().map(actual).collect()
+            }
             (None, Some(FieldNames::Fields(fields))) => fields.clone(),
             (None, _) => {
                 let named = self.field_names(kind, context).zip(&self.fields);
                 named.map(|(name, (kind, _))| Field::new(name, Type::new(*kind))).collect()
             }
         }
+    }
+
+    /// Returns the 0-based field `index` as a value of the type `expected`, or NULL if the row type
+    /// has gained that field since this value was built.
+    ///
+    /// Fails with 42804 if the field's type has been altered since. No lock prevents that while a
+    /// variable or a cursor holds the value.
+    #[inline]
+    pub fn field(&self, index: usize, expected: TypeKind, context: &TextContext) -> Result<Datum> {
+        match self.other_kind(index, expected) {
+            None => Ok(self.fields.get(index).map_or(Datum::Null, |(_, value)| value.clone())),
+            Some(actual) => Err(wrong_field_type(actual, expected, index, context)),
+        }
+    }
+
+    /// Returns [`Record::field`] for each of `fields`.
+    pub fn values_as(&self, fields: &[Field], context: &TextContext) -> Result<Vec<Datum>> {
+        fields.iter().enumerate().map(|(index, field)| self.field(index, field.ty.kind, context)).collect()
+    }
+
+    /// Returns the type of a field if its value is not represented like those of `expected`.
+    #[inline]
+    fn other_kind(&self, index: usize, expected: TypeKind) -> Option<TypeKind> {
+        let (kind, value) = self.fields.get(index)?;
+        (*kind != expected && !value.is_null() && !have_same_representation(*kind, expected)).then_some(*kind)
     }
 
     /// Implements [`crate::compare`]. Like PostgreSQL's `record_cmp`, it checks the field types
@@ -111,6 +143,31 @@ impl Record {
         }
         self.fields.len().cmp(&other.fields.len())
     }
+}
+
+/// Returns whether the functions of either type accept the values of the other. Nested records
+/// carry their own field types.
+fn have_same_representation(a: TypeKind, b: TypeKind) -> bool {
+    // A collation changes the representation of a string type, but not its values.
+    let is_string = |repr| matches!(repr, Repr::Text | Repr::Bpchar | Repr::Name | Repr::FoldedText);
+    match (a.repr(), b.repr()) {
+        _ if a == TypeKind::Unknown || b == TypeKind::Unknown => true,
+        (Repr::Pseudo, _) | (_, Repr::Pseudo) => true,
+        (Repr::Range, Repr::Range) | (Repr::Multirange, Repr::Multirange) => {
+            have_same_representation(crate::range::subtype_of(a), crate::range::subtype_of(b))
+        }
+        (Repr::Array, Repr::Array) => {
+            a.element().zip(b.element()).is_none_or(|(a, b)| have_same_representation(a, b))
+        }
+        (a, b) => a == b || is_string(a) && is_string(b),
+    }
+}
+
+#[cold]
+fn wrong_field_type(actual: TypeKind, expected: TypeKind, index: usize, context: &TextContext) -> SqlError {
+    let [actual, expected] = [actual, expected].map(|kind| context.type_name(kind.uncollated()));
+    SqlError::new(SqlState::DATATYPE_MISMATCH, format!("attribute {} has wrong type", index + 1))
+        .detail(format!("Table has type {actual}, but query expects {expected}."))
 }
 
 /// Returns the error (42804) for comparing records whose types differ in the 0-based field `index`.

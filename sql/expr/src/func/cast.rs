@@ -193,9 +193,7 @@ static TO_ARRAY: Builtin = Builtin::new(
                 b.call(c, &[Type::new(from.element), Type::new(to)], std::slice::from_ref(item))
             }
             _ => match (item, &fields) {
-                (Datum::Record(row), Some(fields)) => {
-                    Datum::row(to, fields, row.fields.iter().map(|(_, value)| value.clone()))
-                }
+                (Datum::Record(row), Some(fields)) => Datum::row(to, fields, row.values_as(fields, &c.text)?),
                 _ => Ok(item.clone()),
             },
         });

@@ -93,12 +93,8 @@ pub static FIELD_SELECT: Builtin = Builtin::new(
     "field",
     &[Record, Int4, Text],
     AnyElement,
-    Body::Plain(|a| {
-        Ok(match &a[0] {
-            Datum::Record(record) => {
-                record.fields.get(int4(&a[1]) as usize).map_or(Datum::Null, |(_, value)| value.clone())
-            }
-            _ => Datum::Null,
-        })
+    Body::Typed(|context, types, a| match &a[0] {
+        Datum::Record(record) => record.field(int4(&a[1]) as usize, types[a.len()].kind, &context.text),
+        _ => Ok(Datum::Null),
     }),
 );

@@ -48,8 +48,13 @@ impl Session {
     /// Returns the compiled function of an event trigger.
     fn event_routine(&mut self, function: Oid) -> Result<Arc<CompiledRoutine>> {
         self.invalidate_stale_routines();
-        let key =
-            RoutineKey { id: function, types: Vec::new(), typmods: Vec::new(), collation: None, trigger: 0 };
+        let key = RoutineKey {
+            id: function,
+            types: Vec::new(),
+            typmods: Vec::new(),
+            collation: None,
+            trigger: None,
+        };
         if let Some(cached) = self.routines.compiled.get(&key) {
             return Ok(cached.clone());
         }

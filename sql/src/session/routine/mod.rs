@@ -109,8 +109,9 @@ struct RoutineKey {
     typmods: Vec<i32>,
     /// The collation of the call, unless it is that of the argument types.
     collation: Option<Oid>,
-    /// The calling trigger, or 0. Each trigger may have different transition tables.
-    trigger: Oid,
+    /// The calling trigger, which determines the transition tables, and the version of its table.
+    /// That can be older than the catalog if the transaction has lost its locks.
+    trigger: Option<(Oid, u64)>,
 }
 
 struct CompiledRoutine {

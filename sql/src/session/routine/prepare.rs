@@ -85,7 +85,7 @@ impl Session {
         }
         let collation = called.args.iter().find_map(|ty| ty.collation.declared());
         let typmods = called.record_types.iter().flat_map(|_| &called.args).map(|ty| ty.modifier).collect();
-        let key = RoutineKey { id: called.desc.id(), types, typmods, collation, trigger: 0 };
+        let key = RoutineKey { id: called.desc.id(), types, typmods, collation, trigger: None };
         // A plan that is still running may reference an older definition.
         let is_same = |cached: &CompiledRoutine| {
             cached.desc.as_ref().map(|desc| desc.version) == Some(called.descriptor().version)
@@ -112,7 +112,7 @@ impl Session {
             types: Vec::new(),
             typmods: Vec::new(),
             collation: None,
-            trigger: trigger.id,
+            trigger: Some((trigger.id, table.version)),
         };
         let is_planned = |desc: &Arc<RoutineDesc>| {
             planned

@@ -216,11 +216,9 @@ impl Session {
                 };
                 let value = self.cast_value(typed.runtime_type.ty, fields[index].ty, typed.value).await?;
                 let mut row = match frame.get(*slot) {
-                    Datum::Record(record) => field_values(record),
-                    _ => Vec::new(),
+                    Datum::Record(record) => record.values_as(&fields, &frame.eval.text)?,
+                    _ => vec![Datum::Null; fields.len()],
                 };
-                // The row type may have gained fields since this value was built.
-                row.resize(fields.len(), Datum::Null);
                 row[index] = value;
                 let (ty, row) = (frame.routine.code.slots[*slot].ty, Datum::row(actual.kind, &fields, row)?);
                 let row = self.cast_value(ty.base(), ty, row).await?;
@@ -239,7 +237,7 @@ impl Session {
                         };
                         let whole = match frame.get(*slot) {
                             Datum::Record(record) => {
-                                record.fields.get(index).map_or(Datum::Null, |(_, value)| value.clone())
+                                record.field(index, fields[index].ty.kind, &frame.eval.text)?
                             }
                             _ => Datum::Null,
                         };

@@ -201,7 +201,7 @@ fn populate_record(context: &EvalContext, types: &[Type], a: &[Datum]) -> Result
         let value = match hstore.get(name) {
             Some((_, Some(text))) => parse_text(text, *ty, settings)?,
             Some((_, None)) => Datum::Null,
-            None => base.map_or(Datum::Null, |base| base.fields[i].1.clone()),
+            None => base.map_or(Ok(Datum::Null), |base| base.field(i, ty.kind, settings))?,
         };
         values.push(settings.check_domain(value, *ty)?);
     }

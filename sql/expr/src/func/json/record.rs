@@ -116,7 +116,7 @@ fn populate_composite(
     let mut values = Vec::with_capacity(fields.len());
     for (i, Field { name, ty }) in fields.iter().enumerate() {
         interrupt::checkpoint();
-        let base = base.map(|base| &base.fields[i].1);
+        let base = base.and_then(|base| base.fields.get(i)).map(|(_, value)| value);
         let value = match (document.member(name)?, base) {
             // A nested object takes its missing fields from the corresponding field of `base`.
             (Some(member), Some(Datum::Record(base))) if member.is_object() => {
