@@ -429,3 +429,24 @@ fn citus_settings_for_missing_features_are_refused() {
         }
     });
 }
+
+/// Each scan reads one span per bucket, so the read set has to merge them.
+#[test]
+fn index_build_does_not_conflict_with_merged_reads() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        let tables: Vec<String> = (0..41).map(|number| format!("t{number}")).collect();
+        for table in &tables {
+            client.sql(&format!("CREATE TABLE {table} (id int PRIMARY KEY, v int)")).await;
+            client.sql(&format!("SELECT create_distributed_table('{table}', 'id')")).await;
+        }
+        client.sql("INSERT INTO t0 SELECT g, g FROM generate_series(1, 1000) g").await;
+        client.sql("BEGIN ISOLATION LEVEL SERIALIZABLE").await;
+        for table in &tables {
+            client.sql(&format!("SELECT sum(v) FROM {table}")).await;
+        }
+        client.sql("CREATE INDEX ON t0 (v); SET LOCAL enable_seqscan = off").await;
+        assert_eq!(client.sql("SELECT count(*) FROM t0 WHERE v > 100").await, ["900"]);
+        client.sql("COMMIT").await;
+    });
+}

@@ -33,7 +33,7 @@ use cairn_sql_exec::{ExecEnv, MemoryAccount};
 use cairn_sql_expr::{EvalContext, SessionView};
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, interrupt};
-use cairn_txn::{Txn, TxnError, UnavailableCause};
+use cairn_txn::{Isolation, Txn, TxnError, UnavailableCause};
 use tokio::sync::oneshot;
 
 use super::begin_building;
@@ -94,8 +94,8 @@ pub struct IndexBuilder<'a> {
 
 /// How a [`IndexBuilder`] writes index entries.
 pub enum Destination {
-    /// As bulk loads outside the transaction, which only later snapshots see. The marks keep the
-    /// garbage collector away from the indexes until all loads have ended.
+    /// As bulk loads outside the transaction, which the current snapshot need not see. The marks
+    /// keep the garbage collector away from the indexes until all loads have ended.
     Load(Vec<Arc<IndexBuildGuard>>),
     /// As writes of the transaction. This is slower, but it sees them at its current snapshot.
     Transaction,
@@ -433,7 +433,11 @@ impl<'a> IndexBuilder<'a> {
         }
         match &self.destination {
             Destination::Load(building) => {
-                let outcome = spawn_load(self.node, building.clone(), entries, may_exist, None);
+                // A large read set merges its spans, and can then cover the new index. Entries
+                // above the snapshot would conflict with it in every attempt.
+                let is_serializable = txn.options.isolation == Isolation::Serializable;
+                let at = txn.snapshot.current().filter(|_| is_serializable && !may_exist);
+                let outcome = spawn_load(self.node, building.clone(), entries, may_exist, at);
                 self.in_flight.push_back(InFlightChunk { run: run.clone(), outcome });
             }
             Destination::Transaction => {
