@@ -353,6 +353,15 @@ impl Leaseholder {
                 target,
             }));
         }
+        // A merge needs all replicas. While one is down, merges with different targets would keep
+        // taking the lease from each other.
+        let mut nodes = members(target).into_iter().flatten().map(|(node, _)| node);
+        if let Some(node) = nodes.find(|node| self.store.is_unresponsive(*node)) {
+            let shard_id = self.shard_id;
+            return Err(store_unavailable(format!(
+                "cannot merge shard {shard_id}: node {node} does not respond"
+            )));
+        }
         let node = self.store.leaseholder_hint(target).ok_or_else(leaseholder_changed)?;
         if node != self.store.identity().store {
             return self.transfer_lease(node).await;

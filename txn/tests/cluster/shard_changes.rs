@@ -51,6 +51,22 @@ async fn merge(cluster: &Cluster, node: usize, at: &'static str) {
 }
 
 #[test]
+fn merge_leaves_the_lease_in_place_while_a_replica_is_down() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let first = cluster.start_all().await;
+        let (second, third) = ((first + 1) % NODES, (first + 2) % NODES);
+        cluster.split_new_shard(&bytes("m"), second).await;
+        cluster.crash(third);
+        cluster.sleep_ms(2_000).await;
+        let db = cluster.db(first).expect("node is running");
+        let merged = cluster.run_on(first, async move { db.merge(&bytes("m")).await }).await;
+        assert!(matches!(merged, Some(Err(TxnError::Unavailable(_)))), "{merged:?}");
+        assert_eq!(cluster.wait_for_leaseholder(b"m", 1_000).await, second);
+    });
+}
+
+#[test]
 fn shards_merge_wherever_their_leases_are_and_from_any_node() {
     for seed in 0..9 {
         let cluster = Cluster::new(seed, DbConfig::default());
