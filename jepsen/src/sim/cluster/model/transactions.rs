@@ -9,6 +9,8 @@ use cairn_kv::mvcc::{SeqNum, TxnId};
 use cairn_kv::probe::{Freshness, ObservedRead, ReadUse, TxnEvent};
 use cairn_raft::ShardId;
 use cairn_sql::session::SqlNode;
+use cairn_sql_catalog::rowenc::ids;
+use cairn_sql_catalog::rowenc::key::index_prefix;
 use cairn_txn::LockStrength;
 
 use super::leases::Leases;
@@ -232,6 +234,12 @@ impl Transaction {
                         step,
                     });
                 }
+            }
+            // The rollback of an ALTER SEQUENCE unlocks the state in a later statement. Nothing that
+            // remains depends on what was read under that lock.
+            TxnEvent::DiscardLockedRead(key) if key.starts_with(&index_prefix(ids::SEQUENCES)) => {
+                self.locked_values.remove(key);
+                self.latest_reads.retain(|read| &read.key[..] != key);
             }
             TxnEvent::DiscardLockedRead(key) => {
                 // Earlier reads of the key have reached the caller, and must still hold.
