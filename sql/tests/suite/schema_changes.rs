@@ -586,3 +586,93 @@ fn row_value_survives_a_change_of_its_type() {
         }
     });
 }
+
+/// The expected values are those of PostgreSQL, except that it does not find a new name in a variable
+/// until that is assigned again.
+#[test]
+fn variables_follow_added_dropped_and_renamed_columns() {
+    const DROP: &str = "ALTER TABLE t DROP b";
+    const UNDONE: &str = "BEGIN ALTER TABLE t DROP b; RAISE 'undo'; EXCEPTION WHEN others THEN END";
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        for (steps, result, expected) in [
+            (DROP, "last_of(r)", "3"),
+            (DROP, "r.c", "3"),
+            (DROP, "to_json(r)", r#"{"a":1,"c":3}"#),
+            (DROP, "(list[1]).c", "3"),
+            (DROP, "((outer_row.inner_row).r).c", "3"),
+            ("ALTER TABLE t DROP b, ADD d int", "to_json(r)", r#"{"a":1,"c":3,"d":null}"#),
+            ("ALTER TABLE t DROP c, ADD c int", "r", "(1,2,)"),
+            ("ALTER TABLE t RENAME c TO z", "r.z", "3"),
+            ("ALTER TABLE t DROP b; SELECT * INTO r FROM t", "r.c", "30"),
+            ("ALTER TABLE t ADD d int DEFAULT 40; SELECT * INTO r FROM t", "r.d", "40"),
+            ("ALTER TABLE t ADD d int; r.d := 4", "r", "(1,2,3,4)"),
+            ("ALTER TABLE t ALTER c TYPE text; r := (1, 2, 'x')", "r.c", "x"),
+            ("FOREACH r IN ARRAY list || list LOOP ALTER TABLE t DROP IF EXISTS b; END LOOP", "r.c", "3"),
+            ("FOR i IN 1..2 LOOP n := n + r.c; ALTER TABLE t DROP IF EXISTS b; END LOOP", "n", "6"),
+            (UNDONE, "r", "(1,2,3)"),
+            ("n := (narrowed(r)).c", "n", "3"),
+            ("r := narrowed(r)", "r", "(1,3)"),
+            ("r := narrowed(r) FROM generate_series(1, 1)", "r", "(1,3)"),
+            ("ALTER TYPE pair DROP ATTRIBUTE x", "p.y", "6"),
+            ("ALTER TYPE pair RENAME ATTRIBUTE x TO z", "to_json(p)", r#"{"z":5,"y":6}"#),
+        ] {
+            let definitions = format!(
+                "BEGIN; CREATE TABLE t (a int, b int, c int); INSERT INTO t VALUES (10, 20, 30);
+                CREATE TYPE pair AS (x int, y int); CREATE TYPE holder AS (r t);
+                CREATE FUNCTION last_of(r t) RETURNS int LANGUAGE plpgsql AS $$BEGIN RETURN r.c; END$$;
+                CREATE FUNCTION narrowed(r t) RETURNS t LANGUAGE plpgsql AS $$BEGIN {DROP}; RETURN r; END$$;
+                CREATE FUNCTION f() RETURNS text LANGUAGE plpgsql AS $$DECLARE
+                    r t := (1, 2, 3); list t[] := ARRAY[r]; p pair := (5, 6); n int := 0; outer_row record;
+                BEGIN
+                    SELECT ROW(r)::holder AS inner_row INTO outer_row; {steps}; RETURN ({result})::text;
+                END$$"
+            );
+            client.sql(&definitions).await;
+            let outcome = client.run("SELECT f()").await.map(|rows| rows.concat());
+            assert_eq!(
+                outcome.as_deref().map_err(|error| error.message()),
+                Ok(expected),
+                "{steps}: {result}"
+            );
+            client.sql("ROLLBACK").await;
+        }
+    });
+}
+
+#[test]
+fn variable_follows_a_column_that_is_dropped_while_its_statement_waits() {
+    with_node(1, |_, node| async move {
+        let (mut admin, mut user) = (Client::new(&node, 1), Client::new(&node, 2));
+        let definitions = "CREATE TABLE t (a int, b int, c int); INSERT INTO t VALUES (10, 20, 30);
+            CREATE FUNCTION f() RETURNS text LANGUAGE plpgsql AS $$DECLARE r t; own t := (1, 2, 3); BEGIN
+                SELECT * INTO r FROM t WHERE c > own.c; RETURN r.c || ' ' || own.c; END$$";
+        admin.sql(definitions).await;
+        admin.sql("BEGIN; ALTER TABLE t DROP b").await;
+        let (rows, _) =
+            futures_util::join!(user.sql("SELECT f()"), admin.sql("SELECT pg_sleep(0.3); COMMIT"));
+        assert_eq!(rows, ["30 3"]);
+    });
+}
+
+#[test]
+fn row_from_a_query_that_began_before_a_column_was_dropped_is_refused() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        let definitions = "CREATE TABLE t (a int, b int, c int);
+            CREATE FUNCTION last_of(r t, ignored int) RETURNS int LANGUAGE plpgsql AS $$BEGIN RETURN r.c; END$$;
+            CREATE FUNCTION narrow() RETURNS int LANGUAGE plpgsql AS $$BEGIN
+                ALTER TABLE t DROP b; RETURN 0; END$$";
+        client.sql(definitions).await;
+        for statement in [
+            "SELECT last_of((1, 2, 3), narrow())",
+            "DO $$DECLARE r record; BEGIN
+                FOR r IN SELECT (1, 2, n)::t AS whole FROM generate_series(1, 2) n LOOP
+                    ALTER TABLE t DROP IF EXISTS b;
+                END LOOP; END$$",
+        ] {
+            let outcome = client.run(statement).await;
+            assert_eq!(outcome.map_err(|error| error.state()), Err(SqlState::DATATYPE_MISMATCH));
+        }
+    });
+}

@@ -164,11 +164,11 @@ impl Session {
         let eval = self.eval_context(slots.into(), 0);
         let derived = self.derived();
         let environment = (derived.environment.clone(), derived.generation);
-        let mut frame = Frame::new(routine, eval, is_atomic, environment);
+        let mut frame = Frame::new(routine, eval, is_atomic, derived.view.catalog.clone(), environment);
         // If the call does not determine the fields of a `record` argument, its value does.
         for (runtime_type, value) in frame.runtime_types.iter_mut().zip(frame.eval.params.iter()) {
             if runtime_type.is_none() && !value.is_null() {
-                *runtime_type = Some(self.runtime_type_of(TypeKind::Record.into(), value));
+                *runtime_type = Some(RuntimeType::of(TypeKind::Record.into(), value, &frame.eval.text));
             }
         }
         frame
@@ -176,6 +176,7 @@ impl Session {
 
     /// Runs a frame nested in the current statement, with the routine's own role and settings.
     pub(super) async fn run_nested(&mut self, frame: &mut Frame) -> Result<()> {
+        frame.check_arguments()?;
         let before = self.enter_nested(frame.routine.uses_caller_snapshot)?;
         let has_context = |routine: &RoutineDefinition| routine.is_definer || !routine.settings.is_empty();
         let desc = frame.routine.desc.as_ref().filter(|desc| has_context(&desc.definition));

@@ -6,13 +6,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_sql_catalog::Catalog;
 use cairn_sql_exec::dml::triggers::TransitionTables;
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_planner::plpgsql::{AssignTarget, LoopState, Slot, Step};
-use cairn_sql_types::{Datum, Field, Type, TypeKind};
+use cairn_sql_types::{Datum, Field, Repr, TextContext, Type, TypeKind};
 
 use super::CompiledRoutine;
 use super::prepare::PreparedFragment;
+use super::row_types::Conversions;
 use super::rows::{NestedRows, ResultBuffer};
 use super::value::field_values;
 use crate::{Result, SqlError};
@@ -28,6 +30,18 @@ pub struct RuntimeType {
     pub fields: Option<Arc<[Field]>>,
 }
 
+impl RuntimeType {
+    /// Returns the run-time type of `value`, which has the declared type `ty`.
+    pub fn of(ty: Type, value: &Datum, context: &TextContext) -> RuntimeType {
+        let fields = match value {
+            _ if ty.kind.repr() != Repr::Record => None,
+            Datum::Record(record) => Some(record.describe(ty.kind, context)),
+            _ => context.fields(ty.kind).map(Arc::from),
+        };
+        RuntimeType { ty, fields }
+    }
+}
+
 /// An active block with an EXCEPTION clause.
 pub struct ExceptionBlock {
     pub handlers: usize,
@@ -41,6 +55,11 @@ pub struct Frame {
     /// The routine's variables are stored as the parameters of this context.
     pub eval: EvalContext,
     pub runtime_types: Vec<Option<RuntimeType>>,
+    /// The catalog whose row types give the layout of the rows in the variables.
+    pub catalog: Arc<Catalog>,
+    /// Set once the type of a variable has been altered. The routine's own fragments and
+    /// declarations are then out of date.
+    pub conversions: Option<Box<Conversions>>,
     /// Index of the next step.
     pub pc: usize,
     pub loops: Vec<LoopState>,
@@ -89,6 +108,7 @@ impl Frame {
         routine: Arc<CompiledRoutine>,
         eval: EvalContext,
         is_atomic: bool,
+        catalog: Arc<Catalog>,
         (environment, generation): (Arc<str>, u64),
     ) -> Frame {
         let code = &routine.code;
@@ -101,6 +121,8 @@ impl Frame {
             loops: (0..code.loops).map(|_| LoopState::default()).collect(),
             rows: (0..code.loops).map(|_| None).collect(),
             eval,
+            catalog,
+            conversions: None,
             pc: 0,
             blocks: Vec::new(),
             errors: Vec::new(),
@@ -171,8 +193,8 @@ impl Frame {
     /// Returns the prepared form of a fragment, if it is still valid.
     #[inline(always)]
     pub fn prepared(&self, fragment: usize) -> Option<&Arc<PreparedFragment>> {
-        let prepared =
-            self.local_fragments.get(&fragment).or_else(|| self.routine.prepared[fragment].get())?;
+        let shared = || self.routine.prepared[fragment].get().filter(|_| self.conversions.is_none());
+        let prepared = self.local_fragments.get(&fragment).or_else(shared)?;
         // The search path and the settings that affect constants can change while a routine runs.
         let is_same = Arc::ptr_eq(&prepared.environment, &self.environment)
             || *prepared.environment == *self.environment;
@@ -312,6 +334,6 @@ impl CompiledRoutine {
 
     /// Returns whether the result is a row type.
     pub fn returns_row(&self) -> bool {
-        self.result.kind.repr() == cairn_sql_types::Repr::Record
+        self.result.kind.repr() == Repr::Record
     }
 }

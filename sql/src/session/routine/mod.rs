@@ -16,6 +16,7 @@ mod event;
 mod extension;
 mod frame;
 mod prepare;
+mod row_types;
 mod rows;
 mod run;
 pub(super) mod statement;

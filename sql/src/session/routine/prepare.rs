@@ -250,7 +250,7 @@ impl Session {
         }
         let source = &frame.routine.code.fragments[fragment];
         let prepared = Arc::new(built.map_err(|error| source.annotate_error(error))?);
-        if frame.routine.prepared[fragment].set(prepared.clone()).is_err() {
+        if frame.conversions.is_some() || frame.routine.prepared[fragment].set(prepared.clone()).is_err() {
             frame.local_fragments.insert(fragment, prepared.clone());
         }
         Ok(prepared)

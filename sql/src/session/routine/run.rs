@@ -46,7 +46,7 @@ impl Session {
                 self.refresh_frame(frame);
             }
             let stopped = match frame.run() {
-                Ok(FrameExit::Done) => return Ok(()),
+                Ok(FrameExit::Done) => Ok(true),
                 Ok(FrameExit::Yield) => {
                     if !self.is_isolated() {
                         self.node.db().store().env().runtime.yield_now().await;
@@ -65,11 +65,14 @@ impl Session {
                 Err(error) => Err(error),
             };
             match stopped {
-                Ok(true) => return Ok(()),
+                Ok(true) => break,
                 Ok(false) => {}
                 Err(error) => self.handle_exception(frame, error).await?,
             }
+            self.follow_row_types(frame);
         }
+        frame.convert_result();
+        Ok(())
     }
 
     /// Jumps to the innermost matching exception handler, after rolling back its block. Returns the
@@ -255,7 +258,7 @@ impl Session {
                 let row = match value {
                     None if routine.returns_row() && routine.has_single_output() => {
                         let value = frame.output_values()?.remove(0);
-                        let runtime_type = self.runtime_type_of(routine.result, &value);
+                        let runtime_type = RuntimeType::of(routine.result, &value, &frame.eval.text);
                         self.returned_row(frame, TypedValue { value, runtime_type }).await?
                     }
                     None => frame.output_values()?,
@@ -660,7 +663,7 @@ impl Session {
             let mut fields = if expected.is_empty() { actual.clone() } else { expected.clone() };
             let row = match (is_record_value, &whole) {
                 (true, Datum::Record(record)) => {
-                    let actual = self.fields_of_record(actual[0].ty, record);
+                    let actual = record.describe(actual[0].ty.kind, &frame.eval.text);
                     match expected.is_empty() {
                         true => fields = actual.clone(),
                         false => check_fields(&expected, record)?,
@@ -733,7 +736,7 @@ impl Session {
         value: Datum,
         ty: Type,
     ) -> Result<()> {
-        match (into, self.runtime_type_of(ty, &value).fields, value) {
+        match (into, RuntimeType::of(ty, &value, &frame.eval.text).fields, value) {
             (RowTarget::Row(slot), fields, value) => {
                 let typed = TypedValue { value, runtime_type: RuntimeType { ty, fields } };
                 self.assign(frame, &AssignTarget::Slot(*slot), typed).await

@@ -129,7 +129,7 @@ impl Session {
         frame: &mut Frame,
         scope: usize,
         prepared_fragment: &PreparedFragment,
-        params: Arc<[Datum]>,
+        mut params: Arc<[Datum]>,
         is_cursor: bool,
     ) -> Result<(NestedRows, u64)> {
         let (statement, compiled) =
@@ -190,13 +190,18 @@ impl Session {
         let (executable, footprint) = loop {
             locked = compiled.query.clone().expect("a query");
             let footprint = self.route_statement(&locked, &params)?;
-            if self.lock_tables(&locked, compiled.version, true).await? {
+            let is_current = self.lock_tables(&locked, compiled.version, true).await?;
+            // The lock may have waited for a change to the type of a variable.
+            if !self.follow_row_types(frame) && is_current {
                 break (&*locked, footprint);
             }
             compiled = self.replan_fragment(frame, scope, prepared_fragment)?;
             let planned = compiled.planned.query();
             planned.map_or(Ok(()), |query| self.check_privileges(&query.required_privileges))?;
         };
+        if frame.conversions.is_some() && prepared_fragment.param_types.is_none() {
+            params = frame.eval.params.clone();
+        }
         let plan = executable.plan.clone();
         if plan.changes_rows || plan.locks_rows {
             let verb = crate::session::run::query_command_name(&plan);

@@ -30,7 +30,7 @@ impl Session {
         let prepared = self.prepare_fragment(frame, fragment).await?;
         if let Some(program) = &prepared.program {
             let value = self.run_program(&mut frame.eval, program, &[]).await?;
-            let runtime_type = self.runtime_type_of(program.ty(), &value);
+            let runtime_type = RuntimeType::of(program.ty(), &value, &frame.eval.text);
             return Ok(TypedValue { value, runtime_type });
         }
         let scope = frame.routine.code.fragments[fragment].scope;
@@ -55,7 +55,7 @@ impl Session {
                 Ok(TypedValue { value, runtime_type: RuntimeType { ty: to, fields: None } })
             }
             None => {
-                let runtime_type = self.runtime_type_of(column.ty, &value);
+                let runtime_type = RuntimeType::of(column.ty, &value, &frame.eval.text);
                 Ok(TypedValue { value, runtime_type })
             }
         }
@@ -121,27 +121,12 @@ impl Session {
         Ok(!wanted.is_empty())
     }
 
-    /// Returns the run-time type of a value, including its fields if it is a row.
-    pub(super) fn runtime_type_of(&mut self, ty: Type, value: &Datum) -> RuntimeType {
-        let fields = match value {
-            _ if ty.kind.repr() != Repr::Record => None,
-            Datum::Record(record) => Some(self.fields_of_record(ty, record)),
-            _ => self.derived().text.fields(ty.kind).map(Arc::from),
-        };
-        RuntimeType { ty, fields }
-    }
-
-    /// Returns the fields of `record`, which has the type `ty`.
-    pub(super) fn fields_of_record(&mut self, ty: Type, record: &Record) -> Arc<[Field]> {
-        record.describe(ty.kind, &self.derived().text)
-    }
-
     /// Casts a value as an assignment does.
     pub(super) async fn cast_value(&mut self, mut from: Type, to: Type, mut value: Datum) -> Result<Datum> {
         let is_row = to.kind.repr() == Repr::Record && from.kind.repr() == Repr::Record;
         if is_row && from.kind != to.kind {
             if let Datum::Record(record) = &value {
-                let (actual, row) = (self.fields_of_record(from, record), field_values(record));
+                let (actual, row) = (record.describe(from.kind, &self.derived().text), field_values(record));
                 value = match self.derived().text.fields(to.kind).map(Arc::from) {
                     Some(fields) => Box::pin(self.cast_row(to.kind, &fields, &actual, row)).await?,
                     None => Datum::row(to.kind, &actual, row)?,
@@ -185,16 +170,18 @@ impl Session {
                     }
                     let runtime_type = match typed.runtime_type.fields {
                         Some(_) => typed.runtime_type,
-                        None => self.runtime_type_of(typed.runtime_type.ty, &typed.value),
+                        None => RuntimeType::of(typed.runtime_type.ty, &typed.value, &frame.eval.text),
                     };
                     frame.set_runtime_type(*slot, runtime_type);
                     return frame.assign(*slot, typed.value);
                 }
                 let (mut from, mut value) = (typed.runtime_type.ty, typed.value);
-                if let Some(fields) = &variable.fields {
+                if let Some(fields) = &frame.declared_fields(*slot) {
                     if let Datum::Record(record) = &value {
-                        let actual =
-                            typed.runtime_type.fields.unwrap_or_else(|| self.fields_of_record(from, record));
+                        let actual = typed
+                            .runtime_type
+                            .fields
+                            .unwrap_or_else(|| record.describe(from.kind, &frame.eval.text));
                         value =
                             self.cast_row(variable.ty.kind, fields, &actual, field_values(record)).await?;
                     }
@@ -318,10 +305,13 @@ impl Session {
         columns: &Arc<[Field]>,
         row: Option<Vec<Datum>>,
     ) -> Result<()> {
+        for (value, column) in row.iter().flatten().zip(columns.iter()) {
+            frame.check_row(column.ty.kind, value)?;
+        }
         match into {
             RowTarget::Row(slot) => {
                 let variable = frame.routine.code.slots[*slot].clone();
-                let Some(fields) = variable.fixed_fields() else {
+                let Some(fields) = &frame.declared_fields(*slot) else {
                     let ty = Type::new(TypeKind::Record);
                     frame.set_runtime_type(*slot, RuntimeType { ty, fields: Some(columns.clone()) });
                     frame.put(*slot, Datum::row(ty.kind, columns, row.unwrap_or_default())?);
