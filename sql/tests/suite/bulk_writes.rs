@@ -220,3 +220,20 @@ fn resolution_yields_to_bulk_changes_for_a_bounded_time() {
         assert_eq!(count_locks(node, Strength::Intent), 0);
     });
 }
+
+/// The snapshot must pass the deletion. Otherwise the old index entries lead to the new rows.
+#[test]
+fn serializable_insert_replaces_rows_that_were_deleted_after_its_snapshot() {
+    with_table(TestingKnobs::default(), async |node, client| {
+        let mut other = Client::new(node, 2);
+        let insert = |v: u32| format!("INSERT INTO t SELECT g, g, {v} FROM generate_series(1, 50) g");
+        client.sql(&format!("CREATE TABLE unrelated (n int); {}", insert(1))).await;
+        client.sql("BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT count(*) FROM unrelated").await;
+        other.sql("DELETE FROM t WHERE id <= 20").await;
+        other.sql("DELETE FROM t").await;
+        client.sql(&insert(2)).await;
+        assert_eq!(client.sql("SELECT count(id + n) FROM t WHERE v = 1").await, ["0"]);
+        assert_eq!(client.sql("DELETE FROM t WHERE v IN (1, 2) RETURNING id").await.len(), 50);
+        client.sql("COMMIT").await;
+    });
+}

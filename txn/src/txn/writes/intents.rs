@@ -45,7 +45,7 @@ use crate::state::held_locks::{HeldLock, LockRelease};
 use crate::state::key_hash::KeyHash;
 use crate::txn::moves::following_moves;
 use crate::txn::routing::TxnParts;
-use crate::{ExpectedLock, Isolation, LockKind, LockStrength, Read, Txn, TxnError};
+use crate::{ExpectedLock, Isolation, LockKind, LockStrength, Read, RetryReason, Txn, TxnError};
 
 /// Bytes of each command reserved for framing and the transaction record.
 const COMMAND_MARGIN: usize = 16 << 10;
@@ -266,11 +266,31 @@ impl Txn {
     async fn write_bulk(&mut self, rows: &[Row], condition: Precondition) -> Result<(), TxnError> {
         let rows = self.prepare_bulk_write(rows, condition).await?;
         let mut rest = &rows[..];
+        let mut passed = None;
         while !rest.is_empty() {
             self.follow_known_moves().await?;
-            rest = &rest[following_moves!(self, self.write_next_rows(rest, condition).await)?..];
+            match following_moves!(self, self.write_next_rows(rest, condition).await) {
+                // As for a single insert, the snapshot advances past the change. The key then stays
+                // locked, so each can interrupt the batch only once.
+                Err(TxnError::Retry { reason: RetryReason::ConcurrentUpdate, key: Some(key), .. })
+                    if self.must_advance_to_insert(condition) && passed.as_ref() != Some(&key) =>
+                {
+                    if self.is_duplicate_key(&key).await? {
+                        return Err(TxnError::Exists { key });
+                    }
+                    passed = Some(key);
+                }
+                written => rest = &rest[written?..],
+            }
         }
         Ok(())
+    }
+
+    /// Returns whether the snapshot must be later than the last change of each inserted key. It
+    /// would otherwise still have the index entries of a row that another transaction has deleted,
+    /// and they would lead to the new row.
+    fn must_advance_to_insert(&self, condition: Precondition) -> bool {
+        condition == Precondition::Absent && self.options.isolation == Isolation::Serializable
     }
 
     /// Checks that `rows` may be written, and flushes the buffer. Temporary rows are written at
@@ -486,6 +506,7 @@ impl Txn {
         let isolation = match condition {
             _ if self.snapshot.is_exempt_from_snapshot(first) => Isolation::ReadCommitted,
             Precondition::Unchanged => Isolation::RepeatableRead,
+            _ if self.must_advance_to_insert(condition) => Isolation::RepeatableRead,
             _ => self.options.isolation,
         };
         let is_new = condition == Precondition::KnownAbsent;
