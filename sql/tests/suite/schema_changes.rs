@@ -592,7 +592,8 @@ fn row_value_survives_a_change_of_its_type() {
 #[test]
 fn variables_follow_added_dropped_and_renamed_columns() {
     const DROP: &str = "ALTER TABLE t DROP b";
-    const UNDONE: &str = "BEGIN ALTER TABLE t DROP b; RAISE 'undo'; EXCEPTION WHEN others THEN END";
+    const UNDONE: &str = "BEGIN ALTER TABLE t DROP b; ALTER TABLE t DROP a; RAISE 'undo';
+        EXCEPTION WHEN others THEN END";
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);
         for (steps, result, expected) in [
@@ -614,7 +615,12 @@ fn variables_follow_added_dropped_and_renamed_columns() {
             ("n := (narrowed(r)).c", "n", "3"),
             ("r := narrowed(r)", "r", "(1,3)"),
             ("r := narrowed(r) FROM generate_series(1, 1)", "r", "(1,3)"),
+            ("CALL narrow(r)", "r", "(1,3)"),
+            ("SELECT (x).c INTO n FROM narrowed_rows()", "n", "3"),
+            ("EXECUTE 'ALTER TABLE t DROP b; SELECT ($1).c' INTO n USING r", "n", "3"),
+            ("EXECUTE 'SELECT ($2).c + $3' INTO n USING narrowed(r), r, r.c", "n", "6"),
             ("ALTER TYPE pair DROP ATTRIBUTE x", "p.y", "6"),
+            ("ALTER TYPE pair RENAME ATTRIBUTE x TO z; ALTER TYPE pair DROP ATTRIBUTE z", "p", "(6)"),
             ("ALTER TYPE pair RENAME ATTRIBUTE x TO z", "to_json(p)", r#"{"z":5,"y":6}"#),
         ] {
             let definitions = format!(
@@ -622,6 +628,9 @@ fn variables_follow_added_dropped_and_renamed_columns() {
                 CREATE TYPE pair AS (x int, y int); CREATE TYPE holder AS (r t);
                 CREATE FUNCTION last_of(r t) RETURNS int LANGUAGE plpgsql AS $$BEGIN RETURN r.c; END$$;
                 CREATE FUNCTION narrowed(r t) RETURNS t LANGUAGE plpgsql AS $$BEGIN {DROP}; RETURN r; END$$;
+                CREATE PROCEDURE narrow(INOUT r t) LANGUAGE plpgsql AS $$BEGIN {DROP}; END$$;
+                CREATE FUNCTION narrowed_rows(OUT n int, OUT x t) RETURNS SETOF record LANGUAGE plpgsql AS $$BEGIN
+                    x := (1, 2, 3); {DROP}; RETURN NEXT; END$$;
                 CREATE FUNCTION f() RETURNS text LANGUAGE plpgsql AS $$DECLARE
                     r t := (1, 2, 3); list t[] := ARRAY[r]; p pair := (5, 6); n int := 0; outer_row record;
                 BEGIN
@@ -646,17 +655,17 @@ fn variable_follows_a_column_that_is_dropped_while_its_statement_waits() {
         let (mut admin, mut user) = (Client::new(&node, 1), Client::new(&node, 2));
         let definitions = "CREATE TABLE t (a int, b int, c int); INSERT INTO t VALUES (10, 20, 30);
             CREATE FUNCTION f() RETURNS text LANGUAGE plpgsql AS $$DECLARE r t; own t := (1, 2, 3); BEGIN
-                SELECT * INTO r FROM t WHERE c > own.c; RETURN r.c || ' ' || own.c; END$$";
+                SELECT * INTO r FROM t WHERE c > own.c; RETURN concat_ws(' ', FOUND, r.c, own.c); END$$";
         admin.sql(definitions).await;
         admin.sql("BEGIN; ALTER TABLE t DROP b").await;
         let (rows, _) =
             futures_util::join!(user.sql("SELECT f()"), admin.sql("SELECT pg_sleep(0.3); COMMIT"));
-        assert_eq!(rows, ["30 3"]);
+        assert_eq!(rows, ["t 30 3"]);
     });
 }
 
 #[test]
-fn row_from_a_query_that_began_before_a_column_was_dropped_is_refused() {
+fn row_that_cannot_be_converted_to_its_altered_type_is_refused() {
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);
         let definitions = "CREATE TABLE t (a int, b int, c int);
@@ -670,9 +679,15 @@ fn row_from_a_query_that_began_before_a_column_was_dropped_is_refused() {
                 FOR r IN SELECT (1, 2, n)::t AS whole FROM generate_series(1, 2) n LOOP
                     ALTER TABLE t DROP IF EXISTS b;
                 END LOOP; END$$",
+            "CREATE TYPE pair AS (x int, y int);
+            DO $$DECLARE p pair := (5, 6); BEGIN ALTER TYPE pair DROP ATTRIBUTE y, ADD ATTRIBUTE z int; END$$",
+            "CREATE TYPE one AS ENUM ('a'); CREATE TYPE two AS ENUM ('b', 'a'); CREATE TABLE e (v one);
+            CREATE FUNCTION label(r e) RETURNS text LANGUAGE plpgsql AS $$BEGIN RETURN r.v; END$$;
+            DO $$DECLARE r e := ROW('a'); BEGIN
+                ALTER TABLE e ALTER v TYPE two USING v::text::two; PERFORM label(r); END$$",
         ] {
             let outcome = client.run(statement).await;
-            assert_eq!(outcome.map_err(|error| error.state()), Err(SqlState::DATATYPE_MISMATCH));
+            assert_eq!(outcome.map_err(|error| error.state()), Err(SqlState::DATATYPE_MISMATCH), "{statement}");
         }
     });
 }

@@ -153,6 +153,7 @@ fn have_same_representation(a: TypeKind, b: TypeKind) -> bool {
     match (a.repr(), b.repr()) {
         _ if a == TypeKind::Unknown || b == TypeKind::Unknown => true,
         (Repr::Pseudo, _) | (_, Repr::Pseudo) => true,
+        (Repr::Enum, Repr::Enum) => a.oid() == b.oid(),
         (Repr::Range, Repr::Range) | (Repr::Multirange, Repr::Multirange) => {
             have_same_representation(crate::range::subtype_of(a), crate::range::subtype_of(b))
         }

@@ -14,7 +14,7 @@ use cairn_sql_types::{Datum, Field, Repr, TextContext, Type, TypeKind};
 
 use super::CompiledRoutine;
 use super::prepare::PreparedFragment;
-use super::row_types::Conversions;
+use super::row_types::Conversion;
 use super::rows::{NestedRows, ResultBuffer};
 use super::value::field_values;
 use crate::{Result, SqlError};
@@ -57,9 +57,11 @@ pub struct Frame {
     pub runtime_types: Vec<Option<RuntimeType>>,
     /// The catalog whose row types give the layout of the rows in the variables.
     pub catalog: Arc<Catalog>,
-    /// Set once the type of a variable has been altered. The routine's own fragments and
-    /// declarations are then out of date.
-    pub conversions: Option<Box<Conversions>>,
+    /// The catalog at the start of the call, if it has changed since. Results have its layout.
+    pub caller_catalog: Option<Arc<Catalog>>,
+    /// The variables whose type has been altered, by slot. If there are any, the routine's own
+    /// fragments and declarations are out of date.
+    pub conversions: BTreeMap<usize, Vec<Conversion>>,
     /// Index of the next step.
     pub pc: usize,
     pub loops: Vec<LoopState>,
@@ -122,7 +124,8 @@ impl Frame {
             rows: (0..code.loops).map(|_| None).collect(),
             eval,
             catalog,
-            conversions: None,
+            caller_catalog: None,
+            conversions: BTreeMap::new(),
             pc: 0,
             blocks: Vec::new(),
             errors: Vec::new(),
@@ -193,7 +196,7 @@ impl Frame {
     /// Returns the prepared form of a fragment, if it is still valid.
     #[inline(always)]
     pub fn prepared(&self, fragment: usize) -> Option<&Arc<PreparedFragment>> {
-        let shared = || self.routine.prepared[fragment].get().filter(|_| self.conversions.is_none());
+        let shared = || self.routine.prepared[fragment].get().filter(|_| self.conversions.is_empty());
         let prepared = self.local_fragments.get(&fragment).or_else(shared)?;
         // The search path and the settings that affect constants can change while a routine runs.
         let is_same = Arc::ptr_eq(&prepared.environment, &self.environment)

@@ -239,18 +239,20 @@ impl Session {
         if let Some(prepared) = frame.prepared(fragment) {
             return Ok(prepared.clone());
         }
+        self.follow_row_types(frame)?;
         let version = self.derived().version;
         let mut built = with_limits(|| self.build_prepared_fragment(frame, fragment));
         if built.is_err() && !self.is_isolated() {
             // A missing object may just have been created on another node.
             self.node.refresh_catalog(&self.cancel).await?;
             if self.derived().version != version {
+                self.follow_row_types(frame)?;
                 built = with_limits(|| self.build_prepared_fragment(frame, fragment));
             }
         }
         let source = &frame.routine.code.fragments[fragment];
         let prepared = Arc::new(built.map_err(|error| source.annotate_error(error))?);
-        if frame.conversions.is_some() || frame.routine.prepared[fragment].set(prepared.clone()).is_err() {
+        if !frame.conversions.is_empty() || frame.routine.prepared[fragment].set(prepared.clone()).is_err() {
             frame.local_fragments.insert(fragment, prepared.clone());
         }
         Ok(prepared)

@@ -5,27 +5,22 @@
 //! drop or rename a column at any step. All variables of a frame therefore have the layout of one
 //! catalog, and are converted together when a statement is about to see another layout.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_sql_catalog::Catalog;
-use cairn_sql_types::{Datum, Field, Record, Repr, TypeKind};
+use cairn_sql_types::{Datum, Field, Record, Repr, Type, TypeKind};
 
 use super::frame::{Frame, RuntimeType};
 use crate::session::Session;
 use crate::{Result, SqlError, SqlState};
 
-/// The state of a frame that has converted its variables at least once.
-pub struct Conversions {
-    /// The catalog at the start of the call. The caller expects a result with its layout.
-    initial: Arc<Catalog>,
-    /// The latest conversion of each variable, by slot.
-    variables: BTreeMap<usize, Conversion>,
-}
+/// The number of earlier values of a variable that are kept. A table has at most 1,600 columns.
+const MAX_CONVERSIONS: usize = 1600;
 
-/// A converted value and its origin. Converting from the origin again restores the fields that were
-/// dropped, if the change is rolled back.
-struct Conversion {
+/// A variable's value before and after a conversion. If the change is rolled back, the variable gets
+/// its dropped fields again.
+pub struct Conversion {
     original: Datum,
     catalog: Arc<Catalog>,
     converted: Datum,
@@ -34,60 +29,72 @@ struct Conversion {
 impl Session {
     /// Converts the variables of `frame` to the session's catalog. Returns true if one of their
     /// types has changed, so that statements that were prepared for the frame are invalid.
+    ///
+    /// Fails like [`Change::old_positions`], and then converts nothing.
     #[inline]
-    pub(super) fn follow_row_types(&mut self, frame: &mut Frame) -> bool {
+    pub(super) fn follow_row_types(&mut self, frame: &mut Frame) -> Result<bool> {
         let catalog = &self.derived().view.catalog;
         if Arc::ptr_eq(catalog, &frame.catalog) {
-            return false;
+            return Ok(false);
         }
         let catalog = catalog.clone();
         self.convert_variables(frame, catalog)
     }
 
     #[cold]
-    fn convert_variables(&mut self, frame: &mut Frame, new: Arc<Catalog>) -> bool {
-        let old = std::mem::replace(&mut frame.catalog, new.clone());
-        self.refresh_frame(frame);
+    fn convert_variables(&mut self, frame: &mut Frame, new: Arc<Catalog>) -> Result<bool> {
+        let old = frame.catalog.clone();
         let change = Change { old: &old, new: &new };
+        let mut variables = Vec::new();
+        for (slot, runtime_type) in frame.runtime_types.iter().enumerate() {
+            let (Some(runtime_type), value) = (runtime_type, frame.get(slot)) else { continue };
+            let kind = runtime_type.ty.kind;
+            if change.affects(kind, value) {
+                let mut earlier = frame.conversions.get(&slot).into_iter().flatten();
+                let restored = earlier.find(|earlier| {
+                    is_same_value(&earlier.converted, value)
+                        && !Change { old: &earlier.catalog, new: &new }.affects(kind, &earlier.original)
+                });
+                let converted = match restored {
+                    Some(earlier) => earlier.original.clone(),
+                    None => change.convert(kind, value)?,
+                };
+                variables.push((slot, kind, converted));
+            }
+        }
+        let mut loops = Vec::new();
         for (items, ty) in frame.loops.iter_mut().filter_map(|state| state.items.as_mut()) {
             if items.as_slice().iter().any(|item| change.affects(ty.kind, item)) {
-                items.as_mut_slice().iter_mut().for_each(|item| *item = change.convert(ty.kind, item));
+                let converted = items.as_slice().iter().map(|item| change.convert(ty.kind, item));
+                let converted = converted.collect::<Result<Vec<_>>>()?;
+                loops.push((items, converted));
             }
         }
-        let is_affected = |slot: &usize| {
-            frame.runtime_types[*slot]
-                .as_ref()
-                .is_some_and(|own| change.affects(own.ty.kind, frame.get(*slot)))
-        };
-        let affected: Vec<usize> = (0..frame.runtime_types.len()).filter(is_affected).collect();
-        if affected.is_empty() {
-            return false;
-        }
-        let mut conversions = frame
-            .conversions
-            .take()
-            .unwrap_or_else(|| Box::new(Conversions { initial: old.clone(), variables: BTreeMap::new() }));
-        for slot in affected {
-            let Some(runtime_type) = frame.runtime_types[slot].as_mut() else { continue };
-            let (kind, value) = (runtime_type.ty.kind, &frame.eval.params[slot]);
-            let (original, catalog) = match conversions.variables.remove(&slot) {
-                Some(last) if is_same_value(&last.converted, value) => (last.original, last.catalog),
-                _ => (value.clone(), old.clone()),
-            };
-            let converted = Change { old: &catalog, new: &new }.convert(kind, &original);
-            if let Some(declared) = fields_of(&new, kind) {
-                runtime_type.fields = Some(match &converted {
-                    Datum::Record(record) => record.describe(kind, &frame.eval.text),
-                    _ => declared.into(),
-                });
+        loops.into_iter().for_each(|(items, converted)| *items = converted.into_iter());
+
+        self.refresh_frame(frame);
+        let is_affected = !variables.is_empty();
+        for (slot, kind, converted) in variables {
+            if let (Some(runtime_type), Some(declared)) =
+                (&mut frame.runtime_types[slot], fields_of(&new, kind))
+            {
+                runtime_type.fields = Some(actual_fields(declared, &converted));
             }
-            frame.put(slot, converted.clone());
-            conversions.variables.insert(slot, Conversion { original, catalog, converted });
+            let original = frame.get(slot).clone();
+            let history = frame.conversions.entry(slot).or_default();
+            history.retain(|earlier| is_same_value(&earlier.converted, &original));
+            history.drain(..history.len().saturating_sub(MAX_CONVERSIONS));
+            history.iter_mut().for_each(|earlier| earlier.converted = converted.clone());
+            history.push(Conversion { original, catalog: old.clone(), converted: converted.clone() });
+            frame.put(slot, converted);
         }
-        frame.conversions = Some(conversions);
-        frame.local_fragments.clear();
-        frame.part_assignments.clear();
-        true
+        if is_affected {
+            frame.local_fragments.clear();
+            frame.part_assignments.clear();
+        }
+        frame.caller_catalog.get_or_insert(old);
+        frame.catalog = new;
+        Ok(is_affected)
     }
 }
 
@@ -98,7 +105,7 @@ impl Frame {
         let variable = &self.routine.code.slots[slot];
         let compiled = variable.fixed_fields()?;
         let Some(current) =
-            self.conversions.as_ref().and_then(|_| fields_of(&self.catalog, variable.ty.kind))
+            self.conversions.get(&slot).and_then(|_| fields_of(&self.catalog, variable.ty.kind))
         else {
             return Some(compiled.clone());
         };
@@ -135,21 +142,41 @@ impl Frame {
         }
     }
 
-    /// Gives the result of the routine the layout that its caller was planned for.
-    pub(super) fn convert_result(&mut self) {
-        let Some(conversions) = &self.conversions else { return };
-        let kind = self.returned_as.as_ref().map_or(self.routine.result.kind, |actual| actual.ty.kind);
-        let change = Change { old: &self.catalog, new: &conversions.initial };
-        self.returned = change.convert(kind, &self.returned);
-        if let (Some(actual), Some(fields)) = (&mut self.returned_as, fields_of(change.new, kind))
-            && let Datum::Record(record) = &self.returned
-        {
-            let with_kind = |(field, (kind, _)): (&Field, &(TypeKind, Datum))| match field.ty.kind == *kind {
-                true => field.clone(),
-                false => Field::new(&field.name, (*kind).into()),
-            };
-            actual.fields = Some(fields.iter().zip(&record.fields).map(with_kind).collect());
+    /// Converts values that are not in variables from the catalog `layout` to that of the frame.
+    pub(super) fn update_values(
+        &self,
+        layout: &mut Arc<Catalog>,
+        values: &mut Arc<[Datum]>,
+        types: &[Option<Type>],
+    ) -> Result<()> {
+        if !Arc::ptr_eq(layout, &self.catalog) {
+            let kinds = types.iter().map(|ty| ty.map_or(TypeKind::Unknown, |ty| ty.kind));
+            *values = Change { old: layout, new: &self.catalog }.convert_all(kinds, values)?.into();
+            *layout = self.catalog.clone();
         }
+        Ok(())
+    }
+
+    /// Converts a row of a set-returning routine like [`Frame::convert_result`]. Returns `None` if
+    /// the catalog has not changed.
+    #[inline]
+    pub(super) fn row_for_caller(&self, row: &[Datum]) -> Result<Option<Vec<Datum>>> {
+        let Some(new) = &self.caller_catalog else { return Ok(None) };
+        Change { old: &self.catalog, new }.convert_all(self.routine.kinds().iter().copied(), row).map(Some)
+    }
+
+    /// Gives the result of the routine the layout that its caller was planned for.
+    pub(super) fn convert_result(&mut self) -> Result<()> {
+        let Some(new) = &self.caller_catalog else { return Ok(()) };
+        let kind = self.returned_as.as_ref().map_or(self.routine.result.kind, |actual| actual.ty.kind);
+        let change = Change { old: &self.catalog, new };
+        if change.affects(kind, &self.returned) {
+            self.returned = change.convert(kind, &self.returned)?;
+            if let (Some(actual), Some(declared)) = (&mut self.returned_as, fields_of(new, kind)) {
+                actual.fields = Some(actual_fields(declared, &self.returned));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -191,47 +218,77 @@ impl Change<'_> {
         false
     }
 
+    /// Converts those of `values` that are affected.
+    fn convert_all(&self, kinds: impl Iterator<Item = TypeKind>, values: &[Datum]) -> Result<Vec<Datum>> {
+        let convert = |(value, kind): (&Datum, TypeKind)| match self.affects(kind, value) {
+            true => self.convert(kind, value),
+            false => Ok(value.clone()),
+        };
+        values.iter().zip(kinds.chain(std::iter::repeat(TypeKind::Unknown))).map(convert).collect()
+    }
+
     /// Converts a value of the type `kind`, and the rows in it. A new field is NULL. A field whose
     /// type was altered keeps its former type, as [`Record::field`] expects.
-    fn convert(&self, kind: TypeKind, value: &Datum) -> Datum {
+    fn convert(&self, kind: TypeKind, value: &Datum) -> Result<Datum> {
         match value {
             Datum::Array(array) if array.element.repr() == Repr::Record => {
-                let items = array.items.iter().map(|item| self.convert(array.element, item)).collect();
-                array.with_items(array.element, items)
+                let items = array.items.iter().map(|item| self.convert(array.element, item));
+                Ok(array.with_items(array.element, items.collect::<Result<_>>()?))
             }
             Datum::Record(record) => {
-                let convert = |(kind, value): &(TypeKind, Datum)| (*kind, self.convert(*kind, value));
-                let fields = match (fields_of(self.old, kind), fields_of(self.new, kind)) {
+                let convert = |(kind, value): &(TypeKind, Datum)| Ok((*kind, self.convert(*kind, value)?));
+                let fields: Result<_> = match (fields_of(self.old, kind), fields_of(self.new, kind)) {
                     (Some(old), Some(new)) => {
                         let field = |(position, field): (Option<usize>, &Field)| {
                             let kept = position.and_then(|position| record.fields.get(position));
-                            kept.map_or((field.ty.kind, Datum::Null), convert)
+                            kept.map_or(Ok((field.ty.kind, Datum::Null)), convert)
                         };
-                        self.old_positions(kind, old, new).into_iter().zip(new).map(field).collect()
+                        self.old_positions(kind, old, new)?.into_iter().zip(new).map(field).collect()
                     }
                     _ => record.fields.iter().map(convert).collect(),
                 };
-                Datum::Record(Arc::new(Record::new(fields, record.names.clone())))
+                Ok(Datum::Record(Arc::new(Record::new(fields?, record.names.clone()))))
             }
-            other => other.clone(),
+            other => Ok(other.clone()),
         }
     }
 
     /// Returns the position in `old` of each field in `new`, or `None` if the field was added.
-    fn old_positions(&self, kind: TypeKind, old: &[Field], new: &[Field]) -> Vec<Option<usize>> {
+    ///
+    /// The attributes of a composite type have no numbers, and are matched by name. Fails with 42804
+    /// if that cannot tell a renamed attribute from one that was dropped and another that was added.
+    fn old_positions(&self, kind: TypeKind, old: &[Field], new: &[Field]) -> Result<Vec<Option<usize>>> {
         if let (Some(old), Some(new)) = (column_numbers(self.old, kind), column_numbers(self.new, kind)) {
-            return new.iter().map(|number| old.iter().position(|other| other == number)).collect();
+            return Ok(new.iter().map(|number| old.iter().position(|other| other == number)).collect());
         }
-        // The fields of a composite type have no numbers. A field counts as renamed if one of the
-        // same type has taken its place.
-        let position = |(index, field): (usize, &Field)| {
-            let is_renamed =
-                |other: &Field| other.ty == field.ty && new.iter().all(|field| field.name != other.name);
-            let by_name = old.iter().position(|other| other.name == field.name);
-            by_name.or_else(|| old.get(index).is_some_and(is_renamed).then_some(index))
-        };
-        new.iter().enumerate().map(position).collect()
+        let positions: Vec<_> =
+            new.iter().map(|own| old.iter().position(|other| other.name == own.name)).collect();
+        let kept = positions.iter().flatten().count();
+        if kept == old.len() || kept == new.len() {
+            return Ok(positions);
+        }
+        // New attributes are appended. If the last one is still in its place, none was replaced.
+        if old.len() == new.len() && positions.last() == Some(&Some(old.len() - 1)) {
+            return Ok((0..new.len()).map(Some).collect());
+        }
+        let name = self.new.user_type(kind.oid()).map_or("", |ty| &ty.header.name);
+        let message =
+            format!("attributes of type {name} were replaced while a variable held one of its values");
+        Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message))
     }
+}
+
+/// Returns the `declared` fields of a row, with the types that its values have.
+fn actual_fields(declared: &[Field], row: &Datum) -> Arc<[Field]> {
+    let Datum::Record(record) = row else { return declared.into() };
+    let actual = |(field, (kind, value)): (&Field, &(TypeKind, Datum))| match value.is_null()
+        || field.ty.kind == *kind
+        || *kind == TypeKind::Unknown
+    {
+        true => field.clone(),
+        false => Field::new(&field.name, Type::new(*kind)),
+    };
+    declared.iter().zip(&record.fields).map(actual).collect()
 }
 
 /// Returns the fields of a composite type or of a table's row type.

@@ -20,6 +20,7 @@ use cairn_sql_types::{Array, Datum, Field, Repr, StoredCode, Type, TypeKind, int
 use super::call::check_fields;
 use super::cursors::bound_name;
 use super::frame::{ExceptionBlock, Frame, FrameExit, RuntimeType};
+use super::prepare::PreparedFragment;
 use super::rows::{NestedRows, ResultBuffer};
 use super::value::TypedValue;
 use super::value::field_values;
@@ -69,10 +70,9 @@ impl Session {
                 Ok(false) => {}
                 Err(error) => self.handle_exception(frame, error).await?,
             }
-            self.follow_row_types(frame);
+            self.follow_row_types(frame)?;
         }
-        frame.convert_result();
-        Ok(())
+        frame.convert_result()
     }
 
     /// Jumps to the innermost matching exception handler, after rolling back its block. Returns the
@@ -285,17 +285,19 @@ impl Session {
             }
             Step::Sql(statement, into) => {
                 let max_rows = into.as_ref().map_or(ALL_ROWS, |(_, strict)| 1 + usize::from(*strict));
+                // The statement can invalidate its prepared form, by waiting for a schema change.
+                let prepared = self.prepare_fragment(frame, *statement).await?;
                 let (mut rows, count) = self.run_fragment(frame, *statement, max_rows).await?;
                 match into {
                     Some((into, strict)) => {
                         // A data-modifying statement has no order that could choose among its rows.
-                        let strict = *strict || count > 1 && modifies_rows(frame, *statement);
+                        let strict = *strict || count > 1 && modifies_rows(&prepared);
                         self.assign_into(frame, rows, into, strict, true).await?;
                     }
                     None if rows.columns.is_empty() || code.is_sql => {
                         while self.next_row(&mut rows).await?.is_some() {}
                         frame.row_count = count;
-                        if is_query(frame, *statement) {
+                        if is_query(&prepared) {
                             frame.set_found(count > 0);
                         }
                     }
@@ -451,13 +453,14 @@ impl Session {
                     let message = "query string argument of EXECUTE is null";
                     return Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message));
                 };
-                let (mut params, mut types) = (Vec::new(), Vec::new());
+                let mut params: Arc<[Datum]> = vec![Datum::Null; using.len()].into();
+                let (mut types, mut layout) = (Vec::new(), frame.catalog.clone());
                 for value in using {
                     let typed = self.eval_fragment(frame, *value).await?;
+                    frame.update_values(&mut layout, &mut params, &types)?;
+                    Arc::make_mut(&mut params)[types.len()] = typed.value;
                     types.push(Some(typed.runtime_type.ty));
-                    params.push(typed.value);
                 }
-                let params: Arc<[Datum]> = params.into();
                 let statements = with_stack(|| cairn_sql_parser::parse::parse(&text));
                 let mut statements = statements.map_err(|error| add_statement_context(error, &text))?;
                 let last = statements.pop();
@@ -466,6 +469,8 @@ impl Session {
                     let opened = self.open_statement(frame, 0, &prepared, params.clone(), false).await;
                     let (mut rows, _) = opened.map_err(|error| add_statement_context(error, &text))?;
                     while self.next_row(&mut rows).await?.is_some() {}
+                    self.follow_row_types(frame)?;
+                    frame.update_values(&mut layout, &mut params, &types)?;
                 }
                 let Some(mut last) = last else { return Ok((NestedRows::empty(), 0)) };
                 if let (true, Statement::Query(query)) = (is_cursor, &mut last.statement) {
@@ -619,10 +624,10 @@ impl Session {
     }
 
     pub(super) fn add_row(&mut self, frame: &mut Frame, row: &[Datum]) -> Result<()> {
-        let memory = || self.memory();
+        let (converted, memory) = (frame.row_for_caller(row)?, || self.memory());
         let output =
             frame.output.get_or_insert_with(|| Box::new(ResultBuffer::new(frame.routine.kinds(), memory())));
-        if output.push(row)? {
+        if output.push(converted.as_deref().unwrap_or(row))? {
             let mut output = frame.output.take().expect("just used");
             self.flush_result_batch(&mut output)?;
             frame.output = Some(output);
@@ -721,8 +726,12 @@ impl Session {
         self.refresh_frame(frame);
         // Assign the output values to the variables passed for them.
         let Datum::Record(record) = returned else { return Ok(()) };
-        for ((kind, value), target) in record.fields.iter().zip(&targets) {
-            let runtime_type = RuntimeType { ty: Type::new(*kind), fields: None };
+        let types: Vec<_> = record.fields.iter().map(|(kind, _)| Some(Type::new(*kind))).collect();
+        let (mut values, mut layout) = (field_values(&record).into(), frame.catalog.clone());
+        self.follow_row_types(frame)?;
+        frame.update_values(&mut layout, &mut values, &types)?;
+        for ((value, ty), target) in values.iter().zip(types.into_iter().flatten()).zip(&targets) {
+            let runtime_type = RuntimeType { ty, fields: None };
             self.assign(frame, target, TypedValue { value: value.clone(), runtime_type }).await?;
         }
         Ok(())
@@ -820,9 +829,11 @@ pub(super) async fn with_growing_stack<F: Future + ?Sized>(mut future: Pin<Box<F
 }
 
 /// Returns whether a fragment is a query or modifies rows, and so sets FOUND.
-fn is_query(frame: &Frame, fragment: usize) -> bool {
-    let prepared = frame.prepared(fragment).and_then(|prepared| prepared.statement.as_ref());
-    prepared.is_some_and(|(_, compiled)| matches!(compiled.lock().planned, PlannedStatement::Query(_)))
+fn is_query(prepared: &PreparedFragment) -> bool {
+    prepared
+        .statement
+        .as_ref()
+        .is_some_and(|(_, compiled)| matches!(compiled.lock().planned, PlannedStatement::Query(_)))
 }
 
 /// Attaches a statement's text to an error: as the internal query if the error has a position,
@@ -927,8 +938,7 @@ fn slices(array: &Array, slice: usize) -> Result<Vec<Datum>> {
 }
 
 /// Returns whether a fragment that has run is an INSERT, UPDATE, DELETE or MERGE.
-fn modifies_rows(frame: &Frame, fragment: usize) -> bool {
+fn modifies_rows(prepared: &PreparedFragment) -> bool {
     use cairn_sql_parser::ast::Statement::{Delete, Insert, Merge, Update};
-    let statement = frame.prepared(fragment).and_then(|prepared| prepared.statement.as_ref());
-    matches!(statement, Some((Insert(_) | Update(_) | Delete(_) | Merge(_), _)))
+    matches!(prepared.statement, Some((Insert(_) | Update(_) | Delete(_) | Merge(_), _)))
 }

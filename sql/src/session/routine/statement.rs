@@ -186,20 +186,23 @@ impl Session {
             // A cursor can outlive the outermost statement.
             self.forgo_restart()?;
         }
+        let mut dynamic = prepared_fragment.param_types.as_ref().map(|types| (types, frame.catalog.clone()));
         let mut locked;
         let (executable, footprint) = loop {
             locked = compiled.query.clone().expect("a query");
             let footprint = self.route_statement(&locked, &params)?;
             let is_current = self.lock_tables(&locked, compiled.version, true).await?;
             // The lock may have waited for a change to the type of a variable.
-            if !self.follow_row_types(frame) && is_current {
+            if !self.follow_row_types(frame)? && is_current {
                 break (&*locked, footprint);
             }
             compiled = self.replan_fragment(frame, scope, prepared_fragment)?;
             let planned = compiled.planned.query();
             planned.map_or(Ok(()), |query| self.check_privileges(&query.required_privileges))?;
         };
-        if frame.conversions.is_some() && prepared_fragment.param_types.is_none() {
+        if let Some((types, layout)) = &mut dynamic {
+            frame.update_values(layout, &mut params, types)?;
+        } else if !frame.conversions.is_empty() {
             params = frame.eval.params.clone();
         }
         let plan = executable.plan.clone();

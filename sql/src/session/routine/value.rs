@@ -30,6 +30,7 @@ impl Session {
         let prepared = self.prepare_fragment(frame, fragment).await?;
         if let Some(program) = &prepared.program {
             let value = self.run_program(&mut frame.eval, program, &[]).await?;
+            frame.check_row(program.ty().kind, &value)?;
             let runtime_type = RuntimeType::of(program.ty(), &value, &frame.eval.text);
             return Ok(TypedValue { value, runtime_type });
         }
