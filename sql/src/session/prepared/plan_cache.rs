@@ -12,6 +12,7 @@ use cairn_sql_catalog::{Catalog, TableDesc};
 use cairn_sql_exec::point::PointPlan;
 use cairn_sql_exec::{PlanRef, compile};
 use cairn_sql_expr::Scalar;
+use cairn_sql_expr::func::{AsyncOp, Body};
 use cairn_sql_planner::plan::physical::{Assignment, Node, Op, RowSource, WindowCallee};
 use cairn_sql_planner::plan::{PlannedStatement, QueryPlan, Utility};
 use cairn_sql_types::{Oid, Type};
@@ -233,8 +234,15 @@ impl Executable {
 
 /// Returns whether a plan has an operator that may read keys outside the plan's tables.
 fn reads_other_keys(node: &Node) -> bool {
+    let may_read = |source: &RowSource| match source {
+        RowSource::Blocking { function, .. } => !matches!(
+            function.body,
+            Body::Async(AsyncOp::Lock { .. } | AsyncOp::Unlock { .. } | AsyncOp::UnlockAll)
+        ),
+        source => source.is_blocking(),
+    };
     matches!(&node.op, Op::SystemScan { .. })
-        || matches!(&node.op, Op::FunctionScan { sources, .. } if sources.iter().any(RowSource::is_blocking))
+        || matches!(&node.op, Op::FunctionScan { sources, .. } if sources.iter().any(may_read))
         || cairn_sql_planner::plan::physical::children(node).into_iter().any(reads_other_keys)
 }
 

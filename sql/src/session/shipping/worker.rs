@@ -142,6 +142,10 @@ pub(super) async fn serve(
     Some(session)
 }
 
+/// The number of times that a probe is polled. It never waits, but operators also suspend it just to
+/// yield: twice for a call of a lock function.
+const MAX_PROBE_POLLS: usize = 8;
+
 /// Runs a statement on this node until it needs a table or would wait. Returns a key that it was
 /// about to access, and the first advisory lock that it has asked for. The transaction is read-only
 /// and takes no lock, so this has no effect.
@@ -164,7 +168,10 @@ pub(super) fn probe(
     session.txn.as_deref_mut()?.explicit = false;
     session.advisory.try_lock().ok()?.is_probe = true;
     let mut sink = WorkerSink::new(&attempt);
-    drop(pin!(session.run_request(request, false, &mut sink)).poll(&mut Context::from_waker(Waker::noop())));
+    {
+        let mut run = pin!(session.run_request(request, false, &mut sink));
+        (0..MAX_PROBE_POLLS).find(|_| run.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready());
+    }
     drop(cache.close_session(&mut session));
     // The statement will have other volatile values, and need not be read-only.
     let is_predictive =

@@ -31,7 +31,7 @@ fn at_both_shards(size: usize, faults: TestingKnobs, test: impl AsyncFn(&Fixture
 }
 
 #[test]
-fn an_advisory_lock_adds_at_most_two_trips_at_the_first_shard() {
+fn an_advisory_lock_adds_at_most_two_trips_to_a_statement() {
     for size in [3, 9] {
         at_both_shards(size, TestingKnobs::default(), async |fixture, is_split, mut client, _| {
             fixture.add_delay();
@@ -40,10 +40,6 @@ fn an_advisory_lock_adds_at_most_two_trips_at_the_first_shard() {
                 let block = ["BEGIN", "UPDATE account SET balance = 0 WHERE id = 20", sql, "COMMIT"];
                 let inside = fixture.trips(&mut client, &block).await;
                 found.push((inside[2], inside[3], fixture.trips(&mut client, &[sql]).await[0]));
-                if is_split && sql.contains("lock_first") {
-                    // The probe does not always get past the lock, and so finds no shard.
-                    continue;
-                }
                 client.sql("BEGIN").await;
                 fixture.shipped(&mut client, sql).await;
                 client.sql("ROLLBACK").await;
@@ -51,7 +47,7 @@ fn an_advisory_lock_adds_at_most_two_trips_at_the_first_shard() {
             }
             // The statement in a block, its COMMIT, and the statement in autocommit.
             let expected =
-                if is_split { [(1, 2, 2), (5, 2, 8), (5, 2, 7)] } else { [(1, 2, 2), (3, 2, 2), (3, 2, 2)] };
+                if is_split { [(1, 2, 2), (2, 2, 4), (3, 2, 5)] } else { [(1, 2, 2), (3, 2, 2), (3, 2, 2)] };
             assert_eq!(found, expected, "{size} nodes, split: {is_split}");
         });
     }
@@ -139,10 +135,10 @@ fn a_function_with_an_advisory_lock_takes_effect_once_when_the_first_lease_ends(
             };
             let (committed, ()) = join!(work, interrupt);
             // A crash can abort a commit over two shards, and advisory locks rule out a retry.
-            let may_abort = is_split && crashes && trip >= 3;
+            let may_abort = is_split && crashes && trip >= 2;
             assert!(
                 committed.as_ref().err().is_none_or(|state| may_abort && state == "40001"),
-                "trip {trip}"
+                "trip {trip}: {committed:?}, split: {is_split}, crash: {crashes}"
             );
             let balance = if committed.is_ok() { "2" } else { "1" };
             assert_eq!(other.sql(TRY_LOCK).await, ["t"], "trip {trip}, crash: {crashes}");
