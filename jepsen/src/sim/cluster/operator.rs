@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_kv::env::Runtime;
 use cairn_raft::store::FIRST_SHARD;
+use cairn_raft::store::Store;
 use cairn_server::cluster::admin::Admin;
 use cairn_server::cluster::message::{ClusterVersionRequest, DecommissionRequest, DrainRequest};
 use cairn_txn::cluster_version::BINARY_VERSIONS;
@@ -51,11 +52,17 @@ impl SimCluster {
         if self.goals.is_upgrading.load(Ordering::SeqCst) {
             return Some("the upgrade".into());
         }
+        // A node that has not yet heard of a disk's recovery may still begin to refuse writes.
+        let knows_full_disk = |store: &Store| {
+            let peers = self.living().into_iter().filter_map(|node| self.store(node));
+            peers.filter_map(|peer| store.disk_of(peer.identity().store)).any(|disk| disk.is_full())
+        };
         let is_busy = |node: &usize| {
             !self.is_serving(*node)
                 || self.volumes[*node].is_corrupt()
                 || self.state(*node).is_some_and(|state| state.is_decommissioning())
                 || self.layers(*node).is_some_and(|layers| layers.db.is_refusing_writes())
+                || self.store(*node).is_some_and(|store| knows_full_disk(&store))
         };
         let busy = self.living().into_iter().find(is_busy).map(|node| self.describe_node(node));
         busy.or_else(|| self.next_membership_change().map(|request| format!("{request:?}")))
