@@ -592,7 +592,8 @@ fn row_value_survives_a_change_of_its_type() {
 #[test]
 fn variables_follow_added_dropped_and_renamed_columns() {
     const DROP: &str = "ALTER TABLE t DROP b";
-    const UNDONE: &str = "BEGIN ALTER TABLE t DROP b; ALTER TABLE t DROP a; RAISE 'undo';
+    const ADD: &str = "ALTER TABLE t ADD d int";
+    const UNDONE: &str = "BEGIN ALTER TABLE t DROP b; ALTER TABLE t DROP a; r.c := 4; RAISE 'undo';
         EXCEPTION WHEN others THEN END";
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);
@@ -611,15 +612,21 @@ fn variables_follow_added_dropped_and_renamed_columns() {
             ("ALTER TABLE t ALTER c TYPE text; r := (1, 2, 'x')", "r.c", "x"),
             ("FOREACH r IN ARRAY list || list LOOP ALTER TABLE t DROP IF EXISTS b; END LOOP", "r.c", "3"),
             ("FOR i IN 1..2 LOOP n := n + r.c; ALTER TABLE t DROP IF EXISTS b; END LOOP", "n", "6"),
-            (UNDONE, "r", "(1,2,3)"),
-            ("n := (narrowed(r)).c", "n", "3"),
-            ("r := narrowed(r)", "r", "(1,3)"),
-            ("r := narrowed(r) FROM generate_series(1, 1)", "r", "(1,3)"),
-            ("CALL narrow(r)", "r", "(1,3)"),
-            ("SELECT (x).c INTO n FROM narrowed_rows()", "n", "3"),
+            (UNDONE, "r", "(1,2,4)"),
+            ("n := (widened(r)).c", "n", "3"),
+            ("r := widened(r)", "r", "(1,2,3,)"),
+            ("r := widened(r) FROM generate_series(1, 1)", "r", "(1,2,3,)"),
+            ("CALL widen(r)", "r", "(1,2,3,)"),
+            ("SELECT (x).c INTO n FROM widened_rows()", "n", "3"),
             ("EXECUTE 'ALTER TABLE t DROP b; SELECT ($1).c' INTO n USING r", "n", "3"),
-            ("EXECUTE 'SELECT ($2).c + $3' INTO n USING narrowed(r), r, r.c", "n", "6"),
+            ("EXECUTE 'SELECT ($2).c + $3' INTO n USING narrow(), r, r.c", "n", "6"),
             ("ALTER TYPE pair DROP ATTRIBUTE x", "p.y", "6"),
+            ("ALTER TYPE pair DROP ATTRIBUTE x, ADD ATTRIBUTE z int", "p", "(6,)"),
+            (
+                "DO 'BEGIN ALTER TYPE pair RENAME ATTRIBUTE x TO w; ALTER TYPE pair ADD ATTRIBUTE x int; END'",
+                "p",
+                "(5,6,)",
+            ),
             ("ALTER TYPE pair RENAME ATTRIBUTE x TO z; ALTER TYPE pair DROP ATTRIBUTE z", "p", "(6)"),
             ("ALTER TYPE pair RENAME ATTRIBUTE x TO z", "to_json(p)", r#"{"z":5,"y":6}"#),
         ] {
@@ -627,10 +634,11 @@ fn variables_follow_added_dropped_and_renamed_columns() {
                 "BEGIN; CREATE TABLE t (a int, b int, c int); INSERT INTO t VALUES (10, 20, 30);
                 CREATE TYPE pair AS (x int, y int); CREATE TYPE holder AS (r t);
                 CREATE FUNCTION last_of(r t) RETURNS int LANGUAGE plpgsql AS $$BEGIN RETURN r.c; END$$;
-                CREATE FUNCTION narrowed(r t) RETURNS t LANGUAGE plpgsql AS $$BEGIN {DROP}; RETURN r; END$$;
-                CREATE PROCEDURE narrow(INOUT r t) LANGUAGE plpgsql AS $$BEGIN {DROP}; END$$;
-                CREATE FUNCTION narrowed_rows(OUT n int, OUT x t) RETURNS SETOF record LANGUAGE plpgsql AS $$BEGIN
-                    x := (1, 2, 3); {DROP}; RETURN NEXT; END$$;
+                CREATE FUNCTION widened(r t) RETURNS t LANGUAGE plpgsql AS $$BEGIN {ADD}; RETURN r; END$$;
+                CREATE PROCEDURE widen(INOUT r t) LANGUAGE plpgsql AS $$BEGIN {ADD}; END$$;
+                CREATE FUNCTION widened_rows(OUT n int, OUT x t) RETURNS SETOF record LANGUAGE plpgsql AS $$BEGIN
+                    x := (1, 2, 3); {ADD}; RETURN NEXT; END$$;
+                CREATE FUNCTION narrow() RETURNS int LANGUAGE plpgsql AS $$BEGIN {DROP}; RETURN 0; END$$;
                 CREATE FUNCTION f() RETURNS text LANGUAGE plpgsql AS $$DECLARE
                     r t := (1, 2, 3); list t[] := ARRAY[r]; p pair := (5, 6); n int := 0; outer_row record;
                 BEGIN
@@ -675,6 +683,12 @@ fn row_that_cannot_be_converted_to_its_altered_type_is_refused() {
         client.sql(definitions).await;
         for statement in [
             "SELECT last_of((1, 2, 3), narrow())",
+            "CREATE FUNCTION widened(r t) RETURNS t LANGUAGE plpgsql AS $$BEGIN
+                ALTER TABLE t ADD d int; r.d := 4; RETURN r; END$$;
+            SELECT widened((1, 2, 3))",
+            "CREATE FUNCTION narrowed(r t) RETURNS t[] LANGUAGE plpgsql AS $$BEGIN
+                ALTER TABLE t DROP b; RETURN ARRAY[r]; END$$;
+            SELECT narrowed((1, 2, 3))",
             "DO $$DECLARE r record; BEGIN
                 FOR r IN SELECT (1, 2, n)::t AS whole FROM generate_series(1, 2) n LOOP
                     ALTER TABLE t DROP IF EXISTS b;

@@ -44,7 +44,7 @@ impl Session {
     #[cold]
     fn convert_variables(&mut self, frame: &mut Frame, new: Arc<Catalog>) -> Result<bool> {
         let old = frame.catalog.clone();
-        let change = Change { old: &old, new: &new };
+        let change = Change::new(&old, &new);
         let mut variables = Vec::new();
         for (slot, runtime_type) in frame.runtime_types.iter().enumerate() {
             let (Some(runtime_type), value) = (runtime_type, frame.get(slot)) else { continue };
@@ -53,7 +53,7 @@ impl Session {
                 let mut earlier = frame.conversions.get(&slot).into_iter().flatten();
                 let restored = earlier.find(|earlier| {
                     is_same_value(&earlier.converted, value)
-                        && !Change { old: &earlier.catalog, new: &new }.affects(kind, &earlier.original)
+                        && !Change::new(&earlier.catalog, &new).affects(kind, &earlier.original)
                 });
                 let converted = match restored {
                     Some(earlier) => earlier.original.clone(),
@@ -115,6 +115,31 @@ impl Frame {
         Some(fields)
     }
 
+    /// Repeats an assignment to the field `index` of a variable in its values from before a change,
+    /// so that a rollback restores only the dropped fields. `before` is the value that was replaced.
+    pub(super) fn note_field_assignment(&mut self, slot: usize, index: usize, before: &Datum) {
+        let (Some(history), after @ Datum::Record(record)) =
+            (self.conversions.get_mut(&slot), &self.eval.params[slot])
+        else {
+            return;
+        };
+        let Some(RuntimeType { ty, .. }) = &self.runtime_types[slot] else { return };
+        for earlier in history.iter_mut().filter(|earlier| is_same_value(&earlier.converted, before)) {
+            let layouts = fields_of(&earlier.catalog, ty.kind).zip(fields_of(&self.catalog, ty.kind));
+            let change = Change::new(&earlier.catalog, &self.catalog);
+            if let (Some((old, new)), Datum::Record(original)) = (layouts, &earlier.original)
+                && let Ok(positions) = change.old_positions(ty.kind, old, new)
+            {
+                let mut fields = original.fields.clone();
+                if let Some(field) = positions[index].and_then(|position| fields.get_mut(position)) {
+                    *field = record.fields[index].clone();
+                }
+                earlier.original = Datum::Record(Arc::new(Record::new(fields, None)));
+                earlier.converted = after.clone();
+            }
+        }
+    }
+
     /// Checks each argument like [`Frame::check_row`].
     pub(super) fn check_arguments(&self) -> Result<()> {
         for (variable, value) in self.routine.code.slots.iter().zip(self.eval.params.iter()) {
@@ -132,7 +157,7 @@ impl Frame {
                 if self.eval.text.fields(kind).is_some_and(|fields| fields.len() < record.fields.len()) =>
             {
                 let name = self.eval.text.type_name(kind);
-                let message = format!("row type {name} was altered while a query was using it");
+                let message = format!("row type {name} was altered while it was in use");
                 Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message))
             }
             Datum::Array(array) if array.element.repr() == Repr::Record => {
@@ -151,7 +176,7 @@ impl Frame {
     ) -> Result<()> {
         if !Arc::ptr_eq(layout, &self.catalog) {
             let kinds = types.iter().map(|ty| ty.map_or(TypeKind::Unknown, |ty| ty.kind));
-            *values = Change { old: layout, new: &self.catalog }.convert_all(kinds, values)?.into();
+            *values = Change::new(layout, &self.catalog).convert_all(kinds, values)?.into();
             *layout = self.catalog.clone();
         }
         Ok(())
@@ -162,14 +187,15 @@ impl Frame {
     #[inline]
     pub(super) fn row_for_caller(&self, row: &[Datum]) -> Result<Option<Vec<Datum>>> {
         let Some(new) = &self.caller_catalog else { return Ok(None) };
-        Change { old: &self.catalog, new }.convert_all(self.routine.kinds().iter().copied(), row).map(Some)
+        Change::exact(&self.catalog, new).convert_all(self.routine.kinds().iter().copied(), row).map(Some)
     }
 
-    /// Gives the result of the routine the layout that its caller was planned for.
+    /// Gives the result of the routine the layout that its caller was planned for. Fails with
+    /// 42804 unless the columns that differ are new ones with NULL.
     pub(super) fn convert_result(&mut self) -> Result<()> {
         let Some(new) = &self.caller_catalog else { return Ok(()) };
         let kind = self.returned_as.as_ref().map_or(self.routine.result.kind, |actual| actual.ty.kind);
-        let change = Change { old: &self.catalog, new };
+        let change = Change::exact(&self.catalog, new);
         if change.affects(kind, &self.returned) {
             self.returned = change.convert(kind, &self.returned)?;
             if let (Some(actual), Some(declared)) = (&mut self.returned_as, fields_of(new, kind)) {
@@ -184,9 +210,19 @@ impl Frame {
 struct Change<'a> {
     old: &'a Catalog,
     new: &'a Catalog,
+    /// If set, a conversion fails with 42804 instead of making up a field or losing a value.
+    is_exact: bool,
 }
 
-impl Change<'_> {
+impl<'a> Change<'a> {
+    fn new(old: &'a Catalog, new: &'a Catalog) -> Change<'a> {
+        Change { old, new, is_exact: false }
+    }
+
+    fn exact(old: &'a Catalog, new: &'a Catalog) -> Change<'a> {
+        Change { old, new, is_exact: true }
+    }
+
     /// Returns whether `kind`, the type of `value`, is or contains a row type that has been altered.
     /// For an anonymous record, only the value tells what it contains.
     fn affects(&self, kind: TypeKind, value: &Datum) -> bool {
@@ -243,7 +279,16 @@ impl Change<'_> {
                             let kept = position.and_then(|position| record.fields.get(position));
                             kept.map_or(Ok((field.ty.kind, Datum::Null)), convert)
                         };
-                        self.old_positions(kind, old, new)?.into_iter().zip(new).map(field).collect()
+                        let positions = self.old_positions(kind, old, new)?;
+                        let is_lost = |(at, (_, value)): (usize, &(_, Datum))| {
+                            !value.is_null() && !positions.contains(&Some(at))
+                        };
+                        if self.is_exact
+                            && (positions.contains(&None) || record.fields.iter().enumerate().any(is_lost))
+                        {
+                            return Err(self.cannot_convert(kind));
+                        }
+                        positions.into_iter().zip(new).map(field).collect()
                     }
                     _ => record.fields.iter().map(convert).collect(),
                 };
@@ -261,20 +306,25 @@ impl Change<'_> {
         if let (Some(old), Some(new)) = (column_numbers(self.old, kind), column_numbers(self.new, kind)) {
             return Ok(new.iter().map(|number| old.iter().position(|other| other == number)).collect());
         }
-        let positions: Vec<_> =
-            new.iter().map(|own| old.iter().position(|other| other.name == own.name)).collect();
-        let kept = positions.iter().flatten().count();
-        if kept == old.len() || kept == new.len() {
-            return Ok(positions);
+        // A drop would have moved the last attribute, so others were only renamed or appended.
+        let last = old.len().saturating_sub(1);
+        if old.is_empty() || new.get(last).is_some_and(|own| own.name == old[last].name) {
+            return Ok((0..new.len()).map(|position| (position < old.len()).then_some(position)).collect());
         }
-        // New attributes are appended. If the last one is still in its place, none was replaced.
-        if old.len() == new.len() && positions.last() == Some(&Some(old.len() - 1)) {
-            return Ok((0..new.len()).map(Some).collect());
+        let by_name = |own: &Field| old.iter().position(|other| other.name == own.name);
+        let positions: Vec<_> = new.iter().map(by_name).collect();
+        let (kept, added) = positions.split_at(positions.iter().flatten().count());
+        let is_clear =
+            added.is_empty() || added.iter().all(Option::is_none) && kept.last() == Some(&Some(last));
+        match is_clear && kept.is_sorted() {
+            true => Ok(positions),
+            false => Err(self.cannot_convert(kind)),
         }
-        let name = self.new.user_type(kind.oid()).map_or("", |ty| &ty.header.name);
-        let message =
-            format!("attributes of type {name} were replaced while a variable held one of its values");
-        Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message))
+    }
+
+    fn cannot_convert(&self, kind: TypeKind) -> SqlError {
+        let name = self.new.get(kind.oid()).map_or("", |object| &object.name);
+        SqlError::new(SqlState::DATATYPE_MISMATCH, format!("row type {name} was altered while it was in use"))
     }
 }
 

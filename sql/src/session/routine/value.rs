@@ -210,7 +210,10 @@ impl Session {
                 row[index] = value;
                 let (ty, row) = (frame.routine.code.slots[*slot].ty, Datum::row(actual.kind, &fields, row)?);
                 let row = self.cast_value(ty.base(), ty, row).await?;
-                frame.assign(*slot, row)
+                let before = (!frame.conversions.is_empty()).then(|| frame.get(*slot).clone());
+                frame.assign(*slot, row)?;
+                before.inspect(|before| frame.note_field_assignment(*slot, index, before));
+                Ok(())
             }
             AssignTarget::Part(base, part) => {
                 let (whole, ty) = match &**base {
