@@ -1,6 +1,6 @@
 //! Object descriptions for messages, like PostgreSQL's `pg_describe_object`.
 
-use cairn_sql_types::{Oid, Type, format_type};
+use cairn_sql_types::{Oid, Type, bare_name};
 
 use crate::cache::CatalogView;
 use crate::dependency::{ObjectRef, Part};
@@ -96,7 +96,7 @@ impl CatalogView {
             let (oid, is_array) = ty.named_oid();
             let user_type = self.catalog.get(oid).map(|found| self.display_name(found));
             let brackets = if is_array { "[]" } else { "" };
-            user_type.map_or_else(|| format_type(*ty), |name| name + brackets)
+            user_type.map_or_else(|| bare_name(ty.kind), |name| name + brackets)
         };
         types.iter().map(name).collect::<Vec<_>>().join(",")
     }

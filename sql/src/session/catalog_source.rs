@@ -726,6 +726,10 @@ impl ObjectNames for SessionCatalogSource {
         check_domain(&self.names(), &context, oid, std::slice::from_ref(value))
     }
 
+    fn type_schema(&self, oid: u32) -> Option<String> {
+        ObjectNames::schema_name(self, self.defined_type(oid)?.header.schema)
+    }
+
     fn type_name(&self, oid: u32) -> Option<String> {
         if let Some(kind) = TypeKind::from_oid(oid).filter(|kind| kind.is_extension()) {
             return self.names().display_extension_member(kind.extension()?, kind.name());

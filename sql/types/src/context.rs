@@ -41,6 +41,10 @@ pub trait ObjectNames: Send + Sync {
         let _ = oid;
         None
     }
+    /// Returns the unquoted name of the schema of a user-defined type.
+    fn type_schema(&self, _oid: u32) -> Option<String> {
+        None
+    }
     /// Finds a text search object, along the search path when `schema` is `None`.
     fn search_object_oid(&self, _kind: SearchKind, _schema: Option<&str>, _name: &str) -> Option<u32> {
         None
@@ -240,6 +244,15 @@ impl TextContext {
     /// Returns the type's name as PostgreSQL prints it, including the modifier.
     pub fn type_name(&self, ty: impl Into<Type>) -> String {
         name::format_type_with_names(ty.into(), self.names.as_deref())
+    }
+
+    /// Returns the type's name as in the signature of a routine, where `character` and `bit` imply
+    /// no length.
+    pub fn argument_type_name(&self, ty: Type) -> String {
+        match ty.kind.element().unwrap_or(ty.kind) {
+            TypeKind::Bpchar | TypeKind::Bit if ty.domain().is_none() => name::bare_name(ty.kind),
+            _ => self.type_name(ty),
+        }
     }
 
     /// Looks up a built-in or user-defined type by OID.

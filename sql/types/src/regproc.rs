@@ -11,12 +11,12 @@ use crate::{Result, SqlError, SqlState, TextContext, Type, TypeKind};
 /// Returns the text form, or `None` if no function or operator has this OID.
 pub fn format(oid: u32, kind: TypeKind, context: &TextContext) -> Option<String> {
     if let Some((name, args)) = context.names.as_ref().and_then(|names| names.routine(oid)) {
-        let type_name = |oid| context.type_of(oid).map(|ty| context.type_name(ty));
+        let type_name = |oid| context.type_of(oid).map(|ty| context.argument_type_name(ty));
         let args = args.into_iter().map(type_name).collect::<Option<Vec<_>>>()?;
         return Some(if kind == TypeKind::Regproc { name } else { format!("{name}({})", args.join(",")) });
     }
     if let Some((name, args)) = context.names.as_ref().and_then(|names| names.operator(oid)) {
-        let mut args: Vec<String> = args.into_iter().map(|ty| context.type_name(ty)).collect();
+        let mut args: Vec<String> = args.into_iter().map(|ty| context.argument_type_name(ty)).collect();
         if args.len() == 1 {
             args.insert(0, "NONE".into());
         }

@@ -40,6 +40,7 @@ fn violation(context: &TextContext, domain: u32, constraint: &Datum) -> SqlError
         error.fields_mut().constraint = Some(constraint.to_owned());
         error
     };
+    error.fields_mut().schema = context.names.as_ref().and_then(|names| names.type_schema(domain));
     error.fields_mut().datatype = split_name(&name).and_then(|mut parts| parts.pop());
     error
 }

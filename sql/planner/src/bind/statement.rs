@@ -526,7 +526,9 @@ impl Binder<'_> {
             self.with_planner(|planner| planner.standalone(&value))?,
             Scalar::Const { value: Datum::Null, .. }
         );
-        Ok((!is_null || ty.domain().is_some()).then_some(text))
+        // PostgreSQL omits only a bare NULL, and not one that is cast to a length or a precision.
+        let has_length = ty.modifier >= 0 && ty.kind != TypeKind::Interval;
+        Ok((!is_null || has_length || ty.domain().is_some()).then_some(text))
     }
 
     /// Binds a default and returns it with its stored form. An unknown literal gets the type

@@ -34,7 +34,7 @@ fn argument(arg: &ArgDesc, is_procedure: bool, context: &TextContext) -> String 
         ArgMode::Variadic => "VARIADIC ",
     };
     let name = if arg.name.is_empty() { String::new() } else { quote_identifier(&arg.name) + " " };
-    format!("{mode}{name}{}", context.type_name(arg.ty))
+    format!("{mode}{name}{}", context.argument_type_name(arg.ty))
 }
 
 /// Formats the argument list as in CREATE FUNCTION. Without `defaults`, this is
@@ -80,7 +80,7 @@ pub fn result(source: &dyn CatalogSource, oid: Oid) -> Option<String> {
         return Some(format!("TABLE({})", columns.join(", ")));
     }
     let set = if routine.result.is_set { "SETOF " } else { "" };
-    Some(format!("{set}{}", context.type_name(routine.result.ty)))
+    Some(format!("{set}{}", context.argument_type_name(routine.result.ty)))
 }
 
 /// Formats the attributes that differ from their defaults.
