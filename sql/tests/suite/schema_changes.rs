@@ -587,8 +587,8 @@ fn row_value_survives_a_change_of_its_type() {
     });
 }
 
-/// The expected values are those of PostgreSQL, except that it does not find a new name in a variable
-/// until that is assigned again.
+/// The expected values are those of PostgreSQL, except that it does not find a new name in a
+/// variable until that is assigned again.
 #[test]
 fn variables_follow_added_dropped_and_renamed_columns() {
     const DROP: &str = "ALTER TABLE t DROP b";

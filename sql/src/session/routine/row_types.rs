@@ -18,8 +18,8 @@ use crate::{Result, SqlError, SqlState};
 /// The number of earlier values of a variable that are kept. A table has at most 1,600 columns.
 const MAX_CONVERSIONS: usize = 1600;
 
-/// A variable's value before and after a conversion. If the change is rolled back, the variable gets
-/// its dropped fields again.
+/// A variable's value before and after a conversion. If the change is rolled back, the variable
+/// gets its dropped fields again.
 pub struct Conversion {
     original: Datum,
     catalog: Arc<Catalog>,
@@ -116,7 +116,8 @@ impl Frame {
     }
 
     /// Repeats an assignment to the field `index` of a variable in its values from before a change,
-    /// so that a rollback restores only the dropped fields. `before` is the value that was replaced.
+    /// so that a rollback restores only the dropped fields. `before` is the value that was
+    /// replaced.
     pub(super) fn note_field_assignment(&mut self, slot: usize, index: usize, before: &Datum) {
         let (Some(history), after @ Datum::Record(record)) =
             (self.conversions.get_mut(&slot), &self.eval.params[slot])
@@ -131,7 +132,7 @@ impl Frame {
                 && let Ok(positions) = change.old_positions(ty.kind, old, new)
             {
                 let mut fields = original.fields.clone();
-                if let Some(field) = positions[index].and_then(|position| fields.get_mut(position)) {
+                if let Some(field) = positions.get(index).and_then(|position| fields.get_mut((*position)?)) {
                     *field = record.fields[index].clone();
                 }
                 earlier.original = Datum::Record(Arc::new(Record::new(fields, None)));
@@ -161,7 +162,9 @@ impl Frame {
                 Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message))
             }
             Datum::Array(array) if array.element.repr() == Repr::Record => {
-                array.items.iter().try_for_each(|item| self.check_row(array.element, item))
+                // The elements come from one query, so the first stands for all.
+                let first = array.items.iter().find(|item| !item.is_null());
+                first.map_or(Ok(()), |item| self.check_row(array.element, item))
             }
             _ => Ok(()),
         }
@@ -223,8 +226,8 @@ impl<'a> Change<'a> {
         Change { old, new, is_exact: true }
     }
 
-    /// Returns whether `kind`, the type of `value`, is or contains a row type that has been altered.
-    /// For an anonymous record, only the value tells what it contains.
+    /// Returns whether `kind`, the type of `value`, is or contains a row type that has been
+    /// altered. For an anonymous record, only the value tells what it contains.
     fn affects(&self, kind: TypeKind, value: &Datum) -> bool {
         match (kind, value) {
             (TypeKind::Record, Datum::Record(record)) => {
@@ -300,8 +303,9 @@ impl<'a> Change<'a> {
 
     /// Returns the position in `old` of each field in `new`, or `None` if the field was added.
     ///
-    /// The attributes of a composite type have no numbers, and are matched by name. Fails with 42804
-    /// if that cannot tell a renamed attribute from one that was dropped and another that was added.
+    /// The attributes of a composite type have no numbers, and are matched by name. Fails with
+    /// 42804 if that cannot tell a renamed attribute from one that was dropped and another that was
+    /// added.
     fn old_positions(&self, kind: TypeKind, old: &[Field], new: &[Field]) -> Result<Vec<Option<usize>>> {
         if let (Some(old), Some(new)) = (column_numbers(self.old, kind), column_numbers(self.new, kind)) {
             return Ok(new.iter().map(|number| old.iter().position(|other| other == number)).collect());

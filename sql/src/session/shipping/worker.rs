@@ -142,8 +142,8 @@ pub(super) async fn serve(
     Some(session)
 }
 
-/// The number of times that a probe is polled. It never waits, but operators also suspend it just to
-/// yield: twice for a call of a lock function.
+/// The number of times that a probe is polled. It never waits, but operators also suspend it just
+/// to yield: twice for a call of a lock function.
 const MAX_PROBE_POLLS: usize = 8;
 
 /// Runs a statement on this node until it needs a table or would wait. Returns a key that it was
