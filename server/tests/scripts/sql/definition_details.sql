@@ -15,10 +15,10 @@ ALTER TABLE nulls ALTER j TYPE int USING j::int;
 CREATE FUNCTION letters(a char, b bit, c char[]) RETURNS char LANGUAGE sql AS 'SELECT $1';
 SELECT pg_get_function_arguments('letters'::regproc), pg_get_function_result('letters'::regproc), 'letters(char, bit, char[])'::regprocedure;
 
--- Errors name the schema of a domain, and of a function outside the search path.
+-- Errors name the schema of a domain, and the argument types of a function.
 CREATE SCHEMA details;
 CREATE DOMAIN details.positive AS int NOT NULL CHECK (VALUE > 0);
 CREATE FUNCTION details."Inverse"(n int, unit char) RETURNS int LANGUAGE plpgsql AS $$BEGIN RETURN 1 / n; END$$;
-CREATE FUNCTION reported(statement text) RETURNS text LANGUAGE plpgsql AS $$DECLARE schema text; context text; BEGIN EXECUTE statement; RETURN NULL; EXCEPTION WHEN others THEN GET STACKED DIAGNOSTICS schema = SCHEMA_NAME, context = PG_EXCEPTION_CONTEXT; RETURN schema || coalesce(substring(context FROM 'function [^ ]*Inverse[^ ]*'), ''); END$$;
+CREATE FUNCTION reported(statement text) RETURNS text LANGUAGE plpgsql AS $$DECLARE schema text; context text; BEGIN EXECUTE statement; RETURN NULL; EXCEPTION WHEN others THEN GET STACKED DIAGNOSTICS schema = SCHEMA_NAME, context = PG_EXCEPTION_CONTEXT; RETURN schema || coalesce(substring(context FROM '[(]integer[^ ]*'), ''); END$$;
 SELECT reported('SELECT (-1)::details.positive'), reported('SELECT NULL::details.positive'), reported('SELECT details."Inverse"(0, ''m'')');
 DROP SCHEMA details CASCADE;

@@ -409,11 +409,9 @@ impl RoutineCode {
     pub fn context_name(&self, called: &ResolvedRoutine, text: &TextContext) -> String {
         let types: Vec<String> =
             called.routine().inputs().map(|arg| text.argument_type_name(arg.ty)).collect();
-        let stored = text.names.as_ref().and_then(|names| names.routine(called.desc.id()));
-        let name = stored.as_ref().map_or(called.desc.name(), |(qualified, _)| qualified);
         match self.is_sql {
             true => format!("SQL function \"{}\"", called.desc.name()),
-            false => format!("PL/pgSQL function {name}({})", types.join(",")),
+            false => format!("PL/pgSQL function {}({})", called.desc.name(), types.join(",")),
         }
     }
 
