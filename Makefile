@@ -128,6 +128,10 @@ search: setup ## simulate new seeds for MINUTES of CPU time, and add to the tota
 	$(BUILD_JEPSEN)
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen search --revision $$(git describe --always --dirty) $(MINUTES:%=--cpu-minutes %)
 
+.PHONY: coverage
+coverage: setup ## report which lines the search executes in MINUTES (10) of CPU time; needs llvm-cov
+	python3 tools/fuzz/coverage.py $(or $(MINUTES),10)
+
 past-bugs safeguards: setup ## report which disabled safeguards the search detects in MINUTES of CPU time
 	$(BUILD_JEPSEN)
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen $@ $(MINUTES:%=--cpu-minutes %)
