@@ -678,11 +678,16 @@ fn row_that_cannot_be_converted_to_its_altered_type_is_refused() {
         let mut client = Client::new(&node, 1);
         let definitions = "CREATE TABLE t (a int, b int, c int);
             CREATE FUNCTION last_of(r t, ignored int) RETURNS int LANGUAGE plpgsql AS $$BEGIN RETURN r.c; END$$;
+            CREATE PROCEDURE take_last(r t, INOUT c int) LANGUAGE plpgsql AS $$BEGIN c := r.c; END$$;
             CREATE FUNCTION narrow() RETURNS int LANGUAGE plpgsql AS $$BEGIN
                 ALTER TABLE t DROP b; RETURN 0; END$$";
         client.sql(definitions).await;
         for statement in [
             "SELECT last_of((1, 2, 3), narrow())",
+            "CREATE FUNCTION each_last(r t, ignored int) RETURNS SETOF int LANGUAGE plpgsql AS $$BEGIN
+                RETURN NEXT r.c; END$$;
+            SELECT each_last((1, 2, 3), narrow())",
+            "CALL take_last((1, 2, 3), narrow())",
             "CREATE FUNCTION widened(r t) RETURNS t LANGUAGE plpgsql AS $$BEGIN
                 ALTER TABLE t ADD d int; r.d := 4; RETURN r; END$$;
             SELECT widened((1, 2, 3))",

@@ -176,7 +176,6 @@ impl Session {
 
     /// Runs a frame nested in the current statement, with the routine's own role and settings.
     pub(super) async fn run_nested(&mut self, frame: &mut Frame) -> Result<()> {
-        frame.check_arguments()?;
         let before = self.enter_nested(frame.routine.uses_caller_snapshot)?;
         let has_context = |routine: &RoutineDefinition| routine.is_definer || !routine.settings.is_empty();
         let desc = frame.routine.desc.as_ref().filter(|desc| has_context(&desc.definition));

@@ -42,6 +42,7 @@ impl Session {
         {
             self.derived().text.check_code(StoredCode::Definition(routine.id))?;
         }
+        frame.check_arguments()?;
         loop {
             if frame.generation != self.settings.generation() {
                 self.refresh_frame(frame);
