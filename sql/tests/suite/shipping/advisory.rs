@@ -31,7 +31,7 @@ fn at_both_shards(size: usize, faults: TestingKnobs, test: impl AsyncFn(&Fixture
 }
 
 #[test]
-fn an_advisory_lock_adds_at_most_two_trips_to_a_statement() {
+fn an_advisory_lock_adds_two_trips_in_a_block_and_up_to_three_in_autocommit() {
     for size in [3, 9] {
         at_both_shards(size, TestingKnobs::default(), async |fixture, is_split, mut client, _| {
             fixture.add_delay();
