@@ -1086,6 +1086,49 @@ fn write_over_two_large_transactions_resolves_only_nearby_intents() {
     });
 }
 
+#[test]
+fn a_bulk_deletion_from_a_queue_does_not_read_the_earlier_ones() {
+    let engine = Arc::new(cairn_kv::engine::MemEngine::default());
+    let mut world = World::new(34);
+    world.engine = engine.clone();
+    let config = DbConfig { tombstone_span_min_keys: 1, tombstone_span_lag_micros: 0, ..DbConfig::default() };
+    let db = world.open(DbConfig { max_buffer_bytes: 256, ..config });
+    let executor = Arc::clone(&world.executor);
+    world.executor.run(async move {
+        use cairn_kv::env::Runtime;
+        let (runtime, key) = (support::TestRuntime(executor), |number: usize| format!("k{number:04}"));
+        let mut txn = begin(&db);
+        for number in 0..2_001 {
+            put(&mut txn, &key(number), "job").await;
+        }
+        txn.commit().await.expect("commit");
+        let (span, mut costs) = (Scan { start: bytes("k"), end: bytes("l"), reverse: false }, Vec::new());
+        for end in (100..=2_000).step_by(100) {
+            let mut txn = begin(&db);
+            // Like the row of an index entry, this key widens the spans that are resolved.
+            txn.delete(bytes(&format!("a{end}"))).await.expect("delete");
+            for number in end - 100..end {
+                txn.delete(bytes(&key(number))).await.expect("delete");
+            }
+            txn.commit().await.expect("commit");
+            let before = engine.value_bytes_read();
+            // Once with unresolved intents, and once without.
+            for _ in 0..2 {
+                let mut first = Vec::new();
+                let mut row = |key: &[u8], _: &[u8]| {
+                    first = key.to_vec();
+                    false
+                };
+                begin(&db).scan(&span, &mut row).await.expect("scan");
+                assert_eq!(first, key(end).as_bytes());
+                runtime.sleep(Duration::from_millis(100)).await;
+            }
+            costs.push(engine.value_bytes_read() - before);
+        }
+        assert!(costs[19] <= costs[1] + costs[1] / 4, "{costs:?}");
+    });
+}
+
 /// Also covers a span in which all keys were deleted, which scans cache and skip.
 #[test]
 fn committed_writes_stay_visible_during_intent_resolution() {

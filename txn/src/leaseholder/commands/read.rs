@@ -379,8 +379,11 @@ impl Leaseholder {
             unresolved.clear();
         }
         // Resolution invalidates the tombstone span cache only after writing, so bypass the cache
-        // while intents are unresolved.
-        let bypasses_cache = safeguard!(tombstone_cache_while_resolving, !unresolved.is_empty());
+        // while it could add a row.
+        let bypasses_cache = safeguard!(
+            tombstone_cache_while_resolving,
+            !unresolved.iter().all(|holder| holder.only_deletes())
+        );
         let tombstone_spans = (!bypasses_cache).then_some(&*self.tombstone_spans);
         let mut views: Vec<IntentView<'_>> = unresolved.iter().map(|holder| holder.as_versions()).collect();
         views.extend(own.filter(|own| own.holder.may_overlap(start, end)));

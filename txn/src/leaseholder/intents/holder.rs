@@ -147,6 +147,8 @@ struct WrittenKeys {
     has_record: bool,
     /// Whether there may be lock-only intents.
     has_locks: bool,
+    /// Whether an intent of this lease gives its key a value.
+    has_values: bool,
     /// The latches of commands that may still be on their way to the log.
     in_flight: Vec<Weak<LatchSet>>,
 }
@@ -278,6 +280,8 @@ impl IntentHolder {
             Some((low, high)) => (low.min(detach(&first.key)), high.max(detach(&last.key))),
         });
         written.has_locks |= writes.iter().any(|write| write.values.is_empty());
+        written.has_values |=
+            writes.iter().any(|write| write.values.iter().any(|(_, value)| value.value().is_some()));
         for part in writes.chunk_by(|a, b| block_prefix(&a.key) == block_prefix(&b.key)) {
             let (low, high) = (&part[0].key, &part[part.len() - 1].key);
             let bounds = written
@@ -315,6 +319,10 @@ impl IntentHolder {
         });
         let (mut keys, mut bytes) = (0, 0);
         for packed in blocks {
+            let mut rows = packed.block.rows();
+            while let Some(row) = rows.next_offsets().filter(|_| !written.has_values) {
+                written.has_values = row.expect("the block was just packed").1.is_some();
+            }
             keys += packed.keys;
             bytes += packed.block.entries.len();
             if keys >= tunable!(SAMPLE_KEYS) || bytes >= SAMPLE_BYTES {
@@ -445,6 +453,12 @@ impl IntentHolder {
     /// Returns whether there may be lock-only intents.
     pub fn has_locks(&self) -> bool {
         self.written.lock().has_locks
+    }
+
+    /// Returns whether all of its intents are known to be deletions or locks.
+    pub(crate) fn only_deletes(&self) -> bool {
+        let written = self.written.lock();
+        !written.has_values && written.inherited.is_none()
     }
 
     /// Returns the smallest and largest key that may have been written.

@@ -137,7 +137,7 @@ impl Leaseholder {
             let began = env.clock.monotonic_nanos();
             self.propose_until_done(effects).await?;
             self.store.fault_point(FaultPoint::SpanResolved, self.shard_id).await;
-            self.record_resolved(&start, &end, commit_ts);
+            self.record_resolved(holder, &start, &end, commit_ts);
             match holder {
                 Some(holder) => holder.mark_resolved(&start, &end),
                 None => untracked.lock().remove(&start, &end),
@@ -251,10 +251,13 @@ impl Leaseholder {
 
     /// Invalidates everything that could claim that the span is unwritten. Must run before its
     /// waiters continue.
-    fn record_resolved(&self, start: &[u8], end: &[u8], commit_ts: Timestamp) {
+    fn record_resolved(&self, holder: Option<&IntentHolder>, start: &[u8], end: &[u8], commit_ts: Timestamp) {
         self.slots.record_span_write();
         if !commit_ts.is_zero() {
-            self.tombstone_spans.invalidate_span(start, end);
+            // Each bulk deletion from a queue would otherwise have to skip all earlier ones.
+            if !holder.is_some_and(IntentHolder::only_deletes) {
+                self.tombstone_spans.invalidate_span(start, end);
+            }
             if !injected!(self.faults, forget_writes) {
                 self.last_writes.record_span(start, end, commit_ts);
             }
