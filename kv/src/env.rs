@@ -32,6 +32,15 @@ pub trait Rng: Send + Sync {
     fn next_u64(&self) -> u64;
 }
 
+/// When a dedicated thread preempts the node's other threads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ThreadPriority {
+    /// Always.
+    High,
+    /// Unless it wakes often and gets a CPU soon anyway. Its work then forms larger batches.
+    Adaptive,
+}
+
 /// Task scheduling and timers.
 pub trait Runtime: Send + Sync {
     /// Runs `task` concurrently until it completes or the node stops. `name` is used for
@@ -39,7 +48,7 @@ pub trait Runtime: Send + Sync {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>);
     /// Like [`Runtime::spawn`], but on a dedicated thread, so that busy workers cannot delay the
     /// task.
-    fn spawn_dedicated(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+    fn spawn_dedicated(&self, name: &'static str, _priority: ThreadPriority, task: BoxFuture<'static, ()>) {
         self.spawn(name, task);
     }
     /// Like [`Runtime::spawn`], for a task that runs clients' statements and so needs what a

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::env::{Channel, Clock, Disk, Env, NodeId};
+use cairn_kv::env::{Channel, Clock, Disk, Env, NodeId, ThreadPriority};
 use cairn_kv::hlc::Hlc;
 use cairn_kv::{Result, Timestamp, boxed};
 use futures_util::FutureExt;
@@ -203,8 +203,8 @@ pub(crate) fn start(inner: &Arc<StoreInner>, file: SupportFile) {
     inner.cluster.has_peers.store(true, Ordering::SeqCst);
     inner.begin_grace_period();
     let runtime = &inner.env.runtime;
-    runtime.spawn_dedicated("liveness", run_liveness(Arc::downgrade(inner), file));
-    runtime.spawn_dedicated("raft", run_raft(Arc::downgrade(inner)));
+    runtime.spawn_dedicated("liveness", ThreadPriority::High, run_liveness(Arc::downgrade(inner), file));
+    runtime.spawn_dedicated("raft", ThreadPriority::Adaptive, run_raft(Arc::downgrade(inner)));
     runtime.spawn("snapshots", Box::pin(crate::snapshot::run(Arc::downgrade(inner))));
 }
 

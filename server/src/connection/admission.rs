@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use prometheus_client::metrics::counter::ConstCounter;
 
 use super::thread_memory::ThreadMemory;
+use crate::env::priority::SchedulerTimes;
 use crate::http::metrics::Metrics;
 
 /// A session samples its scheduling delay only after this many requests and this much time, because
@@ -151,8 +152,10 @@ impl SessionUsage {
         if now < self.sample.at_nanos + SAMPLE_INTERVAL_NANOS {
             return;
         }
-        let (cpu_nanos, delay_nanos) =
-            read_scheduler_times().unwrap_or((self.sample.cpu_nanos, self.sample.delay_nanos));
+        let (cpu_nanos, delay_nanos) = match SchedulerTimes::open().as_ref().and_then(SchedulerTimes::read) {
+            Some(times) => (times.cpu_nanos, times.delay_nanos),
+            None => (self.sample.cpu_nanos, self.sample.delay_nanos),
+        };
         let sample = SchedulerSample { at_nanos: now, requests: self.requests, cpu_nanos, delay_nanos };
         CONTROLLER.report(std::mem::replace(&mut self.sample, sample), sample);
         if CONTROLLER.is_overloaded(now) {
@@ -253,13 +256,6 @@ fn thread_cpu_nanos() -> u64 {
     // SAFETY: the call only writes to `time`, which outlives it.
     unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
-}
-
-/// Returns the calling thread's CPU time and scheduling delay in nanoseconds. Only Linux has them.
-fn read_scheduler_times() -> Option<(u64, u64)> {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-    let mut fields = text.split_whitespace().map(|field| field.parse::<u64>().ok());
-    Some((fields.next()??, fields.next()??))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ pub mod ballast;
 pub mod disk;
 pub mod jobs;
 pub mod object_storage;
+pub(crate) mod priority;
 pub mod publisher;
 pub mod volume;
 
@@ -14,7 +15,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use cairn_kv::env::{BoxFuture, Clock, Rng, Runtime};
+use cairn_kv::env::{BoxFuture, Clock, Rng, Runtime, ThreadPriority};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tempfile::TempDir;
@@ -159,47 +160,6 @@ impl Drop for StoppedRuntime {
     }
 }
 
-/// Raises this thread's scheduling priority above that of connection threads. Otherwise, on a busy
-/// machine, every step of an election, of replication or of a remote request would wait for all of
-/// them.
-///
-/// The thread gets a larger CPU share if `RLIMIT_NICE` allows it. If not, it only gets a shorter
-/// time slice, which makes Linux 6.12 and later run it sooner after a wakeup. Child threads inherit
-/// neither. See sched_setattr(2).
-#[cfg(target_os = "linux")]
-pub(crate) fn raise_thread_priority() {
-    /// Gives about 9 times the default CPU share.
-    const NICE_DELTA: i32 = -10;
-    /// The shortest slice that Linux allows.
-    const SLICE_NANOS: u64 = 100_000;
-    // SAFETY: only queries the calling thread's policy.
-    if unsafe { libc::sched_getscheduler(0) } != libc::SCHED_OTHER {
-        // The operator has chosen a scheduling policy; keep it.
-        return;
-    }
-    let Ok(nice) = rustix::process::getpriority_process(None) else { return };
-    for sched_nice in [nice + NICE_DELTA, nice] {
-        let attributes = libc::sched_attr {
-            size: size_of::<libc::sched_attr>() as u32,
-            sched_policy: libc::SCHED_OTHER as u32,
-            sched_flags: libc::SCHED_FLAG_RESET_ON_FORK as u64,
-            sched_nice,
-            sched_priority: 0,
-            sched_runtime: SLICE_NANOS,
-            sched_deadline: 0,
-            sched_period: 0,
-        };
-        // SAFETY: the kernel reads `attributes.size` bytes from `attributes`. Id 0 is the calling
-        // thread.
-        if unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) } == 0 {
-            return;
-        }
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-pub(crate) fn raise_thread_priority() {}
-
 impl Runtime for TokioRuntime {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         let task = self.report_panics(name, task);
@@ -208,13 +168,15 @@ impl Runtime for TokioRuntime {
         tasks.spawn_on(task, &self.handle);
     }
 
-    fn spawn_dedicated(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+    fn spawn_dedicated(&self, name: &'static str, priority: ThreadPriority, task: BoxFuture<'static, ()>) {
         let task = self.report_panics(name, task);
         let (stop, stopped) = oneshot::channel::<()>();
         let started =
             tokio::runtime::Builder::new_current_thread().enable_all().build().and_then(|runtime| {
                 let run = move || {
-                    raise_thread_priority();
+                    if let Some(thread) = priority::raise().filter(|_| priority == ThreadPriority::Adaptive) {
+                        priority::adapt(thread);
+                    }
                     runtime.block_on(async {
                         tokio::select! {
                             biased;
@@ -316,7 +278,7 @@ mod tests {
             let started = std::thread::spawn(nice).join().expect("the thread does not panic");
             sender.send((nice(), started)).expect("the test waits");
         };
-        runtime.spawn_dedicated("test", Box::pin(task));
+        runtime.spawn_dedicated("test", ThreadPriority::High, Box::pin(task));
         assert_eq!(receiver.await, Ok((expected, expected.max(0))));
         runtime.stop().await;
     }

@@ -280,7 +280,7 @@ impl Node {
         let transport = {
             let _entered = rpc_thread.enter();
             // Heartbeats and Raft messages depend on this thread to connect and to send backlogs.
-            tokio::spawn(async { crate::env::raise_thread_priority() });
+            tokio::spawn(async { drop(crate::env::priority::raise()) });
             let socket = rpc_socket.into_std().and_then(TcpListener::from_std);
             let socket = socket
                 .map_err(|error| Error::new(format!("cannot listen: {}", describe_io_error(&error))))?;

@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
-use cairn_kv::env::{BoxFuture, Channel, Env};
+use cairn_kv::env::{BoxFuture, Channel, Env, ThreadPriority};
 use cairn_raft::store::RelayRoutes;
 use cairn_raft::{Store, child_span, trace};
 use futures_util::StreamExt;
@@ -202,7 +202,11 @@ impl RpcEndpoint {
     pub(crate) fn serve(self: &Arc<RpcEndpoint>, server: Weak<dyn RpcServer>, inline_queue: InlineTaskQueue) {
         self.server.set(server).expect("it is set once");
         let (env, calls) = (self.env.clone(), Arc::downgrade(self));
-        self.env.runtime.spawn_dedicated("calls", Box::pin(receive(env, calls, inline_queue)));
+        self.env.runtime.spawn_dedicated(
+            "calls",
+            ThreadPriority::Adaptive,
+            Box::pin(receive(env, calls, inline_queue)),
+        );
         let (env, first_call, calls) = (self.env.clone(), Arc::clone(&self.first_call), Arc::downgrade(self));
         let task = async move {
             while let Some(calls) = calls.upgrade() {
