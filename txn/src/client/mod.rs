@@ -721,7 +721,8 @@ impl LeaseholderClient {
                             // The leaseholder checked for the commit marker, so the commit did not
                             // take effect and never will.
                             Some(step) if step.decides_outcome => return Err(RequestError::UnknownTxn),
-                            // Any effect of the request was discarded with the transaction.
+                            // Any effect of the request was discarded with the transaction, except
+                            // a vote, about which the coordinator asks the anchor.
                             Some(step) if !step.binds_to_lease => return Err(RequestError::UnknownTxn),
                             Some(_) => {
                                 return Err(unknown.map_or(RequestError::UnknownTxn, RequestError::Unknown));
@@ -1207,8 +1208,12 @@ impl RemoteTxnHandle {
     }
 
     /// Records that all participants have voted. The request that ends the transaction reports it.
-    pub fn set_committed(&mut self, at: Timestamp) {
+    ///
+    /// Returns true if a later leaseholder may have resumed the transaction. That one does not know
+    /// of the vote, so the caller must end the transaction before it acknowledges the commit.
+    pub fn set_committed(&mut self, at: Timestamp) -> bool {
         self.committed = at;
+        self.is_open() && self.client.open_txns.lock().stop_reporting(self.txn.number)
     }
 
     fn ensure_number(&mut self) {

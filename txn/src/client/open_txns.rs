@@ -162,8 +162,9 @@ impl SentRequest {
                 // If it fails, the intents are removed, whether or not the gateway sees the
                 // response.
                 Some(RequestBody::CommitIntents(_)) => true,
-                // Only this leaseholder knows which keys are latched.
-                Some(RequestBody::Prepare(_) | RequestBody::Vote(_)) => true,
+                // A vote decides what becomes of the intents. Buffered writes can be sent again: a
+                // later leaseholder never votes in this attempt, unless no earlier one has.
+                Some(RequestBody::Prepare(prepare)) => prepare.has_intents,
                 _ => false,
             },
             is_last: request.body.as_ref().is_some_and(RequestBody::is_final),
@@ -286,6 +287,14 @@ impl OpenTxns {
         if sent.binds_to_lease {
             (open.is_lease_bound, open.locks) = (true, Vec::new());
         }
+    }
+
+    /// Keeps later leaseholders from resuming a transaction. Returns whether one has asked for it
+    /// since its last response.
+    pub fn stop_reporting(&mut self, number: u64) -> bool {
+        let Some(open) = self.open.get_mut(&number) else { return false };
+        open.is_lease_bound = true;
+        open.lease < self.fence
     }
 
     /// Returns the lease under which the transaction's last request was executed, or zero if there

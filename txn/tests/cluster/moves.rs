@@ -462,6 +462,49 @@ fn locks_regain_their_session_after_a_move_interrupts_a_vote() {
     }
 }
 
+/// The next leaseholder resumes the transaction, and the gateway repeats the commit if necessary.
+#[test]
+fn a_two_phase_commit_survives_the_crash_of_a_participant() {
+    let cases = [true, false].into_iter().flat_map(|proposes| [(proposes, 0), (proposes, 1_500)]);
+    for ((propose_commit_ts, other_vote_ms), crash_ms) in
+        cases.flat_map(|case| (2..40).step_by(5).map(move |crash_ms| (case, crash_ms)))
+    {
+        let cluster = Cluster::new(1, DbConfig { propose_commit_ts, ..DbConfig::default() });
+        cluster.run(async {
+            let first = cluster.start_all().await;
+            let (victim, db) = ((first + 1) % NODES, cluster.db((first + 2) % NODES).unwrap());
+            perform(&cluster, &db, Move::Split).await;
+            assert!(cluster.transfer_lease_of(b"p", victim).await);
+            for (from, to) in (0..NODES).flat_map(|from| (0..NODES).map(move |to| (from, to))) {
+                cluster.network.set_link(id(from), id(to), delayed(5));
+            }
+            let (mut txn, keys) = (begin(&db, Isolation::ReadCommitted), [bytes("c"), bytes("p")]);
+            increment(&mut txn, &keys).await.unwrap();
+            // With a slow vote, the transaction is resumed before its outcome is known.
+            let other = cluster.db(first).unwrap();
+            let runtime = Arc::clone(&other.store().env().runtime);
+            other.store().set_fault_hook(Box::new(move |point, _| {
+                (point == FaultPoint::VoteReplicated)
+                    .then(|| runtime.sleep(Duration::from_millis(other_vote_ms)))
+            }));
+            let crash = async {
+                cluster.sleep_ms(crash_ms).await;
+                cluster.crash(victim);
+            };
+            let case =
+                format!("proposed: {propose_commit_ts}, {other_vote_ms} ms, crash after {crash_ms} ms");
+            join(txn.commit(), crash).await.0.expect(&case);
+            let next = cluster.db(cluster.wait_for_leaseholder(b"p", 5_000).await).unwrap();
+            let mut reader = begin(&next, Isolation::ReadCommitted);
+            assert!(reader.try_lock(b"p", LockStrength::Exclusive).await.unwrap(), "{case}");
+            for key in &keys {
+                reader.begin_statement().await.unwrap();
+                assert_eq!(reader.get(key).await.unwrap().as_deref().map(number), Some(1), "{case}");
+            }
+        });
+    }
+}
+
 /// The source cannot move until its intents are resolved.
 #[test]
 fn waiting_merge_does_not_hold_back_its_target() {

@@ -116,33 +116,34 @@ fn a_commit_releases_its_advisory_locks_before_it_is_acknowledged() {
 }
 
 #[test]
-fn a_function_with_an_advisory_lock_takes_effect_once_when_the_first_lease_ends() {
-    for (trip, crashes) in (0..6).flat_map(|trip| [(trip, false), (trip, true)]) {
-        at_both_shards(NODES, TestingKnobs::default(), async |fixture, is_split, mut client, mut other| {
+fn a_function_with_an_advisory_lock_takes_effect_once_when_a_lease_ends() {
+    for (trip, fault) in
+        (0..6).flat_map(|trip| ["transfer", "crash", "other crash"].map(|fault| (trip, fault)))
+    {
+        at_both_shards(NODES, TestingKnobs::default(), async |fixture, is_split, mut client, _| {
+            let mut other = fixture.client(fixture.gateway, 4, "off").await;
             client.sql("BEGIN; SELECT row_first(2); COMMIT; BEGIN; SELECT pay(3)").await;
             fixture.add_delay();
             let work = async {
                 assert_eq!(client.sql("SELECT row_first(1)").await, ["1"]);
-                client.run("COMMIT").await.map(drop).map_err(|error| error.state().as_str().to_owned())
+                client.run("COMMIT").await.map(drop).map_err(|error| error.message().to_owned())
             };
             let interrupt = async {
                 fixture.cluster.sleep_ms(2 + 10 * trip).await;
-                if crashes {
-                    fixture.cluster.crash(fixture.leaseholder);
-                } else {
-                    assert!(fixture.cluster.transfer_lease(fixture.leaseholder, fixture.third).await);
+                match fault {
+                    "transfer" => {
+                        assert!(fixture.cluster.transfer_lease(fixture.leaseholder, fixture.third).await)
+                    }
+                    "crash" => fixture.cluster.crash(fixture.leaseholder),
+                    // After the split, this node has the lease of the accounts.
+                    _ => fixture.cluster.crash(fixture.third),
                 }
             };
             let (committed, ()) = join!(work, interrupt);
-            // A crash can abort a commit over two shards, and advisory locks rule out a retry.
-            let may_abort = is_split && crashes && trip >= 2;
-            assert!(
-                committed.as_ref().err().is_none_or(|state| may_abort && state == "40001"),
-                "trip {trip}: {committed:?}, split: {is_split}, crash: {crashes}"
-            );
-            let balance = if committed.is_ok() { "2" } else { "1" };
-            assert_eq!(other.sql(TRY_LOCK).await, ["t"], "trip {trip}, crash: {crashes}");
-            assert_eq!(other.sql("SELECT lock_first(1)").await, [balance], "trip {trip}, crash: {crashes}");
+            let case = format!("trip {trip}, split: {is_split}, {fault}");
+            assert_eq!(committed, Ok(()), "{case}");
+            assert_eq!(other.sql(TRY_LOCK).await, ["t"], "{case}");
+            assert_eq!(other.sql("SELECT lock_first(1)").await, ["2"], "{case}");
         });
     }
 }

@@ -824,7 +824,13 @@ impl RemoteParticipant {
         outcome: Outcome,
     ) {
         let request = match outcome {
-            Outcome::Committed(at) => return self.handle.set_committed(at),
+            Outcome::Committed(at) => {
+                if self.handle.set_committed(at) {
+                    // If this fails, the transaction is ended in the background.
+                    let _ = Box::pin(self.handle.end(Timestamp::ZERO, &ctx.options.cancel)).await;
+                }
+                return;
+            }
             Outcome::Aborted => RequestBody::AbortPrepared(EmptyRequest {}),
             // Any sequenced request outside the commit protocol ends the prepared state.
             Outcome::Unknown => noop_request(),

@@ -30,6 +30,7 @@ use crate::leaseholder::concurrency::admit::next_key;
 use crate::rpc::{NodeRequest, VoteRequest};
 use crate::state::attempt::DeclineReason;
 use crate::state::commit::{KeyWrite, TxnIdentity};
+use crate::txn::moves::is_move;
 use crate::{CancelToken, Isolation, RetryReason, Txn, TxnError};
 
 /// A transaction's writes, grouped by shard.
@@ -213,6 +214,8 @@ impl Txn {
         let CommitCoordinator { has_voted, partial, .. } = coordinator;
         self.partial = partial;
         self.intents.iter_mut().for_each(|intents| intents.has_voted = has_voted);
+        // A leaseholder that has resumed the transaction lacks its prepared state, and cannot vote.
+        self.moves.count += u32::from(has_voted && outcome.as_ref().is_err_and(is_move));
         outcome
     }
 }
