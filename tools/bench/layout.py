@@ -5,9 +5,9 @@ A short statement runs a little code from each of many functions, and spends muc
 misses of the instruction cache. BOLT (Panchenko et al., CGO 2019) moves the blocks that run next to
 each other, those of RocksDB included. Code that the profile does not reach keeps its layout.
 
-The profile comes from a web shop on one node and on three. It shares no table or statement with
-pgbench, sysbench, the TPC suites or the everyday tasks, so that those measure an unseen workload.
-Its reports are the queries of `make cliffs`.
+The profile comes from a web shop on one node and on three, with one shard and with several. It
+shares no table or statement with pgbench, sysbench, the TPC suites or the everyday tasks, so that
+those measure an unseen workload. Its reports are the queries of `make cliffs`.
 """
 
 import argparse
@@ -144,6 +144,11 @@ def train(server, root, transactions):
             node.run_file(root / "reports.sql")
             for mode, clients, share in [("prepared", 8, 1), ("prepared", 1, 4), ("extended", 4, 8), ("simple", 4, 8)]:
                 node.pgbench(*scripts, "-M", mode, "-c", str(clients), "-t", str(transactions // share // clients))
+        if len(server.nodes) > 1:
+            server.psql(f"ALTER TABLE carts SPLIT AT VALUES ({ORDERS // 30}), ({ORDERS // 15}) WITH NEW SHARD")
+            server.distribute_leases("carts")
+            for node in server.nodes:
+                node.pgbench(*scripts, "-M", "prepared", "-c", "8", "-t", str(transactions // 8))
         # BOLT does not write the counts since the last dump when the process ends.
         time.sleep(DUMP_SECONDS + 2)
     finally:
