@@ -10,6 +10,7 @@ cluster does while idle is subtracted. Needs Linux, pgbench 15 or later, psql, s
 
 Cases (scaling/NAME.sql is the pgbench script; prepared statements, default isolation level)
     read, update   one uniformly chosen row
+    read-follower  like read, with cairn.follower_reads
     insert         a bigserial key and a secondary index
     ledger         a transaction within one tenant and one table, which can be placed perfectly by hand
     tenant         the same over two tables and an index, with foreign keys and a shared lookup table
@@ -67,6 +68,8 @@ CLIENTS_PER_NODE = 2
 SPLIT_LOAD = 100  # operations per second: about the load of one node, and the lowest value allowed
 LEAD_SECONDS = 5  # for connecting and planning, before the measurement
 IDLE_SECONDS = 8
+FOLLOWER_READS = " options='-c default_transaction_read_only=on -c cairn.follower_reads=on'"
+FOLLOWER_LAG_SECONDS = 5  # until follower reads see the loaded data
 
 Shard = collections.namedtuple("Shard", "range_id leaseholder replicas")
 
@@ -95,16 +98,17 @@ class Workload:
 
     def client_command(self, cluster, case, node, seconds):
         """Returns the command for the clients of a node. They log to the files `client.*`."""
-        name, _, affinity = case.partition("-")
+        name, _, variant = case.partition("-")
         port, keys = cluster.ports[node], cluster.homes[node]
         choice = f"\\set key random(1, {sum(map(len, cluster.homes))})\n"
-        if affinity:
+        if variant == "affinity":
             arms = " ".join(f"WHEN :pick = {n} THEN {key}" for n, key in enumerate(keys, 1))
             choice = f"\\set pick random(1, {len(keys)})\n\\set key CASE {arms} END\n"
         script = cluster.dir / f"{port}.sql"
         script.write_text(choice + (SCRIPTS / f"{name}.sql").read_text())
         command = ["pgbench", "-n", "-Mprepared", f"-c{CLIENTS_PER_NODE}", f"-R{self.rate}", f"-T{seconds}"]
-        return command + ["--random-seed=rand", "--log", f"--log-prefix={cluster.dir}/client", f"-f{script}", dsn(port)]
+        target = dsn(port) + (FOLLOWER_READS if variant == "follower" else "")
+        return command + ["--random-seed=rand", "--log", f"--log-prefix={cluster.dir}/client", f"-f{script}", target]
 
     def is_consistent(self, cluster):
         return cluster.sql(self.check) == [(True,)]
@@ -262,7 +266,7 @@ WORKLOADS = {
         reference_tables=("tpcc.item",),
     ),
 }
-CASES = ["read", "update", "insert", "ledger", "ledger-affinity", "tenant", "tenant-affinity", "schema", "schema-affinity", "tpcc"]
+CASES = ["read", "read-follower", "update", "insert", "ledger", "ledger-affinity", "tenant", "tenant-affinity", "schema", "schema-affinity", "tpcc"]
 
 
 class Cluster(launcher.Cluster):
@@ -511,6 +515,8 @@ def run(cases, args):
                 start_clients(cluster, args.warmup)
         for cluster in automatic:
             finish_clients(cluster)
+        if "read-follower" in cases:
+            time.sleep(FOLLOWER_LAG_SECONDS)
         runs = [measure(clusters, args.seconds) for _ in range(args.runs)]
         return all([report(case, clusters, runs, args) for case in cases])
 
