@@ -155,6 +155,22 @@ async fn timeout_cancel_and_terminate_interrupt_functions() {
     node.stop();
 }
 
+#[tokio::test]
+async fn a_session_that_signals_itself_does_not_complete_the_statement() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), &[]);
+    let client = connect(&node).await;
+    client.batch_execute("CREATE TABLE t (is_signaled bool)").await.unwrap();
+    for (function, expected) in [("pg_cancel_backend", "57014"), ("pg_terminate_backend", "57P01")] {
+        let select = format!("SELECT {function}(pg_backend_pid())");
+        for sql in [format!("INSERT INTO t {select}"), select] {
+            assert_eq!(state_of(&connect(&node).await, &sql).await, expected, "{sql}");
+        }
+    }
+    assert!(client.query("TABLE t", &[]).await.unwrap().is_empty());
+    node.stop();
+}
+
 /// A string is refused only where its collation can be interrupted, so this needs no timing.
 #[tokio::test]
 async fn operators_and_keys_can_stop_within_a_collated_string() {

@@ -345,6 +345,14 @@ impl SessionContext {
         } else {
             self.node.fetch_remote_sessions(Some(signal)).await;
         }
+        // A session that signals itself must not complete the statement.
+        if terminates && target == self.id {
+            let message = "terminating connection due to administrator command";
+            return Err(SqlError::new(SqlState::ADMIN_SHUTDOWN, message));
+        }
+        if self.cancel.is_canceled() {
+            return Err(TxnError::Canceled.into());
+        }
         let mut remaining = Duration::from_millis(timeout_ms);
         while !remaining.is_zero() {
             let pause = remaining.min(POLL_INTERVAL);
