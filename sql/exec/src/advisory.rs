@@ -47,7 +47,10 @@ pub(crate) async fn lock_in_worker(txn: &mut Txn, op: AsyncOp, args: &[Datum]) -
     if nowait {
         return Ok(Some(Datum::Bool(txn.try_lock(&key, strength).await?)));
     }
-    if !cairn_txn::injected!(txn.db.faults(), skip_shipped_advisory_lock) {
+    if !cairn_txn::injected!(txn.db.faults(), skip_shipped_advisory_lock)
+        && !txn.try_lock(&key, strength).await?
+    {
+        txn.options.attempt.iter().for_each(|attempt| attempt.end_random_declines());
         txn.lock(&key, strength).await?;
     }
     Ok(Some(Datum::text("")))

@@ -97,9 +97,10 @@ impl Attempt {
         }
     }
 
-    /// Records that the statement has met a row that changed after its snapshot. Another attempt
-    /// would see that commit from the start, so a test could not compare the results.
-    pub(crate) fn end_random_declines(&self) {
+    /// Records that the statement has met a row that changed after its snapshot, or waits for an
+    /// advisory lock. Another attempt would see the other commit from the start, so a test could
+    /// not compare the results.
+    pub fn end_random_declines(&self) {
         self.checkpoints_left.store(0, Ordering::Relaxed);
     }
 
