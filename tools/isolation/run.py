@@ -68,11 +68,12 @@ def is_as_expected(folder, name, found):
     return False
 
 
-def reasons(retries):
+def reasons(retries, is_remote):
     """Returns the reason for each known difference, by spec name."""
     lines = [line for line in DIFFERING.read_text().splitlines() if line and not line.startswith("#")]
     listed = (line.split(maxsplit=1) for line in lines)
-    return {name.rstrip("*"): why for name, why in listed if retries or not name.endswith("*")}
+    applies = {"*": retries, "+": is_remote}
+    return {name.rstrip("*+"): why for name, why in listed if applies.get(name[-1], True)}
 
 
 def main():
@@ -86,7 +87,7 @@ def main():
     retries, folder, names = not args.no_retries, args.folder, args.names
     names = names or re.findall(r"^test: (\S+)", (folder / "isolation_schedule").read_text(), re.M)
     (folder / "results").mkdir(exist_ok=True)
-    known, same, surprises = reasons(retries), 0, []
+    known, same, surprises = reasons(retries, bool(args.shipping)), 0, []
     with launcher.temporary_cluster(args.binary, 2 if args.shipping else 1) as port:
         for name in names:
             is_same = is_as_expected(folder, name, output(port, folder / "specs" / f"{name}.spec", retries, args.shipping))
