@@ -8,6 +8,7 @@ with leases on all three nodes. Lease rebalancing is off. Transactions that fail
 are counted and not retried.
 """
 
+import copy
 import os
 import pathlib
 import statistics
@@ -26,6 +27,9 @@ SCRIPTS = {"simple-update": "-N", "tpcb-like": "-b tpcb-like"}
 
 # Number of shards of the accounts table in the last phase.
 SHARDS = 12
+
+# The shortest run of that phase. One compaction or ANALYZE can fill most of a run of a few seconds.
+MIN_SHARDED_SECONDS = 12
 
 # Rows per range of the table in the two-row latency benchmark.
 PAIRED_ROWS = 10_000
@@ -165,9 +169,11 @@ def measure(args, root):
                 results["pgbench"].append(pgbench(args, peers, script, mode, clients, spread))
         results["latency"] = latency(args, peers[1], pathlib.Path(root))
         split_accounts(peers[1], args.scale)
+        longer = copy.copy(args)
+        longer.seconds = results["sharded_seconds"] = args.seconds if args.smoke else max(args.seconds, MIN_SHARDED_SECONDS)
         for mode in args.modes.split(","):
             how = f", accounts in {SHARDS} ranges led by different nodes"
-            results["pgbench"].append(pgbench(args, peers, "tpcb-like", mode, 8, True, how))
+            results["pgbench"].append(pgbench(longer, peers, "tpcb-like", mode, 8, True, how))
         for peer in peers:
             check_balances(peer)
         results["load"]["cairn at a node without the lease"] = load(peers[1].leader_first()[-1], args.scale)
@@ -288,7 +294,7 @@ def run(args, peer, script, mode, clients, spread):
 
 def report(results):
     lines = [
-        f"Scale {results['scale']}, {results['seconds']} s per run, median of {results['runs']}, interleaved.",
+        f"Scale {results['scale']}, {results['seconds']} s per run ({results['sharded_seconds']} s with {SHARDS} ranges), median of {results['runs']}, interleaved.",
         "Transactions per second; ratios above 1: Cairn is faster. CPU in µs per transaction: leader / follower.",
         "",
         "| benchmark | PostgreSQL | Cairn | ratio | CPU, PostgreSQL | CPU, Cairn | failed |",
