@@ -14,7 +14,7 @@ use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::large_value::{self, StoredRow, has_references};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::row::{AttributeLocation, RowReader, xid_of};
-use cairn_sql_expr::{Program, Scalar, SequenceRef, collect_sequences};
+use cairn_sql_expr::{EvalContext, Program, Scalar, SequenceRef, collect_sequences};
 use cairn_sql_planner::plan::access::AccessPlan;
 use cairn_sql_planner::plan::physical::{Node, Op};
 use cairn_sql_planner::plan::{FastPathKind, QueryPlan, WriteConstraints};
@@ -22,6 +22,7 @@ use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
 use cairn_txn::{LockStrength, Txn, WritePredictor};
 
 use crate::Context;
+use crate::dml::expected_locks::predict;
 use crate::dml::foreign_key::ForeignKeyChecks;
 use crate::dml::modify::{Assignments, apply_assignments, assigned_columns};
 use crate::dml::omitted_columns::OmittedOutputs;
@@ -90,8 +91,7 @@ pub struct PointDelete {
 pub struct PointInsert {
     writer: TableWriter,
     foreign_keys: Option<Arc<ForeignKeyChecks>>,
-    /// `source` computes the VALUES row, and `values` computes the table's columns from it.
-    source: Vec<Program>,
+    /// One for each column of the table.
     values: Vec<Program>,
     returning: Option<Vec<Program>>,
     sequences: Vec<SequenceRef>,
@@ -332,16 +332,16 @@ impl PointPlan {
         let Op::Insert { table, input, values, on_conflict: None, returning, checks } = &root.op else {
             return Ok(None);
         };
-        let Op::Values { rows } = &input.op else { return Ok(None) };
-        let [source] = rows.as_slice() else { return Ok(None) };
+        if !matches!(&input.op, Op::Values { rows } if matches!(&rows[..], [row] if row.is_empty())) {
+            return Ok(None);
+        }
         let mut sequences = Vec::new();
-        for scalar in source.iter().chain(values).chain(returning.iter().flatten()) {
+        for scalar in values.iter().chain(returning.iter().flatten()) {
             collect_sequences(scalar, &mut sequences);
         }
         Ok(Some(PointPlan::Insert(PointInsert {
             writer: TableWriter::for_statement(table.clone(), rules, WriteOperation::new(checks, []))?,
             foreign_keys: ForeignKeyChecks::new(rules)?,
-            source: Program::compile_all(source)?,
             values: Program::compile_all(values)?,
             returning: compile_optional(returning)?,
             sequences,
@@ -507,6 +507,18 @@ impl PointDelete {
 }
 
 impl PointInsert {
+    /// Returns whether the row's foreign keys can be checked without a request.
+    pub fn has_verified_references(&self, eval: &EvalContext, txn: &Txn) -> bool {
+        self.writer.key_constraints.as_ref().is_none_or(|constraints| {
+            let columns = self.values.iter().zip(&self.writer.table.columns);
+            // The writer computes generated columns later.
+            let row: Vec<_> = columns
+                .map(|(value, column)| predict(value, &[], eval).filter(|_| column.generated.is_none()))
+                .collect();
+            constraints.has_verified_references(&row, eval, txn)
+        })
+    }
+
     async fn run(
         &self,
         cx: &mut Context<'_>,
@@ -515,8 +527,7 @@ impl PointInsert {
     ) -> Result<u64> {
         let PointBuffers { row, out, .. } = buffers;
         cx.eval.reserve_sequences(&self.sequences, 1).await?;
-        evaluate(&self.source, cx, &[], out)?;
-        evaluate(&self.values, cx, out, row)?;
+        evaluate(&self.values, cx, &[], row)?;
         if row.len() != self.writer.table.columns.len() {
             return Err(SqlError::new(SqlState::INTERNAL, "INSERT does not supply a value for every column"));
         }

@@ -46,7 +46,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use super::handoff::Handoffs;
 use super::inline_tasks::{InlineSpawner, InlineTaskQueue};
 use super::{CallError, NodeId, Reads, Request, RequestBody, RpcClient, relay};
-use crate::proto::{AbandonableRequest, Frame, FrameKind};
+use crate::proto::{Frame, FrameKind, RequestKind};
 
 /// Minimum interval between probes for a call, in addition to the round-trip time.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
@@ -75,6 +75,10 @@ const MAX_SERVED_BYTES: usize = 256 << 20;
 
 /// Larger requests never count as cheap.
 const MAX_CHEAP_BYTES: usize = 4 << 10;
+
+/// A shipped statement up to this size is decoded on the receive thread, which costs less than
+/// waking another.
+const MAX_INLINE_STATEMENT_BYTES: usize = 32 << 10;
 
 /// Maximum number of responses waiting to be piggybacked, per node.
 const MAX_PIGGYBACKED: usize = 64;
@@ -510,7 +514,9 @@ async fn receive(env: Env, calls: Weak<RpcEndpoint>, mut inline_queue: InlineTas
 /// Returns the future that computes the response, and where to run it. A large request is decoded
 /// only inside that future.
 fn prepare_request(server: Arc<dyn RpcServer>, request: Bytes) -> (BoxFuture<'static, Bytes>, ExecutionMode) {
-    let small = (request.len() <= MAX_CHEAP_BYTES).then(|| Request::decode(request.clone()).ok()).flatten();
+    let is_small = request.len() <= MAX_CHEAP_BYTES
+        || request.len() <= MAX_INLINE_STATEMENT_BYTES && kind_of(&request).execute.is_some();
+    let small = is_small.then(|| Request::decode(request.clone()).ok()).flatten();
     let mode = match &small {
         Some(Request { body: Some(RequestBody::End(end)), .. }) if end.is_unawaited => {
             ExecutionMode::InlinePiggybacked
@@ -523,9 +529,13 @@ fn prepare_request(server: Arc<dyn RpcServer>, request: Bytes) -> (BoxFuture<'st
     (server.execute(request, small), mode)
 }
 
+fn kind_of(request: &[u8]) -> RequestKind {
+    RequestKind::decode(request).unwrap_or_default()
+}
+
 /// Returns whether an encoded request should end when its caller stops waiting.
 fn is_abandonable(request: &[u8]) -> bool {
-    AbandonableRequest::decode(request).is_ok_and(|request| request.fragment.is_some())
+    kind_of(request).fragment.is_some()
 }
 
 /// Returns whether a small request needs CPU time for only a few keys, however long it waits. A

@@ -97,7 +97,7 @@ pub struct LockRelease {
 const LINEAR_SEARCH_MAX: usize = 16;
 
 /// All locks of a transaction, in order of acquisition.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct HeldLocks {
     locks: Vec<HeldLock>,
     /// Positions in `locks` by hash. Used only above [`LINEAR_SEARCH_MAX`] locks.

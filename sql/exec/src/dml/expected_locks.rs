@@ -340,7 +340,7 @@ async fn find_conflicts(txn: &mut Txn, inserts: &mut [ExpectedInsert<'_>]) -> Re
 }
 
 /// Evaluates an expression ahead of its row, if it has no side effects and does not fail.
-fn predict(program: &Program, input: &[Datum], eval: &EvalContext) -> Option<Datum> {
+pub(crate) fn predict(program: &Program, input: &[Datum], eval: &EvalContext) -> Option<Datum> {
     is_predictable(program).then(|| program.eval_row(eval, input).ok())?
 }
 

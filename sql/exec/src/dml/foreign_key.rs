@@ -489,6 +489,26 @@ impl TableKeyConstraints {
         Ok(())
     }
 
+    /// Returns whether `txn` has written or checked all keys that a new row references. `row` has
+    /// `None` for unknown values.
+    pub(crate) fn has_verified_references(
+        &self,
+        row: &[Option<Datum>],
+        eval: &EvalContext,
+        txn: &Txn,
+    ) -> bool {
+        let values: Vec<Datum> = row.iter().map(|value| value.clone().unwrap_or(Datum::Null)).collect();
+        self.references.iter().all(|reference| {
+            let columns = || reference.columns.iter().map(|column| &row[*column]);
+            columns().flatten().any(Datum::is_null)
+                || columns().all(Option::is_some)
+                    && !reference.key.is_temporal
+                    && reference
+                        .referenced_key(&values, eval)
+                        .is_ok_and(|key| txn.is_verified(&key, Read::PLAIN))
+        })
+    }
+
     /// Queues a parent key change for a row that was deleted or replaced by `new`.
     pub fn queue_parent_change(
         &self,

@@ -222,7 +222,7 @@ impl Session {
     }
 
     fn check_candidate(
-        &self,
+        &mut self,
         candidate: &Candidate<'_>,
         mode: ShippingMode,
     ) -> Result<(), Option<DeclineReason>> {
@@ -234,7 +234,10 @@ impl Session {
         }
         if let Some(executable) = candidate.executable {
             if mode == ShippingMode::Auto {
-                policy::check_benefit(executable, self.is_whole_txn(candidate))?;
+                policy::check_benefit(executable, self.is_whole_txn(candidate), |insert| {
+                    let eval = self.eval_context(candidate.params.clone(), 0);
+                    insert.has_verified_references(&eval, self.shipped_txn())
+                })?;
                 if !executable.calls_routines && !self.local_changes().is_empty() {
                     // Batching costs less than planning under a private catalog.
                     return Err(Some(DeclineReason::LocalCatalog));

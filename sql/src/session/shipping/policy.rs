@@ -4,7 +4,7 @@
 use std::hash::Hasher;
 use std::num::NonZeroUsize;
 
-use cairn_sql_exec::point::PointPlan;
+use cairn_sql_exec::point::{PointInsert, PointPlan};
 use cairn_sql_planner::plan::physical::{Node, Op, children};
 use cairn_sql_types::order::StableHasher;
 use cairn_txn::ShippingMode;
@@ -137,15 +137,20 @@ pub(super) fn check_plan_shippable(executable: &Executable) -> Result<(), Declin
 }
 
 /// Fails if shipping is not expected to make the plan faster. `is_whole_txn` indicates that the
-/// request could also commit.
-pub(super) fn check_benefit(executable: &Executable, is_whole_txn: bool) -> Result<(), DeclineReason> {
+/// request could also commit. `is_verified` returns whether an INSERT's foreign keys need no request.
+pub(super) fn check_benefit(
+    executable: &Executable,
+    is_whole_txn: bool,
+    is_verified: impl FnOnce(&PointInsert) -> bool,
+) -> Result<(), DeclineReason> {
     let plan = &executable.plan;
     let mut written = plan.constraints.tables.values();
-    let uses_others = !plan.sequences.is_empty()
-        || written.any(|table| !table.incoming_keys.is_empty() || !table.outgoing_keys.is_empty());
+    let has_keys = written.any(|table| !table.incoming_keys.is_empty() || !table.outgoing_keys.is_empty());
     let saves_requests = match &executable.direct {
         Some(PointPlan::Read(_)) => false,
-        Some(_) => is_whole_txn || uses_others,
+        Some(_) if is_whole_txn || !plan.sequences.is_empty() => true,
+        Some(PointPlan::Insert(insert)) => has_keys && !is_verified(insert),
+        Some(_) => has_keys,
         None => executable.writes || executable.calls_routines || dependent_reads(&plan.root) > 1,
     };
     let is_large_write =

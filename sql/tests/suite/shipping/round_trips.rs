@@ -3,7 +3,7 @@
 use cairn_sql_catalog::rowenc::{key, large_object};
 use cairn_txn::DbConfig;
 
-use super::{Fixture, with_cluster, with_fixture};
+use super::{Fixture, error_of, with_cluster, with_fixture};
 use crate::cluster::{delayed, id};
 use crate::nodes::{Client, config};
 
@@ -73,6 +73,27 @@ fn a_statement_takes_one_trip_and_its_commit_adds_one() {
             }
         });
     }
+}
+
+#[test]
+fn an_insert_whose_parents_are_known_stays_at_the_gateway() {
+    with_fixture(async |fixture, mut client, _| {
+        client.sql("SET cairn.statement_shipping = auto; BEGIN; INSERT INTO kind VALUES (3)").await;
+        fixture.add_delay();
+        for (id, kind, is_shipped) in
+            [(21, "3", false), (22, "NULL", false), (23, "1", true), (24, "3 + 0 * random()", true)]
+        {
+            let start = fixture.cluster.now_ms();
+            let (_, reason) =
+                fixture.run(&mut client, &format!("INSERT INTO account VALUES ({id}, 0, 0, {kind})")).await;
+            assert_eq!(
+                (reason.is_none(), (fixture.cluster.now_ms() - start) / ROUND_TRIP_MS),
+                (is_shipped, 1)
+            );
+        }
+        client.sql("DELETE FROM account WHERE kind = 3; DELETE FROM kind WHERE id = 3").await;
+        assert_eq!(error_of(&mut client, "INSERT INTO account VALUES (25, 0, 0, 3)").await, "23503");
+    });
 }
 
 #[test]

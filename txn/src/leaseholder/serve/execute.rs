@@ -71,12 +71,12 @@ impl Leaseholder {
         {
             return Ok(ExecuteResponse::of_decline(DeclineReason::StaleCatalog));
         }
-        let import = || HeldLocks::import(&request.state.locks, Some(&ctx.state.locks));
+        let kept = HeldLocks::import(&request.state.locks, Some(&ctx.state.locks));
         let holder = ctx.txn.holder();
         let has_same_intents = holder
             .as_ref()
             .map_or(request.intents.is_none(), |holder| holder.is_pending() && request.intents.is_some());
-        let (Some(kept), Some(lent), true) = (import(), import(), has_same_intents) else {
+        let Some(kept) = kept.filter(|_| has_same_intents) else {
             return Ok(ExecuteResponse::of_decline(DeclineReason::Failed));
         };
         let gateway = self.local_gateway.upgrade().ok_or_else(leaseholder_changed)?;
@@ -87,7 +87,7 @@ impl Leaseholder {
         let work = StatementWork {
             leaseholder: Arc::clone(self),
             requester: ctx.txn.requester,
-            locks: Arc::new(lent),
+            locks: Arc::new(ctx.state.locks.clone()),
             holder,
             progress: Arc::default(),
             request,

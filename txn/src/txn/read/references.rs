@@ -335,8 +335,9 @@ impl Txn {
         Ok(())
     }
 
-    /// Returns whether `key` is certain to exist when this transaction commits.
-    fn is_verified(&self, key: &[u8], read: Read) -> bool {
+    /// Returns whether `key` is certain to exist when this transaction commits. Checking a reference
+    /// to it then takes no request.
+    pub fn is_verified(&self, key: &[u8], read: Read) -> bool {
         match self.writes.buffered(key, read.sees_all_writes) {
             Some(written) => written.value().is_some(),
             None => self.verified_keys.contains(key),

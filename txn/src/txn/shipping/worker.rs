@@ -16,7 +16,6 @@ use crate::gateway::intents::{IntentSpans, Intents};
 use crate::gateway::participant::Participant;
 use crate::gateway::participant::set::{ParticipantHandle, ParticipantState};
 use crate::leaseholder::serve::execute::{MAX_KEPT_RESULT_BYTES, StatementWork, WorkResult};
-use crate::rpc::convert::malformed;
 use crate::rpc::{ExecuteResponse, MAX_MESSAGE_BYTES, handoff};
 use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::HeldLocks;
@@ -139,8 +138,7 @@ impl ShippedStatement {
         if self.partial_changes < known || self.partial_changes > known && has_locks {
             return Err(self.attempt.decline(DeclineReason::Failed));
         }
-        txn.participants[home].locks =
-            HeldLocks::import(&state.locks, Some(&*work.locks)).ok_or_else(malformed)?;
+        txn.participants[home].locks = HeldLocks::clone(&work.locks);
         // The pin also keeps routing from removing this participant.
         let read_ts = if state.snapshot.is_pending {
             self.db.store().hlc().last()
