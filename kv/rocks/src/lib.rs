@@ -1149,6 +1149,9 @@ impl CompactionFilter for GcFilter {
     }
 }
 
+/// The number of level-0 files at which RocksDB stops all writes.
+const MAX_L0_FILES: i32 = 256;
+
 fn db_options(options: &RocksOptions, read_only: bool) -> Options {
     let mut db = Options::default();
     db.create_if_missing(!read_only);
@@ -1206,9 +1209,10 @@ fn family_options(cf: Cf, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> 
     // most `lock` entries are deleted before compaction.
     family.set_level_zero_file_num_compaction_trigger(if cf == Cf::Data { 4 } else { 12 });
     // A RocksDB write stall blocks the only writer, the Raft driver. The store throttles bulk
-    // writers long before these limits.
-    family.set_level_zero_slowdown_writes_trigger(64);
-    family.set_level_zero_stop_writes_trigger(96);
+    // writers long before this limit. RocksDB must not slow writes down below it: its rate falls by
+    // a fifth with each new file, and one batch then sleeps for seconds.
+    family.set_level_zero_slowdown_writes_trigger(MAX_L0_FILES);
+    family.set_level_zero_stop_writes_trigger(MAX_L0_FILES);
     // Small files limit how much a localized write causes to be rewritten. Lower levels use larger
     // files.
     family.set_target_file_size_base(16 << 20);

@@ -63,10 +63,10 @@ const FLUSH_COST_PER_KEY: u64 = 4;
 /// Bulk writers wait for a flush once the memtables reach this multiple of the flush threshold.
 const MEMTABLE_STALL_FACTOR: u64 = 3;
 
-/// Each bulk command is delayed by `DELAY_PER_L0_FILE` for every level-0 file above this count.
-/// This lets compactions keep up before the engine stalls all writers.
-const L0_THROTTLE_FILES: u64 = 20;
-const DELAY_PER_L0_FILE: Duration = Duration::from_millis(1);
+/// Each bulk command is delayed by each of these times for every level-0 file above its count. The
+/// first lets compactions keep up. The second outlasts a long compaction, during which no file
+/// leaves level 0, before the engine stalls all writers.
+const L0_THROTTLES: [(u64, Duration); 2] = [(20, Duration::from_millis(1)), (64, Duration::from_millis(10))];
 
 impl StoreInner {
     /// Starts a flush if one is due. Called after every batch, so the check must be cheap.
@@ -129,8 +129,9 @@ impl StoreInner {
     /// Delays a bulk writer if flushes or compactions are falling behind.
     pub(crate) async fn throttle_bulk_write(self: &Arc<Self>) -> Result<(), StoreError> {
         let (stats, limit) = (self.engine.stats(), MEMTABLE_STALL_FACTOR * self.config.flush_memtable_bytes);
-        if stats.l0_files > L0_THROTTLE_FILES {
-            self.env.runtime.sleep(DELAY_PER_L0_FILE * (stats.l0_files - L0_THROTTLE_FILES) as u32).await;
+        let delays = L0_THROTTLES.map(|(files, each)| each * stats.l0_files.saturating_sub(files) as u32);
+        if !delays[0].is_zero() {
+            self.env.runtime.sleep(delays.into_iter().sum()).await;
         }
         if stats.memtable_bytes < limit {
             return Ok(());

@@ -172,7 +172,7 @@ impl LockRowsPlan {
         let to = batch.len().min(from.saturating_add(max_rows));
         let keys: Vec<Bytes> = (from..to).filter_map(|i| self.key(batch, i)).collect();
         let locks = self.locks(&keys, cx.isolation);
-        if locks.len() > 1 && cx.txn.should_prefetch() {
+        if keys.len() > 1 && cx.txn.should_prefetch() {
             let mut expected = locks.clone();
             if self.strength == RowLock::KeyShare && follows_keys(cx) {
                 // `has_row_changed` reads them below.
