@@ -3,6 +3,7 @@
 
     scaling.py PATH_TO_CAIRN [--cases read tenant ...] [--clusters 3 1 6 9 ...]
     scaling.py PATH_TO_CAIRN --clusters 3 9:declared --load 0.3 --runs 3 --json FILE
+    scaling.py PATH_TO_CAIRN --baseline OTHER_CAIRN --clusters 3 1 --load 0.3 --runs 3
 
 Every node gets the same amount of data and the same low rate of transactions, to avoid saturating
 the machine. All clusters of a case are measured at the same time, so noise affects them alike. What a
@@ -36,6 +37,9 @@ Columns (medians of the runs, except that errors and moves are totals)
     moves          new leases during the measurement; if not 0, placement had not settled
     idle           CPU of an idle node, as a share of one core
 
+With --baseline, another binary runs each cluster in the same measurements. A further table compares
+the CPU of the busiest nodes over all runs together, so that it includes rare background work.
+
 Use an otherwise idle machine: starved nodes lose their leases. A run takes about 40 seconds.
 Entries are the steadiest column; compare CPU only within one table.
 Low rates leave little to batch, and stores are in memory unless --dir says otherwise, so
@@ -64,6 +68,7 @@ import tpcc
 
 SCRIPTS = pathlib.Path(__file__).parent / "scaling"
 REFERENCE = "3"
+BASELINE = "baseline "  # precedes the names of the clusters of --baseline
 CLIENTS_PER_NODE = 2
 SPLIT_LOAD = 100  # operations per second: about the load of one node, and the lowest value allowed
 LEAD_SECONDS = 5  # for connecting and planning, before the measurement
@@ -273,7 +278,7 @@ class Cluster(launcher.Cluster):
     """Cairn processes on loopback. A node's RPC and HTTP ports follow its SQL port."""
 
     def __init__(self, name, binary, root, first_port, case=None):
-        size, _, self.placement = name.partition(":")
+        size, _, self.placement = name.removeprefix(BASELINE).partition(":")
         if self.placement not in ("", "manual", "declared"):
             sys.exit(f"unknown placement: {name}")
         self.name, self.binary, self.size, self.case = name, binary, int(size), case
@@ -480,6 +485,20 @@ def print_table(case, rows):
     print(flush=True)
 
 
+def print_comparison(case, runs, names):
+    """Prints the capacity of each cluster relative to the same one of the baseline."""
+
+    def busiest(name, runs):
+        return max(map(statistics.mean, zip(*(run[case, name]["node_cpu_us"] for run in runs))))
+
+    print(f"| {case} | CPU of the busiest node | in the baseline | capacity | by run |\n" + "|---" * 5 + "|")
+    for name in names:
+        own, other = busiest(name, runs), busiest(BASELINE + name, runs)
+        ratios = " ".join(f"{busiest(BASELINE + name, [run]) / busiest(name, [run]):.2f}" for run in runs)
+        print(f"| {name} | {own:.0f} | {other:.0f} | {other / own:.2f} | {ratios} |")
+    print(flush=True)
+
+
 def save(case, rows, args):
     """Replaces the rows of these clusters in the JSON file, and keeps those of other cases and clusters."""
     results = json.loads(args.json.read_text()) if args.json.exists() else {}
@@ -492,6 +511,8 @@ def report(case, clusters, runs, args):
     """Prints and saves the results of a case. Returns whether it was free of errors."""
     rows = {name: summarize([run[case, name] for run in runs]) for name in args.clusters}
     print_table(case, rows)
+    if args.baseline:
+        print_comparison(case, runs, args.clusters)
     own = [cluster for cluster in clusters if cluster.case == case]
     inconsistent = [cluster.name for cluster in own if not workload_of(case).is_consistent(cluster)]
     if inconsistent:
@@ -504,8 +525,10 @@ def report(case, clusters, runs, args):
 def run(cases, args):
     """Runs cases at the same time, each on new clusters. Returns whether all were free of errors."""
     with tempfile.TemporaryDirectory(dir=args.dir) as root, contextlib.ExitStack() as cleanup:
-        pairs = enumerate(itertools.product(cases, args.clusters))
-        clusters = [Cluster(name, args.binary, root, args.port + 50 * n, case) for n, (case, name) in pairs]
+        binaries = {name: args.binary for name in args.clusters}
+        binaries |= {BASELINE + name: args.baseline for name in args.clusters if args.baseline}
+        pairs = enumerate(itertools.product(cases, binaries))
+        clusters = [Cluster(name, binaries[name], root, args.port + 50 * n, case) for n, (case, name) in pairs]
         automatic = [cluster for cluster in clusters if cluster.size > 3 and not cluster.placement]
         for cluster in sorted(clusters, key=lambda cluster: cluster not in automatic):
             cleanup.callback(cluster.stop)
@@ -524,6 +547,7 @@ def run(cases, args):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary")
+    parser.add_argument("--baseline", help="a binary to compare with")
     parser.add_argument("--cases", nargs="+", choices=CASES, default=CASES)
     parser.add_argument("--clusters", nargs="+", default=["3", "1", "9"], help="of up to 16 nodes")
     parser.add_argument("--load", type=float, default=1, help="scales the rates; automatic splits need 1")
