@@ -25,7 +25,7 @@ use cairn_txn::Isolation;
 use super::identity::resolve_roles;
 use super::prepared::plan_cache::Compiled;
 use super::prepared::portal::Prepared;
-use super::{Session, SqlNode};
+use super::{DerivedState, Session, SqlNode};
 use crate::{Result, SqlError, SqlState};
 
 /// How far in the future an imported snapshot may be, because it may come from another node's
@@ -66,6 +66,8 @@ pub(super) struct FollowerReadCache {
     catalog: Arc<Catalog>,
     /// Plans for the present, each with its counterpart under `catalog`.
     plans: Vec<(Arc<Compiled>, Arc<Compiled>)>,
+    /// The session's derived state for `catalog` while it uses the present one, and conversely.
+    pub(super) other_derived: Option<DerivedState>,
 }
 
 impl FollowerReadCache {
@@ -164,7 +166,7 @@ impl Session {
             Some(cache) => cache,
             None => {
                 let catalog = catalog_at(self.node.clone(), ts, self.database.id).await?;
-                Box::new(FollowerReadCache { key, catalog, plans: Vec::new() })
+                Box::new(FollowerReadCache { key, catalog, plans: Vec::new(), other_derived: None })
             }
         };
         self.enter_history(ts, cache.catalog.clone(), self.is_recent(ts));

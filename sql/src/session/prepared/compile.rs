@@ -47,13 +47,25 @@ impl Session {
             .as_ref()
             .map_or_else(|| self.local_changes().version(base), |historical| historical.version);
         let generation = self.settings.generation();
-        let current = self.derived.as_ref().is_some_and(|d| {
-            let leaving = d.view.catalog.detach_pending();
-            d.generation == generation
-                && d.version == version
-                && d.node_version == base
-                && (leaving.is_empty() || d.detached == self.detached_partitions(leaving))
-        });
+        let is_current = |session: &Session| {
+            session.derived.as_ref().is_some_and(|d| {
+                let leaving = d.view.catalog.detach_pending();
+                d.generation == generation
+                    && d.version == version
+                    && d.node_version == base
+                    && (leaving.is_empty() || d.detached == session.detached_partitions(leaving))
+            })
+        };
+        let mut current = is_current(self);
+        // Follower reads alternate between two catalogs. Another identity has state of its own.
+        if !current
+            && self.definer.is_none()
+            && !self.is_isolated()
+            && let Some(cache) = &mut self.follower_reads
+        {
+            std::mem::swap(&mut self.derived, &mut cache.other_derived);
+            current = is_current(self);
+        }
         if !current {
             let node_version = base;
             let base = self.node.catalog_of(self.database.id);
