@@ -509,14 +509,13 @@ impl PointDelete {
 impl PointInsert {
     /// Returns whether the row's foreign keys can be checked without a request.
     pub fn has_verified_references(&self, eval: &EvalContext, txn: &Txn) -> bool {
-        self.writer.key_constraints.as_ref().is_none_or(|constraints| {
-            let columns = self.values.iter().zip(&self.writer.table.columns);
-            // The writer computes generated columns later.
-            let row: Vec<_> = columns
-                .map(|(value, column)| predict(value, &[], eval).filter(|_| column.generated.is_none()))
-                .collect();
-            constraints.has_verified_references(&row, eval, txn)
-        })
+        let table = &self.writer.table;
+        // The writer computes generated columns later.
+        let value_of = |column: usize| {
+            predict(self.values.get(column).filter(|_| table.columns[column].generated.is_none())?, &[], eval)
+        };
+        let constraints = self.writer.key_constraints.as_ref();
+        constraints.is_none_or(|constraints| constraints.has_verified_references(table, value_of, eval, txn))
     }
 
     async fn run(

@@ -489,23 +489,25 @@ impl TableKeyConstraints {
         Ok(())
     }
 
-    /// Returns whether `txn` has written or checked all keys that a new row references. `row` has
-    /// `None` for unknown values.
+    /// Returns whether `txn` has written or checked all keys that a new row of `table` references.
+    /// `value_of` returns the value of a column, if it is known.
     pub(crate) fn has_verified_references(
         &self,
-        row: &[Option<Datum>],
+        table: &TableDesc,
+        value_of: impl Fn(usize) -> Option<Datum>,
         eval: &EvalContext,
         txn: &Txn,
     ) -> bool {
-        let values: Vec<Datum> = row.iter().map(|value| value.clone().unwrap_or(Datum::Null)).collect();
+        let mut row = vec![Datum::Null; table.columns.len()];
         self.references.iter().all(|reference| {
-            let columns = || reference.columns.iter().map(|column| &row[*column]);
-            columns().flatten().any(Datum::is_null)
-                || columns().all(Option::is_some)
-                    && !reference.key.is_temporal
-                    && reference
-                        .referenced_key(&values, eval)
-                        .is_ok_and(|key| txn.is_verified(&key, Read::PLAIN))
+            for column in &reference.columns {
+                match value_of(*column) {
+                    Some(value) if !value.is_null() => row[*column] = value,
+                    null_or_unknown => return null_or_unknown.is_some(),
+                }
+            }
+            !reference.key.is_temporal
+                && reference.referenced_key(&row, eval).is_ok_and(|key| txn.is_verified(&key, Read::PLAIN))
         })
     }
 
