@@ -74,6 +74,10 @@ fn a_cluster_dump_keeps_tablespaces_and_the_placement_of_tables() {
         CREATE TABLE users (region text PRIMARY KEY) PARTITION BY LIST (region);
         CREATE TABLE users_eu PARTITION OF users FOR VALUES IN ('eu') TABLESPACE eu;
         INSERT INTO users VALUES ('eu')",
+        "CREATE TABLE tickets (id int PRIMARY KEY, tenant int) WITH (distribution_column = tenant);
+        CREATE SCHEMA acme; CREATE SCHEMA empty; CREATE TABLE acme.notes (id serial PRIMARY KEY);
+        INSERT INTO tickets VALUES (1, 7); INSERT INTO acme.notes DEFAULT VALUES",
+        "SELECT citus_schema_distribute('acme'), citus_schema_distribute('empty')",
     ] {
         psql(&source, sql);
     }
@@ -104,6 +108,13 @@ fn a_cluster_dump_keeps_tablespaces_and_the_placement_of_tables() {
     ];
     assert_eq!(psql(&target, placement).lines().collect::<Vec<_>>(), expected);
     assert_eq!(psql(&target, "TABLE users_eu"), "eu\n");
+    let distribution = "
+        SELECT table_name::text, distribution_column FROM citus_tables
+        UNION ALL SELECT schema_name::text, 'schema' FROM citus_schemas ORDER BY 1";
+    assert_eq!(psql(&target, distribution), "acme|schema\nacme.notes|<none>\nempty|schema\ntickets|tenant\n");
+    let rows =
+        "INSERT INTO acme.notes DEFAULT VALUES; SELECT n.id FROM acme.notes n, tickets WHERE tenant = 7";
+    assert_eq!(psql(&target, rows), "1\n2\n");
     source.stop();
     target.stop();
 }

@@ -68,6 +68,19 @@ async fn the_load_continues_after_its_session_is_terminated() {
     demo.stop();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn a_demo_of_regions_places_its_tables() {
+    let (demo, client) = DemoProcess::start(&["--regions"]).await;
+    let query = "
+        SELECT (SELECT string_agg(region, ',' ORDER BY region) FROM users),
+            count(DISTINCT tablespace) FILTER (WHERE tablespace IN ('eu', 'us', 'ap', 'world')), count(problem)
+        FROM cairn_internal.placement";
+    let row = client.query_one(query, &[]).await.unwrap();
+    assert_eq!((row.get(0), row.get(1), row.get(2)), ("ap,eu,us", 4_i64, 0_i64));
+    demo.stop();
+}
+
 /// Waits for 2 orders, because one may have been in flight.
 async fn wait_for_new_orders(client: &Client) {
     let (before, start) = (count_orders(client).await, Instant::now());

@@ -118,6 +118,9 @@ fn a_drained_node_is_not_listed() {
         };
         assert!(node.members.set(Box::new(move || (0..NODES).map(member).collect())).is_ok());
         let mut client = Client::new(&node, 1);
+        // Some drivers read the columns by position.
+        let first = client.sql("SELECT * FROM yb_servers() LIMIT 1").await;
+        assert!(first[0].starts_with("n0|5432|0|primary|default|default|default|n0|"), "{first:?}");
         for (drained, hosts) in [(1, "n0,n2"), (0, "n2")] {
             cluster.db(drained).unwrap().set_drained();
             cluster.sleep_ms(200).await;

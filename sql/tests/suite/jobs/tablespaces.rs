@@ -20,6 +20,25 @@ const CHECK: &str = "
     SELECT currval('t_id_seq') > 2 => t";
 
 #[test]
+fn rewrites_keep_a_placement_and_copies_do_not_take_it() {
+    with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
+        admin.script(CREATE).await;
+        admin.script(
+            "CREATE VIEW placed AS SELECT relname, spcname FROM pg_class JOIN pg_tablespace s ON s.oid = reltablespace WHERE relnamespace = 'public'::regnamespace AND relkind <> 'S' ORDER BY 1
+             CREATE MATERIALIZED VIEW m TABLESPACE world AS SELECT 1 AS n
+             TRUNCATE t; REINDEX TABLE t; REFRESH MATERIALIZED VIEW m
+             CREATE TABLE copied (LIKE t INCLUDING ALL); CREATE TABLE child () INHERITS (t)
+             TABLE placed => m|world,t|eu,t_name_key|eu,t_pkey|eu,t_tags_idx|eu
+             DROP TABLE t CASCADE; DROP MATERIALIZED VIEW m
+             CREATE TABLE p (k int) PARTITION BY LIST (k) TABLESPACE eu; CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1)
+             ALTER TABLE p SET TABLESPACE world; CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2)
+             CREATE TABLE p3 (k int); ALTER TABLE p ATTACH PARTITION p3 FOR VALUES IN (3)
+             TABLE placed => p|world,p1|eu,p2|world",
+        ).await;
+    });
+}
+
+#[test]
 fn tables_follow_their_clause_parent_setting_or_database() {
     with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
         admin.script(CREATE).await;
