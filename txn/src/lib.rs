@@ -61,6 +61,7 @@ pub use leaseholder::commands::read_batch::SpanPrefix;
 pub use leaseholder::commit::PostCommit;
 pub use leaseholder::load_sampler::ShardLoad;
 pub use shards::router::Router;
+pub use state::empty_parts::KnownParts;
 pub use state::options::{Isolation, TxnOptions};
 pub use state::scan::Scan;
 pub use temporary::TempStore;

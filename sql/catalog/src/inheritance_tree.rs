@@ -196,6 +196,16 @@ pub struct BoundedPartition<'c> {
 }
 
 impl Partitions {
+    /// Returns the members of a table that is partitioned by range, in the order of their bounds.
+    /// Omits the default partition, and those that have partitions of their own.
+    pub fn members_by_range(&self) -> impl Iterator<Item = usize> {
+        let ranges = self.spans.iter().filter(|_| self.strategy == PartitionStrategy::Range);
+        ranges.filter_map(|(.., part)| match self.parts[*part] {
+            PartitionNode::Member(member) => Some(member),
+            PartitionNode::Partitions(_) => None,
+        })
+    }
+
     /// Builds the lookup structures for `parts`. `key` must be bound, over the columns of the root
     /// `root`.
     pub fn new(

@@ -646,14 +646,13 @@ impl Compiler<'_> {
             Op::LookupJoin { kind, left, table, access, columns, residual } => {
                 let follows_session = self.follows_session(residual);
                 let left = on_demand(self.compile_node(left)?, follows_session);
-                let access = AccessPlan::new(access)?;
                 let mut residual = compile_optional(residual)?;
                 let filter = residual
                     .take_if(|own| follows_session && *kind == JoinKind::Inner && !own.is_volatile())
                     .map(Arc::new);
                 let columns = (&columns[..], self.omitted.of(node));
                 let join: Arc<dyn Plan> =
-                    Arc::new(Arc::new(LookupJoinPlan::new(*kind, left, table, access, columns, residual)));
+                    Arc::new(Arc::new(LookupJoinPlan::new(*kind, left, table, access, columns, residual)?));
                 if filter.is_some() { Arc::new(OnDemandPlan { input: join, filter }) } else { join }
             }
             Op::Apply { input, subplan, slots, kind, has_effects, consumers } => {

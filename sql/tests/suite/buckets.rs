@@ -13,6 +13,7 @@ use cairn_txn::cluster_version::BUCKET_LAYOUTS;
 use crate::cluster::{Cluster, NODES, id};
 use crate::distribution::{cluster, configured_cluster, connect, log_entries};
 use crate::nodes::{Client, config, with_node};
+use crate::sink::TextSink;
 use crate::world::World;
 
 /// No index begins with the tenant. Tenant 1 is in the second of the 3 bucket shards.
@@ -150,6 +151,77 @@ fn a_search_of_all_buckets_takes_few_requests() {
 }
 
 #[test]
+fn an_existence_test_reads_one_bucket_for_each_row() {
+    let schema = "CREATE TABLE t (org int, n int, part int, PRIMARY KEY (org, n, part))
+            PARTITION BY LIST (part) WITH (distribution_column = org);
+        CREATE TABLE t0 PARTITION OF t FOR VALUES IN (0); CREATE TABLE t1 PARTITION OF t FOR VALUES IN (1);
+        CREATE INDEX ON t (n);
+        INSERT INTO t SELECT org, n, n / 9 FROM generate_series(1, 100) org, generate_series(1, 16) n;
+        SET enable_seqscan = off; SET enable_hashjoin = off";
+    with_gateway(schema, async |cluster, mut client| {
+        let query = |table: &str, test: &str| {
+            format!(
+                "SELECT count(*) FROM generate_series(1, 20) g WHERE {test} (SELECT FROM {table} WHERE n = g)"
+            )
+        };
+        let received = || *cluster.rpc_bytes.lock();
+        for (table, test, rows) in
+            [("t", "EXISTS", 16), ("t0", "NOT EXISTS", 12), ("t1", "g = 20 OR EXISTS", 9)]
+        {
+            let (sql, before) = (format!("{} => {rows}", query(table, test)), received());
+            let sent = requests(cluster, &mut client, &sql).await;
+            let bytes = (received() - before) / 3;
+            assert!(sent[1] <= 4 && bytes < 10_000, "{sql}: {sent:?}, {bytes} bytes");
+        }
+        let branches = "SELECT count(*) FROM generate_series(1, 20) g, LATERAL (
+            (SELECT org FROM t0 WHERE n = g LIMIT 1) UNION ALL SELECT org FROM t1 WHERE n = g + 20) s => 8";
+        assert!(requests(cluster, &mut client, &branches.replace('\n', " ")).await[1] <= 4);
+        client.sql("DELETE FROM t WHERE n = 3 OR org <> 77 AND n NOT IN (5, 6)").await;
+        let sent = requests(cluster, &mut client, &format!("{} => 15", query("t", "EXISTS"))).await;
+        assert!(sent[1] <= 4, "deleted entries take {sent:?}");
+        let (all, first) = (query("t", "EXISTS"), query("t0", "EXISTS"));
+        client
+            .script(&format!(
+                "{all} => 15
+                 {first} => 7
+                 BEGIN; DELETE FROM t WHERE n = 5 OR n = 6 AND org <> 9; INSERT INTO t VALUES (1, 19, 0)
+                 {all} => 15
+                 {first} => 7
+                 ROLLBACK"
+            ))
+            .await;
+    });
+}
+
+#[test]
+fn an_ordered_scan_with_a_selective_filter_stops_near_its_limit() {
+    let schema = "CREATE TABLE t (org int, n int, PRIMARY KEY (n, org)) WITH (distribution_column = org);
+        INSERT INTO t SELECT g % 500, g FROM generate_series(1, 40000) g";
+    with_node(0, move |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql(schema).await;
+        client.sql("SET enable_sort = off").await;
+        let plan = client.sql("EXPLAIN ANALYZE SELECT * FROM t WHERE org >= 499 ORDER BY n LIMIT 20").await;
+        let scan = plan.iter().find(|line| line.contains("Scan")).expect("the plan has a scan");
+        let rows = scan.rsplit("rows=").next().and_then(|rest| rest.split(' ').next()?.parse::<u32>().ok());
+        assert!(rows.is_some_and(|rows| rows < 50), "{plan:?}");
+    });
+}
+
+#[test]
+fn foreign_keys_without_the_tenant_take_few_requests() {
+    let schema = "CREATE TABLE p (id int PRIMARY KEY); INSERT INTO p SELECT generate_series(1, 40);
+        CREATE TABLE c (org int, p int REFERENCES p ON DELETE CASCADE, PRIMARY KEY (org, p))
+            WITH (distribution_column = org);
+        CREATE INDEX ON c (p); INSERT INTO c SELECT g, g % 20 + 1 FROM generate_series(1, 2000) g";
+    with_gateway(schema, async |cluster, mut client| {
+        let delete = "BEGIN; DELETE FROM p WHERE id > 18; SELECT count(*) FROM c; ROLLBACK => 1800";
+        let sent = requests(cluster, &mut client, delete).await;
+        assert!(sent[1] <= 12, "{sent:?}");
+    });
+}
+
+#[test]
 fn skipping_empty_parts_keeps_own_writes_and_conflicts() {
     let schema = "CREATE TABLE t (org int, n int, PRIMARY KEY (org, n)) WITH (distribution_column = org);
         CREATE INDEX ON t (n); INSERT INTO t VALUES (1, 1), (2, 1), (3, 5)";
@@ -216,7 +288,7 @@ fn joins_within_a_tenant_and_indexed_expressions_are_estimated() {
 }
 
 /// Injects the bug that the safeguard of this name prevents, or sets the limit of this name to 0.
-struct InjectedBug(&'static str);
+pub(crate) struct InjectedBug(pub &'static str);
 
 impl Probe for InjectedBug {
     fn observe(&self, _: Event<'_>) {}
@@ -425,6 +497,10 @@ fn tables_follow_their_schema() {
              CREATE TABLE b.u AS TABLE a.t; ALTER TABLE b.u ADD FOREIGN KEY (id) REFERENCES a.t
              TABLE placed => a.t|schema,b.u|schema
              DELETE FROM a.t => 23503
+             SELECT citus_schema_distribute('public') => 0A000
+             CREATE FUNCTION copy() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO b.u VALUES (new.id); RETURN new; END'
+             CREATE TRIGGER copy AFTER INSERT ON a.t FOR EACH ROW EXECUTE FUNCTION copy()
+             BEGIN; INSERT INTO a.t VALUES (2); SELECT id FROM a.t JOIN b.u USING (id) ORDER BY 1; ROLLBACK => 1,2
              SELECT undistribute_table('a.t') => 42P16
              ALTER TABLE a.t SET (distribution_column = id) => 42P16
              ALTER TABLE a.t RESET (schema_bucket) => 42P16
@@ -465,6 +541,11 @@ fn a_primary_key_can_lack_the_distribution_column() {
              SELECT indexname FROM pg_indexes WHERE schemaname = 'public' ORDER BY 1 => t0_pkey,t1_pkey,t_pkey
              ALTER TABLE t ALTER org TYPE text; ALTER TABLE t DROP CONSTRAINT t_pkey CASCADE; INSERT INTO t VALUES (2, 2)",
         ).await;
+        let mut output = TextSink::default();
+        let create = "CREATE TABLE n (id int PRIMARY KEY, org int) WITH (distribution_column = org)";
+        client.0.simple_query(create, &mut output).await.expect(create);
+        let notice = "primary key \"n_pkey\" lacks the distribution column, and becomes a global index";
+        assert_eq!(output.notices, [notice]);
         let error = client.run("ALTER TABLE t ADD PRIMARY KEY (id)").await.unwrap_err();
         assert_eq!(error.fields().detail.as_deref(), Some("Key (id)=(2) is duplicated."));
     });

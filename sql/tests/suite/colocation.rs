@@ -1,8 +1,12 @@
 //! Joins, aggregations and sorts of distributed tables that run at the leaseholders of their
 //! buckets.
 
+use std::sync::Arc;
+
+use cairn_kv::probe;
 use cairn_sql::SqlState;
 
+use crate::buckets::InjectedBug;
 use crate::cluster::{Cluster, NODES, delayed, id};
 use crate::distribution::{cluster, connect, outcome};
 use crate::nodes::Client;
@@ -136,6 +140,22 @@ fn all_shards_work_at_once_and_return_only_results() {
         assert!(cluster.now_ms() - start < 70, "{} ms", cluster.now_ms() - start);
         let kb = (*cluster.rpc_bytes.lock() - bytes) / 1000;
         assert!(kb < 30, "{kb} kB");
+    });
+}
+
+#[test]
+fn a_join_on_a_busy_node_goes_beyond_its_first_bucket() {
+    with_tables(async |_, _, [_, mut client]| {
+        client.sql("SET default_transaction_isolation = 'read committed'; SET enable_nestloop = off").await;
+        probe::install(Some(Arc::new(InjectedBug("TARGET_NANOS"))));
+        let plan =
+            client.sql("EXPLAIN ANALYZE SELECT note, n FROM orders JOIN line USING (t, id)").await.join("\n");
+        probe::install(None);
+        let digits = plan.split_once("fragments=").and_then(|(_, rest)| rest.split([' ', ')']).next());
+        assert!(
+            digits.and_then(|digits| digits.parse::<u32>().ok()).is_some_and(|count| count < 40),
+            "{plan}"
+        );
     });
 }
 

@@ -564,3 +564,29 @@ fn correlated_index_scans_share_iterators() {
         }
     });
 }
+
+#[test]
+fn range_partitions_are_read_one_after_another_in_the_order_of_their_key() {
+    with_node(0, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.script(
+            "CREATE TABLE t (k int, n int) PARTITION BY RANGE (k); CREATE INDEX ON t (k); CREATE INDEX ON t (n)
+             CREATE TABLE b PARTITION OF t FOR VALUES FROM (10) TO (20)
+             CREATE TABLE c PARTITION OF t FOR VALUES FROM (20) TO (MAXVALUE)
+             CREATE TABLE a PARTITION OF t FOR VALUES FROM (0) TO (10)
+             INSERT INTO t VALUES (25, 1), (5, 4), (15, 3), (1, 2); SET enable_seqscan = off
+             PREPARE q (int) AS SELECT k FROM t WHERE k < $1 ORDER BY k DESC LIMIT 2",
+        ).await;
+        let mut check = async |query: &str, rows: &str, merges: bool| {
+            client.script(&format!("{query} => {rows}")).await;
+            let plan = client.sql(&format!("EXPLAIN {}", query.rsplit(';').next().unwrap())).await.join("\n");
+            assert_eq!((plan.contains("Merge Append"), plan.contains("Sort")), (merges, false), "{plan}");
+        };
+        check("SELECT k FROM t ORDER BY k LIMIT 3", "1,5,15", false).await;
+        check("SELECT k FROM t ORDER BY k DESC LIMIT 3", "25,15,5", false).await;
+        check("EXECUTE q (20)", "15,5", false).await;
+        check("SELECT k FROM t ORDER BY n LIMIT 3", "25,1,15", true).await;
+        let default = "CREATE TABLE d PARTITION OF t DEFAULT; INSERT INTO t VALUES (-1, 0), (NULL, 0)";
+        check(&format!("{default}; SELECT k FROM t ORDER BY k LIMIT 2"), "-1,1", true).await;
+    });
+}

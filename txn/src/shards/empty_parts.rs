@@ -8,18 +8,19 @@ use crate::proto::EmptyPartsRequest;
 use crate::rpc::convert::malformed;
 use crate::rpc::{RequestBody, ResponseBody};
 use crate::shards::router::{Router, Target};
-use crate::{CancelToken, TxnError};
+use crate::{CancelToken, KnownParts, TxnError};
 
 impl Router {
-    /// Returns a bit for each bucket in which each span is empty, and when the shard last gained
-    /// keys. The request must have a span.
+    /// Returns the result for each span, and when the shard last gained keys. The request must have
+    /// a span.
     pub(crate) async fn find_empty_parts(
         &self,
         shard_id: ShardId,
         request: EmptyPartsRequest,
         cancel: &CancelToken,
-    ) -> Result<(Vec<u128>, Timestamp), TxnError> {
-        let (mut empty, buckets) = (vec![0_u128; request.spans.len()], request.buckets.clone());
+    ) -> Result<(Vec<KnownParts>, Timestamp), TxnError> {
+        let (mut known, buckets) =
+            (vec![KnownParts::default(); request.spans.len()], request.buckets.clone());
         let (bits, keys_gained_at): (Bytes, Timestamp) = match self.shard(shard_id).target() {
             Target::Local(leaseholder) => {
                 // The requests to other nodes leave first.
@@ -33,11 +34,15 @@ impl Router {
                 (bits, reply.keys_gained_at)
             }
         };
-        for (first, bits) in buckets.iter().zip(bits.chunks_exact(empty.len().div_ceil(8))) {
-            for (at, set) in empty.iter_mut().enumerate() {
-                *set |= u128::from((bits[at / 8] >> (at % 8)) & 1) << (first - self.config.buckets.start);
+        let width = known.len().div_ceil(8);
+        let (bits, stopped_at) = bits.split_at_checked(width * buckets.len()).ok_or_else(malformed)?;
+        for (first, bits) in buckets.iter().zip(bits.chunks_exact(width)) {
+            let bucket = first - self.config.buckets.start;
+            for (at, (parts, stopped_at)) in known.iter_mut().zip(stopped_at).enumerate() {
+                parts.empty |= u128::from((bits[at / 8] >> (at % 8)) & 1) << bucket;
+                parts.occupied |= u128::from(stopped_at == first) << bucket;
             }
         }
-        Ok((empty, keys_gained_at))
+        Ok((known, keys_gained_at))
     }
 }

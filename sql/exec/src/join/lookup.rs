@@ -14,14 +14,15 @@ use cairn_kv::tunable;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
-use cairn_sql_expr::Program;
+use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_planner::plan::access::AccessPlan;
-use cairn_sql_planner::plan::physical::JoinKind;
+use cairn_sql_planner::plan::physical::{AccessPath, JoinKind};
 use cairn_sql_types::batch::{BATCH_BYTES, Batch, Column};
 use cairn_sql_types::{Datum, Result, TypeKind};
 use cairn_txn::Read;
 
 use super::hash::{NO_ROW, join_rows};
+use crate::operator::apply::InputReader;
 use crate::scan::decode::{BatchDecoder, scan_column_kind};
 use crate::scan::index_cursor::IndexCursor;
 use crate::scan::prefetch::{LookupPrefetch, PrefetchProgress};
@@ -47,6 +48,7 @@ pub struct LookupJoinPlan {
     /// point to.
     decoder: BatchDecoder,
     is_index_only: bool,
+    spans_buckets: bool,
     residual: Option<Program>,
     counter: ScanCounter,
 }
@@ -56,11 +58,12 @@ impl LookupJoinPlan {
         kind: JoinKind,
         left: PlanRef,
         table: &TableDesc,
-        access: AccessPlan,
+        access: &AccessPath,
         (columns, omitted): (&[usize], &[usize]),
         residual: Option<Program>,
-    ) -> LookupJoinPlan {
-        let layout = Arc::new(TableLayout::new(table));
+    ) -> Result<LookupJoinPlan> {
+        let spans_buckets = access.buckets.is_none() && access.spans_buckets(table);
+        let (access, layout) = (AccessPlan::new(access)?, Arc::new(TableLayout::new(table)));
         // A unique lookup uses batched point reads instead of a cursor.
         let index_decoder =
             if access.unique { None } else { BatchDecoder::for_index(table, &layout, access.index, columns) };
@@ -69,12 +72,29 @@ impl LookupJoinPlan {
         let decoder = decoder.omitting(omitted);
         let kinds = columns.iter().map(|c| scan_column_kind(table, *c)).collect();
         let counter = ScanCounter::new(table, &access);
-        LookupJoinPlan { kind, left, layout, access, kinds, decoder, is_index_only, residual, counter }
+        Ok(LookupJoinPlan {
+            kind,
+            left,
+            layout,
+            access,
+            kinds,
+            decoder,
+            is_index_only,
+            spans_buckets,
+            residual,
+            counter,
+        })
     }
 
     /// Returns whether the first index entry decides the result for a left row.
     fn stops_at_first(&self) -> bool {
         matches!(self.kind, JoinKind::Semi | JoinKind::Anti) && self.residual.is_none()
+    }
+
+    /// Opens an undivided cursor over the index entries for a left row.
+    fn open_cursor(&self, eval: &EvalContext, row: &[Datum]) -> Result<IndexCursor> {
+        Ok(IndexCursor::open_undivided(&self.access, &self.layout, eval, row)?
+            .for_any_entry(self.stops_at_first()))
     }
 
     /// Returns how many index entries to read ahead for a left row.
@@ -85,7 +105,7 @@ impl LookupJoinPlan {
 
 struct LookupJoin {
     plan: Arc<LookupJoinPlan>,
-    left: Box<dyn Operator>,
+    left: InputReader,
     probe: Option<LookupBatch>,
 }
 
@@ -111,7 +131,8 @@ struct LookupBatch {
 
 impl Plan for Arc<LookupJoinPlan> {
     fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
-        Box::new(LookupJoin { plan: self.clone(), left: self.left.open(exec_state), probe: None })
+        let left = InputReader::new(self.left.open(exec_state), false).growing_if(self.spans_buckets);
+        Box::new(LookupJoin { plan: self.clone(), left, probe: None })
     }
 }
 
@@ -148,7 +169,7 @@ impl LookupBatch {
             self.prefetched.end = self.prefetch(plan, cx).await?;
         }
         read_row(&self.batch, self.next_row, row);
-        let mut first = IndexCursor::open_undivided(&plan.access, &plan.layout, cx.eval, row)?;
+        let mut first = plan.open_cursor(cx.eval, row)?;
         let reads_all_buckets = first.reads_all_buckets();
         if cx.txn.should_prefetch() {
             if reads_all_buckets {
@@ -161,7 +182,7 @@ impl LookupBatch {
         while spans < tunable!(READ_AHEAD_SPANS) && self.next_row + cursors.len() < self.batch.rows {
             read_row(&self.batch, self.next_row + cursors.len(), row);
             // The row reports an error when its turn comes.
-            let Ok(cursor) = IndexCursor::open_undivided(&plan.access, &plan.layout, cx.eval, row) else {
+            let Ok(cursor) = plan.open_cursor(cx.eval, row) else {
                 break;
             };
             spans += cursor.span_count().max(1);
@@ -184,7 +205,7 @@ impl LookupBatch {
         let (mut prefetch, mut row) = (LookupPrefetch::default(), Vec::new());
         for i in self.next_row..self.batch.rows {
             read_row(&self.batch, i, &mut row);
-            let cursor = IndexCursor::open_undivided(&plan.access, &plan.layout, cx.eval, &row);
+            let cursor = plan.open_cursor(cx.eval, &row);
             if !cursor.is_ok_and(|cursor| prefetch.add_cursor(i, cursor, plan.max_entries())) {
                 break;
             }
@@ -395,7 +416,7 @@ impl Operator for LookupJoin {
                 let Some(probe) = &mut self.probe else {
                     let Some(batch) = self.left.next(cx).await? else { return Ok(None) };
                     plan.counter.add(cx.node, batch.len(), 0);
-                    self.probe = Some(LookupBatch::new(batch.compact()));
+                    self.probe = Some(LookupBatch::new(batch));
                     continue;
                 };
                 cx.check_cancel()?;
@@ -420,6 +441,6 @@ impl Operator for LookupJoin {
     }
 
     fn set_demand(&mut self, rows: usize) {
-        self.left.set_demand(crate::join_demand(rows));
+        self.left.set_demand(crate::join_demand(rows), false);
     }
 }

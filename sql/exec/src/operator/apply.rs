@@ -378,11 +378,13 @@ impl InputReader {
     pub fn for_subqueries(self, subqueries: &[Subquery]) -> InputReader {
         let is_costly =
             |own: &Subquery| !own.slots.is_empty() && own.lookups.iter().any(|lookup| lookup.spans_buckets);
-        if subqueries.iter().any(is_costly) {
-            InputReader { max_rows: FIRST_SEARCHED_ROWS, ..self }
-        } else {
-            self
-        }
+        self.growing_if(subqueries.iter().any(is_costly))
+    }
+
+    /// Starts with a small batch if each row `is_costly`.
+    #[must_use]
+    pub fn growing_if(self, is_costly: bool) -> InputReader {
+        if is_costly { InputReader { max_rows: FIRST_SEARCHED_ROWS, ..self } } else { self }
     }
 
     /// See [`Operator::set_demand`]. `has_effects` tells whether the reader has side effects for
@@ -390,6 +392,11 @@ impl InputReader {
     pub fn set_demand(&mut self, rows: usize, has_effects: bool) {
         self.row_at_a_time |= rows != ALL_ROWS && has_effects;
         self.input.set_demand(rows);
+    }
+
+    /// See [`Operator::push_runtime_filter`].
+    pub fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
+        self.input.push_runtime_filter(filter);
     }
 
     /// Returns the next rows as a dense batch.
@@ -452,7 +459,7 @@ impl Operator for Apply {
             && !self.plan.left.as_ref().is_some_and(Program::is_volatile)
             && filter.columns.iter().all(|column| *column < width)
         {
-            self.input.input.push_runtime_filter(filter);
+            self.input.push_runtime_filter(filter);
         }
     }
 

@@ -59,7 +59,7 @@ async fn run_on_shared_thread(node: Weak<ExecEnv>, work: FragmentWork) -> Option
 
 async fn run(node: &Arc<ExecEnv>, work: FragmentWork) -> Option<FragmentResponse> {
     let clock = &node.db().store().env().clock;
-    let deadline = clock.monotonic_nanos() + TARGET_NANOS;
+    let deadline = clock.monotonic_nanos() + tunable!(TARGET_NANOS);
     let fragment = Fragment::decode(&work.fragment)?;
     let (compiled, kinds) = (fragment.compile(Some(deadline)).ok()?, fragment.kinds());
     // The gateway's transaction holds back garbage collection.

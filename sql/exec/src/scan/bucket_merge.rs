@@ -4,11 +4,13 @@ use std::cmp::Ordering;
 use std::collections::{BinaryHeap, VecDeque};
 
 use bytes::Bytes;
+use cairn_kv::tunable;
 use cairn_sql_catalog::rowenc::bucket::{BucketSet, with_first_byte};
 use cairn_sql_planner::plan::access::Span;
 use cairn_sql_types::Result;
 use cairn_txn::{Read, Scan};
 
+use super::SCAN_ROWS;
 use crate::Context;
 
 /// Bounds on the entries of one read in a bucket. The number doubles each time that the bucket runs
@@ -87,7 +89,7 @@ impl BucketMerge {
         self.parts.iter().filter_map(|part| part.rest.clone())
     }
 
-    /// Calls `row` with the next entries until it returns false or the span ends. `expected` is the
+    /// Calls `row` with the entries of the next chunk, until it returns false. `expected` is the
     /// number of entries that the caller may need. Entries that are read ahead count as read.
     pub(super) async fn visit(
         &mut self,
@@ -95,7 +97,8 @@ impl BucketMerge {
         expected: u32,
         row: &mut (dyn FnMut(&[u8], &[u8]) -> bool + Send),
     ) -> Result<()> {
-        loop {
+        // A caller whose filter rejects most entries would otherwise read far past its limit.
+        for _ in 0..tunable!(SCAN_ROWS) {
             while !self.unread.is_empty() {
                 self.read_parts(cx, expected).await?;
             }
@@ -103,9 +106,10 @@ impl BucketMerge {
             self.advance(head.part);
             self.returned = self.returned.saturating_add(1);
             if !row(&head.key, &head.value) {
-                return Ok(());
+                break;
             }
         }
+        Ok(())
     }
 
     /// Reads the parts that have run out. The same requests top up those that would soon follow.

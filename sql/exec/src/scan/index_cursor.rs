@@ -18,7 +18,7 @@ use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::access::{AccessPlan, Span};
 use cairn_sql_types::batch::Column;
 use cairn_sql_types::{Datum, Result, TypeKind};
-use cairn_txn::{Read, Scan, SpanPrefix, Txn};
+use cairn_txn::{KnownParts, Read, Scan, SpanPrefix, Txn};
 
 use super::bucket_merge::{BucketMerge, MIN_READ_AHEAD};
 use crate::Context;
@@ -62,6 +62,8 @@ struct FanOut {
     merge: Option<BucketMerge>,
     /// The number of entries read so far.
     entries: usize,
+    /// See [`IndexCursor::for_any_entry`].
+    stops_at_first: bool,
 }
 
 impl IndexCursor {
@@ -116,7 +118,14 @@ impl IndexCursor {
             let marked = |span: Span| (span.clone(), span.is_in_all_buckets(index).then_some(buckets));
             let pending = spans.drain(..).map(marked).collect();
             let is_ordered = (!access.is_unordered || access.search().is_some()) && buckets.count() > 1;
-            fan_out = Some(Box::new(FanOut { pending, is_ordered, buckets, merge: None, entries: 0 }));
+            fan_out = Some(Box::new(FanOut {
+                pending,
+                is_ordered,
+                buckets,
+                merge: None,
+                entries: 0,
+                stops_at_first: false,
+            }));
         }
         IndexCursor {
             read_ahead: SpanPrefix::default(),
@@ -129,25 +138,63 @@ impl IndexCursor {
         }
     }
 
+    /// Hints, if `is_enough`, that the caller needs only the first entry of an undivided cursor.
+    #[must_use]
+    pub fn for_any_entry(mut self, is_enough: bool) -> IndexCursor {
+        if let Some(fan_out) = &mut self.fan_out {
+            fan_out.stops_at_first = is_enough && !fan_out.is_ordered && fan_out.pending.len() == 1;
+        }
+        self
+    }
+
     /// Removes the empty parts from undivided cursors, with a request to each shard if that pays off.
     #[cairn_kv::boxed]
     pub async fn skip_empty_parts(cursors: &mut [IndexCursor], txn: &mut Txn) -> Result<()> {
-        let (mut spans, mut sets, mut longest) = (Vec::new(), Vec::new(), 1);
-        for fan_out in cursors.iter_mut().filter_map(|cursor| cursor.fan_out.as_mut()) {
-            for (span, set) in fan_out.pending.iter_mut().filter(|(_, set)| *set == Some(BucketSet::ALL)) {
-                longest = usize::max(longest, span.start.len() + span.end.len());
-                spans.push((span.start.slice(1..), span.end.slice(1..)));
-                sets.push(set);
+        let (mut spans, mut sources, mut longest, mut stops_at_first) = (Vec::new(), Vec::new(), 1, true);
+        for (number, cursor) in cursors.iter().enumerate() {
+            let Some(fan_out) = &cursor.fan_out else { continue };
+            for (position, (span, set)) in fan_out.pending.iter().enumerate() {
+                if *set == Some(BucketSet::ALL) {
+                    longest = usize::max(longest, span.start.len() + span.end.len());
+                    spans.push((span.start.slice(1..), span.end.slice(1..)));
+                    sources.push((number, position));
+                    stops_at_first &= fan_out.stops_at_first;
+                }
             }
         }
         let count = (MAX_SEARCHED_BYTES / longest).clamp(1, MAX_SEARCHED_SPANS);
-        for (spans, sets) in spans.chunks(count).zip(sets.chunks_mut(count)) {
-            let found = txn.empty_parts(spans).await?;
-            for (set, empty) in sets.iter_mut().zip(found) {
-                **set = Some(BucketSet::all_except(empty));
+        for (spans, sources) in spans.chunks(count).zip(sources.chunks(count)) {
+            for ((number, position), known) in
+                sources.iter().zip(txn.empty_parts(spans, stops_at_first).await?)
+            {
+                cursors[*number].use_known_parts(*position, known);
             }
         }
         Ok(())
+    }
+
+    /// Leaves out the empty parts of the pending span at `position`. If one entry is enough, puts an
+    /// occupied part first, and requests the others only if that has none.
+    fn use_known_parts(&mut self, position: usize, KnownParts { mut empty, occupied }: KnownParts) {
+        let fan_out = self.fan_out.as_mut().expect("the cursor has a pending span");
+        let (span, set) = &mut fan_out.pending[position];
+        if fan_out.stops_at_first
+            && let Some(first) = BucketSet::all_except(!occupied).first_bytes().next()
+        {
+            self.spans.push_back(span.in_bucket(first));
+            empty |= 1 << occupied.trailing_zeros();
+        }
+        *set = Some(BucketSet::all_except(empty));
+    }
+
+    /// Returns whether the next part probably has the one entry that the caller needs, and the
+    /// others have not been divided.
+    pub fn starts_with_entry(&self) -> bool {
+        !self.spans.is_empty()
+            && self
+                .fan_out
+                .as_ref()
+                .is_some_and(|fan_out| fan_out.stops_at_first && !fan_out.pending.is_empty())
     }
 
     /// Opens a forward cursor over spans that are each within one bucket.
@@ -281,7 +328,8 @@ impl IndexCursor {
     /// Moves the next spans of `fan_out` to `spans`, enough for a batched request, or starts to
     /// merge the next one.
     pub fn divide_spans(&mut self) {
-        let Some(fan_out) = &mut self.fan_out else { return };
+        let starts_with_entry = self.starts_with_entry();
+        let Some(fan_out) = self.fan_out.as_mut().filter(|_| !starts_with_entry) else { return };
         fan_out.merge.take_if(|merge| merge.is_done());
         while self.spans.len() < MAX_LOOKUP_KEYS
             && fan_out.merge.is_none()

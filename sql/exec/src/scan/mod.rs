@@ -176,7 +176,8 @@ impl ScanPlan {
 
     fn open_cursor(&self, eval: &EvalContext) -> Result<IndexCursor> {
         match &self.role {
-            ScanRole::Whole => IndexCursor::open_undivided(&self.access, &self.layout, eval, &[]),
+            ScanRole::Whole => Ok(IndexCursor::open_undivided(&self.access, &self.layout, eval, &[])?
+                .for_any_entry(self.limit == Some(1) && self.filter.is_empty())),
             ScanRole::Driving(slice) => {
                 Ok(IndexCursor::over(slice.take_spans(), &self.layout.indexes[self.access.index]))
             }

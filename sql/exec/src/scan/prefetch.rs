@@ -40,7 +40,7 @@ const MAX_LOCAL_SPANS: usize = 256;
 const MAX_LOCAL_LOOKUPS: usize = 4;
 
 /// The outer rows of a correlated subplan's first search of all buckets.
-pub(crate) const FIRST_SEARCHED_ROWS: usize = 64;
+pub(crate) const FIRST_SEARCHED_ROWS: usize = 32;
 
 /// The entries to prefetch in each bucket if a filter may reject some before a limit is reached.
 const MIN_FILTERED_ENTRIES: u64 = 16;
@@ -67,6 +67,8 @@ pub(crate) struct IndexLookup {
     /// Whether to fetch the table rows too.
     fetches_rows: bool,
     pub(crate) spans_buckets: bool,
+    /// Whether the plan needs none of the later lookups if this one has an entry.
+    is_sufficient: bool,
     /// The buckets of those rows, if they are known and [`IndexLookup::find_in`] needs rows.
     row_buckets: Option<AccessPlan>,
 }
@@ -78,11 +80,14 @@ pub(crate) struct LookupPrefetch<'p> {
     key_sources: Vec<LookupSource<'p>>,
     scans: Vec<(Scan, u32)>,
     scan_sources: Vec<LookupSource<'p>>,
-    /// The undivided cursors from the first one on that reads all buckets, the other arguments of
-    /// [`LookupPrefetch::add_reads`] for each, and their number of spans.
+    /// The undivided cursors from the first one on that reads all buckets, and their number of
+    /// spans. Each has the other arguments of [`LookupPrefetch::add_reads`], and
+    /// [`IndexLookup::is_sufficient`].
     deferred: Vec<IndexCursor>,
-    deferred_sources: Vec<(u32, LookupSource<'p>)>,
+    deferred_sources: Vec<(u32, LookupSource<'p>, bool)>,
     deferred_spans: usize,
+    /// See [`LookupPrefetch::of_all_parts`].
+    keeps_empty_parts: bool,
     /// The outer row after the last one added.
     end: usize,
 }
@@ -116,8 +121,11 @@ impl IndexLookup {
     /// Finds the lookups that depend only on the parameters of `plan`. If `needs_rows` is set, they
     /// fetch the table rows even if the index covers the plan.
     pub(crate) fn find_in(plan: &Node, needs_rows: bool) -> Result<Vec<IndexLookup>> {
-        let (mut found, mut nodes) = (Vec::new(), vec![plan]);
-        while let Some(node) = nodes.pop() {
+        let (mut found, mut nodes) = (Vec::new(), vec![(plan, false)]);
+        let mut has_branch_limits = false;
+        while let Some((node, is_in_branch)) = nodes.pop() {
+            // Otherwise the limits of the scans are those of the whole plan.
+            has_branch_limits |= is_in_branch && matches!(node.op, Op::Limit { .. });
             match &node.op {
                 Op::TableScan { table, access, columns, limit, filter, .. }
                     if access.is_keyed() && access.nearest_to().is_none() =>
@@ -137,13 +145,16 @@ impl IndexLookup {
                             max_entries,
                             fetches_rows: needs_rows || !is_covering,
                             spans_buckets,
+                            is_sufficient: max_entries == 1 && !has_branch_limits,
                             row_buckets,
                         });
                     }
                 }
-                Op::Append { .. } => nodes.extend(children(node).into_iter().rev()),
+                Op::Append { .. } => {
+                    nodes.extend(children(node).into_iter().rev().map(|input| (input, true)))
+                }
                 // The other inputs may depend on the rows of the first.
-                _ => nodes.extend(children(node).into_iter().take(1)),
+                _ => nodes.extend(children(node).first().map(|input| (*input, is_in_branch))),
             }
         }
         Ok(found)
@@ -180,6 +191,12 @@ impl IndexLookup {
 }
 
 impl<'p> LookupPrefetch<'p> {
+    /// Returns a prefetch for lookups that read their empty parts too, as those do which the commit
+    /// validates ([`cairn_txn::View::Checked`]).
+    pub(crate) fn of_all_parts() -> LookupPrefetch<'p> {
+        LookupPrefetch { keeps_empty_parts: true, ..LookupPrefetch::default() }
+    }
+
     /// Adds the `lookups` for an outer row, whose parameters are in `eval`. Returns whether there
     /// is room for another row.
     pub(crate) fn add(&mut self, outer_row: usize, lookups: &'p [IndexLookup], eval: &EvalContext) -> bool {
@@ -191,6 +208,7 @@ impl<'p> LookupPrefetch<'p> {
                     cursor,
                     lookup.max_entries,
                     (outer_row, lookup.fetches_rows.then_some(lookup)),
+                    lookup.is_sufficient,
                 );
             }
         }
@@ -200,27 +218,38 @@ impl<'p> LookupPrefetch<'p> {
     /// Like [`LookupPrefetch::add`], for the index entries of an undivided cursor.
     pub(crate) fn add_cursor(&mut self, outer_row: usize, cursor: IndexCursor, max_entries: usize) -> bool {
         self.end = outer_row + 1;
-        self.add_or_defer(cursor, max_entries.min(SCAN_ROWS) as u32, (outer_row, None));
+        self.add_or_defer(cursor, max_entries.min(SCAN_ROWS) as u32, (outer_row, None), false);
         self.has_room()
     }
 
-    fn add_or_defer(&mut self, cursor: IndexCursor, max_entries: u32, source: LookupSource<'p>) {
-        if self.deferred.is_empty() && !cursor.reads_all_buckets() {
+    fn add_or_defer(
+        &mut self,
+        cursor: IndexCursor,
+        max_entries: u32,
+        source: LookupSource<'p>,
+        is_sufficient: bool,
+    ) {
+        if self.keeps_empty_parts || self.deferred.is_empty() && !cursor.reads_all_buckets() {
             return self.add_reads(cursor, max_entries, source);
         }
         self.deferred_spans += cursor.span_count();
-        self.deferred.push(cursor);
-        self.deferred_sources.push((max_entries, source));
+        self.deferred.push(cursor.for_any_entry(max_entries == 1));
+        self.deferred_sources.push((max_entries, source, is_sufficient));
     }
 
     /// Adds the parts of the deferred cursors that may have entries, for as many outer rows as fit.
     async fn add_deferred(&mut self, txn: &mut Txn) -> Result<()> {
-        let Some(&(_, (mut last_row, _))) = self.deferred_sources.first() else { return Ok(()) };
+        let Some(&(_, (mut last_row, _), _)) = self.deferred_sources.first() else { return Ok(()) };
         IndexCursor::skip_empty_parts(&mut self.deferred, txn).await?;
         self.deferred_spans = 0;
         let (cursors, sources) =
             (std::mem::take(&mut self.deferred), std::mem::take(&mut self.deferred_sources));
-        for (cursor, (max_entries, source)) in cursors.into_iter().zip(sources) {
+        let mut matched_row = None;
+        for (cursor, (max_entries, source, is_sufficient)) in cursors.into_iter().zip(sources) {
+            if matched_row == Some(source.0) {
+                continue;
+            }
+            matched_row = (is_sufficient && cursor.starts_with_entry()).then_some(source.0);
             if std::mem::replace(&mut last_row, source.0) != source.0 && !self.has_room() {
                 self.end = source.0;
                 break;
@@ -233,7 +262,8 @@ impl<'p> LookupPrefetch<'p> {
     fn add_reads(&mut self, mut cursor: IndexCursor, max_entries: u32, source: LookupSource<'p>) {
         cursor.divide_spans();
         let max_entries = cursor.entries_per_span(max_entries);
-        for (scan, is_point) in cursor.upcoming().take(MAX_LOOKUPS) {
+        let count = if cursor.starts_with_entry() { 1 } else { MAX_LOOKUPS };
+        for (scan, is_point) in cursor.upcoming().take(count) {
             if is_point {
                 self.keys.push(scan.start);
                 self.key_sources.push(source);

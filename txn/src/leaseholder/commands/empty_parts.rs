@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
-use cairn_kv::{Timestamp, boxed, safeguard};
+use cairn_kv::{Timestamp, boxed, safeguard, version};
 
 use super::read::CHUNK_ROWS;
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
@@ -22,8 +22,15 @@ use crate::{CancelToken, TxnError};
 /// The number of keys to step over before seeking. A seek costs about as much.
 const MAX_STEPS_BEFORE_SEEK: usize = 6;
 
+enum Part {
+    Empty,
+    /// Its first key has a row at the snapshot.
+    Occupied,
+}
+
 impl Leaseholder {
-    /// Returns a bitmap for each bucket, in which the bits of its empty parts are set.
+    /// Returns a bitmap for each bucket, in which the bits of its empty parts are set. A byte for
+    /// each span follows: the bucket at which its search has stopped, or 0.
     #[boxed]
     pub(crate) async fn find_empty_parts(
         &self,
@@ -36,12 +43,18 @@ impl Leaseholder {
         }
         let (indexes, width) = (enclosing_spans(spans), spans.len().div_ceil(8));
         let (mut bits, mut work) = (vec![0_u8; width * request.buckets.len()], 0);
-        for (number, bucket) in request.buckets.iter().enumerate() {
-            let mut offset = 8 * width * number;
-            for (enclosing, spans) in &indexes {
-                let mut set = |at: usize| bits[(offset + at) / 8] |= 1 << ((offset + at) % 8);
-                self.find_empty_in(part_in(enclosing, *bucket), spans, read_ts, &mut set)?;
-                offset += spans.len();
+        let mut stopped_at = vec![0_u8; spans.len()];
+        for (bucket, bits) in request.buckets.iter().zip(bits.chunks_mut(width.max(1))) {
+            let mut positions = 0..0;
+            for (enclosing, group) in &indexes {
+                positions = positions.end..positions.end + group.len();
+                let open = Vec::from_iter(positions.clone().filter(|at| stopped_at[*at] == 0));
+                let mut found = |at: usize, part: Part| match part {
+                    Part::Empty => bits[at / 8] |= 1 << (at % 8),
+                    Part::Occupied if request.stops_at_first => stopped_at[at] = *bucket,
+                    Part::Occupied => {}
+                };
+                self.search_parts(part_in(enclosing, *bucket), (spans, &open), read_ts, &mut found)?;
             }
             work += spans.len();
             if work >= CHUNK_ROWS {
@@ -50,18 +63,21 @@ impl Leaseholder {
             }
         }
         self.confirm_read(read_ts, cancel).await?;
+        bits.append(&mut stopped_at);
         Ok(bits.into())
     }
 
-    /// Passes the position of each of `spans` whose part within `[start, end)` is empty to `found`.
-    fn find_empty_in(
+    /// Tells `found` about the parts within `[start, end)` of the spans at `positions`, except for
+    /// those that need a closer look.
+    fn search_parts(
         &self,
         (start, end): (Bytes, Bytes),
-        spans: &[Span],
+        (spans, positions): (&[Span], &[usize]),
         ts: Timestamp,
-        found: &mut dyn FnMut(usize),
+        found: &mut dyn FnMut(usize, Part),
     ) -> Result<(), TxnError> {
-        if !self.owns_span(&start, &end)
+        if positions.is_empty()
+            || !self.owns_span(&start, &end)
             || self.admit_span(&start, &end, (ts, ts), OwnWrites::default()).is_err()
             || !self.intent_holders.committed(&start, &end, ts).is_empty()
         {
@@ -75,8 +91,8 @@ impl Leaseholder {
             return Ok(());
         }
         self.check_not_collected(ts)?;
-        for (position, span) in spans.iter().enumerate() {
-            let mut steps = 0;
+        for &position in positions {
+            let (span, mut steps) = (&spans[position], 0);
             while keys.entry().is_some_and(|(key, _)| key[1..] < span.start[..]) {
                 if steps == MAX_STEPS_BEFORE_SEEK {
                     keys.seek(&[&start[..1], &span.start[..]].concat());
@@ -85,9 +101,14 @@ impl Leaseholder {
                 keys.next();
                 steps += 1;
             }
-            let has_key = keys.entry().is_some_and(|(key, _)| key[1..] < span.end[..]);
-            if !safeguard!(skip_occupied_part, has_key) {
-                found(position);
+            match keys.entry().filter(|(key, _)| safeguard!(skip_occupied_part, key[1..] < span.end[..])) {
+                None => found(position, Part::Empty),
+                Some((key, value)) => {
+                    let newest = version::header(key, value)?;
+                    if !newest.tombstone && newest.ts <= ts {
+                        found(position, Part::Occupied);
+                    }
+                }
             }
         }
         Ok(keys.status()?)

@@ -76,7 +76,7 @@ pub(super) async fn prefetch_children(
     if removed.len() < 2 || !cx.txn.should_prefetch() {
         return Ok((removed.len(), Vec::new()));
     }
-    let mut prefetch = LookupPrefetch::default();
+    let mut prefetch = LookupPrefetch::of_all_parts();
     for (position, removed) in removed.iter().enumerate() {
         if !prefetch.add(position, &removed.foreign_key.index_lookups, &removed.lookup_context(cx.eval)) {
             break;

@@ -16,12 +16,17 @@ use crate::plan::physical::{AccessPath, KeyCondition, Node, Op, children};
 /// The cost of one span in a batched request to another shard.
 const PART_COST: f64 = 0.3;
 
-/// The cost of finding a part empty, for the values of a list or of many outer rows together. They
-/// are merged with the index, so most need no seek.
-const EMPTY_PART_COST: f64 = 0.01;
+/// The costs of searching one of all buckets for a value, which takes a seek, and of reading a part
+/// that is not empty. They are relative to the alternative, a scan of all buckets, which runs in
+/// parallel and from the column cache.
+const SEARCH_COST: f64 = 0.1;
+const FOUND_PART_COST: f64 = 0.8;
 
-/// The cost of a search that finds entries in a third of the buckets.
-pub const DENSE_SEARCH_COST: f64 = PART_COST * BUCKETS as f64 / 3.0;
+/// How many times cheaper searches are if they cover most values of an index, and so need few seeks.
+pub const MERGED_SEARCH_GAIN: f64 = 8.0;
+
+/// The assumed number of shards, each of which searches its buckets until it finds an entry.
+const SHARDS: f64 = 3.0;
 
 /// Assumed length of an array that is not known at planning time, as in PostgreSQL.
 const ARRAY_LENGTH: f64 = 10.0;
@@ -91,9 +96,32 @@ pub fn search_cost(table: &TableDesc, access: &AccessPath, entries: f64) -> f64 
             false => parts *= value_count(condition),
         }
     }
-    let least = if access.is_correlated() { 0.0 } else { startup };
-    let skipping = least.max(EMPTY_PART_COST * parts) + PART_COST * entries;
-    if access.buckets.is_none() { skipping.min(PART_COST * parts) } else { PART_COST * parts }
+    if access.buckets.is_some() || parts < f64::from(BUCKETS) {
+        return PART_COST * parts;
+    }
+    if !access.is_correlated() && parts == f64::from(BUCKETS) {
+        return startup;
+    }
+    SEARCH_COST * parts + FOUND_PART_COST * entries.min(parts)
+}
+
+/// Returns the cost of a search of all buckets that stops at the first of `entries`.
+pub fn first_entry_cost(entries: f64) -> f64 {
+    SEARCH_COST * f64::from(BUCKETS) * (SHARDS / (1.0 + entries)).min(1.0) + FOUND_PART_COST
+}
+
+/// Returns the cost of finding out whether `node` has a row, if it only searches all buckets for
+/// the key of an outer row. Such searches are made ahead and in all partitions, and only those
+/// without a filter stop at an entry.
+pub fn existence_cost(node: &Node) -> Option<f64> {
+    match &node.op {
+        Op::TableScan { access, filter, .. } if access.is_correlated() && searches_all_buckets(node) => {
+            Some(if filter.is_none() { node.cost.min(first_entry_cost(node.rows)) } else { node.cost })
+        }
+        Op::Project { input, .. } => existence_cost(input),
+        Op::Append { inputs, .. } if !inputs.is_empty() => inputs.iter().map(existence_cost).sum(),
+        _ => None,
+    }
 }
 
 /// Returns whether a plan scans a distributed table without selecting buckets.

@@ -245,13 +245,14 @@ fn match_key(
         };
         let second =
             found.iter().zip(predicates).find(is_second).filter(|_| !desc.unique).map(|(_, other)| other);
+        let is_join_key = columns.offset > 0 || value.any(&mut |part| matches!(part, Scalar::Outer { .. }));
         access.prefix.push(second.and_then(|other| finder.guard(n, &value, other)).unwrap_or(value));
         if exact {
             used.push(predicate);
         }
         // A join key that equals a frequent constant finds more entries than the average one.
         let is_frequent = |other: &&Scalar| {
-            columns.offset > 0
+            is_join_key
                 && matches!(other, Scalar::Call { .. })
                 && estimator.selectivity(other) > estimator.selectivity(&predicates[predicate])
         };

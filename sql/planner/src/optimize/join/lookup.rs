@@ -28,6 +28,8 @@ pub struct Lookup {
     /// Estimated index entries for each left row.
     pub entries: f64,
     probe_cost: f64,
+    /// What distribution adds to `probe_cost`.
+    search_cost: f64,
     entry_cost: f64,
 }
 
@@ -81,7 +83,8 @@ impl Lookup {
         let fetches = index > 0 && (m.access.unique || !covers(table, &table.indexes[index], columns));
         Some(Lookup {
             entries: (table_rows(table) * m.fraction).max(if m.access.unique { 1.0 } else { 0.1 }),
-            probe_cost: probe_cost + bucket_cost(&m.access, m.fraction),
+            probe_cost,
+            search_cost: bucket_cost(&m.access, m.fraction),
             entry_cost: 3.0 * CPU_TUPLE_COST
                 + CPU_OPERATOR_COST * residual.len() as f64
                 + if fetches { fetch_cost } else { 0.0 },
@@ -96,6 +99,9 @@ impl Lookup {
     /// anti-join reads only the first entry.
     pub fn for_join(mut self, kind: JoinKind) -> Lookup {
         if matches!(kind, JoinKind::Semi | JoinKind::Anti) && self.residual.is_none() {
+            if self.access.buckets.is_none() && self.access.conditions.is_empty() {
+                self.search_cost = self.search_cost.min(buckets::first_entry_cost(self.entries));
+            }
             self.entries = self.entries.min(1.0);
         }
         self
@@ -103,7 +109,7 @@ impl Lookup {
 
     /// Returns the cost of `probes` lookups that are known to find at least `matches` rows.
     pub fn cost(&self, probes: f64, matches: f64) -> f64 {
-        probes * self.probe_cost + (probes * self.entries).max(matches) * self.entry_cost
+        probes * (self.probe_cost + self.search_cost) + (probes * self.entries).max(matches) * self.entry_cost
     }
 
     /// Builds an inner join. `schema` describes the table's columns.

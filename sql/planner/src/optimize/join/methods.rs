@@ -5,11 +5,12 @@ use std::rc::Rc;
 use cairn_sql_expr::Scalar;
 use cairn_sql_types::batch::BATCH_ROWS;
 
+use super::cardinality::MIN_UNMATCHED_FRACTION;
 use super::graph::{InputSet, is_subset, members};
 use super::hash::{hash_join_cost, hash_key, nested_loop_cost};
 use super::{Candidate, JoinPlanner, Method, Shape};
 use crate::optimize::access::RequiredProperties;
-use crate::optimize::access::buckets::{DENSE_SEARCH_COST, searches_all_buckets};
+use crate::optimize::access::buckets::searches_all_buckets;
 use crate::optimize::access::index_union::equality_expr;
 use crate::optimize::columns::ColumnId;
 use crate::optimize::cost::operators::{Cost, SPAN_REQUEST_COST, existence_cost};
@@ -125,9 +126,9 @@ impl JoinPlanner<'_> {
             if let Some((method, cost)) = self.best_probe(left, right.set.ilog2() as usize, on, fraction) {
                 // Even the first row needs one complete probe.
                 let each = cost / left.rows;
-                // If a value has rows in many buckets, an anti-join may well find no row to stop at.
+                // If the statistics show no unmatched row, an anti-join may well find none to stop at.
                 let may_probe_all = kind == JoinKind::Anti
-                    && each > DENSE_SEARCH_COST
+                    && rows < 1.01 * MIN_UNMATCHED_FRACTION * left.rows
                     && searches_all_buckets(&self.inputs[right.set.ilog2() as usize].path.node);
                 let first = if may_probe_all { cost } else { each };
                 offer(self, method, left.cost.plus(first, cost - first));

@@ -129,6 +129,17 @@ fn push_limit(node: &mut Node, wanted: u64) {
     }
 }
 
+/// Makes the index scans of an existence test stop at their first entry, unless a filter may reject
+/// it.
+pub fn limit_existence_scans(node: &mut Node) {
+    match &mut node.op {
+        Op::TableScan { access, filter: None, limit, .. } if access.is_keyed() => *limit = Some(1),
+        Op::Project { input, .. } => limit_existence_scans(input),
+        Op::Append { inputs, .. } => inputs.iter_mut().for_each(limit_existence_scans),
+        _ => {}
+    }
+}
+
 /// Makes a scan below LockRows read in batches of `rows`, because rows are locked one by one only
 /// until there are enough.
 fn limit_locking_scan(node: &mut Node, rows: u64, locks: bool) {

@@ -16,6 +16,7 @@ mod sets;
 mod sort;
 mod subquery;
 
+pub use limit::limit_existence_scans;
 pub use path::Path;
 pub use project::project_node;
 pub use sort::{order_of, sort_keys};
@@ -90,7 +91,7 @@ impl<'a> PhysicalPlanner<'a> {
             Logical::Window { .. } => self.window(plan),
             Logical::Sort { input, keys } => self.sort(input, keys, required.limit),
             Logical::Limit { .. } => self.limit(plan),
-            Logical::Append { inputs } => self.append(inputs, &plan.schema, required, None),
+            Logical::Append { inputs } => self.append(inputs, &plan.schema, required, None, false),
             Logical::SetOp { .. } | Logical::Recursive { .. } => self.set_operation(plan),
             Logical::With { tables, input } => self.with_ctes(tables, input, required),
             Logical::Insert { input, .. }

@@ -13,18 +13,20 @@ const RECURSIVE_ITERATIONS: f64 = 10.0;
 
 impl PhysicalPlanner<'_> {
     /// Plans an Append. It merges its inputs if all provide the required order. Under a limit, it
-    /// also merges them if only some do, and sorts the others.
+    /// also merges them if only some do, and sorts the others. `is_in_order` indicates that all
+    /// rows of each plan precede those of the next in that order, so that no merge is needed.
     pub fn append(
         &self,
         plans: &[IdPlan],
         columns: &[ColumnId],
         required: &RequiredProperties,
         pruning: Option<RuntimePruning>,
+        is_in_order: bool,
     ) -> Path {
         if let Some((plans, distance)) = self.with_distance_column(plans, columns, required) {
             let mut by_column = required.clone();
             by_column.order[0].key = self.cx.reference(distance);
-            let path = self.append(&plans, &[columns, &[distance]].concat(), &by_column, pruning);
+            let path = self.append(&plans, &[columns, &[distance]].concat(), &by_column, pruning, false);
             return if path.is_sorted_by(&by_column.order) { path.with_order(&required.order) } else { path };
         }
         let can_merge = required.order.iter().all(|part| plain_column(self.cx, &part.key).is_some());
@@ -46,9 +48,10 @@ impl PhysicalPlanner<'_> {
         let inputs: Vec<Node> =
             inputs.into_iter().map(|input| self.enforce_order(input, required).node).collect();
         let rows: f64 = inputs.iter().map(|input| input.rows).sum();
-        let row_cost = if merges { CPU_TUPLE_COST } else { CPU_OPERATOR_COST };
+        let order = if is_in_order { Vec::new() } else { sort_keys(&required.order, columns) };
+        let row_cost = if !order.is_empty() { CPU_TUPLE_COST } else { CPU_OPERATOR_COST };
         let cost = inputs.iter().map(|input| input.cost).sum::<f64>() + rows * row_cost;
-        let op = Op::Append { inputs, order: sort_keys(&required.order, columns), pruning };
+        let op = Op::Append { inputs, order, pruning };
         Path::new(self.cx, op, columns, rows, cost).with_order(&required.order)
     }
 

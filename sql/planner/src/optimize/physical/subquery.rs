@@ -144,8 +144,11 @@ impl PhysicalPlanner<'_> {
         required: &RequiredProperties,
     ) -> SubqueryPlan {
         let is_exists = matches!(kind, ApplyKind::Exists);
-        let node =
+        let mut node =
             self.build_exactly(subplan, &RequiredProperties::first_rows(is_exists.then_some(1.0))).node;
+        if is_exists {
+            super::limit_existence_scans(&mut node);
+        }
         let each = if is_exists { existence_cost(&node) } else { node.cost };
         if slots.is_empty() {
             return SubqueryPlan::PerRow(Box::new(node), each);

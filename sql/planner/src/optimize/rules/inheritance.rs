@@ -14,7 +14,7 @@ use cairn_sql_types::{Datum, TextContext, TypeKind};
 use super::ctid_equality;
 use crate::optimize::access::index_conditions::{IndexQualMatcher, usable_conditions};
 use crate::optimize::access::{RequiredProperties, TableColumns};
-use crate::optimize::columns::{ColumnId, Context, IdPlan, all_to_positions, substitute};
+use crate::optimize::columns::{ColumnId, Context, IdPlan, all_to_positions, as_column, substitute};
 use crate::optimize::physical::{Path, PhysicalPlanner};
 use crate::plan::choice::prune_partitions;
 use crate::plan::logical::Op;
@@ -65,7 +65,7 @@ impl PhysicalPlanner<'_> {
         let predicates = all_to_positions(filters, ids);
         let row = TableColumns { table: &tree.table, columns, offset: 0 };
         let mut members: Vec<usize> = (0..tree.members.len()).collect();
-        let mut pruning = None;
+        let (mut pruning, mut is_in_order) = (None, false);
         if let Some(partitions) = &tree.partitions {
             let mut constant_conditions = Vec::new();
             partition_key_conditions(
@@ -84,6 +84,9 @@ impl PhysicalPlanner<'_> {
             if !self.cx.settings.detached.is_empty() {
                 let detached = tree.members_in(&self.cx.settings.detached);
                 members.retain(|member| !detached.contains(member));
+            }
+            if let Some(sorted) = self.in_sort_order(partitions, &members, (columns, ids), required) {
+                (members, is_in_order) = (sorted, true);
             }
             let is_bound = |s: &Scalar| s.is_row_independent() && !s.is_volatile();
             let mut all = Vec::new();
@@ -105,9 +108,35 @@ impl PhysicalPlanner<'_> {
         }
         let plans = members.into_iter().map(|m| member_plan(self.cx, tree, m, columns, ids, filters));
         let fraction = pruning.as_ref().map_or(1.0, surviving_fraction);
-        let mut all = self.append(&plans.collect::<Vec<_>>(), ids, required, pruning);
+        let mut all = self.append(&plans.collect::<Vec<_>>(), ids, required, pruning, is_in_order);
         (all.node.rows, all.node.cost) = (all.node.rows * fraction, all.node.cost * fraction);
         all
+    }
+
+    /// Returns `members` in the required order, if that begins with the key by whose ranges they
+    /// are partitioned.
+    fn in_sort_order(
+        &self,
+        partitions: &Partitions,
+        members: &[usize],
+        (columns, ids): (&[usize], &[ColumnId]),
+        required: &RequiredProperties,
+    ) -> Option<Vec<usize>> {
+        let ([key], Some(first)) = (&partitions.key.columns[..], required.order.first()) else { return None };
+        let sorted_by = ids.iter().position(|id| Some(*id) == as_column(&first.key))?;
+        if key.column() != Some(columns[sorted_by])
+            || !key.collator.is_bytewise()
+            || !first.key.is_same(&self.cx.reference(ids[sorted_by]))
+            || !self.cx.settings.text.has_ordered_keys(first.key.ty().kind)
+        {
+            return None;
+        }
+        let mut sorted: Vec<usize> =
+            partitions.members_by_range().filter(|member| members.binary_search(member).is_ok()).collect();
+        if first.descending {
+            sorted.reverse();
+        }
+        (sorted.len() == members.len()).then_some(sorted)
     }
 }
 

@@ -55,7 +55,7 @@ impl PhysicalPlanner<'_> {
     }
 
     pub fn parameterized_join(&self, kind: JoinKind, left: Path, right: &Parameterized) -> Path {
-        let (node, slots) =
+        let (mut node, slots) =
             (Box::new(right.path.node.clone()), self.slot_values(&right.slots, &left.columns));
         let cost = left.node.rows * (node.cost + SPAN_REQUEST_COST);
         if matches!(kind, JoinKind::Inner | JoinKind::Left) {
@@ -67,6 +67,7 @@ impl PhysicalPlanner<'_> {
                 on: None,
             });
         }
+        crate::optimize::physical::limit_existence_scans(&mut node);
         let exists = self.cx.new_column("exists", Type::new(TypeKind::Bool));
         let path = left.then(self.cx, &[exists], cost, |input, _| Op::Apply {
             input,
