@@ -1272,9 +1272,9 @@ fn bulk_writes_are_throttled_when_compaction_lags() {
             set(&db, &[("small", "write")]).await;
             assert!(millis() - start_ms < 50, "a small write was throttled with {tables} L0 files");
         }
-        // Each command is delayed by 1 ms per L0 file beyond 20, and 10 ms more beyond 64.
+        // Each command is delayed by 1 ms per L0 file beyond 20, and 2 ms more beyond 64.
         assert!(
-            elapsed[0] < 50 && elapsed[1] >= elapsed[0] + 50 && elapsed[2] >= elapsed[1] + 550,
+            elapsed[0] < 50 && elapsed[1] >= elapsed[0] + 50 && elapsed[2] >= elapsed[1] + 150,
             "{elapsed:?}"
         );
     });

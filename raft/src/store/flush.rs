@@ -65,8 +65,8 @@ const MEMTABLE_STALL_FACTOR: u64 = 3;
 
 /// Each bulk command is delayed by each of these times for every level-0 file above its count. The
 /// first lets compactions keep up. The second outlasts a long compaction, during which no file
-/// leaves level 0, before the engine stalls all writers.
-const L0_THROTTLES: [(u64, Duration); 2] = [(20, Duration::from_millis(1)), (64, Duration::from_millis(10))];
+/// leaves level 0, before the engine stalls all writers. Lease transfers wait for delayed commands.
+const L0_THROTTLES: [(u64, Duration); 2] = [(20, Duration::from_millis(1)), (64, Duration::from_millis(2))];
 
 impl StoreInner {
     /// Starts a flush if one is due. Called after every batch, so the check must be cheap.

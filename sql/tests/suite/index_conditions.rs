@@ -588,5 +588,9 @@ fn range_partitions_are_read_one_after_another_in_the_order_of_their_key() {
         check("SELECT k FROM t ORDER BY n LIMIT 3", "25,1,15", true).await;
         let default = "CREATE TABLE d PARTITION OF t DEFAULT; INSERT INTO t VALUES (-1, 0), (NULL, 0)";
         check(&format!("{default}; SELECT k FROM t ORDER BY k LIMIT 2"), "-1,1", true).await;
+        let descending = "CREATE TABLE u (k int PRIMARY KEY) PARTITION BY RANGE (k DESC);
+            CREATE TABLE high PARTITION OF u FOR VALUES FROM (20) TO (10);
+            CREATE TABLE low PARTITION OF u FOR VALUES FROM (10) TO (0); INSERT INTO u VALUES (5), (15)";
+        check(&format!("{}; SELECT k FROM u ORDER BY k", descending.replace('\n', "")), "5,15", true).await;
     });
 }

@@ -174,8 +174,9 @@ impl Session {
         // Reuse the existing `Arc` for an equal string, because prepared statements compare
         // environments by address. This must also work after a call to a function with its own
         // SET clause, or every routine would be recompiled.
-        let last = self.derived.as_ref().map(|old| &old.environment);
-        let mut existing = last.into_iter().chain(self.routines.environment());
+        let other = self.follower_reads.iter().flat_map(|cache| &cache.other_derived);
+        let last = self.derived.iter().chain(other).map(|old| &old.environment);
+        let mut existing = last.chain(self.routines.environment());
         let existing = existing.find(|existing| ***existing == *environment).cloned();
         let environment = existing.unwrap_or_else(|| environment.into());
         Arc::new(ResolvedSettings { version: catalog.version, acting, search_path, text, environment })

@@ -125,6 +125,7 @@ impl PhysicalPlanner<'_> {
         let ([key], Some(first)) = (&partitions.key.columns[..], required.order.first()) else { return None };
         let sorted_by = ids.iter().position(|id| Some(*id) == as_column(&first.key))?;
         if key.column() != Some(columns[sorted_by])
+            || key.descending
             || !key.collator.is_bytewise()
             || !first.key.is_same(&self.cx.reference(ids[sorted_by]))
             || !self.cx.settings.text.has_ordered_keys(first.key.ty().kind)
