@@ -499,6 +499,8 @@ impl TableKeyConstraints {
         txn: &Txn,
     ) -> bool {
         let mut row = vec![Datum::Null; table.columns.len()];
+        // The statement has not begun, so a plain read would miss the writes of the previous one.
+        let read = Read { sees_all_writes: true, ..Read::PLAIN };
         self.references.iter().all(|reference| {
             for column in &reference.columns {
                 match value_of(*column) {
@@ -507,7 +509,7 @@ impl TableKeyConstraints {
                 }
             }
             !reference.key.is_temporal
-                && reference.referenced_key(&row, eval).is_ok_and(|key| txn.is_verified(&key, Read::PLAIN))
+                && reference.referenced_key(&row, eval).is_ok_and(|key| txn.is_verified(&key, read))
         })
     }
 

@@ -78,6 +78,7 @@ fn a_statement_takes_one_trip_and_its_commit_adds_one() {
 #[test]
 fn an_insert_whose_parents_are_known_stays_at_the_gateway() {
     with_fixture(async |fixture, mut client, _| {
+        client.sql("CREATE TABLE entry (id int PRIMARY KEY, account int REFERENCES account)").await;
         client.sql("SET cairn.statement_shipping = auto; BEGIN; INSERT INTO kind VALUES (3)").await;
         fixture.add_delay();
         for (id, kind, is_shipped) in
@@ -91,6 +92,9 @@ fn an_insert_whose_parents_are_known_stays_at_the_gateway() {
                 (is_shipped, 1)
             );
         }
+        client.sql("UPDATE account SET balance = 1 WHERE id = 1").await;
+        let (_, reason) = fixture.run(&mut client, "INSERT INTO entry VALUES (1, 1)").await;
+        assert_eq!(reason, Some("needs only one request"), "the previous statement has written the parent");
         client.sql("DELETE FROM account WHERE kind = 3; DELETE FROM kind WHERE id = 3").await;
         assert_eq!(error_of(&mut client, "INSERT INTO account VALUES (25, 0, 0, 3)").await, "23503");
     });
