@@ -97,9 +97,9 @@ impl Attempt {
         }
     }
 
-    /// Records that the statement has met a row that changed after its snapshot, or waits for an
-    /// advisory lock. Another attempt would see the other commit from the start, so a test could
-    /// not compare the results.
+    /// Records that the statement has met a row that changed after its snapshot, or waits for a
+    /// lock. Another attempt would see the other commit from the start, so a test could not compare
+    /// the results.
     pub fn end_random_declines(&self) {
         self.checkpoints_left.store(0, Ordering::Relaxed);
     }

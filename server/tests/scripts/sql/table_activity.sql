@@ -55,6 +55,8 @@ CREATE TEMP TABLE zeroed_temp AS SELECT 1 AS k;
 CREATE VIEW totals AS SELECT relname, n_tup_ins, analyze_count, last_analyze IS NOT NULL AS analyzed FROM pg_stat_user_tables WHERE relname LIKE 'zeroed%' ORDER BY 1;
 CREATE VIEW scans AS SELECT seq_scan > 0 AS sequential, idx_scan > 0 AS indexed FROM pg_stat_user_tables WHERE relname = 'zeroed';
 INSERT INTO zeroed SELECT i, i FROM generate_series(1, 40) i;
+-- Scans on another node would be counted only later.
+SET cairn.statement_shipping = off;
 SELECT v FROM zeroed WHERE k = 1;
 SELECT sum(v) FROM zeroed;
 ANALYZE zeroed;

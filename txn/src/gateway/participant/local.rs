@@ -3,7 +3,10 @@
 //!
 //! The methods implement those of [`Participant`], which documents them.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -282,9 +285,15 @@ impl LocalParticipant {
         self.check_may_lock(ctx)?;
         self.leaseholder.check_key(key)?;
         let (own, wait_policy) = (self.holder.as_ref(), ctx.wait_policy());
-        if let Some(taken) =
-            self.leaseholder.lock(self.requester, own, key, hash, strength, wait_policy).await?
-        {
+        let mut lock = pin!(self.leaseholder.lock(self.requester, own, key, hash, strength, wait_policy));
+        let lock = poll_fn(|context| {
+            let outcome = lock.as_mut().poll(context);
+            if let (Poll::Pending, Some(attempt)) = (&outcome, &ctx.options.attempt) {
+                attempt.end_random_declines();
+            }
+            outcome
+        });
+        if let Some(taken) = lock.await? {
             taken.keep();
         }
         // A lock that is granted after the end of the lease may miss the handover.
