@@ -9,6 +9,8 @@
 
 use bytes::Bytes;
 
+use crate::version::is_at_or_after;
+
 /// Size charged per row in addition to its key and value. Equals the entry header of a
 /// [`crate::effects::BulkLoad`].
 const ROW_OVERHEAD_BYTES: usize = 8;
@@ -108,7 +110,7 @@ impl RangeChanges {
 
     #[inline]
     fn find(&mut self, key: &[u8]) -> Option<&mut RangeChange> {
-        let at = self.ranges.partition_point(|range| &range.start[..] <= key).checked_sub(1)?;
+        let at = self.ranges.partition_point(|range| is_at_or_after(key, &range.start)).checked_sub(1)?;
         self.ranges.get_mut(at)
     }
 }

@@ -18,7 +18,7 @@ use parking_lot::RwLock;
 
 use crate::encoding::prefix_end;
 use crate::engine::{Cf, Engine};
-use crate::version::in_span;
+use crate::version::{in_span, is_at_or_after};
 use crate::{Result, Timestamp, local_keys};
 
 /// The thresholds of a shard.
@@ -61,7 +61,7 @@ impl FilterThresholds {
 
     /// Returns the thresholds for a user key, or zeroes if no shard contains it.
     pub fn for_key(&self, key: &[u8]) -> Thresholds {
-        let after = self.spans.partition_point(|(start, ..)| start <= key);
+        let after = self.spans.partition_point(|(start, ..)| is_at_or_after(key, start));
         let found = after.checked_sub(1).map(|at| &self.spans[at]);
         let found = found.filter(|(start, end, _)| in_span(key, start, end));
         found.map_or(Thresholds::default(), |(.., thresholds)| *thresholds)

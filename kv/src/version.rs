@@ -128,7 +128,16 @@ pub fn physical_end(end: &[u8]) -> Vec<u8> {
 /// Returns whether a user key lies in `[start, end)`. An empty `end` means unbounded.
 #[inline]
 pub fn in_span(key: &[u8], start: &[u8], end: &[u8]) -> bool {
-    key >= start && (end.is_empty() || key < end)
+    is_at_or_after(key, start) && (end.is_empty() || key < end)
+}
+
+/// Returns whether `key >= start`, and is fast if `start` is the empty key.
+///
+/// An empty slice has an unmapped address. With AVX-512, glibc's `memcmp` loads from it under a mask,
+/// and suppressing that fault takes about 90 ns instead of 2.
+#[inline]
+pub fn is_at_or_after(key: &[u8], start: &[u8]) -> bool {
+    start.is_empty() || key >= start
 }
 
 /// Formats a key for messages, in quotes and with non-printable bytes in hexadecimal.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use cairn_kv::env::NodeId;
-use cairn_kv::version::in_span;
+use cairn_kv::version::{in_span, is_at_or_after};
 
 use crate::ShardId;
 use crate::command::{
@@ -43,7 +43,7 @@ impl ShardDescriptor {
 
     /// Returns the index of the range that contains `key`.
     pub fn position(&self, key: &[u8]) -> Option<usize> {
-        let at = self.ranges.partition_point(|range| &range.start[..] <= key).checked_sub(1)?;
+        let at = self.ranges.partition_point(|range| is_at_or_after(key, &range.start)).checked_sub(1)?;
         in_span(key, &self.ranges[at].start, &self.ranges[at].end).then_some(at)
     }
 

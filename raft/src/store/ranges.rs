@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use cairn_kv::version::in_span;
+use cairn_kv::version::{in_span, is_at_or_after};
 
 use super::{RangeId, ShardId};
 use crate::command::RangeDescriptor;
@@ -40,7 +40,7 @@ impl Ranges {
 
     /// Returns the range that contains `key`.
     pub fn find(&self, key: &[u8]) -> Option<&Arc<RangeDescriptor>> {
-        let end_index = self.start_keys.partition_point(|first| first <= key);
+        let end_index = self.start_keys.partition_point(|first| is_at_or_after(key, first));
         self.ranges.get(end_index.checked_sub(1)?).filter(|range| in_span(key, &range.start, &range.end))
     }
 
