@@ -43,11 +43,17 @@ impl BulkLoad {
     /// Appends an entry to a buffer in the format of [`BulkLoad::entries`].
     #[inline]
     pub fn pack(entries: &mut Vec<u8>, key: &[u8], value: &[u8]) {
-        for part in [key, value] {
-            let len = u32::try_from(part.len()).expect("keys and values are far below 4 GiB");
+        BulkLoad::pack_concatenation(entries, [key], value);
+    }
+
+    /// Like [`BulkLoad::pack`], for a key that is given in parts.
+    #[inline]
+    pub fn pack_concatenation<const N: usize>(entries: &mut Vec<u8>, key: [&[u8]; N], value: &[u8]) {
+        for len in [key.iter().map(|part| part.len()).sum(), value.len()] {
+            let len = u32::try_from(len).expect("keys and values are far below 4 GiB");
             entries.extend_from_slice(&len.to_le_bytes());
         }
-        entries.extend_from_slice(key);
+        key.into_iter().for_each(|part| entries.extend_from_slice(part));
         entries.extend_from_slice(value);
     }
 
@@ -81,7 +87,7 @@ impl BulkLoad {
     }
 
     /// Calls `visit` with key and value of each entry.
-    pub fn for_each(&self, mut visit: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<()> {
+    pub fn for_each<'a>(&'a self, mut visit: impl FnMut(&'a [u8], &'a [u8]) -> Result<()>) -> Result<()> {
         let bad = || Error::Corruption("effects: truncated bulk load entry".into());
         let mut rest = &self.entries[..];
         while !rest.is_empty() {

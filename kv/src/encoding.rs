@@ -140,16 +140,23 @@ const CANONICAL_NAN: u64 = 0x7ff8_0000_0000_0000;
 
 /// Appends a byte string (escaped and terminated).
 pub fn put_bytes(out: &mut Vec<u8>, value: &[u8], direction: Direction) {
+    put_concatenation(out, [value], direction);
+}
+
+/// Like [`put_bytes`], for the concatenation of `parts`.
+#[inline]
+pub fn put_concatenation<const N: usize>(out: &mut Vec<u8>, parts: [&[u8]; N], direction: Direction) {
     let start = out.len();
-    out.reserve(value.len() + 3);
+    out.reserve(parts.iter().map(|part| part.len()).sum::<usize>() + 3);
     out.push(BYTES);
-    let mut rest = value;
-    while let Some(zero) = rest.iter().position(|byte| *byte == ESCAPE) {
-        out.extend_from_slice(&rest[..zero]);
-        out.extend_from_slice(&[ESCAPE, ESCAPED_ZERO]);
-        rest = &rest[zero + 1..];
+    for mut rest in parts {
+        while let Some(zero) = rest.iter().position(|byte| *byte == ESCAPE) {
+            out.extend_from_slice(&rest[..zero]);
+            out.extend_from_slice(&[ESCAPE, ESCAPED_ZERO]);
+            rest = &rest[zero + 1..];
+        }
+        out.extend_from_slice(rest);
     }
-    out.extend_from_slice(rest);
     out.extend_from_slice(&[ESCAPE, TERMINATOR]);
     complement(&mut out[start..], direction);
 }

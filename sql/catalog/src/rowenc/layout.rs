@@ -9,7 +9,6 @@ use bytes::Bytes;
 use cairn_kv::encoding::{self, Direction};
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, TypeKind, interrupt};
-use smallvec::SmallVec;
 
 use super::bucket::{BUCKET_BYTES, BUCKETS, BucketRule, IndexStorage, bucket_of_element, row_id_in_bucket};
 use super::inverted::{TermKind, for_each_term};
@@ -412,9 +411,12 @@ impl IndexLayout {
         }
         // A row can have thousands of keys, so they share one allocation.
         let (mut prefixes, mut bounds) = (Vec::with_capacity(1024), Vec::with_capacity(64));
-        self.for_each_term_prefix(row, primary_key, text, &mut |prefix| {
-            bounds.push(prefixes.len()..prefixes.len() + prefix.len());
-            prefixes.extend_from_slice(prefix);
+        let index_prefix = self.prefix_for_row(primary_key);
+        self.for_each_term(row, text, &mut |part, term| {
+            let start = prefixes.len();
+            prefixes.extend_from_slice(&index_prefix);
+            put_term(&mut prefixes, part, term);
+            bounds.push(start..prefixes.len());
         })?;
         interrupt::catch(|| {
             bounds.sort_unstable_by(|a, b| {
@@ -436,33 +438,26 @@ impl IndexLayout {
         Ok(Some(bounds.into_iter().map(|bounds| keys.slice(bounds)).collect()))
     }
 
-    /// Passes the keys of [`IndexLayout::inverted_keys`] to `found` without the primary key, in any
-    /// order and possibly more than once. The index must not be a vector index.
-    pub(super) fn for_each_term_prefix(
+    /// Passes the arguments of [`put_term`] for each of a row's entries to `found`, in any order and
+    /// possibly more than once. The index must be inverted, and not a vector index.
+    pub(super) fn for_each_term(
         &self,
         row: &[Datum],
-        primary_key: &[u8],
         text: &TextContext,
-        found: &mut dyn FnMut(&[u8]),
+        found: &mut dyn FnMut(usize, &[u8]),
     ) -> Result<()> {
         let programs = self.computed(text)?;
         let programs = programs.as_ref();
         if !has_entry(programs, row)? {
             return Ok(());
         }
-        let mut prefix = Vec::with_capacity(64);
-        prefix.extend_from_slice(&self.prefix_for_row(primary_key));
         for (n, part) in self.inverted.iter().flatten().enumerate() {
             let value = part.value(programs, n, row)?;
             if part.omits(&value) {
                 continue;
             }
             interrupt::catch(|| {
-                for_each_term(&value, part.term_kind, &mut |term| {
-                    prefix.truncate(PREFIX_LEN);
-                    put_term(&mut prefix, n, term);
-                    found(&prefix);
-                });
+                for_each_term(&value, part.term_kind, &mut |term| found(n, term));
                 Ok(())
             })?;
         }
@@ -601,9 +596,7 @@ impl InvertedColumn {
 /// Appends the key element for a term of an inverted index. `part` is the position of the indexed
 /// column.
 pub fn put_term(out: &mut Vec<u8>, part: usize, term: &[u8]) {
-    let mut element = SmallVec::<[u8; 128]>::from_slice(&[part as u8]);
-    element.extend_from_slice(term);
-    encoding::put_bytes(out, &element, Direction::Asc);
+    encoding::put_concatenation(out, [&[part as u8], term], Direction::Asc);
 }
 
 /// Returns true if the row satisfies the index predicate, or if there is none.

@@ -5,8 +5,8 @@
 //! many entries fit in a run as in an [`EntryBatch`](super::entry_batch::EntryBatch).
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
+use std::collections::{BTreeMap, BinaryHeap};
 
 use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
@@ -15,15 +15,19 @@ use hashbrown::HashMap;
 use smallvec::SmallVec;
 
 use super::MAX_KEY_BYTES;
-use super::layout::{TableLayout, check_key};
+use super::key::{IndexPrefix, PREFIX_LEN};
+use super::layout::{TableLayout, check_key, put_term};
 
 /// Collects the posting lists of up to 2^32 rows.
 #[derive(Default)]
 pub struct PostingBatch {
     primary_keys: Slices<u8>,
-    /// The ascending row numbers for each term. A term is given as the common prefix of its keys.
-    lists: HashMap<Box<[u8]>, SmallVec<[u32; 4]>>,
+    /// By the prefix of the keys and the position of the indexed column.
+    columns: BTreeMap<(IndexPrefix, usize), PostingLists>,
 }
+
+/// The ascending row numbers for each term. The terms are not encoded, because most repeat.
+type PostingLists = HashMap<Box<[u8]>, SmallVec<[u32; 4]>>;
 
 /// Posting lists, sorted by term.
 pub struct SortedPostings {
@@ -66,14 +70,18 @@ impl PostingBatch {
         keys.ends.push(keys.items.len());
         let (primary_key, mut outcome) = (keys.get(number as usize), Ok(()));
         for position in positions {
-            layout.indexes[*position].for_each_term_prefix(row, primary_key, text, &mut |prefix| {
-                if prefix.len() + primary_key.len() > MAX_KEY_BYTES && outcome.is_ok() {
-                    outcome = check_key(&[prefix, primary_key].concat());
+            let index = &layout.indexes[*position];
+            let prefix = index.prefix_for_row(primary_key);
+            index.for_each_term(row, text, &mut |part, term| {
+                // Escaping at most doubles the length.
+                if primary_key.len() + 2 * (PREFIX_LEN + 1 + term.len()) > MAX_KEY_BYTES && outcome.is_ok() {
+                    outcome = check_key(&[&term_prefix(prefix, part, term), primary_key].concat());
                 }
-                match self.lists.get_mut(prefix) {
+                let lists = self.columns.entry((prefix, part)).or_default();
+                match lists.get_mut(term) {
                     Some(rows) if rows.last() == Some(&number) => {}
                     Some(rows) => rows.push(number),
-                    None => drop(self.lists.insert(prefix.into(), SmallVec::from_slice(&[number]))),
+                    None => drop(lists.insert(term.into(), SmallVec::from_slice(&[number]))),
                 }
             })?;
         }
@@ -81,7 +89,11 @@ impl PostingBatch {
     }
 
     pub fn sort(self) -> SortedPostings {
-        let mut sorted: Vec<_> = self.lists.into_iter().collect(); // order: sorted below
+        let mut sorted = Vec::new();
+        for ((prefix, part), lists) in self.columns {
+            let lists = lists.into_iter(); // order: sorted below
+            sorted.extend(lists.map(|(term, rows)| (term_prefix(prefix, part, &term), rows)));
+        }
         sorted.sort_unstable_by(|a, b| {
             interrupt::checkpoint();
             a.0.cmp(&b.0)
@@ -92,6 +104,14 @@ impl PostingBatch {
             rows: Slices::new(sorted.iter().map(|(_, rows)| &rows[..])),
         }
     }
+}
+
+/// Returns the common prefix of a term's keys.
+fn term_prefix(index: IndexPrefix, part: usize, term: &[u8]) -> Vec<u8> {
+    let mut prefix = Vec::with_capacity(2 * PREFIX_LEN + term.len());
+    prefix.extend_from_slice(&index);
+    put_term(&mut prefix, part, term);
+    prefix
 }
 
 impl SortedPostings {
@@ -112,18 +132,14 @@ impl<'a> PostingMerge<'a> {
     /// Packs the next entries into a load command, which exceeds `bytes` by less than one entry.
     /// Returns `None` at the end.
     pub fn pack(&mut self, bytes: usize) -> Option<Bytes> {
-        let (mut packed, mut key) = (Vec::new(), self.prefix.to_vec());
+        let mut packed = Vec::new();
         while packed.len() < bytes {
             if let Some(primary_key) = self.primary_keys.next() {
                 if packed.is_empty() {
                     packed.reserve(bytes + MAX_KEY_BYTES);
                 }
-                key.truncate(self.prefix.len());
-                key.extend_from_slice(primary_key);
-                BulkLoad::pack(&mut packed, &key, &[]);
-            } else if self.next_term() {
-                self.prefix.clone_into(&mut key);
-            } else {
+                BulkLoad::pack_concatenation(&mut packed, [self.prefix, primary_key], &[]);
+            } else if !self.next_term() {
                 break;
             }
         }

@@ -339,7 +339,16 @@ impl Numeric {
                 if number.is_zero() {
                     return Decimal::Finite { negative: false, exponent: 0, digits: Vec::new() };
                 }
-                let mut digits = number.magnitude().to_radix_be(10);
+                let mut digits = match number.magnitude().to_u64() {
+                    Some(mut rest) => {
+                        let mut digits = vec![0; rest.ilog10() as usize + 1];
+                        for digit in digits.iter_mut().rev() {
+                            (rest, *digit) = (rest / 10, (rest % 10) as u8);
+                        }
+                        digits
+                    }
+                    None => number.magnitude().to_radix_be(10),
+                };
                 let exponent = (digits.len() as i64 - scale) as i32;
                 while digits.last() == Some(&0) {
                     digits.pop();

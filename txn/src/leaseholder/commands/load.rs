@@ -45,21 +45,20 @@ impl Leaseholder {
         at: Option<Timestamp>,
     ) -> Result<(), TxnError> {
         // Find the first key of each table or index, and the last key overall.
-        let (mut firsts, mut last) = (Vec::<Bytes>::new(), Vec::new());
+        let (mut firsts, mut last) = (Vec::<Bytes>::new(), &[][..]);
         load.for_each(|key, _| {
             if firsts.last().is_none_or(|first| first.get(..INDEX_PREFIX_LEN) != key.get(..INDEX_PREFIX_LEN))
             {
                 firsts.push(Bytes::copy_from_slice(key));
             }
-            last.clear();
-            last.extend_from_slice(key);
+            last = key;
             Ok(())
         })?;
         let [first, ..] = &firsts[..] else { return Ok(()) };
         self.wait_for_write_capacity().await?;
         let lease = self.lease()?;
         if !others_upto.is_zero() {
-            let mut data = AscendingReader::new(self.engine(), Cf::Data, first, &last);
+            let mut data = AscendingReader::new(self.engine(), Cf::Data, first, last);
             let (mut value, mut duplicate) = (Vec::new(), None);
             load.for_each(|key, _| {
                 if duplicate.is_none()
