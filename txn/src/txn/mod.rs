@@ -82,7 +82,7 @@ pub struct Txn {
     /// See [`Txn::prepare_catalog_commit`].
     commit_resolver: Option<CommitResolver>,
     /// Keys referenced by foreign keys that are known to exist.
-    verified_keys: VerifiedKeys,
+    pub verified_keys: VerifiedKeys,
     /// In the order of their sequence numbers.
     existence_requests: Vec<ExistenceRequest>,
     /// Rows that the client has read and may go on to write ([`crate::gateway::contention_queue`]).

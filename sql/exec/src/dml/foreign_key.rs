@@ -509,7 +509,9 @@ impl TableKeyConstraints {
                 }
             }
             !reference.key.is_temporal
-                && reference.referenced_key(&row, eval).is_ok_and(|key| txn.is_verified(&key, read))
+                && reference
+                    .referenced_key(&row, eval)
+                    .is_ok_and(|key| txn.verified_keys.covers(&key, &txn.writes, read))
         })
     }
 

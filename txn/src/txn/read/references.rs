@@ -34,7 +34,7 @@ use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
 use crate::txn::moves::following_moves;
 use crate::txn::routing::TxnParts;
-use crate::{LockStrength, Purpose, Read, Savepoint, Txn, TxnError};
+use crate::{LockStrength, Purpose, Read, Savepoint, Txn, TxnError, Writes};
 
 /// The cache is cleared when it reaches this many keys.
 const MAX_VERIFIED_KEYS: usize = 1 << 16;
@@ -54,13 +54,22 @@ pub(crate) struct ExistenceRequest {
 /// Keys that the transaction has found to exist, and that no other transaction can delete before it
 /// ends.
 #[derive(Default)]
-pub(crate) struct VerifiedKeys {
+pub struct VerifiedKeys {
     keys: HashTable<(KeyHash, Bytes)>,
     /// The sequence number of the transaction's last deletion.
     last_delete_seq: SeqNum,
 }
 
 impl VerifiedKeys {
+    /// Returns whether `key` is certain to exist when the transaction with these `writes` commits.
+    /// Checking a reference to it then takes no request.
+    pub fn covers(&self, key: &[u8], writes: &Writes, read: Read) -> bool {
+        match writes.buffered(key, read.sees_all_writes) {
+            Some(written) => written.value().is_some(),
+            None => self.contains(key),
+        }
+    }
+
     fn contains(&self, key: &[u8]) -> bool {
         !self.keys.is_empty() && self.keys.find(KeyHash::of(key).0, |(_, known)| known == key).is_some()
     }
@@ -132,7 +141,8 @@ impl Txn {
             return Ok(found);
         }
         self.check_writable()?;
-        let mut found: Vec<bool> = keys.iter().map(|key| self.is_verified(key, read)).collect();
+        let mut found: Vec<bool> =
+            keys.iter().map(|key| self.verified_keys.covers(key, &self.writes, read)).collect();
         let mut unverified: Vec<usize> = (0..keys.len()).filter(|position| !found[*position]).collect();
         unverified.retain(|&position| {
             let key = &keys[position];
@@ -333,14 +343,5 @@ impl Txn {
         }
         self.existence_requests.truncate(kept);
         Ok(())
-    }
-
-    /// Returns whether `key` is certain to exist when this transaction commits. Checking a reference
-    /// to it then takes no request.
-    pub fn is_verified(&self, key: &[u8], read: Read) -> bool {
-        match self.writes.buffered(key, read.sees_all_writes) {
-            Some(written) => written.value().is_some(),
-            None => self.verified_keys.contains(key),
-        }
     }
 }
