@@ -35,6 +35,7 @@ use crate::join::hash::HashJoinPlan;
 use crate::join::incremental_semi::IncrementalSemiJoinPlan;
 use crate::join::lookup::LookupJoinPlan;
 use crate::join::nested_loop::{LateralJoinPlan, NestedLoopPlan};
+use crate::join::ordered_hash::{OrderedHashJoinPlan, numbered};
 use crate::length_columns::with_length_columns;
 use crate::operator::append::AppendPlan;
 use crate::operator::apply::{ApplyPlan, SubplanKind, Subquery};
@@ -619,14 +620,15 @@ impl Compiler<'_> {
                 right: self.compile_node(right)?,
                 on: compile_optional(on)?,
             })),
-            Op::HashJoin { kind, left, right, left_keys, right_keys, is_incremental, residual } => {
-                let plan = Arc::new(HashJoinPlan {
+            Op::HashJoin { kind, left, right, left_keys, right_keys, keeps_order, residual } => {
+                let reads_ahead = !keeps_order && allows_read_ahead(left);
+                let mut plan = HashJoinPlan {
                     filters_build_side: filters_build_side(
                         *kind,
                         (left.rows, left.cost),
                         (right.rows, right.cost),
-                    ) && allows_read_ahead(left),
-                    is_parallel: allows_read_ahead(left) && !residual.iter().any(Scalar::is_volatile),
+                    ) && reads_ahead,
+                    is_parallel: reads_ahead && !residual.iter().any(Scalar::is_volatile),
                     kind: *kind,
                     left: on_demand(
                         self.compile_node(left)?,
@@ -636,12 +638,15 @@ impl Compiler<'_> {
                     left_keys: Program::compile_all(left_keys)?,
                     right_keys: Program::compile_all(right_keys)?,
                     residual: compile_optional(residual)?,
-                });
-                if *is_incremental || *kind == JoinKind::Semi && residual.is_none() && self.locks_rows(right)
-                {
-                    return Ok(Arc::new(IncrementalSemiJoinPlan { plan, keeps_order: *is_incremental }));
+                };
+                if *kind == JoinKind::Semi && (*keeps_order || residual.is_none() && self.locks_rows(right)) {
+                    Arc::new(IncrementalSemiJoinPlan { plan: Arc::new(plan), keeps_order: *keeps_order })
+                } else if *keeps_order {
+                    plan.left = numbered(plan.left);
+                    Arc::new(OrderedHashJoinPlan(Arc::new(plan)))
+                } else {
+                    Arc::new(Arc::new(plan))
                 }
-                Arc::new(plan)
             }
             Op::LookupJoin { kind, left, table, access, columns, residual } => {
                 let follows_session = self.follows_session(residual);

@@ -29,6 +29,49 @@ fn related_conditions_are_not_treated_as_independent() {
 }
 
 #[test]
+fn a_delete_of_a_tenth_fetches_its_rows_in_key_order() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        let schema = "CREATE TABLE t (id int PRIMARY KEY, at int, memo text); CREATE INDEX ON t (at)
+            INSERT INTO t SELECT g, g * 7919 % 20000, md5(g::text) FROM generate_series(1, 20000) g
+            ANALYZE t";
+        client.script(schema).await;
+        for (statement, scan) in [
+            ("DELETE FROM t WHERE at < 2000", "Index Scan"),
+            ("DELETE FROM t WHERE at < 2000 RETURNING id", "Seq Scan"),
+            ("DELETE FROM t WHERE at < 19000", "Seq Scan"),
+        ] {
+            let plan = client.sql(&format!("EXPLAIN {statement}")).await.concat();
+            assert!(plan.contains(scan), "{statement}: {plan}");
+        }
+    });
+}
+
+#[test]
+fn an_exists_under_an_ordered_limit_hashes_its_keys() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        let schema = "CREATE TABLE t (id int PRIMARY KEY, k int); CREATE TABLE u (k int, n int)
+            INSERT INTO t SELECT g, nullif(g % 9, 4) FROM generate_series(1, 20000) g
+            INSERT INTO u SELECT nullif(g % 6, 0), g FROM generate_series(1, 600) g
+            ANALYZE";
+        client.script(schema).await;
+        let exists = "EXISTS (SELECT FROM u WHERE u.k = t.k AND n > 5)";
+        for (query, expected) in [
+            (format!("SELECT id FROM t WHERE id = 7 OR {exists}"), "1 2 3 5 7 10"),
+            (format!("SELECT id FROM t WHERE id = 2 OR NOT {exists}"), "2 4 6 7 8 9"),
+            (format!("SELECT id FROM t WHERE ({exists} OR id = 6) <> {exists} OR id < 6"), "1 2 3 4 5 6"),
+            (format!("SELECT id FROM t WHERE {exists} IS NOT TRUE"), "4 6 7 8 9 13"),
+        ] {
+            let query = format!("{query} ORDER BY id LIMIT 6");
+            let plan = client.sql(&format!("EXPLAIN {query}")).await.concat();
+            assert!(plan.contains("COALESCE") && !plan.contains("Sort"), "{query}: {plan}");
+            assert_eq!(client.sql(&query).await.join(" "), expected, "{query}");
+        }
+    });
+}
+
+#[test]
 fn plans_do_not_scan_the_table_for_few_matches() {
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);

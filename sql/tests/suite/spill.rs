@@ -144,6 +144,33 @@ fn spilled_results_match_in_memory_results() {
 }
 
 #[test]
+fn a_hash_join_under_a_limit_keeps_the_order_when_it_spills() {
+    with_client(1, |_, node, mut client| async move {
+        let schema = "CREATE TABLE t (id int PRIMARY KEY, k int); CREATE TABLE u (k int, s text)
+            INSERT INTO t SELECT g, g * 7 % 4000 FROM generate_series(1, 30000) g
+            INSERT INTO u SELECT g % 2000, repeat('x', 100) || g % 2000 FROM generate_series(1, 3000) g
+            ANALYZE";
+        client.script(schema).await;
+        for from in [
+            "id, s FROM t JOIN u USING (k)",
+            "id, s FROM t LEFT JOIN u USING (k)",
+            "id, k FROM t WHERE NOT EXISTS (SELECT FROM u WHERE u.k = t.k AND u.s > 'x')",
+        ] {
+            let query = format!("SELECT {from} ORDER BY id LIMIT 700");
+            let plan = client.sql(&format!("EXPLAIN {query}")).await.concat();
+            assert!(plan.contains("Hash Cond") && !plan.contains("Sort"), "{plan}");
+            let expected = client.sql(&query.replace("BY id", "BY id + 0")).await;
+            for (memory, spills) in [("64kB", true), ("1GB", false)] {
+                client.sql(&format!("SET work_mem = '{memory}'")).await;
+                let before = node.next_temp_file();
+                assert_eq!(client.sql(&query).await, expected, "{memory}: {query}");
+                assert_eq!(node.next_temp_file() > before + 1, spills, "{memory}: {query}");
+            }
+        }
+    });
+}
+
+#[test]
 fn temporary_files_are_bounded_and_end_with_their_statement() {
     with_client(1, |world, node, mut client| async move {
         let sorted = "SELECT repeat('x', 100) || g AS s FROM generate_series(1, 20000) g ORDER BY s DESC";

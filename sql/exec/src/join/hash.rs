@@ -42,7 +42,7 @@ pub struct HashJoinPlan {
     pub filters_build_side: bool,
 }
 
-struct HashJoin {
+pub(super) struct HashJoin {
     plan: Arc<HashJoinPlan>,
     left: Box<dyn Operator>,
     right: Box<dyn Operator>,
@@ -156,7 +156,11 @@ pub fn join_rows(
 }
 
 impl HashJoin {
-    fn new(plan: &Arc<HashJoinPlan>, left: Box<dyn Operator>, right: Box<dyn Operator>) -> HashJoin {
+    pub(super) fn new(
+        plan: &Arc<HashJoinPlan>,
+        left: Box<dyn Operator>,
+        right: Box<dyn Operator>,
+    ) -> HashJoin {
         HashJoin {
             plan: plan.clone(),
             left,
@@ -172,6 +176,16 @@ impl HashJoin {
             partitions: None,
             multi_pass: None,
         }
+    }
+
+    /// Reads the build side, unless that has been done.
+    pub(super) async fn ensure_built(&mut self, cx: &mut Context<'_>) -> Result<()> {
+        if self.has_spilled() || self.hash_table.is_some() { Ok(()) } else { self.build(cx).await }
+    }
+
+    /// Returns whether the inputs have been partitioned, which loses the order of the left rows.
+    pub(super) fn has_spilled(&self) -> bool {
+        self.partitions.is_some()
     }
 
     /// Builds the hash table from as many right rows as fit in memory. If they do not all fit and
@@ -428,10 +442,8 @@ impl Operator for HashJoin {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
             loop {
-                if self.partitions.is_none() && self.hash_table.is_none() {
-                    self.build(cx).await?;
-                }
-                if self.partitions.is_some() {
+                self.ensure_built(cx).await?;
+                if self.has_spilled() {
                     return self.next_from_partitions(cx).await;
                 }
                 // The step that queued these rows has just yielded.

@@ -6,3 +6,4 @@ pub(crate) mod incremental_semi;
 mod key_chains;
 pub(crate) mod lookup;
 pub(crate) mod nested_loop;
+pub(crate) mod ordered_hash;

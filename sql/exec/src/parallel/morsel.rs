@@ -89,7 +89,7 @@ impl<T: Send + 'static> MorselMap<T> {
 pub fn allows_read_ahead(node: &Node) -> bool {
     let own = match &node.op {
         // It has consumed its right input before it returns the first row.
-        Op::HashJoin { left, residual, is_incremental: false, .. } => {
+        Op::HashJoin { left, residual, keeps_order: false, .. } => {
             return !residual.iter().any(Scalar::is_volatile) && allows_read_ahead(left);
         }
         Op::TableScan { filter: condition, .. }

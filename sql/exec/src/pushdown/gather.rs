@@ -113,7 +113,7 @@ fn driving_scan(mut node: &Node) -> Option<(&Node, bool)> {
         node = match &node.op {
             Op::TableScan { .. } => return Some((node, has_join)),
             Op::Filter { input, .. } | Op::Project { input, .. } => input,
-            Op::HashJoin { left, .. } | Op::LookupJoin { left, .. } => left,
+            Op::HashJoin { left, keeps_order: false, .. } | Op::LookupJoin { left, .. } => left,
             _ => return None,
         };
     }

@@ -95,7 +95,7 @@ impl WireNode {
                 wire.exprs = WireExpr::from_all(exprs, eval)?;
                 (NodeOp::Project, None)
             }
-            Op::HashJoin { kind, left_keys, right_keys, residual, .. } => {
+            Op::HashJoin { kind, left_keys, right_keys, residual, keeps_order: false, .. } => {
                 wire.join_kind = join_kind(kind)?;
                 wire.exprs = WireExpr::from_all(&[&left_keys[..], right_keys].concat(), eval)?;
                 (NodeOp::HashJoin, residual.as_ref())
@@ -154,7 +154,7 @@ impl WireNode {
                     right: input(1)?,
                     left_keys: exprs,
                     right_keys,
-                    is_incremental: false,
+                    keeps_order: false,
                     residual: condition,
                 }
             }

@@ -468,9 +468,9 @@ pub enum Op {
         left_keys: Vec<Scalar>,
         /// Keys over the right, of the same types.
         right_keys: Vec<Scalar>,
-        /// Whether it keeps the order of the left side, and reads the right side only up to each
-        /// match. Requires a semi-join without `residual`.
-        is_incremental: bool,
+        /// Whether it keeps the order of the left side. A semi-join then reads the right side only
+        /// up to each match. Requires an inner, left, semi or anti-join without `residual`.
+        keeps_order: bool,
         /// Additional condition over left ++ right.
         residual: Option<Scalar>,
     },

@@ -26,6 +26,10 @@ use index_conditions::{IndexQual, IndexQualMatcher, has_unique_match, usable_con
 /// 4 to 5 µs, and a sequential read takes 0.36 µs, which has cost 0.02.
 pub const ROW_FETCH_COST: f64 = 0.3;
 
+/// Costs of fetching rows in the order of their keys: for each row, and for each block with any.
+const SORTED_FETCH_COST: f64 = 0.04;
+const BLOCK_READ_COST: f64 = 0.2;
+
 /// A sort order of rows.
 pub type SortOrder = Vec<OrderedColumn>;
 
@@ -72,6 +76,8 @@ pub struct RequiredProperties {
     pub order: SortOrder,
     /// The number of rows that the parent needs, if limited.
     pub limit: Option<f64>,
+    /// Whether an index scan will sort its row keys before it fetches the rows.
+    pub sorts_row_keys: bool,
 }
 
 /// Maps the columns of a row, on which predicates are evaluated, to the columns of a scanned table.
@@ -421,7 +427,13 @@ pub fn best_scan(
         cost += search;
         if !covering {
             // Rows are fetched in full batches, whose waits for memory overlap.
-            cost += visited * (ROW_FETCH_COST + cache_miss_cost(rows) / 2.0);
+            let mut fetch = visited * (ROW_FETCH_COST + cache_miss_cost(rows) / 2.0);
+            if required.sorts_row_keys && !desc.is_inverted() {
+                let row_bytes = usable_stats(table).map_or(0.0, |stats| stats.row_bytes as f64);
+                let blocks = rows * row_bytes.max(row_width(schema) as f64) / 8192.0;
+                fetch = fetch.min(visited * SORTED_FETCH_COST + blocks * BLOCK_READ_COST);
+            }
+            cost += fetch;
         }
         let penalty = if is_keyed { !settings.enable_indexscan } else { !settings.enable_seqscan };
         if penalty {

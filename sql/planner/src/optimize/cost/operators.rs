@@ -5,7 +5,7 @@ use cairn_sql_expr::Scalar;
 use cairn_sql_types::TypeKind;
 
 use crate::optimize::access::buckets;
-use crate::plan::physical::{Node, Op, children};
+use crate::plan::physical::{JoinKind, Node, Op, children};
 
 /// Cost of processing one row (PostgreSQL's `cpu_tuple_cost`).
 pub const CPU_TUPLE_COST: f64 = 0.01;
@@ -125,7 +125,10 @@ pub fn startup_cost(node: &Node) -> f64 {
         Op::TableScan { table, access, .. } => {
             buckets::startup_cost(table, access) + if access.is_keyed() { 0.3 } else { 0.0 }
         }
-        Op::HashJoin { left, right, is_incremental: false, .. } | Op::NestedLoopJoin { left, right, .. } => {
+        Op::HashJoin { kind: JoinKind::Semi, left, right, keeps_order: true, .. } => {
+            startup_cost(left) + startup_cost(right)
+        }
+        Op::HashJoin { left, right, .. } | Op::NestedLoopJoin { left, right, .. } => {
             startup_cost(left) + right.cost + right.rows * CPU_TUPLE_COST
         }
         Op::Apply { input, subplan, slots, .. } if slots.is_empty() => startup_cost(input) + subplan.cost,

@@ -81,21 +81,28 @@ impl PhysicalPlanner<'_> {
             right,
             left_keys,
             right_keys,
-            is_incremental: false,
+            keeps_order: false,
             residual,
         })
         .with_rows(rows)
         .with_order(&SortOrder::new())
     }
 
-    /// Builds a hash semi-join that keeps the order. Every condition must be a [`hash_key`].
-    pub fn incremental_semi_join(&self, left: Path, right: Path, on: &[Scalar], rows: f64) -> Path {
+    /// Builds a hash join that keeps the order. Every condition must be a [`hash_key`].
+    pub fn ordered_hash_join(
+        &self,
+        kind: JoinKind,
+        left: Path,
+        right: Path,
+        on: &[Scalar],
+        rows: f64,
+    ) -> Path {
         let (order, constants) = (left.order.clone(), left.constants.clone());
-        let mut path = self.hash_join(JoinKind::Semi, left, right, on, rows);
-        let Op::HashJoin { is_incremental, residual: None, .. } = &mut path.node.op else {
+        let mut path = self.hash_join(kind, left, right, on, rows);
+        let Op::HashJoin { keeps_order, residual: None, .. } = &mut path.node.op else {
             unreachable!("all conditions are hash keys")
         };
-        *is_incremental = true;
+        *keeps_order = true;
         Path { order, constants, ..path }
     }
 

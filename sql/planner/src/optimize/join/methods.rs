@@ -12,7 +12,7 @@ use super::{Candidate, JoinPlanner, Method, Shape};
 use crate::optimize::access::RequiredProperties;
 use crate::optimize::access::buckets::searches_all_buckets;
 use crate::optimize::access::index_union::equality_expr;
-use crate::optimize::columns::ColumnId;
+use crate::optimize::columns::{ColumnId, IdPlan};
 use crate::optimize::cost::operators::{Cost, SPAN_REQUEST_COST, existence_cost};
 use crate::optimize::cost::system_view::MAX_VIEW_LOOKUPS;
 use crate::optimize::physical::Path;
@@ -28,6 +28,8 @@ const MAX_SEMI_LOOKUP_ENTRIES: f64 = 10.0;
 /// How many times cheaper its parameters must make an input. Otherwise little is gained, and much
 /// is lost if the left side has more rows than estimated.
 const MIN_PARAMETER_BENEFIT: f64 = 4.0;
+/// Limit on the build side of a hash join that keeps the order. It cannot stop early if it spills.
+const MAX_ORDERED_BUILD_ROWS: f64 = 50_000.0;
 
 impl JoinPlanner<'_> {
     /// Offers all ways to join two sets that already have candidates.
@@ -93,26 +95,27 @@ impl JoinPlanner<'_> {
             .iter()
             .filter_map(|n| self.graph.conditions[*n].operands)
             .any(|(a, b)| separates(a, b) || separates(b, a));
-        // A hash join loses the order of its input if it spills.
         if has_key && !keeps_order {
             offer(self, Method::Hash, hash_join_cost(settings, kind, outer, inner, rows));
             if matches!(kind, JoinKind::Left | JoinKind::Full) && !is_preferred {
                 offer(self, Method::SwappedHash, hash_join_cost(settings, kind, inner, outer, rows));
             }
         }
-        // A sort above the join would make it lock rows that the limit does not need.
         if has_key
             && keeps_order
             && self.fraction < 1.0
-            && kind == JoinKind::Semi
-            && self.is_hashable_locking_input(right.set, on)
+            && let Some(input) = self.hashable_input(right.set, on)
         {
-            let total = hash_join_cost(settings, kind, outer, inner, rows).total;
-            offer(
-                self,
-                Method::IncrementalHash,
-                Cost { startup: left.cost.startup + right.cost.startup, total },
-            );
+            let cost = hash_join_cost(settings, kind, outer, inner, rows);
+            if kind != JoinKind::Semi {
+                if right.rows <= MAX_ORDERED_BUILD_ROWS && self.required.approximate_key().is_none() {
+                    offer(self, Method::OrderedHash, cost);
+                }
+            // A sort above the join would make it lock rows that the limit does not need.
+            } else if any_operator::<ColumnId>(input, |op| matches!(op, Logical::LockRows { .. })) {
+                let startup = left.cost.startup + right.cost.startup;
+                offer(self, Method::OrderedHash, Cost { startup, ..cost });
+            }
         }
         // An estimate of few rows is no reason to compare all pairs. It saves little if it is
         // right, and takes quadratic time if it is wrong.
@@ -136,12 +139,11 @@ impl JoinPlanner<'_> {
         }
     }
 
-    /// Returns whether `set` is one input that locks rows, and all conditions `on` are hash keys.
-    fn is_hashable_locking_input(&self, set: InputSet, on: &[usize]) -> bool {
+    /// Returns the plan of `set` if that is one input, and all conditions `on` are hash keys.
+    fn hashable_input(&self, set: InputSet, on: &[usize]) -> Option<&IdPlan> {
         let (cx, plan) = (self.planner.cx, &self.graph.inputs[set.ilog2() as usize].plan);
-        set.is_power_of_two()
-            && any_operator::<ColumnId>(plan, |op| matches!(op, Logical::LockRows { .. }))
-            && on.iter().all(|n| hash_key(cx, &self.graph.conditions[*n].predicate, &plan.schema).is_some())
+        let is_key = |n: &usize| hash_key(cx, &self.graph.conditions[*n].predicate, &plan.schema).is_some();
+        (set.is_power_of_two() && on.iter().all(is_key)).then_some(plan)
     }
 
     /// Returns the cheapest method that reads only the matches of each left row from input `n`, and

@@ -89,8 +89,8 @@ enum Method {
     Hash,
     /// An outer hash join that hashes its left side.
     SwappedHash,
-    /// A hash semi-join that reads its right side on demand.
-    IncrementalHash,
+    /// A hash join that keeps the order of its left side.
+    OrderedHash,
     NestedLoop,
     Lookup,
     Parameterized(Rc<Parameterized>),
@@ -186,10 +186,7 @@ impl<'a> JoinPlanner<'a> {
             let mut equal = equivalences.equal_to(plain_column(cx, &part.key)?);
             part.key = cx.reference(equal.find(|id| self.graph.input_of(*id) == n)?);
         }
-        Some(RequiredProperties {
-            order,
-            limit: self.required.limit.map(|_| (rows * self.fraction).max(1.0)),
-        })
+        Some(RequiredProperties::sorted(order, self.required.limit.map(|_| (rows * self.fraction).max(1.0))))
     }
 
     /// Records a candidate, unless its set has one that is at least as cheap.
@@ -266,7 +263,7 @@ impl<'a> JoinPlanner<'a> {
                 let kind = if kind == JoinKind::Left { JoinKind::Right } else { kind };
                 planner.hash_join(kind, side(right), left, &on, rows)
             }
-            Method::IncrementalHash => planner.incremental_semi_join(left, side(right), &on, rows),
+            Method::OrderedHash => planner.ordered_hash_join(kind, left, side(right), &on, rows),
             Method::NestedLoop => planner.nested_loop_join(kind, left, side(right), &on),
             Method::Lookup => {
                 planner.lookup_join(kind, left, &graph.inputs[right.set.ilog2() as usize].plan, &on)

@@ -7,6 +7,7 @@ use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{LockWait, RowLock};
 
 use super::{Path, PhysicalPlanner};
+use crate::optimize::access::RequiredProperties;
 use crate::optimize::columns::{IdPlan, all_to_positions, to_positions};
 use crate::plan::logical::Op as Logical;
 use crate::plan::physical::{Assignment, Op};
@@ -27,7 +28,15 @@ impl PhysicalPlanner<'_> {
             }
             _ => (source, Arc::default()),
         };
-        let (input, row) = (Box::new(self.build_node(source)), &source.schema);
+        // The executor reorders the rows only if their order cannot show.
+        let sorts_row_keys = match &plan.op {
+            Logical::Update { table, returning, .. } | Logical::Delete { table, returning, .. } => {
+                returning.is_none() && table.triggers.is_empty()
+            }
+            _ => false,
+        };
+        let required = RequiredProperties { sorts_row_keys, ..RequiredProperties::default() };
+        let (input, row) = (Box::new(self.build_exactly(source, &required).node), &source.schema);
         let (rows, cost) = (input.rows, input.cost + input.rows);
         // RETURNING is evaluated on the changed row followed by the input's extra columns, without
         // the encoded key between them.

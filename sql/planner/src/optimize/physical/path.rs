@@ -83,7 +83,11 @@ impl Path {
 
 impl RequiredProperties {
     pub fn first_rows(limit: Option<f64>) -> RequiredProperties {
-        RequiredProperties { order: Vec::new(), limit }
+        RequiredProperties::sorted(Vec::new(), limit)
+    }
+
+    pub fn sorted(order: SortOrder, limit: Option<f64>) -> RequiredProperties {
+        RequiredProperties { order, limit, sorts_row_keys: false }
     }
 
     /// Returns the requirement for an input with these columns. If the input cannot provide the

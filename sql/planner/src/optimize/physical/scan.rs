@@ -39,7 +39,7 @@ impl PhysicalPlanner<'_> {
             _ if is_reorderable(plan) => self.join(plan, required),
             _ => {
                 let limit = required.limit.map(|limit| limit / self.cx.selectivity(&predicates).max(1e-9));
-                let input = self.build(input, &RequiredProperties { order: required.order.clone(), limit });
+                let input = self.build(input, &RequiredProperties { limit, ..required.clone() });
                 self.add_filter(input, &predicates)
             }
         }

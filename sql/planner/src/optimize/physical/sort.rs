@@ -16,7 +16,7 @@ impl PhysicalPlanner<'_> {
             return self.add_sort(input, &full_order, limit).with_order(&SortOrder::new());
         }
         let properties = Properties::of(self.cx, input);
-        let mut required = RequiredProperties { order: full_order.clone(), limit };
+        let mut required = RequiredProperties::sorted(full_order.clone(), limit);
         properties.shorten_order(self.cx, &mut required.order);
         let path = self.build(input, &required);
         if properties.is_single_row() || path.is_sorted_by(&required.order) {

@@ -1,9 +1,10 @@
 //! Plans subqueries in expressions and LATERAL joins. A correlated subquery either runs for each
-//! row or is decorrelated into a hash join, whichever is cheaper.
+//! row, or is decorrelated into a hash join or a hashed subquery, whichever is cheapest.
 
 use cairn_sql_catalog::settings::OptimizerRule;
 use cairn_sql_expr::Scalar;
-use cairn_sql_expr::func::commit_timestamp_key;
+use cairn_sql_expr::func::{Builtin, commit_timestamp_key};
+use cairn_sql_types::{Datum, TypeKind};
 
 use super::{Path, PhysicalPlanner, order_of};
 use crate::optimize::access::buckets::searches_all_buckets;
@@ -12,7 +13,7 @@ use crate::optimize::columns::{
     ColumnId, IdPlan, all_to_positions, as_column, reads_only, replace, to_positions,
 };
 use crate::optimize::cost::operators::{
-    Cost, SPAN_REQUEST_COST, existence_cost, has_full_scan, limit_fraction, sort_cost,
+    CPU_TUPLE_COST, Cost, SPAN_REQUEST_COST, existence_cost, has_full_scan, limit_fraction, sort_cost,
 };
 use crate::optimize::join::hash::hash_join_cost;
 use crate::optimize::properties::Properties;
@@ -29,6 +30,8 @@ const MIN_DECORRELATION_COST: f64 = 50.0;
 /// How many times cheaper decorrelation must be than index lookups. It reads whole tables, which
 /// also adds conflicts between SERIALIZABLE transactions.
 const MIN_GAIN_OVER_INDEX: f64 = 2.0;
+/// Limit on the estimated keys of a hashed subquery, which cannot spill.
+const MAX_HASHED_KEYS: f64 = 100_000.0;
 
 type Slots = [(usize, Scalar)];
 
@@ -38,6 +41,43 @@ enum SubqueryPlan {
     PerRow(Box<Node>, f64),
     /// From an expression over columns that a join has added to the input.
     Joined(Scalar),
+    /// By searching the keys that an uncorrelated plan returns.
+    Hashed(Box<HashedExists>),
+}
+
+/// An EXISTS as `left = ANY (keys)`, like PostgreSQL's hashed SubPlan. Unlike a hash join, it keeps
+/// the order of the outer rows, and reads the keys only if one of them needs the result.
+struct HashedExists {
+    keys: Node,
+    left: Scalar,
+    operator: &'static Builtin,
+}
+
+impl HashedExists {
+    /// Returns the outer operand and the operator, if `on` is one equality that the executor hashes.
+    fn comparison(on: &[Scalar], keys: &[ColumnId]) -> Option<(Scalar, &'static Builtin)> {
+        let ([Scalar::Call { function, args, .. }], [key]) = (on, keys) else { return None };
+        let ([a, b], [first, second]) = (&args[..], function.args) else { return None };
+        let is_key = |side: &Scalar| as_column(side) == Some(*key);
+        let is_symmetric = first == second && [a, b].iter().all(|side| side.ty().kind == *first);
+        (is_symmetric && first.is_ordered()).then(|| (if is_key(a) { b } else { a }.clone(), *function))
+    }
+
+    /// Returns the subquery with this `index` in a Conditional, and the expression for the result.
+    fn into_parts(self, index: usize) -> (LazySubquery<Node>, Scalar) {
+        let HashedExists { keys, left, operator } = self;
+        let placeholder = Scalar::Local { index: 0, ty: left.ty() };
+        let kind = ApplyKind::Quantified { left: placeholder, operator, all: false };
+        let not_found = Scalar::constant(Datum::Bool(false), TypeKind::Bool);
+        let ty = not_found.ty();
+        let args = vec![Scalar::Subquery { index, left: Some(Box::new(left)), ty }, not_found];
+        (LazySubquery { subplan: keys, slots: Vec::new(), kind }, Scalar::Coalesce { args, ty })
+    }
+
+    /// Returns the cost of building the table, and of searching it for `rows` rows.
+    fn cost(&self, rows: f64) -> f64 {
+        self.keys.cost + 3.0 * CPU_TUPLE_COST * (self.keys.rows + rows)
+    }
 }
 
 impl PhysicalPlanner<'_> {
@@ -57,6 +97,15 @@ impl PhysicalPlanner<'_> {
         let consumers = scans.iter().map(|scan| self.build(scan, &first_row).node).collect();
         match self.subquery(input, &mut path, (subplan, slots, &kind), &required) {
             SubqueryPlan::Joined(value) => self.add_column(path, &input.schema, result, value),
+            SubqueryPlan::Hashed(hashed) => {
+                let cost = hashed.cost(path.node.rows);
+                let (subquery, value) = hashed.into_parts(0);
+                path.then(self.cx, &[result], cost, |input, row| Op::Conditional {
+                    input,
+                    subqueries: vec![subquery],
+                    value: to_positions(&value, row),
+                })
+            }
             SubqueryPlan::PerRow(subplan, cost) => path.then(self.cx, &[result], cost, |input, row| {
                 if let ApplyKind::Quantified { left, .. } = &mut kind {
                     *left = to_positions(left, row);
@@ -86,6 +135,12 @@ impl PhysicalPlanner<'_> {
         for LazySubquery { subplan, slots, kind } in subqueries {
             match self.subquery(input, &mut path, (subplan, slots, kind), &required) {
                 SubqueryPlan::Joined(joined) => remove_subquery(&mut value, remaining.len(), &joined),
+                SubqueryPlan::Hashed(hashed) => {
+                    cost += hashed.cost(path.node.rows);
+                    let (subquery, search) = hashed.into_parts(remaining.len());
+                    replace_subquery(&mut value, remaining.len(), &search);
+                    remaining.push(subquery);
+                }
                 SubqueryPlan::PerRow(subplan, own_cost) => {
                     cost += own_cost;
                     remaining.push(LazySubquery {
@@ -174,10 +229,23 @@ impl PhysicalPlanner<'_> {
                 true => cost.for_fraction(limit_fraction(limit, rows)),
                 false => cost.total + sort_cost(rows, required.limit),
             };
+            // Only the order makes this better than a join, which can spill and run in parallel.
+            if is_exists
+                && limit.is_some_and(|_| !required.order.is_empty())
+                && groups.node.rows <= MAX_HASHED_KEYS
+                && groups.columns == plan.schema
+                && let Some((left, operator)) = HashedExists::comparison(&on, &plan.schema)
+            {
+                let hashed = HashedExists { keys: groups.node.clone(), left, operator };
+                let cost = hashed.cost(rows * limit_fraction(limit, rows).sqrt());
+                if cost < repeated && path.cost_for(required) + cost < effective {
+                    return SubqueryPlan::Hashed(Box::new(hashed));
+                }
+            }
             if effective < path.cost_for(required) + repeated {
                 let left = std::mem::replace(path, self.no_rows(&[]));
                 let joined = self.hash_join(JoinKind::Left, left, groups, &on, rows);
-                *path = self.enforce_order(joined, &RequiredProperties { order, limit: None });
+                *path = self.enforce_order(joined, &RequiredProperties::sorted(order, None));
                 return SubqueryPlan::Joined(value);
             }
         }
@@ -231,8 +299,12 @@ fn remove_subquery(scalar: &mut Scalar, number: usize, value: &Scalar) {
         }
         scalar.children_mut().into_iter().for_each(|child| renumber(child, removed));
     }
+    replace_subquery(scalar, number, value);
+    renumber(scalar, number);
+}
+
+fn replace_subquery(scalar: &mut Scalar, number: usize, value: &Scalar) {
     replace(scalar, &|part| {
         matches!(part, Scalar::Subquery { index, .. } if *index == number).then(|| value.clone())
     });
-    renumber(scalar, number);
 }

@@ -57,7 +57,7 @@ impl PhysicalPlanner<'_> {
             if !is_promising || !self.may_try(OptimizerRule::IncrementalSort) {
                 continue;
             }
-            let required = RequiredProperties { order: order_of(&keys[..length]), limit: Some(rows + 1.0) };
+            let required = RequiredProperties::sorted(order_of(&keys[..length]), Some(rows + 1.0));
             let path = self.build(input, &required);
             if !path.is_sorted_by(&required.order) {
                 break;

@@ -66,10 +66,8 @@ impl PhysicalPlanner<'_> {
         let (input, args) = (&unlimited, vec![first.expr.clone()]);
         let expr = Scalar::Call { function: &APPROXIMATELY, args, ty, position: usize::MAX };
         // The limit reads one more row to look for ties.
-        let required = RequiredProperties {
-            order: order_of(&[SortKey { expr, ..*first }]),
-            limit: Some(estimate + 1.0),
-        };
+        let required =
+            RequiredProperties::sorted(order_of(&[SortKey { expr, ..*first }]), Some(estimate + 1.0));
         let path = self.build(input, &required);
         if !path.is_sorted_by(&required.order) || !scans_vector_index(&path.node) {
             return None;

@@ -49,7 +49,7 @@ impl PhysicalPlanner<'_> {
     pub fn aggregate_presorted(&self, plan: &IdPlan, scan: &Path) -> Option<Path> {
         let Op::Aggregate { input, keys, calls, .. } = &plan.op else { return None };
         let ([], [call]) = (&keys[..], &calls[..]) else { return None };
-        let required = RequiredProperties { order: order_of(&call.order), limit: None };
+        let required = RequiredProperties::sorted(order_of(&call.order), None);
         let is_plain =
             !call.distinct && call.function.direct().is_none() && !call.scalars().any(Scalar::is_volatile);
         if !is_plain
@@ -113,7 +113,7 @@ impl PhysicalPlanner<'_> {
         Properties::of(self.cx, input).shorten_order(self.cx, &mut order);
         // The last group ends only when the next one starts.
         let fraction = limit_fraction(Some(limit + 1.0), self.cx.group_count(keys, input_rows));
-        let required = RequiredProperties { order, limit: Some(input_rows * fraction) };
+        let required = RequiredProperties::sorted(order, Some(input_rows * fraction));
         Some(self.build(input, &required)).filter(|path| path.is_sorted_by(&required.order))
     }
 }
