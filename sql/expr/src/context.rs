@@ -188,6 +188,12 @@ pub trait SessionView: Send + Sync {
         let _ = what;
         Ok(())
     }
+    /// Makes the transaction's ID count as assigned, even if the transaction writes nothing.
+    fn assign_xid(&self) {}
+    /// Returns whether the ID counts as assigned, apart from current writes and row locks.
+    fn has_xid(&self) -> bool {
+        false
+    }
     /// Returns the current nesting depth of triggers.
     fn trigger_depth(&self) -> i32 {
         0

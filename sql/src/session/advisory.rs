@@ -146,6 +146,7 @@ impl AdvisoryLocks {
             AsyncOp::Sleep
             | AsyncOp::Rebalance
             | AsyncOp::ExportSnapshot
+            | AsyncOp::AssignedXid
             | AsyncOp::EmitMessage
             | AsyncOp::BlockingPids
             | AsyncOp::IsBlocked

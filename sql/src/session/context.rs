@@ -133,6 +133,8 @@ pub struct SessionCounters {
     pub seeded: Option<SeededRng>,
     /// Counter for naming unnamed PL/pgSQL cursors.
     pub cursors: u64,
+    /// The open transaction has asked for its ID, or has rolled back writes or row locks.
+    pub has_xid: bool,
 }
 
 impl SessionEffects {
@@ -156,6 +158,7 @@ impl SessionEffects {
     /// Resets the per-transaction state.
     pub fn begin_transaction(&mut self) {
         (self.timing, self.before_transaction) = (ConstraintTiming::default(), None);
+        self.counters.has_xid = false;
         self.volatile_log.begin(Vec::new());
         *self.objects.lock() = LargeObjectFds::default();
     }
@@ -501,6 +504,14 @@ impl SessionView for SessionContext {
 
     fn warn(&self, message: String) {
         self.effects.lock().notices.push((Severity::Warning, SqlError::new(SqlState::WARNING, message)));
+    }
+
+    fn assign_xid(&self) {
+        self.effects.lock().counters_mut().has_xid = true;
+    }
+
+    fn has_xid(&self) -> bool {
+        self.effects.lock().counters.has_xid
     }
 
     fn trigger_depth(&self) -> i32 {

@@ -748,6 +748,10 @@ impl Session {
         if keeps_locks {
             txn.txn.undo_writes(point);
         } else {
+            // As in PostgreSQL, the ID stays assigned.
+            if txn.txn.has_writes() || txn.txn.participants.has_locked_rows() {
+                self.effects.lock().counters_mut().has_xid = true;
+            }
             txn.txn.rollback_to(point).await?;
             if self.shipping.attempt.is_none() {
                 // Deferred locks were listed before they were granted, and have now been withdrawn.

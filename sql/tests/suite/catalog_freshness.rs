@@ -454,6 +454,8 @@ fn new_definitions_wait_for_the_cluster_version() {
             "CREATE VIEW f AS SELECT cairn_region()",
             "CREATE VIEW h AS SELECT similar_escape(current_user::text, NULL)",
             "CREATE TRIGGER i BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+            "CREATE VIEW xact AS SELECT pg_current_xact_id_if_assigned()",
+            "CREATE VIEW txid AS SELECT txid_current_if_assigned()",
             "CREATE TABLESPACE g",
             "ALTER TABLESPACE pg_default SET (regions = 'eu')",
         ];

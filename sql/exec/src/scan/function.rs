@@ -8,6 +8,7 @@ use cairn_sql_expr::func::table::Rows;
 use cairn_sql_expr::func::{AsyncOp, Builtin, ReplicationOp, TableFunction};
 use cairn_sql_expr::{Program, ResolvedRoutine};
 use cairn_sql_types::batch::{BATCH_BYTES, BATCH_ROWS, Batch, Column};
+use cairn_sql_types::packed64::from_unsigned;
 use cairn_sql_types::{Datum, Result, TypeKind, interrupt};
 
 use crate::context::RowsCall;
@@ -102,6 +103,9 @@ impl FunctionScan {
                 }
                 FunctionSource::Blocking(_, AsyncOp::ExportSnapshot, _) => {
                     Datum::text(export_snapshot(cx.txn).await?)
+                }
+                FunctionSource::Blocking(function, AsyncOp::AssignedXid, _) => {
+                    assigned_xid(cx, function.result)
                 }
                 FunctionSource::Blocking(_, AsyncOp::EmitMessage, args) => {
                     let args = values(args, cx)?;
@@ -275,4 +279,14 @@ impl Operator for FunctionScan {
     fn set_demand(&mut self, rows: usize) {
         self.demand = rows;
     }
+}
+
+/// Returns the transaction's ID as an `xid8` or a `bigint`. Every transaction has one from its
+/// start, but clients rely on NULL to learn that PostgreSQL would not have assigned one yet.
+fn assigned_xid(cx: &Context<'_>, kind: TypeKind) -> Datum {
+    if !(cx.txn.has_writes() || cx.txn.participants.has_locked_rows() || cx.eval.session.has_xid()) {
+        return Datum::Null;
+    }
+    let id = cx.eval.full_xid();
+    Datum::Int8(if kind == TypeKind::Xid8 { from_unsigned(id) } else { id as i64 })
 }

@@ -35,6 +35,8 @@ pub enum AsyncOp {
     Rebalance,
     /// `pg_export_snapshot`: acquires a snapshot from the leaseholder and returns its identifier.
     ExportSnapshot,
+    /// `pg_current_xact_id_if_assigned`: never waits, but has to inspect the transaction.
+    AssignedXid,
     /// `pg_blocking_pids`: asks the leaseholder which sessions block a given session.
     BlockingPids,
     /// Asks the leaseholder whether a session is blocked by any of the given sessions.

@@ -237,7 +237,9 @@ fn reads_other_keys(node: &Node) -> bool {
     let may_read = |source: &RowSource| match source {
         RowSource::Blocking { function, .. } => !matches!(
             function.body,
-            Body::Async(AsyncOp::Lock { .. } | AsyncOp::Unlock { .. } | AsyncOp::UnlockAll)
+            Body::Async(
+                AsyncOp::Lock { .. } | AsyncOp::Unlock { .. } | AsyncOp::UnlockAll | AsyncOp::AssignedXid
+            )
         ),
         source => source.is_blocking(),
     };

@@ -243,7 +243,7 @@ pub(super) fn decode_locks(locked: &[RelationLock]) -> Vec<(Oid, LockStrength)> 
 
 pub(super) fn export_values(effects: &SessionEffects, volatile: &[VolatileValue]) -> SessionValues {
     // A session with a seed ships nothing, and a worker declines to set one.
-    let SessionCounters { currval, last, seeded: _, cursors } = &effects.counters;
+    let SessionCounters { currval, last, seeded: _, cursors, has_xid } = &effects.counters;
     let record = |(source, value): &VolatileValue| {
         let source = match source {
             VolatileSource::Random => 0,
@@ -258,6 +258,7 @@ pub(super) fn export_values(effects: &SessionEffects, volatile: &[VolatileValue]
         currval: currval.iter().map(|(id, value)| SequenceValues { id: *id, values: vec![*value] }).collect(),
         last_sequence: *last,
         unnamed_cursors: *cursors,
+        has_xid: *has_xid,
         last_clock_nanos: effects.last_clock_nanos,
         volatile_values: volatile.iter().map(record).collect(),
     }
@@ -272,6 +273,7 @@ pub(super) fn import_values(effects: &mut SessionEffects, values: &SessionValues
         last: values.last_sequence,
         seeded: None,
         cursors: values.unnamed_cursors,
+        has_xid: values.has_xid,
     };
     effects.last_clock_nanos = values.last_clock_nanos;
     let source = |number: u64| match number {

@@ -21,7 +21,7 @@ use cairn_sql_expr::func::RoutineList;
 
 pub(crate) static ROUTINES: &[RoutineList] = &[
     RoutineList::Scalar(session::LISTS),
-    RoutineList::Since(4, &[RoutineList::Scalar(&[tablespace::REGION])]),
+    RoutineList::Since(4, &[RoutineList::Scalar(&[tablespace::REGION, session::ASSIGNED_XID])]),
     RoutineList::OfCatalog(CATALOG_ROUTINES),
 ];
 

@@ -101,6 +101,16 @@ fn current_query(c: &EvalContext) -> Datum {
     current.map_or(Datum::Null, |session| Datum::text(session.query))
 }
 
+fn current_xid(c: &EvalContext) -> u64 {
+    c.session.assign_xid();
+    c.full_xid()
+}
+
+pub(super) static ASSIGNED_XID: &[Builtin] = &[
+    Builtin::new("pg_current_xact_id_if_assigned", &[], Xid8, Body::Async(AsyncOp::AssignedXid)).stable(),
+    Builtin::new("txid_current_if_assigned", &[], Int8, Body::Async(AsyncOp::AssignedXid)).stable(),
+];
+
 static FUNCTIONS: &[Builtin] = &[
     Builtin::new("current_user", &[], Name, Body::Context(|c, _| Ok(Datum::text(c.session.current_user()))))
         .of_session()
@@ -278,10 +288,10 @@ static FUNCTIONS: &[Builtin] = &[
         "pg_current_xact_id",
         &[],
         Xid8,
-        Body::Context(|c, _| Ok(Datum::Int8(from_unsigned(c.full_xid())))),
+        Body::Context(|c, _| Ok(Datum::Int8(from_unsigned(current_xid(c))))),
     )
     .stable(),
-    Builtin::new("txid_current", &[], Int8, Body::Context(|c, _| Ok(Datum::Int8(c.full_xid() as i64))))
+    Builtin::new("txid_current", &[], Int8, Body::Context(|c, _| Ok(Datum::Int8(current_xid(c) as i64))))
         .stable(),
     Builtin::new(
         "pg_client_encoding",
