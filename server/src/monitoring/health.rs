@@ -21,6 +21,10 @@ use crate::connection::registry::ShutdownPhase;
 /// shorter. Together with [`PROBE_INTERVAL`] and the expiry of the lease, this stays below 5 s.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// After this time without an answer from the catalog's shard, the probe also asks as a login would.
+/// A region that is cut off can still accept logins, and must keep its clients.
+const NEARBY_PROBE_DELAY: Duration = Duration::from_secs(1);
+
 /// Pause between two probes of the catalog's shard.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -48,7 +52,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// Returns whether the latest probe failed to reach a leaseholder of the catalog's shard.
+    /// Returns whether the latest probe found no leaseholder that can confirm the catalog.
     pub fn is_catalog_unavailable(&self) -> bool {
         self.is_catalog_unavailable.load(Ordering::Relaxed)
     }
@@ -56,8 +60,8 @@ impl Health {
 
 /// Returns why the node cannot serve clients, or `None` if it is ready.
 ///
-/// Of the shards, only the catalog's counts, because no client can log in without it. Any other
-/// shard is unavailable through all nodes alike, and the remaining data must stay reachable.
+/// An unavailable shard counts only if it prevents logins. Otherwise it is unavailable through all
+/// nodes alike, and the remaining data must stay reachable.
 pub fn unready_reason(state: &NodeState) -> Option<&'static str> {
     Some(match state.stage() {
         _ if has_failed(state) => "failed",
@@ -98,13 +102,31 @@ async fn report_progress(state: &NodeState, sql: &SqlNode) {
 
 async fn probe_catalog(state: &NodeState, sql: &SqlNode) {
     loop {
-        let is_unavailable = !sql.db().is_first_shard_available(PROBE_TIMEOUT).await;
+        let is_unavailable = tokio::select! {
+            biased;
+            is_available = sql.db().is_first_shard_available(PROBE_TIMEOUT) => !is_available,
+            () = wait_for_nearby_catalog(state, sql) => false,
+        };
         match (state.health.is_catalog_unavailable.swap(is_unavailable, Ordering::Relaxed), is_unavailable) {
             (false, true) => tracing::warn!("became unready: no quorum for the catalog"),
             (true, false) => tracing::info!("regained a quorum for the catalog"),
             _ => {}
         }
         state.env.sleep(PROBE_INTERVAL).await;
+    }
+}
+
+/// Returns once the catalog has been confirmed as for a login. It asks again after each interval,
+/// because the nearby shard that it has chosen may have lost its quorum too.
+async fn wait_for_nearby_catalog(state: &NodeState, sql: &SqlNode) {
+    let cancel = CancelToken::default();
+    state.env.sleep(NEARBY_PROBE_DELAY).await;
+    loop {
+        tokio::select! {
+            biased;
+            Ok(()) = sql.refresh_catalog_nearby(&cancel) => return,
+            () = state.env.sleep(PROBE_INTERVAL) => {}
+        }
     }
 }
 

@@ -9,6 +9,7 @@
 
 use bytes::Bytes;
 use cairn_kv::boxed;
+use cairn_raft::command::ReplicaDescriptor;
 use cairn_raft::{ShardId, SplitReason};
 
 use super::buckets::bucket_start;
@@ -74,14 +75,13 @@ impl Router {
     /// Sets the nodes of this node's region, and chooses the [`Router::nearby_key`] again.
     pub fn set_local_region(&self, nodes: Vec<NodeId>) {
         let (store, ranges) = (self.store(), self.store().cached_ranges());
-        let is_live = |node: NodeId| node == self.node || !store.is_unresponsive(node);
         let candidates = ranges.iter().filter(|range| range.starts_shard()).filter_map(|shard| {
-            let leaseholder =
-                store.leaseholder_hint(shard.shard).filter(|node| nodes.contains(node) && is_live(*node))?;
+            let leaseholder = store
+                .leaseholder_hint(shard.shard)
+                .filter(|node| nodes.contains(node) && self.is_live(*node))?;
             let replicas = || shard.replicas.iter().map(|replica| replica.store);
-            let has_quorum = 2 * replicas().filter(|node| is_live(*node)).count() > shard.replicas.len();
             // A shard without replicas elsewhere stays available if the region is cut off.
-            has_quorum.then(|| {
+            self.has_live_quorum(&shard.replicas).then(|| {
                 (replicas().any(|node| !nodes.contains(&node)), leaseholder != self.node, shard.start.clone())
             })
         });
@@ -93,8 +93,29 @@ impl Router {
     pub fn nearby_shard(&self) -> Option<ShardId> {
         let (has_first, shards) = (self.has_lease(), self.other_shards.read());
         let mut local = shards.values().take_while(|_| !has_first).filter_map(|shard| shard.leaseholder());
-        let local = local.find(|local| !local.has_lost_lease()).map(|local| local.shard_id);
-        local.or_else(|| Some(self.shard_id_of(&self.nearby_key()?)))
+        // A leader in a region that is cut off keeps its lease for some time, but cannot use it.
+        let is_cut_off = |shard_id: ShardId| {
+            self.local_region.get().is_some()
+                && self
+                    .store()
+                    .descriptor(shard_id)
+                    .is_some_and(|shard| !self.has_live_quorum(&shard.replicas))
+        };
+        let local = local.find(|local| !local.has_lost_lease() && !is_cut_off(local.shard_id));
+        local.map(|local| local.shard_id).or_else(|| self.regional_shard())
+    }
+
+    /// Returns the shard of [`Router::nearby_key`].
+    pub fn regional_shard(&self) -> Option<ShardId> {
+        Some(self.shard_id_of(&self.nearby_key()?))
+    }
+
+    fn is_live(&self, node: NodeId) -> bool {
+        node == self.node || !self.store().is_unresponsive(node)
+    }
+
+    fn has_live_quorum(&self, replicas: &[ReplicaDescriptor]) -> bool {
+        2 * replicas.iter().filter(|replica| self.is_live(replica.store)).count() > replicas.len()
     }
 
     /// Returns a key of a shard that is led in this node's region, if there are tablespaces.

@@ -2,12 +2,13 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_kv::env::Runtime;
 use cairn_kv::sim::Link;
 use cairn_raft::{ShardId, StoreConfig};
 use cairn_server::cluster::allocator::placement::REPLICATION_FACTOR;
-use cairn_server::node::layers;
+use cairn_server::node::{NodeConfig, layers};
 use cairn_txn::{Db, DbConfig, SplitPolicy};
 use tokio::sync::oneshot;
 
@@ -30,6 +31,7 @@ pub struct Topology {
     pub round_trip_ms: u64,
     pub rebalances_leases: bool,
     pub split_policy: SplitPolicy,
+    pub dead_node_timeout: Duration,
 }
 
 /// A [`SimCluster`] whose methods panic if a scenario cannot continue.
@@ -53,6 +55,7 @@ impl Topology {
             round_trip_ms: 0,
             rebalances_leases: true,
             split_policy: SplitPolicy::default(),
+            dead_node_timeout: NodeConfig::default().dead_node_timeout,
         }
     }
 }
@@ -94,6 +97,7 @@ impl ScaleCluster {
         for (from, config) in world.configs.lock().iter_mut().enumerate() {
             config.locality = format!("region={}", from % topology.regions);
             config.lease_rebalancing = topology.rebalances_leases;
+            config.dead_node_timeout = topology.dead_node_timeout;
             for to in (0..topology.nodes).filter(|to| to % topology.regions != from % topology.regions) {
                 let link = Link { delay_nanos: (delay, delay), ..Link::default() };
                 world.network.set_link(world.id(from), world.id(to), link);

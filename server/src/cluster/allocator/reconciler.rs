@@ -166,6 +166,11 @@ impl ReplicaReconciler {
         let neighbors = members.iter().filter(|peer| region_of(&peer.locality) == region_of(&state.locality));
         self.db.set_local_region(neighbors.map(|peer| peer.node).collect());
         let cancel = CancelToken::default();
+        // A shard can confirm a catalog only if its version was known before the catalog was
+        // refreshed. An idle node must not find that out when its region is already cut off.
+        if let Some(shard_id) = self.db.regional_shard() {
+            self.db.confirm_catalog_at(shard_id, sql.watch(), &cancel).await;
+        }
         state.env.timeout(CATALOG_TIMEOUT, sql.refresh_catalog(&cancel)).await;
         let tablespaces: Vec<_> = sql.catalog().stored_tablespaces().cloned().collect();
         self.placements.clear();

@@ -59,6 +59,8 @@ impl SqlNode {
             members.iter().filter(|member| !member.is_leaving).map(|member| member.id).collect();
         let voters: Vec<u64> =
             replicas.iter().filter(|(_, role)| **role == ReplicaRole::Voter).map(|(node, _)| *node).collect();
+        let mut with_space = voters.clone();
+        with_space.retain(|node| !store.disk_of(*node).is_some_and(|disk| disk.is_full()));
         let zones: Vec<&str> = voters
             .iter()
             .filter_map(|node| locality(*node).split(',').find(|tier| tier.starts_with("zone=")))
@@ -70,6 +72,7 @@ impl SqlNode {
             placement.shortage(&live_localities(&staying), "live nodes"),
             (!is_own).then(|| "the shard also has other data".to_owned()),
             placement.shortage(&live_localities(&voters), "live voters"),
+            placement.shortage(&live_localities(&with_space), "voters with free disk space"),
             (replicas.len() > placement.quotas().map(|(_, count)| count).sum::<usize>())
                 .then(|| "the shard has surplus replicas".to_owned()),
             shares_zone.then(|| "one zone has a majority of the voters".to_owned()),
