@@ -127,6 +127,9 @@ async function test({ page, nodes, see, open, press, save, signIn }) {
   sql(`BACKUP INTO 'file://${root}/backup'`);
   await open('Jobs and backups');
   await see('succeeded');
+  sql("CREATE EXTENSION pg_cron; SELECT cron.schedule('2 seconds', 'SELECT 1')");
+  await page.getByRole('row', { name: 'run cron job 1 of database postgres' }).getByText('succeeded').first().waitFor();
+  sql('SELECT cron.unschedule(1)');
   await save('jobs');
 
   nodes[2].kill('SIGKILL');

@@ -1,6 +1,12 @@
-//! Lower bounds of a commit timestamp, as historical reads observe them.
+//! Lower bounds of a commit timestamp, as historical reads and an outbox observe them.
 
-use crate::nodes::{Client, with_nodes};
+use std::cell::Cell;
+
+use futures_util::future::{join, join_all};
+
+use crate::cluster::{Cluster, NODES, id};
+use crate::distribution::connect;
+use crate::nodes::{Client, config, with_nodes};
 
 /// Runs `write` on each node. It reads, sleeps for 0.2 s and then inserts into `t`: a historical
 /// read from the middle of the sleep must not see the row.
@@ -37,5 +43,60 @@ fn a_commit_is_no_earlier_than_its_sequence_values_and_row_ids() {
             setup,
             "INSERT INTO t (n) SELECT n FROM source, LATERAL pg_sleep(n * 0.2)",
         );
+    }
+}
+
+/// Uses the definitions of the guide. Negative ids are in one shard, and positive ones in another.
+#[test]
+fn an_outbox_delivers_each_message_once() {
+    let guide = include_str!("../../../docs/user/system-columns.md");
+    let schema = guide
+        .split("```")
+        .find_map(|block| block.strip_prefix("sql\n").filter(|sql| sql.contains("TABLE outbox")));
+    let insert = |id: i64| format!("INSERT INTO outbox OVERRIDING SYSTEM VALUE VALUES ({id}, '{id}')");
+    for (seed, level) in [(1, "READ COMMITTED"), (2, "REPEATABLE READ"), (3, "SERIALIZABLE")] {
+        let cluster = Cluster::new(seed, config());
+        cluster.run(async {
+            let first = cluster.start_all().await;
+            let (mut relay, mut slow) = (connect(&cluster, 0, 1).await, connect(&cluster, 1, 2).await);
+            relay.sql(schema.expect("the guide has an outbox")).await;
+            relay.sql("ALTER TABLE outbox SPLIT AT VALUES (0) WITH NEW SHARD").await;
+            let ranges = relay.sql("SHOW RANGES FROM TABLE outbox").await;
+            let (range, other) = (ranges[1].split('|').nth(2).unwrap(), id((first + 1) % NODES));
+            relay.sql(&format!("ALTER RANGE {range} RELOCATE LEASE TO {other}")).await;
+            relay.sql("SET default_transaction_isolation = 'read committed'").await;
+            slow.sql(&format!("BEGIN ISOLATION LEVEL {level}; {}", insert(-1))).await;
+
+            let running = Cell::new(NODES);
+            let write = async |node: usize| {
+                let mut writer = connect(&cluster, node, 10 + node as u32).await;
+                writer.sql(&format!("SET default_transaction_isolation = '{level}'")).await;
+                for id in (2..62).filter(|id| *id as usize % NODES == node) {
+                    let both = [insert(id), insert(-id)];
+                    writer.sql(&both.join(if id % 2 == 0 { ";" } else { "; COMMIT;" })).await;
+                    cluster.sleep_ms(id as u64 % 7).await;
+                }
+                running.set(running.get() - 1);
+            };
+            let (mut delivered, mut batches) = (Vec::new(), 0);
+            let mut poll = async || {
+                let messages = relay.sql("SELECT next_messages('mail')").await;
+                batches += usize::from(!messages.is_empty());
+                delivered.extend(messages.iter().map(|id| id.parse::<i64>().unwrap()));
+            };
+            let poll_while_running = async {
+                while running.get() > 0 {
+                    poll().await;
+                    cluster.sleep_ms(1).await;
+                }
+            };
+            join(join_all((0..NODES).map(&write)), poll_while_running).await;
+            poll().await;
+            slow.sql("COMMIT").await;
+            poll().await;
+            assert!(batches > 5 && delivered.last() == Some(&-1), "{level}: {batches}: {delivered:?}");
+            delivered.sort_unstable();
+            assert_eq!(delivered, Vec::from_iter((-61..0).chain(2..62)), "{level}");
+        });
     }
 }

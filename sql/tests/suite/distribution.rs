@@ -278,10 +278,28 @@ fn a_template_is_copied_with_its_buckets() {
         let mut source = connect("source");
         source.sql("CREATE TABLE t (id int PRIMARY KEY, v int) WITH (distribution_column = id)").await;
         source.sql("CREATE INDEX ON t (v); INSERT INTO t SELECT g, -g FROM generate_series(1, 9) g").await;
+        source.script(
+            "CREATE SCHEMA s; ALTER SCHEMA s SET (bucket = 5); CREATE TABLE s.early (id serial PRIMARY KEY, v int UNIQUE)
+             INSERT INTO s.early (v) VALUES (7), (8)",
+        ).await;
         source.0.close().await;
         drop(source);
         admin.sql("CREATE DATABASE target TEMPLATE source").await;
-        assert_eq!(connect("target").sql("SELECT id FROM t WHERE v < -7 ORDER BY v").await, ["9", "8"]);
+        connect("target").script(
+            "SELECT id FROM t WHERE v < -7 ORDER BY v => 9,8
+             SELECT id FROM s.early WHERE v = 8 => 2
+             INSERT INTO s.early (v) VALUES (9) RETURNING id > 2 => t
+             INSERT INTO s.early (v) VALUES (7) => 23505
+             CREATE TABLE s.late (id serial PRIMARY KEY)
+             SELECT table_name::text, shardid FROM citus_shards WHERE table_name <> 't'::regclass ORDER BY 1 => s.early|5,s.late|5",
+        ).await;
+        let catalog = node.catalog_of(node.catalog().database_named("target").unwrap().id);
+        for name in ["early_id_seq", "late_id_seq"] {
+            let mut found = catalog
+                .tables()
+                .filter(|table| table.name == name && catalog.database_of(table) == catalog.database);
+            assert_eq!(found.next().unwrap().sequence.as_ref().unwrap().key_byte, BUCKET_BYTES.start + 5);
+        }
     });
 }
 

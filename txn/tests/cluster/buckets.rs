@@ -1,4 +1,4 @@
-//! Tests of the shards of hash-distributed data.
+//! Tests of the shards of hash-distributed data and of tablespaces.
 
 use std::sync::Arc;
 
@@ -150,5 +150,30 @@ fn balance_is_refused_without_lease_rebalancing() {
     cluster.run(async {
         let db = cluster.db(cluster.start_all().await).unwrap();
         assert!(matches!(db.wait_for_balance(&CancelToken::default()).await, Err(TxnError::Unsupported(_))));
+    });
+}
+
+#[test]
+fn shards_of_different_tablespaces_are_never_merged() {
+    let cluster = Cluster::new(1, DbConfig { tablespaces: b'i'..b'm', ..config(SplitPolicy::default()) });
+    cluster.run(async {
+        let db = cluster.db(cluster.start_all().await).unwrap();
+        for number in [1, 2] {
+            db.isolate_tablespace(number, &CancelToken::default()).await.unwrap();
+        }
+        for at in ["j", "k", "l"] {
+            let merged = db.merge(&bytes(at)).await;
+            assert!(matches!(merged, Err(TxnError::Unsupported(_))), "{at}: {merged:?}");
+        }
+        // During a schema change, the policy would have the replicas of an empty shard moved to
+        // those of its neighbor.
+        let mut txn = db.begin(TxnOptions::default());
+        txn.lock(b"~table", LockStrength::AccessExclusive).await.unwrap();
+        cluster.sleep_ms(20 * CHECK_INTERVAL_MS).await;
+        for &shard in db.store().cached_ranges().shard_ids() {
+            assert!((0..NODES).all(|node| cluster.db(node).unwrap().pending_merge_target(shard).is_none()));
+        }
+        txn.rollback().await;
+        assert_eq!(resize(&cluster, 3).await, "jkl");
     });
 }

@@ -4,7 +4,7 @@ use cairn_txn::{DbConfig, TestingKnobs};
 
 use super::faults::{open_node, seeds};
 use super::storage::MemoryStorage;
-use super::{connect, sleep_ms, with_cluster};
+use super::{column, connect, sleep_ms, with_cluster};
 use crate::cluster::{Cluster, NODES};
 use crate::nodes::config;
 use crate::world::SeededRng;
@@ -64,7 +64,13 @@ fn a_job_has_only_the_privileges_of_its_role() {
             )
             .await;
         sleep_ms(&node, 12_000).await;
-        assert!(!admin.sql("SHOW JOBS").await.concat().contains("trap"));
+        let jobs = admin.sql("SHOW JOBS").await;
+        assert!(!jobs.concat().contains("trap"));
+        for (id, state) in [(1, "succeeded"), (2, "failed"), (3, "failed")] {
+            let runs =
+                jobs.iter().filter(|job| job.contains(&format!("|run cron job {id} of database postgres|")));
+            assert_eq!(Vec::from_iter(runs.map(|job| (column(job, 1), column(job, 2)))), [("cron", state)]);
+        }
         admin
             .script(
                 "TABLE log => app

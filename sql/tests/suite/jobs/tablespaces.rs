@@ -100,6 +100,30 @@ fn tables_follow_their_clause_parent_setting_or_database() {
 }
 
 #[test]
+fn a_database_changes_its_tablespace_once_its_tables_have_left() {
+    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
+        admin.script(CREATE).await;
+        admin.sql("CREATE DATABASE d TABLESPACE eu").await;
+        let mut client = connect(&node, "postgres", "d");
+        client.sql("CREATE TABLE early AS SELECT 1 AS n").await;
+        admin
+            .script("ALTER DATABASE d SET TABLESPACE world => 0A000\nALTER DATABASE d SET TABLESPACE eu")
+            .await;
+        client.sql("ALTER TABLE early SET TABLESPACE pg_default").await;
+        admin.script(
+            "ALTER DATABASE d SET TABLESPACE world
+             SELECT spcname FROM pg_database JOIN pg_tablespace s ON s.oid = dattablespace WHERE datname = 'd' => world",
+        ).await;
+        client.script(
+            "CREATE TABLE late AS TABLE early
+             TABLE late => 1
+             SELECT tablename, tablespace FROM pg_tables WHERE schemaname = 'public' ORDER BY 1 => early|pg_default,late|NULL",
+        ).await;
+        admin.script("ALTER DATABASE d SET TABLESPACE eu => 0A000").await;
+    });
+}
+
+#[test]
 fn a_restore_matches_tablespaces_by_name_and_creates_missing_ones() {
     let storage = MemoryStorage::default();
     with_cluster(1, &storage, async |_, mut admin, _| {

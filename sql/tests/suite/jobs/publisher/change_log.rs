@@ -484,6 +484,53 @@ fn a_stream_does_not_need_a_shard_without_published_tables() {
 }
 
 #[test]
+fn a_stream_waits_for_a_shard_with_a_published_table() {
+    let cluster = Cluster::new(1, config());
+    cluster.run(async {
+        let (node, mut admin) = with_far_table(&cluster).await;
+        admin.script("ALTER PUBLICATION p ADD TABLE far\nINSERT INTO far VALUES (1)").await;
+        let set_cut = |cut| cluster.network.set_link(1, 2, cairn_kv::sim::Link { cut, ..Default::default() });
+        set_cut(true);
+        admin.sql("INSERT INTO t VALUES (1, 1)").await;
+        let mut consumer = Consumer::start(&node, "p", Lsn(0)).await.unwrap();
+        let end_ms = cluster.now_ms() + 60_000;
+        let error = loop {
+            assert!(cluster.now_ms() < end_ms, "the stream must not wait forever");
+            match consumer.poll().await {
+                Ok(transactions) => assert!(transactions.is_empty(), "{transactions:?}"),
+                Err(error) => break error,
+            }
+        };
+        assert_eq!(error.state().as_str(), "57P03");
+        consumer.client.0.close().await;
+        drop(consumer);
+        set_cut(false);
+        let mut consumer = Consumer::start(&node, "p", Lsn(0)).await.unwrap();
+        assert_eq!(consumer.catch_up(&mut admin).await, "insert far 1 / insert t 1|1");
+    });
+}
+
+#[test]
+fn a_log_is_found_beside_a_dropped_table() {
+    for (shrink_log_scope, expected) in [(false, "insert t 1|1"), (true, "")] {
+        let faults = cairn_txn::TestingKnobs { shrink_log_scope, ..Default::default() };
+        let cluster = Cluster::new(1, DbConfig { faults, ..config() });
+        cluster.run(async {
+            let (node, mut admin) = with_far_table(&cluster).await;
+            let script = "CREATE PUBLICATION q FOR TABLE far
+                SELECT pg_replication_slot_advance('s', pg_current_wal_lsn())
+                INSERT INTO far VALUES (1); INSERT INTO t VALUES (1, 1)
+                DROP TABLE far";
+            admin.script(script).await;
+            cluster.sleep_ms(5000).await;
+            collect_garbage(&node).await;
+            let mut consumer = Consumer::start(&node, "p", Lsn(0)).await.unwrap();
+            assert_eq!(consumer.catch_up(&mut admin).await, expected);
+        });
+    }
+}
+
+#[test]
 fn a_log_is_found_beside_a_table_that_is_no_longer_published() {
     for (shrink_log_scope, expected) in [(false, "insert t 1|1"), (true, "")] {
         let faults = cairn_txn::TestingKnobs { shrink_log_scope, ..Default::default() };
