@@ -2,9 +2,9 @@
 """Checks tablespaces on nine nodes in three regions, with the schema of `cairn demo --regions`.
 
 Measures logins and transactions, moves a tablespace under load, cuts off a region and then kills
-it. Fails on a needless trip to another region, a client error or a lost commit. A proxy in front of
-each node delays the streams from other regions. Admin requests, which only join nodes and poll
-their load, are neither delayed nor cut. Needs psycopg.
+it. Fails on a needless trip to another region in more than 1 of 20 runs, a client error or a lost
+commit. A proxy in front of each node delays the streams from other regions. Admin requests, which
+only join nodes and poll their load, are neither delayed nor cut. Needs psycopg.
 """
 
 import argparse
@@ -27,23 +27,30 @@ from launcher import Cluster, Node, free_port
 
 REGIONS = ["eu", "us", "ap"]
 SCHEMA = pathlib.Path(__file__).parents[2] / "server/src/cli/demo/regions.sql"
+# The catalog and the lookup table start in `eu`, so the measured client is in `us`.
+MORE_SCHEMA = [
+    "CREATE TABLESPACE west WITH (regions = 'us,ap,eu', survive = 'region')",
+    "CREATE TABLE invoices (name text PRIMARY KEY, plan text REFERENCES plans) TABLESPACE west",
+    "CREATE TABLE notes (node text PRIMARY KEY) TABLESPACE eu",
+]
 ADD_USER = "INSERT INTO users (name) VALUES (%(name)s)"
 ADD_PAYMENT = "INSERT INTO payments (amount) VALUES (1)"
 OWN_ROW = "region = %(region)s AND users.name = %(name)s"
 
-# The client's region, the trips to other regions, and the statements of each measurement.
+# The trips to other regions, and the statements of each measurement.
 WORK = {
-    "Login": ("us", 0, []),
-    "Read a lookup table": ("us", 0, ["SELECT price FROM plans WHERE name = 'team'"]),
-    "Insert a row that references it": ("us", 0, [ADD_USER]),
-    "Join and update in a transaction block": ("us", 0, [
+    "Login": (0, []),
+    "Read a lookup table": (0, ["SELECT price FROM plans WHERE name = 'team'"]),
+    "Insert a row that references it": (0, [ADD_USER]),
+    "Join and update in a transaction block": (0, [
         "BEGIN",
         f"SELECT price FROM users JOIN plans ON plans.name = plan WHERE {OWN_ROW}",
         f"UPDATE users SET plan = 'team' WHERE {OWN_ROW}",
         "COMMIT",
     ]),
-    "Insert a row that survives a region": ("eu", 1, [ADD_PAYMENT]),
-    "Read a row of another region": ("us", 1, ["SELECT * FROM users WHERE region = 'ap' AND name = 'yuki'"]),
+    "Insert a row that survives a region": (1, ["INSERT INTO invoices VALUES (%(name)s)"]),
+    "The same if it references a lookup table": (1, ["INSERT INTO invoices VALUES ('for ' || %(name)s, 'team')"]),
+    "Read a row of another region": (1, ["SELECT * FROM users WHERE region = 'ap' AND name = 'yuki'"]),
 }
 
 
@@ -104,37 +111,45 @@ class Network(threading.Thread):
 
 
 class Writer(threading.Thread):
-    """Repeats an INSERT, and records the time of each commit."""
+    """Repeats an INSERT that returns a key, and records the time of each commit by key."""
 
     def __init__(self, node, statement):
         super().__init__(daemon=True)
-        self.client, self.statement, self.commits, self.errors, self.done = connect(node), statement, [], [], threading.Event()
+        self.client, self.statement, self.commits, self.errors, self.done = connect(node), statement, {}, [], threading.Event()
         self.start()
 
     def run(self):
-        while not self.done.wait(0.02):
+        while not self.done.wait(0.02) and not self.client.closed:
             try:
-                self.client.execute(self.statement, {"name": str(time.monotonic_ns())})
-                self.commits.append(time.monotonic())
+                key = self.client.execute(self.statement, {"name": str(time.monotonic_ns())}).fetchone()[0]
+                self.commits[key] = time.monotonic()
             except psycopg.Error as error:
                 self.errors.append(error)
 
 
 @contextlib.contextmanager
-def writing(label, node, statement, table):
-    """Inserts rows during the block. Checks that all are stored, and prints the longest pause."""
-    def count():
-        return connect(node).execute(f"SELECT count(*) FROM {table}").fetchone()[0]
+def writing(label, nodes, statement, table, key):
+    """Inserts rows at `nodes` during the block, and checks that the acknowledged ones are stored.
 
-    before, writer = count(), Writer(node, statement)
+    The first node must report no error, and its longest pause is printed. The others may fail.
+    """
+    def keys():
+        return {row[0] for row in connect(nodes[0]).execute(f"SELECT {key} FROM {table}")}
+
+    before, writers = keys(), [Writer(node, f"{statement} RETURNING {key}") for node in nodes]
     time.sleep(1)
+    assert all(writer.commits for writer in writers), f"{label}: a writer has not started"
     yield
-    writer.done.set()
-    writer.join()
-    assert not writer.errors, f"{label}: {writer.errors}"
-    assert count() == before + len(writer.commits), f"{label}: the rows differ from the commits"
-    pause = max(b - a for a, b in zip(writer.commits, writer.commits[1:]))
-    print(f"| Longest pause: {label} | {pause * 1e3:,.0f} |", flush=True)
+    for writer in writers:
+        writer.done.set()
+        writer.join()
+    assert not writers[0].errors, f"{label}: {writers[0].errors}"
+    added, acknowledged = keys() - before, {key for writer in writers for key in writer.commits}
+    assert acknowledged <= added, f"{label}: lost {acknowledged - added}"
+    unknown = [error for writer in writers for error in writer.errors if error.sqlstate in (None, "40003")]
+    assert len(added - acknowledged) <= len(unknown), f"{label}: failed inserts have stored {added - acknowledged}"
+    times = list(writers[0].commits.values())
+    print(f"| Longest pause: {label} | {max(b - a for a, b in zip(times, times[1:])) * 1e3:,.0f} |", flush=True)
 
 
 def connect(node):
@@ -149,42 +164,58 @@ def wait_for_placement(client):
     sys.exit(f"the placement is not satisfied: {problems}")
 
 
+def check_distant_leases(nodes):
+    """Fails if one of `nodes` leads the catalog or the lookup table, which then needs no trip."""
+    for node in nodes:
+        with connect(node) as client:
+            leased = client.execute("SELECT shard_id FROM cairn_internal.replicas WHERE has_lease AND is_here").fetchall()
+            plans = client.execute("SHOW RANGES FROM TABLE plans").fetchone()[3]
+        assert not {(1,), (plans,)} & set(leased), f"{node.name} leads shard 1, or shard {plans} with the lookup table"
+
+
 def measure(node, statements):
-    """Returns the median time in ms, once the node has obtained its read leases."""
+    """Returns the median and the 95th percentile in ms, once the node has obtained its read leases."""
     client, times = connect(node), []
-    for number in range(30):
+    for number in range(115):
+        # With the pauses, the run spans several renewals of those leases.
+        time.sleep(0.01)
         start = time.monotonic()
         for statement in statements:
             client.execute(statement, {"region": node.region, "name": str(number)})
         if not statements:
             connect(node).close()
         times.append((time.monotonic() - start) * 1e3)
-    return statistics.median(times[15:])
+    return statistics.median(times[15:]), statistics.quantiles(times[15:], n=20)[-1]
 
 
 def run(cluster, network, rtt):
     """Returns the measurements with too many trips."""
     gateways, slow = {node.region: node for node in cluster.nodes}, []
     admin = connect(gateways["us"])
-    for statement in SCHEMA.read_text().split(";\n")[:-1]:
+    for statement in SCHEMA.read_text().split(";\n")[:-1] + MORE_SCHEMA:
         admin.execute(statement)
     network.delay = rtt / 2e3
     wait_for_placement(admin)
     print("| Measurement | ms |\n|---|--:|")
-    for name, (region, trips, statements) in WORK.items():
-        ms = measure(gateways[region], statements)
-        print(f"| {name} | {ms:.1f} |", flush=True)
-        slow += [name] * (ms // rtt > trips)
-    with writing("the tablespace moves to another region", gateways["ap"], ADD_USER, "users_ap"):
+    for name, (trips, statements) in WORK.items():
+        median, high = measure(gateways["us"], statements)
+        check_distant_leases(cluster.nodes[1::3])
+        print(f"| {name} | {median:.1f} |", flush=True)
+        slow += [f"{name} ({high:.0f} ms at the 95th percentile)"] * (high // rtt > trips)
+    with writing("the tablespace moves to another region", [gateways["ap"]], ADD_USER, "users_ap", "name"):
         admin.execute("ALTER TABLESPACE ap SET (regions = 'us')")
         wait_for_placement(admin)
-    with writing("the first region is cut off, and returns", gateways["us"], ADD_PAYMENT, "payments"):
+    payments = [gateways["us"], gateways["eu"]], ADD_PAYMENT, "payments", "id"
+    with writing("the first region is cut off, and returns", *payments):
         network.isolated = "eu"
         time.sleep(5)
+        for node in cluster.nodes[::3]:
+            connect(node).execute("INSERT INTO notes VALUES (%s)", [node.name])
         network.isolated = None
         wait_for_placement(admin)
+    assert admin.execute("TABLE notes ORDER BY 1").fetchall() == [(node.name,) for node in cluster.nodes[::3]]
     admin.execute("INSERT INTO users VALUES ('eu', 'last'); CREATE ROLE ann LOGIN")
-    with writing("the first region is killed", gateways["us"], ADD_PAYMENT, "payments"):
+    with writing("the first region is killed", *payments):
         for node in cluster.nodes[::3]:
             node.process.kill()
         time.sleep(5)
