@@ -6,6 +6,7 @@ killed or drained. The nodes share a port on different addresses, as PgBouncer r
 
 import asyncio
 import contextlib
+import itertools
 import os
 import pathlib
 import re
@@ -48,14 +49,45 @@ def with_pgjdbc(sql):
     run("java", "-cp", f"/usr/share/java/postgresql.jar:{folder}", "Run", settings("pgjdbc").strip(), sql)
 
 
+def open_pool():
+    names = {"asyncio": asyncio, "asyncpg": asyncpg}
+    exec(settings("asyncpg"), names)
+    return names["open_pool"]()
+
+
 def with_asyncpg(sql):
     async def write():
-        names = {"asyncio": asyncio, "asyncpg": asyncpg}
-        exec(settings("asyncpg"), names)
-        async with await names["open_pool"]() as pool:
+        async with await open_pool() as pool:
             await pool.execute(sql)
 
     asyncio.run(asyncio.wait_for(write(), LIMIT_SECONDS))
+
+
+async def drain_under_load():
+    """The pool resets a connection after each write, and reports a failure of that as the write's."""
+    ids, acknowledged, errors, done = itertools.count(), set(), {}, asyncio.Event()
+
+    async def write():
+        while not done.is_set():
+            number = next(ids)
+            try:
+                await pool.execute("INSERT INTO pooled SELECT $1, inet_server_addr() FROM pg_sleep(0.05)", number)
+                acknowledged.add(number)
+            except (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError) as error:
+                errors[number] = error
+
+    async with await open_pool() as pool:
+        await pool.execute("CREATE TABLE pooled (id int PRIMARY KEY, node inet)")
+        writers = asyncio.gather(*(write() for _ in range(pool.get_max_size())))
+        await asyncio.sleep(1)
+        await asyncio.to_thread(cluster.cli, "node", "drain", "1")
+        await asyncio.sleep(1)
+        done.set()
+        await writers
+        stored = dict(await pool.fetch("SELECT id, host(node) FROM pooled"))
+    print(f"draining, asyncpg: {len(acknowledged)} writes, {len(errors)} errors", flush=True)
+    assert stored.keys() == acknowledged, {number: errors.get(number) for number in stored.keys() ^ acknowledged}
+    assert set(stored.values()) == {nodes[0].host, nodes[1].host}, set(stored.values())
 
 
 def connect(port, host="127.0.0.1"):
@@ -122,5 +154,5 @@ with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as cleanup:
     nodes[0].launch(nodes[1:])
     nodes[0].wait_until_serving()
     check("restarted", nodes)
-    cluster.cli("node", "drain", "1")
+    asyncio.run(drain_under_load())
     check("drained", nodes[1:])

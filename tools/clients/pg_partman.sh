@@ -1,8 +1,19 @@
 # pg_partman through CREATE EXTENSION, maintained by pg_cron, and then dumped and restored.
-# PARTMAN_DIR selects the files of another version than Debian's.
+# It downloads the files of Debian 12, unless PARTMAN_DIR has those of another version.
 set -euo pipefail
 export PGHOST=127.0.0.1 PGPORT=$1 PGUSER=postgres PGDATABASE=postgres PATH=$PG_BIN:$PATH
-files=${PARTMAN_DIR:-/usr/share/postgresql/15/extension}
+files=${PARTMAN_DIR:-}
+if [ -z "$files" ]; then
+  # Only unpack the package, because installing it would also install a server.
+  unpacked=$(mktemp -d)
+  trap 'rm -r "$unpacked"' EXIT
+  (cd "$unpacked" && apt-get download -qq postgresql-15-partman && dpkg -x ./*.deb .) || true
+  files=$unpacked/usr/share/postgresql/15/extension
+fi
+if [ ! -e "$files/pg_partman.control" ]; then
+  echo "set PARTMAN_DIR to a directory with pg_partman.control, or run apt-get update on Debian 12"
+  exit 1
+fi
 
 sql() { psql -X -q -A -t -v ON_ERROR_STOP=1 "$@"; }
 expect() {

@@ -11,7 +11,7 @@ a missing one fails its test:
 apt install golang-github-jackc-pgx-v4-dev golang-github-jinzhu-gorm-dev golang-go haproxy
 libdbd-pg-perl libhibernate3-java libjavassist-java libpostgresql-jdbc-java libpq-dev libslf4j-java
 odbc-postgresql pgbouncer pgcopydb php-cli php-doctrine-dbal php-pgsql postgresql ruby-activerecord ruby-pg
-ruby-sequel sqitch postgresql-15-partman
+ruby-sequel sqitch
 """
 
 import os
@@ -32,7 +32,13 @@ TOOL_CLIENTS = {"liquibase", "pgadmin4_browser", "pgcopydb", "postgrest"}
 STREAM_CLIENTS = {"clickhouse", "tap_postgres"}
 DATA_CLIENTS = {"dbt_build", "ibis_frames", "pgqueuer_jobs", "postgraphile", "results_dbdiff"}
 # Applications whose dependencies need an environment of their own.
-APPLICATIONS = {"n8n_workflow": "n8n", "pg_anon_dump": "anonymizer", "pgmq_queue": "extensions", "zero_replica": "zero"}
+APPLICATIONS = {
+    "n8n_workflow": "n8n",
+    "pg_anon_dump": "anonymizer",
+    "pgmq_queue": "extensions",
+    "smart_drivers": "yugabyte",
+    "zero_replica": "zero",
+}
 PROGRAMS = {
     ".py": ["{clients}/py/bin/python"],
     ".mjs": ["node"],

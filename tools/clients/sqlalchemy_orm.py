@@ -6,6 +6,8 @@ import sqlalchemy as sa
 from alembic.autogenerate import produce_migrations
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
+from sqlalchemy.dialects.postgresql import Range
+from sqlalchemy.ext.automap import automap_base
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship, selectinload
 
 url = f"postgresql+psycopg://postgres@127.0.0.1:{sys.argv[1]}/postgres"
@@ -65,3 +67,16 @@ with engine.begin() as connection:
     context = MigrationContext.configure(connection, opts={"compare_type": True, "compare_server_default": True})
     assert produce_migrations(context, Base.metadata).upgrade_ops.is_empty()
 Base.metadata.drop_all(engine)
+
+# An ORM maps only tables in which it finds a primary key.
+with engine.begin() as connection:
+    connection.exec_driver_sql("""CREATE EXTENSION btree_gist;
+        CREATE TABLE loan (book int, during int4range, reader text, PRIMARY KEY (book, during WITHOUT OVERLAPS));
+        INSERT INTO loan VALUES (1, '[1,5)', 'ann'), (1, '[5,9)', 'ben')""")
+reflected = automap_base()
+reflected.prepare(autoload_with=engine)
+assert sa.inspect(engine).get_pk_constraint("loan")["constrained_columns"] == ["book", "during"]
+with Session(engine) as session:
+    session.get(reflected.classes.loan, (1, Range(5, 9))).reader = "cleo"
+    session.commit()
+    assert session.scalars(sa.text("SELECT reader FROM loan ORDER BY during")).all() == ["ann", "cleo"]
