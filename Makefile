@@ -124,9 +124,9 @@ jepsen: setup $(if $(CAIRN),,unpack) ## run long simulations from SEED, then rea
 
 .PHONY: search past-bugs safeguards
 
-search: setup ## simulate new seeds for MINUTES of CPU time, and add to the totals in jepsen-out/search.tsv
+search: setup ## simulate new seeds, from SEED on, for MINUTES of CPU time, and add to the totals in jepsen-out/search.tsv
 	$(BUILD_JEPSEN)
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen search --revision $$(git describe --always --dirty) $(MINUTES:%=--cpu-minutes %)
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen search --revision $$(git describe --always --dirty) $(SEED:%=--seed %) $(MINUTES:%=--cpu-minutes %)
 
 .PHONY: coverage
 coverage: setup ## report which lines the search executes in MINUTES (10) of CPU time; needs llvm-cov
