@@ -13,6 +13,16 @@ import statistics
 # and the field of the row if that is not "ratio".
 # A bar for several rows shows their geometric mean, and is followed by a bar for the worst of them.
 SECTIONS = {
+    "Three zones 1 ms apart, vs. two synchronous standbys": [
+        ("help desk, away from the leaseholder", "zones-helpdesk", ""),
+        ("help desk, distributed, at all nodes", "zones-distributed", ""),
+        ("everyday, away from the leaseholder", "zones-everyday", ""),
+    ],
+    "One node: a table of twice the cache, in use": [
+        ("all steps", "busy", r"(?!.*until idle$)"),
+        ("reports after updates", "busy", r"reports, after"),
+        ("page of 20 rows by index", "busy", r".*page of 20"),
+    ],
     "One node: transactions, 8 clients": [
         ("pgbench select-only, simple", "results", r"select-only, .*simple, 8 clients"),
         ("pgbench select-only, prepared", "results", r"select-only, .*prepared, 8 clients"),
