@@ -167,6 +167,9 @@ fn a_hash_join_under_a_limit_keeps_the_order_when_it_spills() {
                 assert_eq!(node.next_temp_file() > before + 1, spills, "{memory}: {query}");
             }
         }
+        let selective = "EXPLAIN SELECT id FROM t JOIN u USING (k) WHERE s = 'y' ORDER BY id LIMIT 1";
+        let plan = client.sql(selective).await.concat();
+        assert!(plan.contains("Sort"), "{plan}");
     });
 }
 

@@ -30,6 +30,8 @@ const MAX_SEMI_LOOKUP_ENTRIES: f64 = 10.0;
 const MIN_PARAMETER_BENEFIT: f64 = 4.0;
 /// Limit on the build side of a hash join that keeps the order. It cannot stop early if it spills.
 const MAX_ORDERED_BUILD_ROWS: f64 = 50_000.0;
+/// The part of its left rows that such a join must keep. Rarer matches may all come late.
+const MIN_ORDERED_JOIN_FRACTION: f64 = 0.25;
 
 impl JoinPlanner<'_> {
     /// Offers all ways to join two sets that already have candidates.
@@ -108,7 +110,10 @@ impl JoinPlanner<'_> {
         {
             let cost = hash_join_cost(settings, kind, outer, inner, rows);
             if kind != JoinKind::Semi {
-                if right.rows <= MAX_ORDERED_BUILD_ROWS && self.required.approximate_key().is_none() {
+                if right.rows <= MAX_ORDERED_BUILD_ROWS
+                    && rows >= MIN_ORDERED_JOIN_FRACTION * left.rows
+                    && self.required.approximate_key().is_none()
+                {
                     offer(self, Method::OrderedHash, cost);
                 }
             // A sort above the join would make it lock rows that the limit does not need.
