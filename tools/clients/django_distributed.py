@@ -79,7 +79,7 @@ ann, ben = Account.objects.create(), Account.objects.create()
 for account, name, count in [(ann, "roof", 3), (ben, "wall", 2)]:
     set_current_tenant(account)
     project = Project.objects.create(name=name)
-    Task.objects.bulk_create(Task(project=project) for _ in range(count))
+    Task.objects.bulk_create([Task(project=project) for _ in range(count)])
     assert list(Task.objects.values_list("project__name", flat=True)) == [name] * count
 
 set_current_tenant(ann)
