@@ -133,8 +133,8 @@ pub fn in_span(key: &[u8], start: &[u8], end: &[u8]) -> bool {
 
 /// Returns whether `key >= start`, and is fast if `start` is the empty key.
 ///
-/// An empty slice has an unmapped address. With AVX-512, glibc's `memcmp` loads from it under a mask,
-/// and suppressing that fault takes about 90 ns instead of 2.
+/// An empty slice has an unmapped address. With AVX-512, glibc's `memcmp` loads from it under a
+/// mask, and suppressing that fault takes about 90 ns instead of 2.
 #[inline]
 pub fn is_at_or_after(key: &[u8], start: &[u8]) -> bool {
     start.is_empty() || key >= start

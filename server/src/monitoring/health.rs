@@ -21,8 +21,8 @@ use crate::connection::registry::ShutdownPhase;
 /// shorter. Together with [`PROBE_INTERVAL`] and the expiry of the lease, this stays below 5 s.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// After this time without an answer from the catalog's shard, the probe also asks as a login would.
-/// A region that is cut off can still accept logins, and must keep its clients.
+/// After this time without an answer from the catalog's shard, the probe also asks as a login
+/// would. A region that is cut off can still accept logins, and must keep its clients.
 const NEARBY_PROBE_DELAY: Duration = Duration::from_secs(1);
 
 /// Pause between two probes of the catalog's shard.

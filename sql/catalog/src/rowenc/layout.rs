@@ -438,8 +438,8 @@ impl IndexLayout {
         Ok(Some(bounds.into_iter().map(|bounds| keys.slice(bounds)).collect()))
     }
 
-    /// Passes the arguments of [`put_term`] for each of a row's entries to `found`, in any order and
-    /// possibly more than once. The index must be inverted, and not a vector index.
+    /// Passes the arguments of [`put_term`] for each of a row's entries to `found`, in any order
+    /// and possibly more than once. The index must be inverted, and not a vector index.
     pub(super) fn for_each_term(
         &self,
         row: &[Datum],

@@ -1,7 +1,7 @@
 //! A hash join that keeps the order of its left input, so that a limit can stop it early.
 //!
-//! A hash join has that order unless it spills. The left rows are therefore numbered, and the output
-//! of a join that has spilled is sorted by those numbers.
+//! A hash join has that order unless it spills. The left rows are therefore numbered, and the
+//! output of a join that has spilled is sorted by those numbers.
 
 use std::sync::Arc;
 

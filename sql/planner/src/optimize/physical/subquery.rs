@@ -54,7 +54,7 @@ struct HashedExists {
 }
 
 impl HashedExists {
-    /// Returns the outer operand and the operator, if `on` is one equality that the executor hashes.
+    /// Returns the outer operand and the operator, if `on` is one hashable equality.
     fn comparison(on: &[Scalar], keys: &[ColumnId]) -> Option<(Scalar, &'static Builtin)> {
         let ([Scalar::Call { function, args, .. }], [key]) = (on, keys) else { return None };
         let ([a, b], [first, second]) = (&args[..], function.args) else { return None };
