@@ -5,4 +5,5 @@ mod column_cache;
 mod encoding;
 mod mvcc_scripts;
 mod overlay_model;
+mod prefix_filter;
 mod sim;

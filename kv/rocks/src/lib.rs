@@ -20,7 +20,7 @@ use bytes::Bytes;
 use cairn_kv::damage::DamageFlag;
 use cairn_kv::engine::{
     BEYOND_ALL_KEYS, CacheBudget, Cf, ColumnCache, Engine, EngineIter, EngineSnapshot, EngineStats,
-    EntrySource, RowCache, SstWriter, ValueSink, WriteBatch, WriteOp,
+    EntrySource, PrefixFilters, RowCache, SstWriter, ValueSink, WriteBatch, WriteOp,
 };
 use cairn_kv::thresholds::{self, FilterThresholds, SharedThresholds, Thresholds};
 use cairn_kv::version::escape;
@@ -128,11 +128,12 @@ pub struct RocksEngine {
     cache: Cache,
     rows: RowCache,
     columns: ColumnCache,
+    filters: PrefixFilters,
     /// See [`RocksOptions::cache_bytes`].
     cache_bytes: usize,
     /// See [`Engine::cache_budget`].
     budget: CacheBudget,
-    /// The part of `cache_bytes` that the block cache leaves to `rows`, `columns` and `budget`.
+    /// The part of `cache_bytes` that the block cache leaves to the other caches and `budget`.
     lent_bytes: AtomicUsize,
     thresholds: Arc<SharedThresholds>,
     read: ReadOptions,
@@ -341,6 +342,7 @@ impl RocksEngine {
             cache,
             rows: RowCache::new(options.cache_bytes / 4),
             columns: ColumnCache::new(options.cache_bytes / 8 * 3),
+            filters: PrefixFilters::new(options.cache_bytes / 16),
             cache_bytes: options.cache_bytes,
             budget: CacheBudget::new(options.cache_bytes / 4),
             lent_bytes: AtomicUsize::new(0),
@@ -613,7 +615,8 @@ impl RocksEngine {
         self.prepare_file_write()?;
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
-        let _write = self.columns.begin_ingestion(*cf, first, last);
+        let _write =
+            (self.columns.begin_ingestion(*cf, first, last), self.filters.begin_ingestion(*cf, first, last));
         self.db
             .ingest_external_file_cf_opts(self.handle(*cf), &options, vec![&stage.unfinished])
             .map_err(|error| self.damage.observe(write_error("load", error)))?;
@@ -637,7 +640,8 @@ impl RocksEngine {
 
     /// Resizes the block cache to what the other caches leave, in steps of 1/64 of their capacity.
     fn share_cache(&self) {
-        let used = (self.rows.bytes() + self.columns.bytes() + self.budget.used()).min(self.cache_bytes);
+        let cached = self.rows.bytes() + self.columns.bytes() + self.filters.bytes();
+        let used = (cached + self.budget.used()).min(self.cache_bytes);
         if used.abs_diff(self.lent_bytes.load(Ordering::Relaxed)) > self.cache_bytes / 64 {
             self.lent_bytes.store(used, Ordering::Relaxed);
             self.cache.clone().set_capacity(self.cache_bytes - used);
@@ -781,7 +785,7 @@ impl Engine for RocksEngine {
             }
         }
         self.share_cache();
-        let _write = self.columns.begin_write(batch);
+        let _write = (self.columns.begin_write(batch), self.filters.begin_write(batch));
         self.rows.write(batch, || {
             let written = self.db.write_opt(out, &self.write);
             written.map_err(|error| self.damage.observe(write_error("write", error)))
@@ -903,7 +907,7 @@ impl Engine for RocksEngine {
         }
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
-        let _write = self.columns.begin_ingestion(cf, &[], &[]);
+        let _write = (self.columns.begin_ingestion(cf, &[], &[]), self.filters.begin_ingestion(cf, &[], &[]));
         let ingest = || {
             self.db
                 .ingest_external_file_cf_opts(self.handle(cf), &options, links)
@@ -959,6 +963,11 @@ impl Engine for RocksEngine {
     fn column_cache(&self) -> Option<&ColumnCache> {
         self.share_cache();
         Some(&self.columns)
+    }
+
+    fn prefix_filters(&self) -> Option<&PrefixFilters> {
+        self.share_cache();
+        Some(&self.filters)
     }
 
     fn discard_sst(&self, name: &str) -> Result<()> {

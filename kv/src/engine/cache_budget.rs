@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 /// The sum of all [`HeapUsage`] values in this process.
 static CACHED_HEAP_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// Returns the bytes in the row and column caches of this process. They are on the Rust heap, but
+/// Returns the bytes in the caches and filters of this process. They are on the Rust heap, but
 /// have limits of their own. Safe to call from a global allocator.
 pub fn cached_heap_bytes() -> usize {
     CACHED_HEAP_BYTES.load(Relaxed)

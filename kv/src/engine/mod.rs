@@ -16,6 +16,7 @@ mod cache_budget;
 mod column_cache;
 pub mod mem;
 pub mod overlay;
+mod prefix_filter;
 mod row_cache;
 mod sorted_keys;
 
@@ -26,6 +27,7 @@ pub use column_cache::{
 };
 pub use mem::MemEngine;
 pub use overlay::OverlayEngine;
+pub use prefix_filter::{Element, INDEX_PREFIX_LEN, PrefixFilters};
 pub use row_cache::RowCache;
 pub use sorted_keys::SortedKeys;
 
@@ -342,6 +344,10 @@ pub trait Engine: Send + Sync {
     }
     /// Returns the column cache, if the engine has one.
     fn column_cache(&self) -> Option<&ColumnCache> {
+        None
+    }
+    /// Returns the prefix filters, if the engine has them.
+    fn prefix_filters(&self) -> Option<&PrefixFilters> {
         None
     }
     /// Deletes a staged SST file.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::engine::{
-    Cf, ColumnCache, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, RowCache, SharedEngine,
-    SstWriter, ValueSink, WriteBatch, WriteOp,
+    Cf, ColumnCache, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, PrefixFilters, RowCache,
+    SharedEngine, SstWriter, ValueSink, WriteBatch, WriteOp,
 };
 use crate::thresholds::{FilterThresholds, Thresholds};
 use crate::{Error, Result};
@@ -15,6 +15,7 @@ use super::trace::{Digest, Trace, hash_bytes};
 /// Small enough for evictions to be common.
 const ROW_CACHE_BYTES: usize = 16 << 10;
 const COLUMN_CACHE_BYTES: usize = 2 << 20;
+const FILTER_BYTES: usize = 256 << 10;
 
 /// See [`Engine::is_bulk_span`].
 const BULK_SPAN_BYTES: u64 = 2 << 20;
@@ -25,11 +26,12 @@ type ReadCheck = Box<dyn Fn(&[u8]) -> Result<()> + Send + Sync>;
 ///
 /// It hashes every operation and result into the trace, and counts operations for scheduled
 /// crashes. It rejects writes after the incarnation has ended, because destructors that run during
-/// a crash must not reach the engine. Like the production engine, it has row and column caches.
+/// a crash must not reach the engine. Like the production engine, it has caches and filters.
 pub struct TracedEngine {
     inner: SharedEngine,
     rows: RowCache,
     columns: ColumnCache,
+    filters: PrefixFilters,
     read_check: Option<ReadCheck>,
     runtime: SimRuntime,
     trace: Trace,
@@ -38,7 +40,8 @@ pub struct TracedEngine {
 impl TracedEngine {
     pub fn new(inner: SharedEngine, runtime: SimRuntime, trace: Trace) -> TracedEngine {
         let (rows, columns) = (RowCache::new(ROW_CACHE_BYTES), ColumnCache::new(COLUMN_CACHE_BYTES));
-        TracedEngine { inner, rows, columns, read_check: None, runtime, trace }
+        let filters = PrefixFilters::new(FILTER_BYTES);
+        TracedEngine { inner, rows, columns, filters, read_check: None, runtime, trace }
     }
 
     /// Simulates corrupt blocks: a point read of a row, or an iterator over rows, fails if `check`
@@ -142,7 +145,7 @@ impl Engine for TracedEngine {
             let ops: Vec<String> = batch.ops.iter().map(format_op).collect();
             format!("write {}", ops.join("; "))
         });
-        let _write = self.columns.begin_write(batch);
+        let _write = (self.columns.begin_write(batch), self.filters.begin_write(batch));
         self.rows.write(batch, || self.inner.write(batch))
     }
 
@@ -197,19 +200,22 @@ impl Engine for TracedEngine {
     fn ingest(&self, cf: Cf, names: &[String]) -> Result<()> {
         let powered = self.operation()?;
         self.trace.event("engine", &[5, cf as u64], || format!("ingest {} {names:?}", cf.name()));
-        let _write = self.columns.begin_ingestion(cf, &[], &[]);
+        let _write = (self.columns.begin_ingestion(cf, &[], &[]), self.filters.begin_ingestion(cf, &[], &[]));
         if powered { self.rows.ingest(&[], &[], || self.inner.ingest(cf, names)) } else { Ok(()) }
     }
 
     fn load(&self, cf: Cf, entries: &mut EntrySource<'_>) -> Result<()> {
         let powered = self.trace_load(cf, entries)?;
-        let _write = self.columns.begin_ingestion(cf, &[], &[]);
+        let _write = (self.columns.begin_ingestion(cf, &[], &[]), self.filters.begin_ingestion(cf, &[], &[]));
         if powered { self.rows.ingest(&[], &[], || self.inner.load(cf, entries)) } else { Ok(()) }
     }
 
     fn load_new_rows(&self, entries: &mut EntrySource<'_>) -> Result<()> {
         let powered = self.trace_load(Cf::Data, entries)?;
-        let _write = self.columns.begin_ingestion(Cf::Data, &[], &[]);
+        let _write = (
+            self.columns.begin_ingestion(Cf::Data, &[], &[]),
+            self.filters.begin_ingestion(Cf::Data, &[], &[]),
+        );
         if powered {
             self.rows.ingest_new(entries, |entries| self.inner.load_new_rows(entries))
         } else {
@@ -223,6 +229,10 @@ impl Engine for TracedEngine {
 
     fn column_cache(&self) -> Option<&ColumnCache> {
         Some(&self.columns)
+    }
+
+    fn prefix_filters(&self) -> Option<&PrefixFilters> {
+        Some(&self.filters)
     }
 
     fn discard_sst(&self, name: &str) -> Result<()> {

@@ -578,6 +578,13 @@ impl http::StatusProvider for HttpStatus {
                 metrics.gauge("column_cache_bytes", "Bytes in the column cache", columns.bytes() as u64);
                 metrics.counter("column_cache_hits", "Row groups read from the column cache", columns.hits());
             }
+            if let Some(filters) = cache.prefix_filters() {
+                metrics.gauge(
+                    "prefix_filter_bytes",
+                    "Bytes in the filters of buckets",
+                    filters.bytes() as u64,
+                );
+            }
             let catalog_bytes = cache.cache_budget().used() as u64;
             metrics.gauge("catalog_cache_bytes", "Bytes in the caches of catalog data", catalog_bytes);
             opened.store.metrics().register(metrics.registry());

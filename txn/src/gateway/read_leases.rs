@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
+use cairn_kv::engine::INDEX_PREFIX_LEN;
 use cairn_kv::tunable;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::ShardId;
@@ -29,7 +30,6 @@ use crate::client::Reply;
 use crate::client::task_slot::TaskSlot;
 use crate::error::leaseholder_changed;
 use crate::leaseholder::commands::read::{RowCallback, ScanChunk};
-use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::rpc::{
     HandedTxn, KeyValue, OpenLock, ReadLeaseIds, ReadLeaseReturn, RequestBody, ResponseBody, Span,
 };

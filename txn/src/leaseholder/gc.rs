@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::effects::{ClearSpan, EFFECTS_FORMAT, Effects, ThresholdUpdate};
 use cairn_kv::encoding::prefix_end;
-use cairn_kv::engine::{Cf, Engine};
+use cairn_kv::engine::{Cf, Engine, INDEX_PREFIX_LEN};
 use cairn_kv::thresholds::{self, Thresholds};
 use cairn_kv::version::{self, physical_end};
 use cairn_kv::{Timestamp, boxed, env};
@@ -24,7 +24,6 @@ use cairn_raft::SplitReason;
 
 use crate::error::{leaseholder_changed, store_unavailable};
 use crate::leaseholder::closed_timestamp::stop_commits_until;
-use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::leaseholder::lease::lifecycle::next_tick;
 use crate::leaseholder::snapshot_registry::MAX_REPORT_DELAY;
 use crate::leaseholder::{Leaseholder, OwnWrites};

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
-use cairn_kv::engine::{Cf, Engine};
+use cairn_kv::engine::{Cf, Engine, INDEX_PREFIX_LEN};
 use cairn_raft::command::RangeDescriptor;
 
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::proto::{SegmentSize, ShardSizes};
 use crate::rpc::NodeId;
 

@@ -11,12 +11,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::effects::{BulkLoad, Effects, LOAD_FORMAT};
-use cairn_kv::engine::{AscendingReader, Cf, SharedEngine};
+use cairn_kv::engine::{AscendingReader, Cf, INDEX_PREFIX_LEN, SharedEngine};
 use cairn_kv::{Timestamp, boxed, env, version};
 
 use crate::error::store_unavailable;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::{CancelToken, TxnError};
 
 /// The SST file built for a load that has not been applied yet. Discarded on drop.

@@ -16,12 +16,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use cairn_kv::engine::INDEX_PREFIX_LEN;
 use cairn_kv::{Timestamp, encoding};
 
 use crate::state::key_hash::KeyHash;
-
-/// Length of the key prefix that identifies a table or index.
-pub const INDEX_PREFIX_LEN: usize = 5;
 
 /// log₂ of the number of buckets (32 KiB in total).
 const BUCKET_BITS: u32 = 12;

@@ -16,9 +16,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
+use cairn_kv::engine::INDEX_PREFIX_LEN;
 use cairn_kv::version::in_span;
 
-use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::leaseholder::load_sampler::Footprint;
 
 /// Minimum number of samples for a decision.

@@ -9,11 +9,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::encoding::prefix_end;
-use cairn_kv::engine::Cf;
+use cairn_kv::engine::{Cf, INDEX_PREFIX_LEN};
 
 use crate::TxnError;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::leaseholder::load_sampler::Footprint;
 use crate::leaseholder::read_leases::MAX_ROWS;
 use crate::leaseholder::serve::MAX_RESPONSE_BYTES;

@@ -5,12 +5,12 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_kv::encoding::prefix_end;
+use cairn_kv::engine::INDEX_PREFIX_LEN;
 use cairn_kv::probe::ObservedRead;
 use cairn_raft::ShardId;
 
 use super::{ReadItem, Source};
 use crate::gateway::read_leases::{LeasedReads, ReadLease, install_lease, request_lease};
-use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
 use crate::txn::routing::TxnParts;

@@ -10,6 +10,7 @@
 
 use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
+use cairn_kv::engine::INDEX_PREFIX_LEN;
 use cairn_kv::{Timestamp, boxed};
 
 use super::RemoteParticipant;
@@ -17,7 +18,6 @@ use crate::TxnError;
 use crate::client::follower::LocalScan;
 use crate::gateway::participant::RequestContext;
 use crate::gateway::read::ReadTime;
-use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::rpc::{ScanRequest, Span};
 
 /// Maximum number of indexes whose requests are counted.
