@@ -200,3 +200,8 @@ impl Operator for InstrumentedOperator {
         self.operator.prefer_key_order();
     }
 }
+
+/// Returns whether PostgreSQL would have assigned an ID to a transaction for its writes and locks.
+pub fn needs_xid(txn: &cairn_txn::Txn) -> bool {
+    txn.has_writes() || txn.locks.has_found_row && txn.participants.has_locked_rows()
+}

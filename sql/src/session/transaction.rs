@@ -749,7 +749,7 @@ impl Session {
             txn.txn.undo_writes(point);
         } else {
             // As in PostgreSQL, the ID stays assigned.
-            if txn.txn.has_writes() || txn.txn.participants.has_locked_rows() {
+            if cairn_sql_exec::needs_xid(&txn.txn) {
                 self.effects.lock().counters_mut().has_xid = true;
             }
             txn.txn.rollback_to(point).await?;

@@ -284,7 +284,7 @@ impl Operator for FunctionScan {
 /// Returns the transaction's ID as an `xid8` or a `bigint`. Every transaction has one from its
 /// start, but clients rely on NULL to learn that PostgreSQL would not have assigned one yet.
 fn assigned_xid(cx: &Context<'_>, kind: TypeKind) -> Datum {
-    if !(cx.txn.has_writes() || cx.txn.participants.has_locked_rows() || cx.eval.session.has_xid()) {
+    if !(crate::needs_xid(cx.txn) || cx.eval.session.has_xid()) {
         return Datum::Null;
     }
     let id = cx.eval.full_xid();

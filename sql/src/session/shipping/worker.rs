@@ -433,6 +433,10 @@ impl Session {
             // A retry of the last statement takes new values.
             consumed.clear();
         }
+        // The gateway cannot tell whether the new locks are on rows.
+        if cairn_sql_exec::needs_xid(&self.txn.as_deref().expect("a worker never ends it").txn) {
+            effects.counters_mut().has_xid = true;
+        }
         result.values = Some(codec::export_values(&effects, &consumed));
         result.locked = codec::encode_locks(&self.txn.as_deref().expect("a worker never ends it").locked);
         (result.output, result.tag, result.table_plans) = (sink.items, sink.tag, self.shipping.table_plans);

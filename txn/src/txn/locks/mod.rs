@@ -48,6 +48,8 @@ pub struct PendingLocks {
     pub(super) forbids_moves: bool,
     /// The keys of [`PendingLocks::set_revocable`], locked or not.
     pub(super) revocable: Vec<Bytes>,
+    /// Whether a row lock has ever been on more than a key without a row.
+    pub has_found_row: bool,
 }
 
 impl PendingLocks {
@@ -129,6 +131,7 @@ impl Txn {
             return self.check_running();
         }
         let lock: Locking = lock.into();
+        self.locks.has_found_row = true;
         following_moves!(self, async {
             self.check_running()?;
             self.lock_hashed((key, KeyHash::of(key)), lock, LockKind::Row).await.map(drop)
@@ -226,6 +229,7 @@ impl Txn {
                 {
                     self.snapshot.note_later_read(read_ts);
                 }
+                self.locks.has_found_row |= !some.is_empty();
                 found.extend(some.into_iter().map(|position| at + position as usize));
                 if found.len() >= limit {
                     break;

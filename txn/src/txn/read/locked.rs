@@ -39,7 +39,9 @@ impl Txn {
             let (value, _) = store.get(key, (self.id, self.writes.visible_seq(lock.sees_all_writes)))?;
             return Ok(LockedVersion { value, changed_at: None });
         }
-        following_moves!(self, self.get_locked_once(key, lock).await)
+        let found = following_moves!(self, self.get_locked_once(key, lock).await)?;
+        self.locks.has_found_row |= found.value.is_some();
+        Ok(found)
     }
 
     /// [`Txn::get_locked`] with an exclusive lock.
