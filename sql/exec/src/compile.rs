@@ -660,7 +660,7 @@ impl Compiler<'_> {
                     Arc::new(Arc::new(LookupJoinPlan::new(*kind, left, table, access, columns, residual)?));
                 if filter.is_some() { Arc::new(OnDemandPlan { input: join, filter }) } else { join }
             }
-            Op::Apply { input, subplan, slots, kind, has_effects, consumers } => {
+            Op::Apply { input, subplan, slots, kind, has_effects, consumers, hashed } => {
                 let input = self.compile_node(input)?;
                 let left = match kind {
                     ApplyKind::Quantified { left, .. } => Some(Program::compile(left)?),
@@ -681,6 +681,7 @@ impl Compiler<'_> {
                     row_at_a_time,
                     memoize,
                     consumers: consumers.clone(),
+                    hashed: hashed.clone().filter(|_| !follows_session && !row_at_a_time),
                     ty,
                 }))
             }

@@ -72,6 +72,50 @@ fn an_exists_under_an_ordered_limit_hashes_its_keys() {
 }
 
 #[test]
+fn an_existence_test_stops_probing_if_its_limit_comes_late() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        let schema = "SET default_transaction_isolation = 'read committed'
+            CREATE TABLE t (id int PRIMARY KEY, k int); CREATE TABLE u (id int, k int) PARTITION BY RANGE (id)
+            CREATE TABLE u0 PARTITION OF u FOR VALUES FROM (0) TO (10000)
+            CREATE TABLE u1 PARTITION OF u DEFAULT; CREATE INDEX ON u (k)
+            INSERT INTO t SELECT g, nullif(g, 19000) FROM generate_series(1, 20000) g
+            INSERT INTO u SELECT g, nullif(g, 19500) FROM generate_series(4, 20000) g
+            ANALYZE";
+        client.script(schema).await;
+        let query = "SELECT id FROM t WHERE NOT EXISTS (SELECT FROM u WHERE u.k = t.k) ORDER BY id LIMIT 5";
+        for (work_mem, is_hashed) in [("4MB", true), ("64kB", false)] {
+            client.script(&format!("SET work_mem = '{work_mem}'\n{query} => 1,2,3,19000,19500")).await;
+            let plan = client.sql(&format!("EXPLAIN ANALYZE {query}")).await;
+            let subplan = plan.iter().find(|line| line.contains("SubPlan")).expect("it probes");
+            let loops = subplan.rsplit("loops=").next().expect("it has run").trim_end_matches(')');
+            assert_eq!(loops.parse::<u32>().expect("a number") < 2000, is_hashed, "{plan:?}");
+        }
+        // No outer row refers to the row on which the filter fails.
+        let failing = query.replace("t.k)", "t.k AND 100000 / u.id > 0)");
+        let script = "RESET work_mem; INSERT INTO u VALUES (0, -1)";
+        client.script(&format!("{script}\n{failing} => 1,2,3,19000,19500")).await;
+    });
+}
+
+#[test]
+fn rare_values_are_counted_over_all_partitions() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        let schema = "CREATE TABLE t (id int, parent int, kind int) PARTITION BY RANGE (id)
+            CREATE TABLE t0 PARTITION OF t FOR VALUES FROM (0) TO (1000)
+            CREATE TABLE t1 PARTITION OF t FOR VALUES FROM (1000) TO (2000)
+            INSERT INTO t SELECT g, g / 2, g % 7 FROM generate_series(0, 1999) g
+            ANALYZE";
+        client.script(schema).await;
+        for (column, groups) in [("parent", 1000), ("kind", 7)] {
+            let plan = client.sql(&format!("EXPLAIN SELECT {column} FROM t GROUP BY 1")).await;
+            assert!(plan[0].contains(&format!("rows={groups} ")), "{plan:?}");
+        }
+    });
+}
+
+#[test]
 fn plans_do_not_scan_the_table_for_few_matches() {
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);

@@ -52,6 +52,7 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
     &[("TARGET_BYTES", &[100]), ("MAX_GROUPS", &[2]), ("MAX_IN_FLIGHT", &[2])],
     // Lookups and read sets in several batches.
     &[("READ_AHEAD_SPANS", &[2]), ("MAX_PENDING_MATCHES", &[3]), ("MAX_CACHE_BYTES", &[100])],
+    &[("MIN_PROBES", &[0])],
     &[("MAX_BATCH_BYTES", &[100])],
     // A timestamp cache that is full.
     &[("SLOT_BITS", &[4, 8]), ("MAX_STEPS", &[16, 64])],

@@ -2,6 +2,7 @@
 //!
 //! It runs the subplan for each input row and appends the result as a new column. An uncorrelated
 //! subquery runs only once. Results of a correlated subquery can be memoized by parameter values.
+//! An EXISTS that has run for many rows may go on with a [hash table](super::hashed_exists).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_expr::func::{Builtin, Comparison};
 use cairn_sql_expr::{Program, fold_truth, truth, truth_datum};
-use cairn_sql_planner::plan::physical::Node;
+use cairn_sql_planner::plan::physical::{HashedKeys, Node};
 use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{
     Array, Datum, Result, SqlError, SqlState, Type, TypeKind, hash, interrupt, is_equal, is_equal_in_query,
@@ -17,9 +18,10 @@ use cairn_sql_types::{
 use hashbrown::HashTable;
 use parking_lot::Mutex;
 
+use super::hashed_exists::HashedExists;
 use crate::join::nested_loop::set_slots;
 use crate::row_hash::has_anonymous_records;
-use crate::scan::prefetch::{FIRST_SEARCHED_ROWS, IndexLookup, PrefetchProgress, prefetch_correlated};
+use crate::scan::prefetch::{IndexLookup, PrefetchProgress, prefetch_correlated};
 use crate::scan::read_row;
 use crate::scan::runtime_filter::{KeyFilteredInput, RuntimeFilter};
 use crate::{ALL_ROWS, Context, ExecState, Operator, Plan, PlanRef};
@@ -269,6 +271,7 @@ pub struct ApplyPlan {
     pub memoize: bool,
     /// An error of the subquery counts only if all these scans have a row.
     pub consumers: Vec<Node>,
+    pub hashed: Option<Arc<HashedKeys>>,
     /// Type of the appended column.
     pub ty: TypeKind,
 }
@@ -280,7 +283,11 @@ struct Apply {
     cached_result: CachedSubqueryResult,
     /// `None` if memoization is disabled or has turned out to be ineffective.
     memo: Option<SubqueryMemo>,
+    hashed: Option<Box<HashedExists>>,
 }
+
+/// The outer rows of the first search of all buckets.
+const FIRST_SEARCHED_ROWS: usize = 32;
 
 /// Size limit of the memoization cache.
 const MAX_MEMO_BYTES: usize = 1 << 18;
@@ -364,6 +371,7 @@ impl Plan for Arc<ApplyPlan> {
             .for_subqueries(std::slice::from_ref(&self.subquery)),
             cached_result: None,
             memo: self.memoize.then(SubqueryMemo::default),
+            hashed: self.hashed.clone().map(|plan| Box::new(HashedExists::new(plan))),
         })
     }
 }
@@ -422,6 +430,12 @@ impl Operator for Apply {
         Box::pin(async move {
             let Some(mut batch) = self.input.next(cx).await? else { return Ok(None) };
             let plan = self.plan.clone();
+            if let Some(hashed) = &mut self.hashed
+                && let Some(found) = hashed.search(&plan.subquery.slots[0].1, &batch, cx).await?
+            {
+                batch.columns.push(Arc::new(found));
+                return Ok(Some(batch));
+            }
             let mut column = Column::new(plan.ty, batch.rows);
             let mut row = Vec::new();
             let mut prefetched = PrefetchProgress::default();

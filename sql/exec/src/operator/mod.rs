@@ -7,6 +7,7 @@ pub(crate) mod conditional;
 pub(crate) mod cte;
 pub(crate) mod distinct;
 pub(crate) mod filter;
+mod hashed_exists;
 mod initial_slots;
 pub(crate) mod limit;
 pub(crate) mod lock_rows;

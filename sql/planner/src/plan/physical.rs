@@ -389,6 +389,16 @@ pub enum ApplyKind {
     Array,
 }
 
+/// The values of its slot for which the subplan of an EXISTS has a row. The executor hashes them if
+/// a limit has not stopped the probes as early as estimated.
+#[derive(Clone, Debug)]
+pub struct HashedKeys {
+    /// Returns the values, with the type of the slot. It only scans tables, and is no child node.
+    pub keys: Node,
+    /// The number of probes that cost about as much as reading and hashing `keys`.
+    pub after_rows: usize,
+}
+
 /// A subquery that runs on demand, for example in a `Conditional`.
 #[derive(Clone, Debug)]
 pub struct LazySubquery<P> {
@@ -501,6 +511,8 @@ pub enum Op {
         /// Scans that run only if the subplan fails, and are not children of this node. If one is
         /// empty, nothing needs the result, and the operator returns no row instead of the error.
         consumers: Vec<Node>,
+        /// For EXISTS with one slot, a way to answer for all further rows at once.
+        hashed: Option<Arc<HashedKeys>>,
     },
     /// Appends the value of an expression whose subqueries run only when its evaluation reaches
     /// them.

@@ -113,6 +113,15 @@ impl FootprintPlan {
         }
         children(node).into_iter().for_each(|child| self.add_node(child, trees));
         match &node.op {
+            Op::Apply { hashed: Some(hashed), .. } => {
+                let mut nodes = vec![&hashed.keys];
+                while let Some(node) = nodes.pop() {
+                    nodes.extend(children(node));
+                    if let Op::TableScan { table, .. } = &node.op {
+                        self.add_other_indexes(table);
+                    }
+                }
+            }
             Op::TableScan { table, access, .. } | Op::LookupJoin { table, access, .. } => {
                 if access.nearest_to().is_some() {
                     // The search of a vector index can read all rows that are not in it yet.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cairn_sql_catalog::TableDesc;
 
 use super::{ColumnId, ColumnOrigin, Context, IdPlan, as_column};
-use crate::optimize::cost::table_rows;
+use crate::optimize::cost::{table_rows, usable_stats};
 use crate::optimize::walk;
 use crate::plan::OutputColumn;
 use crate::plan::logical::{LogicalCte, Op, Plan};
@@ -53,7 +53,12 @@ fn output_ids(
 ) -> Vec<ColumnId> {
     let scan = cx.column_count();
     let in_table = |table: &Arc<TableDesc>, position: usize| {
-        (position < table.columns.len()).then(|| ColumnOrigin { table: table.clone(), position, scan })
+        (position < table.columns.len()).then(|| ColumnOrigin {
+            table: table.clone(),
+            position,
+            scan,
+            scale: 1.0,
+        })
     };
     let mut ids = plan.forwarded_columns().map_or(Vec::new(), |(forwarded, _)| forwarded);
     for (n, column) in schema.into_iter().enumerate().skip(ids.len()) {
@@ -70,7 +75,11 @@ fn output_ids(
             Op::Scan { table, columns } => in_table(table, columns[n]),
             Op::TreeScan { tree, columns } => {
                 let largest = tree.members.iter().max_by_key(|member| table_rows(&member.table) as u64);
-                largest.and_then(|member| in_table(&member.table, (*member.columns.get(columns[n])?)?))
+                let known_rows = |table: &TableDesc| usable_stats(table).map_or(0.0, |_| table_rows(table));
+                let rows: f64 = tree.members.iter().map(|member| known_rows(&member.table)).sum();
+                largest.and_then(|member| in_table(&member.table, (*member.columns.get(columns[n])?)?)).map(
+                    |origin| ColumnOrigin { scale: (rows / table_rows(&origin.table)).max(1.0), ..origin },
+                )
             }
             Op::CteScan { number, columns, .. } => {
                 ctes.get(number).and_then(|cte| cx.origin(*cte.get(columns[n])?))

@@ -47,6 +47,8 @@ pub struct ColumnOrigin {
     pub position: usize,
     /// Distinguishes several scans of one table.
     pub scan: usize,
+    /// The rows of the scan over those of `table`. Above 1 if that is one of several partitions.
+    pub scale: f64,
 }
 
 impl<'a> Context<'a> {

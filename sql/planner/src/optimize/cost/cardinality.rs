@@ -12,6 +12,8 @@ use crate::optimize::leakproof::is_leakproof;
 
 /// Assumed number of distinct values of a computed column.
 const DEFAULT_DISTINCT: f64 = 200.0;
+/// Above this many distinct values for each row, their number grows with a table, as in ANALYZE.
+const RARE_VALUES_FRACTION: f64 = 0.1;
 /// Lower limit for the selectivity of IS NULL. An outer join adds NULLs that no statistics show.
 const MIN_NULL_FRACTION: f64 = 0.1;
 
@@ -49,7 +51,8 @@ impl Context<'_> {
 
     /// Returns the number of distinct values of an expression in its table, before filtering.
     pub fn distinct_in_table(&self, value: &Scalar) -> Option<f64> {
-        let rows = table_rows(&self.single_origin(value)?.table);
+        let origin = self.single_origin(value)?;
+        let rows = table_rows(&origin.table) * origin.scale;
         Some(self.group_count(std::slice::from_ref(value), rows))
     }
 
@@ -58,9 +61,12 @@ impl Context<'_> {
         let (mut computed, mut by_scan) = (1.0, BTreeMap::new());
         for id in columns_of(keys) {
             match self.origin(id) {
-                Some(ColumnOrigin { table, position, scan }) => {
+                Some(ColumnOrigin { table, position, scan, scale }) => {
+                    let (own_rows, distinct) = (table_rows(&table), distinct_values(&table, position));
+                    // Values that are rare in one partition probably do not recur in the others.
+                    let is_rare = distinct > RARE_VALUES_FRACTION * own_rows;
                     let groups = by_scan.entry(scan).or_insert(1.0);
-                    *groups = table_rows(&table).min(*groups * distinct_values(&table, position));
+                    *groups = (own_rows * scale).min(*groups * distinct * if is_rare { scale } else { 1.0 });
                 }
                 None => computed *= DEFAULT_DISTINCT.max(rows / 5.0),
             }

@@ -15,7 +15,7 @@ use crate::plan::physical::{JoinKind, Op};
 
 /// Lower limit for the fraction of rows that an anti-join returns. Queries tend to look for
 /// exceptions that statistics do not show.
-pub(super) const MIN_UNMATCHED_FRACTION: f64 = 0.1;
+const MIN_UNMATCHED_FRACTION: f64 = 0.1;
 /// Keeps the estimates of large cross joins, and their costs, finite.
 const MAX_ROWS: f64 = 1e100;
 

@@ -5,12 +5,10 @@ use std::rc::Rc;
 use cairn_sql_expr::Scalar;
 use cairn_sql_types::batch::BATCH_ROWS;
 
-use super::cardinality::MIN_UNMATCHED_FRACTION;
 use super::graph::{InputSet, is_subset, members};
 use super::hash::{hash_join_cost, hash_key, nested_loop_cost};
 use super::{Candidate, JoinPlanner, Method, Shape};
 use crate::optimize::access::RequiredProperties;
-use crate::optimize::access::buckets::searches_all_buckets;
 use crate::optimize::access::index_union::equality_expr;
 use crate::optimize::columns::{ColumnId, IdPlan};
 use crate::optimize::cost::operators::{Cost, SPAN_REQUEST_COST, existence_cost};
@@ -134,12 +132,7 @@ impl JoinPlanner<'_> {
             if let Some((method, cost)) = self.best_probe(left, right.set.ilog2() as usize, on, fraction) {
                 // Even the first row needs one complete probe.
                 let each = cost / left.rows;
-                // If the statistics show no unmatched row, an anti-join may well find none to stop at.
-                let may_probe_all = kind == JoinKind::Anti
-                    && rows < 1.01 * MIN_UNMATCHED_FRACTION * left.rows
-                    && searches_all_buckets(&self.inputs[right.set.ilog2() as usize].path.node);
-                let first = if may_probe_all { cost } else { each };
-                offer(self, method, left.cost.plus(first, cost - first));
+                offer(self, method, left.cost.plus(each, cost - each));
             }
         }
     }
@@ -244,6 +237,6 @@ impl JoinPlanner<'_> {
         }
         let matches = planner.parameterize(plan, &on, &RequiredProperties::default())?;
         (matches.path.node.cost * MIN_PARAMETER_BENEFIT < full_cost)
-            .then(|| planner.parameterized_join(JoinKind::Inner, keys(), &matches))
+            .then(|| planner.parameterized_join(JoinKind::Inner, keys(), &matches, None))
     }
 }

@@ -24,7 +24,6 @@ use graph::{InputSet, JoinGraph};
 use lookup::Lookup;
 
 use super::access::RequiredProperties;
-use super::access::buckets::{MERGED_SEARCH_GAIN, searches_all_buckets};
 use super::columns::{ColumnId, IdPlan, columns_of, reads_only};
 use super::cost::operators::{Cost, hedged_cost, limit_fraction, sort_cost};
 use super::physical::{Path, PhysicalPlanner};
@@ -221,9 +220,7 @@ impl<'a> JoinPlanner<'a> {
     /// `safe`, if no row passes the conditions, than it can gain if its first rows pass.
     fn is_too_risky(&self, early: &Candidate, safe: &Candidate) -> bool {
         let safe = self.final_cost(safe, false);
-        let is_spread = self.inputs.iter().any(|input| searches_all_buckets(&input.path.node));
-        let total = early.cost.total / if is_spread { MERGED_SEARCH_GAIN } else { 1.0 };
-        self.is_gamble() && total * early.cost.startup > safe * safe
+        self.is_gamble() && early.cost.total * early.cost.startup > safe * safe
     }
 
     /// Returns true if stopping early relies on where the matches are in the order. Users of a
@@ -268,7 +265,12 @@ impl<'a> JoinPlanner<'a> {
             Method::Lookup => {
                 planner.lookup_join(kind, left, &graph.inputs[right.set.ilog2() as usize].plan, &on)
             }
-            Method::Parameterized(right) => planner.parameterized_join(kind, left, right),
+            Method::Parameterized(probe) => {
+                let all = &*self.inputs[right.set.ilog2() as usize].path;
+                let hashed = matches!(kind, JoinKind::Semi | JoinKind::Anti)
+                    .then(|| planner.hashed_keys(left.node.rows, (probe, all), &on));
+                planner.parameterized_join(kind, left, probe, hashed.flatten())
+            }
         };
         (path.node.rows, path.node.cost) = (rows, candidate.cost.total);
         planner.add_filter(path, &graph.predicates(&filters)).with_rows(rows)

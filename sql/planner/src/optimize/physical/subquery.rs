@@ -117,6 +117,7 @@ impl PhysicalPlanner<'_> {
                     kind,
                     has_effects,
                     consumers,
+                    hashed: None,
                 }
             }),
         }

@@ -5,18 +5,26 @@
 //! GROUP BY and DISTINCT ON, and to index unions and inverted indexes. It stops at security
 //! barriers as usual.
 
+use std::sync::Arc;
+
 use cairn_sql_catalog::settings::OptimizerRule;
 use cairn_sql_expr::Scalar;
 use cairn_sql_types::{Type, TypeKind};
 
 use super::pushdown::restrict;
 use crate::optimize::access::RequiredProperties;
-use crate::optimize::columns::{ColumnId, IdPlan, columns_of, substitute};
-use crate::optimize::cost::operators::SPAN_REQUEST_COST;
+use crate::optimize::access::buckets::tenants_if_fixed;
+use crate::optimize::columns::{ColumnId, IdPlan, as_column, columns_of, substitute};
+use crate::optimize::cost::operators::{SPAN_REQUEST_COST, existence_cost};
+use crate::optimize::join::hash::hash_key;
 use crate::optimize::join::is_fence;
+use crate::optimize::leakproof::is_safe_to_speculate;
 use crate::optimize::physical::{Path, PhysicalPlanner};
 use crate::optimize::walk::{has_defined_aggregates, has_effects};
-use crate::plan::physical::{ApplyKind, JoinKind, Op};
+use crate::plan::physical::{ApplyKind, HashedKeys, JoinKind, Node, Op, children};
+
+/// The cost of reading and hashing rows, over that of reading them.
+const HASHING_FACTOR: f64 = 2.0;
 
 /// A plan for the matches of one left row.
 pub struct Parameterized {
@@ -54,7 +62,38 @@ impl PhysicalPlanner<'_> {
         })
     }
 
-    pub fn parameterized_join(&self, kind: JoinKind, left: Path, right: &Parameterized) -> Path {
+    /// Returns the keys with which an existence test by `on` can stop probing `right`, if there may
+    /// be that many of the `left_rows`. `all` is the plan for all right rows.
+    pub fn hashed_keys(
+        &self,
+        left_rows: f64,
+        (right, all): (&Parameterized, &Path),
+        on: &[Scalar],
+    ) -> Option<Arc<HashedKeys>> {
+        let ([on], [(_, slot)]) = (on, &right.slots[..]) else { return None };
+        let (left_key, key) = hash_key(self.cx, on, &all.columns)?;
+        let after_rows =
+            HASHING_FACTOR * all.node.cost / (existence_cost(&right.path.node) + SPAN_REQUEST_COST);
+        // The scan of one tenant would need the snapshot of all shards, for little gain.
+        let is_useful = after_rows < left_rows && tenants_if_fixed(&all.node).is_none();
+        let is_slot = left_key.is_same(slot) && left_key.ty().kind == slot.ty().kind;
+        let is_relabeled = as_column(&key).is_some_and(|id| self.cx.ty(id).kind != key.ty().kind);
+        (is_useful && is_slot && !is_relabeled && is_safe_to_speculate(&key) && is_safe_scan(&all.node)).then(
+            || {
+                let id = self.cx.new_column("key", key.ty());
+                let keys = self.project(all.clone(), &[key], &[id]).node;
+                Arc::new(HashedKeys { keys, after_rows: after_rows as usize })
+            },
+        )
+    }
+
+    pub fn parameterized_join(
+        &self,
+        kind: JoinKind,
+        left: Path,
+        right: &Parameterized,
+        hashed: Option<Arc<HashedKeys>>,
+    ) -> Path {
         let (mut node, slots) =
             (Box::new(right.path.node.clone()), self.slot_values(&right.slots, &left.columns));
         let cost = left.node.rows * (node.cost + SPAN_REQUEST_COST);
@@ -76,8 +115,20 @@ impl PhysicalPlanner<'_> {
             kind: ApplyKind::Exists,
             has_effects: false,
             consumers: Vec::new(),
+            hashed,
         });
         let exists = self.cx.reference(exists);
         self.add_filter(path, &[if kind == JoinKind::Anti { Scalar::Not(Box::new(exists)) } else { exists }])
     }
+}
+
+/// Returns whether a plan only scans tables, and may also run for the rows that no probe reaches.
+fn is_safe_scan(node: &Node) -> bool {
+    let is_safe = match &node.op {
+        Op::TableScan { filter, .. } => filter.iter().all(is_safe_to_speculate),
+        Op::Filter { predicate, .. } => is_safe_to_speculate(predicate),
+        Op::Project { exprs, .. } => exprs.iter().all(is_safe_to_speculate),
+        op => matches!(op, Op::Append { .. }),
+    };
+    is_safe && children(node).into_iter().all(is_safe_scan)
 }
