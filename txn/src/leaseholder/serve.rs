@@ -12,7 +12,7 @@ pub(crate) mod execute;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use cairn_kv::engine::Cf;
 use cairn_kv::mvcc::ScanMode;
 use cairn_kv::probe::{self, Event};
@@ -70,22 +70,35 @@ const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The response for success without a result.
 const DONE: ResponseBody = ResponseBody::Done(Done {});
 
+/// The largest allocation that the rows of a response share.
+const MAX_SHARED_BYTES: usize = 8 << 10;
+
 /// Collects the rows of a scan response.
 pub struct RowCollector {
     pub rows: Vec<KeyValue>,
+    /// The unused rest of the allocation that the last rows share.
+    buffer: BytesMut,
     bytes: usize,
     max_rows: usize,
 }
 
 impl RowCollector {
     pub fn new(max_rows: u32) -> RowCollector {
-        RowCollector { rows: Vec::new(), bytes: 0, max_rows: max_rows as usize }
+        RowCollector { rows: Vec::new(), buffer: BytesMut::new(), bytes: 0, max_rows: max_rows as usize }
     }
 
     /// Adds a row, and returns whether there is room for another.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> bool {
         self.bytes += key.len() + value.len() + ROW_OVERHEAD;
-        self.rows.push(KeyValue { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) });
+        if self.buffer.capacity() < key.len() + value.len() {
+            self.buffer =
+                BytesMut::with_capacity(self.bytes.min(MAX_SHARED_BYTES).max(key.len() + value.len()));
+        }
+        let [key, value] = [key, value].map(|part| {
+            self.buffer.extend_from_slice(part);
+            self.buffer.split().freeze()
+        });
+        self.rows.push(KeyValue { key, value });
         self.bytes < tunable!(MAX_RESPONSE_BYTES) && self.rows.len() < self.max_rows
     }
 }

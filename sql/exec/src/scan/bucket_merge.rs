@@ -1,9 +1,7 @@
 //! Reads a span of a bucketed index in index order, by merging its parts in all buckets.
 
-use std::cmp::Ordering;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::VecDeque;
 
-use bytes::Bytes;
 use cairn_kv::tunable;
 use cairn_sql_catalog::rowenc::bucket::{BucketSet, with_first_byte};
 use cairn_sql_planner::plan::access::Span;
@@ -18,14 +16,14 @@ use crate::Context;
 pub(super) const MIN_READ_AHEAD: u32 = 4;
 const MAX_READ_AHEAD: u32 = 1_024;
 
-/// Bytes read ahead in one bucket, which bounds the memory at 4 MiB plus an entry per bucket.
+/// Bytes read ahead in one bucket, which bounds the entries at 4 MiB plus an entry per bucket.
 const MAX_READ_AHEAD_BYTES: usize = 32 << 10;
 
 /// A k-way merge of the parts of one span.
 pub(super) struct BucketMerge {
     parts: Vec<Part>,
-    /// The next entry of each part that is neither in `unread` nor exhausted.
-    heads: BinaryHeap<Head>,
+    /// The parts that are neither in `unread` nor exhausted, with that of the next entry last.
+    ready: Vec<u8>,
     /// The parts that must be read before the next entry is known, in ascending order.
     unread: Vec<usize>,
     /// The number of entries returned so far.
@@ -36,19 +34,13 @@ pub(super) struct BucketMerge {
 /// The part of the span in one bucket.
 struct Part {
     rest: Option<Scan>,
-    entries: VecDeque<(Bytes, Bytes)>,
-    /// The size of `entries`.
-    bytes: usize,
+    /// Ends with the keys and values of the entries, from `offset` on.
+    buffer: Vec<u8>,
+    offset: usize,
+    /// The lengths of each entry's key and value.
+    entries: VecDeque<(usize, usize)>,
     /// The number of entries that the last read asked for; 0 before the first read.
     read_ahead: u32,
-}
-
-/// An entry, ordered so that the next one is the greatest.
-struct Head {
-    key: Bytes,
-    value: Bytes,
-    part: usize,
-    reverse: bool,
 }
 
 impl BucketMerge {
@@ -58,13 +50,14 @@ impl BucketMerge {
             Part {
                 rest: Some(Scan { start, end, reverse }),
                 entries: VecDeque::new(),
-                bytes: 0,
+                buffer: Vec::new(),
+                offset: 0,
                 read_ahead: 0,
             }
         };
         BucketMerge {
             parts: buckets.first_bytes().map(part).collect(),
-            heads: BinaryHeap::new(),
+            ready: Vec::new(),
             unread: (0..buckets.count()).collect(),
             returned: 0,
             reverse,
@@ -76,7 +69,7 @@ impl BucketMerge {
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.heads.is_empty() && self.unread.is_empty()
+        self.ready.is_empty() && self.unread.is_empty()
     }
 
     /// Returns whether nothing has been read yet.
@@ -102,10 +95,12 @@ impl BucketMerge {
             while !self.unread.is_empty() {
                 self.read_parts(cx, expected).await?;
             }
-            let Some(head) = self.heads.pop() else { return Ok(()) };
-            self.advance(head.part);
+            let Some(position) = self.ready.pop().map(usize::from) else { return Ok(()) };
+            let (key, value) = self.parts[position].pop();
+            let wants_more = row(key, value);
+            self.advance(position);
             self.returned = self.returned.saturating_add(1);
-            if !row(&head.key, &head.value) {
+            if !wants_more {
                 break;
             }
         }
@@ -119,7 +114,8 @@ impl BucketMerge {
         let (mut positions, mut scans) = (Vec::new(), Vec::new());
         for (position, part) in self.parts.iter_mut().enumerate() {
             let Some(rest) = &part.rest else { continue };
-            let is_low = part.entries.len() < share as usize / 2 && part.bytes < MAX_READ_AHEAD_BYTES / 2;
+            let is_low = part.entries.len() < share as usize / 2
+                && part.buffer.len() - part.offset < MAX_READ_AHEAD_BYTES / 2;
             part.read_ahead = match self.unread.binary_search(&position) {
                 Ok(_) if part.read_ahead > 0 => {
                     (2 * part.read_ahead).max(wanted / 4).clamp(share, MAX_READ_AHEAD)
@@ -144,30 +140,45 @@ impl BucketMerge {
         Ok(())
     }
 
-    /// Makes the next entry of a part its head, or notes that the part must be read.
+    /// Places a part by its next entry, or notes that it must be read.
     fn advance(&mut self, position: usize) {
-        let part = &mut self.parts[position];
-        match part.entries.pop_front() {
-            Some((key, value)) => {
-                part.bytes -= key.len() + value.len();
-                self.heads.push(Head { key, value, part: position, reverse: self.reverse });
-            }
-            None if part.rest.is_some() => self.unread.push(position),
-            None => {}
+        let part = &self.parts[position];
+        if part.entries.is_empty() {
+            return self.unread.extend(part.rest.is_some().then_some(position));
         }
+        let key = part.next_key();
+        let is_later = |other: &u8| (self.parts[usize::from(*other)].next_key() > key) != self.reverse;
+        let at = self.ready.partition_point(is_later);
+        self.ready.insert(at, u8::try_from(position).expect("there are 128 buckets"));
     }
 }
 
 impl Part {
+    /// Returns the key of the next entry, without its bucket.
+    fn next_key(&self) -> &[u8] {
+        &self.buffer[self.offset + 1..self.offset + self.entries[0].0]
+    }
+
+    /// Removes the next entry, and returns its key and value.
+    fn pop(&mut self) -> (&[u8], &[u8]) {
+        let (key, value) = self.entries.pop_front().expect("a part that is ready has an entry");
+        self.offset += key + value;
+        self.buffer[self.offset - key - value..self.offset].split_at(key)
+    }
+
     async fn read(&mut self, cx: &mut Context<'_>) -> Result<()> {
         let Some(scan) = self.rest.take() else { return Ok(()) };
         let read = Read { expected_rows: self.read_ahead, ..cx.read };
         let wanted = self.entries.len() + self.read_ahead as usize;
-        let (entries, bytes) = (&mut self.entries, &mut self.bytes);
+        let (entries, buffer) = (&mut self.entries, &mut self.buffer);
+        buffer.drain(..std::mem::take(&mut self.offset));
+        // One large entry must not keep its memory.
+        buffer.shrink_to(2 * MAX_READ_AHEAD_BYTES);
         let mut add = |key: &[u8], value: &[u8]| {
-            entries.push_back((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-            *bytes += key.len() + value.len();
-            entries.len() < wanted && *bytes < MAX_READ_AHEAD_BYTES
+            entries.push_back((key.len(), value.len()));
+            buffer.extend_from_slice(key);
+            buffer.extend_from_slice(value);
+            entries.len() < wanted && buffer.len() < MAX_READ_AHEAD_BYTES
         };
         self.rest = cx.txn.read_span(&scan, read, &mut add).await?.map(|resume| match scan.reverse {
             true => Scan { end: resume, ..scan },
@@ -176,25 +187,3 @@ impl Part {
         Ok(())
     }
 }
-
-impl Ord for Head {
-    fn cmp(&self, other: &Head) -> Ordering {
-        // The first byte is the bucket.
-        let order = self.key[1..].cmp(&other.key[1..]);
-        if self.reverse { order } else { order.reverse() }
-    }
-}
-
-impl PartialOrd for Head {
-    fn partial_cmp(&self, other: &Head) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Head {
-    fn eq(&self, other: &Head) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Head {}
