@@ -356,6 +356,59 @@ fn injected_bugs_in_pruning_lose_rows() {
 }
 
 #[test]
+fn the_filters_of_buckets_follow_writes() {
+    let schema = "CREATE TABLE t (org int, n int, PRIMARY KEY (org, n)) WITH (distribution_column = org);
+        CREATE INDEX ON t (n); INSERT INTO t SELECT g, g FROM generate_series(1, 300) g;
+        SET enable_seqscan = off";
+    with_gateway(schema, async |cluster, mut client| {
+        let found =
+            |rows: &str| format!("SELECT n FROM t WHERE n IN (1, 2, 400, 500, 600) ORDER BY n => {rows}");
+        client.script(&found("1,2")).await;
+        let db = cluster.db(2).expect("node is running");
+        assert!(db.store().engine().prefix_filters().expect("it has filters").bytes() > 0);
+        client
+            .script(&format!(
+                "INSERT INTO t VALUES (7, 400), (8, 400), (9, 400)\n{}",
+                found("1,2,400,400,400")
+            ))
+            .await;
+        client
+            .script(&format!("UPDATE t SET n = 500 WHERE org = 30\n{}", found("1,2,400,400,400,500")))
+            .await;
+        probe::install(Some(Arc::new(InjectedBug("stale_prefix_filter"))));
+        client.sql("INSERT INTO t VALUES (11, 600)").await;
+        probe::install(None);
+        client.script(&found("1,2,400,400,400,500")).await;
+    });
+}
+
+#[test]
+fn a_filtered_existence_test_reads_few_buckets() {
+    let schema = "CREATE TABLE t (org int, id int, n int, ok bool, PRIMARY KEY (org, id)) WITH (distribution_column = org);
+        CREATE INDEX ON t (n);
+        INSERT INTO t SELECT g % 200, g, g / 400, g < 3600 OR g = 3999 FROM generate_series(0, 4399) g;
+        SET enable_seqscan = off; SET enable_hashjoin = off";
+    with_gateway(schema, async |cluster, mut client| {
+        let query = |last: u32, rows: u32| {
+            format!(
+                "SELECT count(*) FROM generate_series(0, {last}) g WHERE g < 0 OR EXISTS (SELECT FROM t WHERE n = g AND ok) => {rows}"
+            )
+        };
+        client.script(&query(11, 10)).await;
+        let before = *cluster.rpc_bytes.lock();
+        let sent = requests(cluster, &mut client, &query(8, 9)).await;
+        let bytes = (*cluster.rpc_bytes.lock() - before) / 3;
+        assert!(sent[1] <= 6 && bytes < 40_000, "{sent:?}, {bytes} bytes");
+        client.sql("DELETE FROM t WHERE n < 9").await;
+        let first = "SELECT count(*) FROM generate_series(0, 8) g, LATERAL (SELECT id FROM t WHERE n = g LIMIT 1) s => 0";
+        for (sql, most) in [(first, 6), (&query(8, 0), 24)] {
+            let sent = requests(cluster, &mut client, sql).await;
+            assert!(sent[1] <= most, "deleted entries take {sent:?} in {sql}");
+        }
+    });
+}
+
+#[test]
 fn a_login_needs_the_confirmation_of_the_nearby_leaseholder() {
     with_gateway(
         "CREATE ROLE ann; CREATE TABLE t (k int) WITH (distribution_column = k)",

@@ -19,6 +19,8 @@ pub struct KnownParts {
     pub empty: u128,
     /// The parts with a row at which searches have stopped. Later parts were not searched.
     pub occupied: u128,
+    /// Whether any shard has been asked.
+    pub is_searched: bool,
 }
 
 /// The results for spans whose keys lack their first byte.

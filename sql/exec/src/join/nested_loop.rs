@@ -16,6 +16,7 @@ use cairn_sql_types::batch::{BATCH_BYTES, BATCH_ROWS, Batch, Bitmap, Column};
 use cairn_sql_types::{Datum, Result};
 
 use super::hash::{apply_join_kind, join_rows, null_column};
+use crate::operator::apply::InputReader;
 use crate::operator::cte::CteScanPlan;
 use crate::row_hash::{MaterializedRows, count_fitting_pairs, materialize};
 use crate::scan::prefetch::{IndexLookup, PrefetchProgress, prefetch_correlated};
@@ -393,7 +394,7 @@ pub struct LateralJoinPlan {
 struct LateralJoin {
     plan: Arc<LateralJoinPlan>,
     exec_state: ExecState,
-    left: Box<dyn Operator>,
+    left: InputReader,
     /// The current left batch and the index of its current row.
     current: Option<(Batch, usize)>,
     prefetched: PrefetchProgress,
@@ -423,7 +424,8 @@ impl Plan for Arc<LateralJoinPlan> {
                 Some(scan) => exec_state.with_cte(scan.number, &self.right),
                 None => exec_state.clone(),
             },
-            left: self.left.open(exec_state),
+            left: InputReader::new(self.left.open(exec_state), false)
+                .growing_if(self.lookups.iter().any(|lookup| lookup.spans_buckets)),
             current: None,
             prefetched: PrefetchProgress::default(),
             right: None,
@@ -456,7 +458,7 @@ impl Operator for LateralJoin {
                 let Some((batch, i)) = &mut self.current else {
                     match self.left.next(cx).await? {
                         Some(batch) if batch.is_empty() => {}
-                        Some(batch) => self.current = Some((batch.compact(), 0)),
+                        Some(batch) => self.current = Some((batch, 0)),
                         None => return Ok(None),
                     }
                     self.prefetched = PrefetchProgress::default();
@@ -520,6 +522,6 @@ impl Operator for LateralJoin {
 
     fn set_demand(&mut self, rows: usize) {
         self.demand = rows;
-        self.left.set_demand(crate::join_demand(rows));
+        self.left.set_demand(crate::join_demand(rows), false);
     }
 }

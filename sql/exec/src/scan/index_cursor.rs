@@ -64,6 +64,9 @@ struct FanOut {
     entries: usize,
     /// See [`IndexCursor::for_any_entry`].
     stops_at_first: bool,
+    /// Whether the empty parts have been left out, so that the next ones probably have entries. They
+    /// may have only deleted ones, so a single prefetch relies on this.
+    is_sifted: bool,
 }
 
 impl IndexCursor {
@@ -125,6 +128,7 @@ impl IndexCursor {
                 merge: None,
                 entries: 0,
                 stops_at_first: false,
+                is_sifted: false,
             }));
         }
         IndexCursor {
@@ -175,9 +179,14 @@ impl IndexCursor {
 
     /// Leaves out the empty parts of the pending span at `position`. If one entry is enough, puts an
     /// occupied part first, and requests the others only if that has none.
-    fn use_known_parts(&mut self, position: usize, KnownParts { mut empty, occupied }: KnownParts) {
+    fn use_known_parts(
+        &mut self,
+        position: usize,
+        KnownParts { mut empty, occupied, is_searched }: KnownParts,
+    ) {
         let fan_out = self.fan_out.as_mut().expect("the cursor has a pending span");
         let (span, set) = &mut fan_out.pending[position];
+        fan_out.is_sifted |= is_searched && occupied == 0 && !fan_out.stops_at_first;
         if fan_out.stops_at_first
             && let Some(first) = BucketSet::all_except(!occupied).first_bytes().next()
         {
@@ -189,12 +198,22 @@ impl IndexCursor {
 
     /// Returns whether the next part probably has the one entry that the caller needs, and the
     /// others have not been divided.
-    pub fn starts_with_entry(&self) -> bool {
+    fn starts_with_entry(&self) -> bool {
         !self.spans.is_empty()
             && self
                 .fan_out
                 .as_ref()
                 .is_some_and(|fan_out| fan_out.stops_at_first && !fan_out.pending.is_empty())
+    }
+
+    /// Returns how many of the next parts probably have `entries` entries between them, if the
+    /// order does not matter and further parts follow.
+    pub fn parts_for_entries(&self, entries: u32) -> Option<usize> {
+        if self.starts_with_entry() {
+            return Some(1);
+        }
+        let is_sifted = self.fan_out.as_ref().is_some_and(|fan_out| fan_out.is_sifted && !fan_out.is_ordered);
+        Some(entries as usize).filter(|parts| is_sifted && *parts < self.spans.len())
     }
 
     /// Opens a forward cursor over spans that are each within one bucket.
@@ -478,6 +497,7 @@ impl IndexCursor {
             }
             if self.prefetched_spans == 0 && self.spans.len() > 1 && self.expected_entries > 0 {
                 self.prefetched_spans = Box::pin(self.prefetch(cx)).await?;
+                self.fan_out.iter_mut().for_each(|fan_out| fan_out.is_sifted = false);
             }
             let Some(Span { start, end }) = self.pop_span() else { break };
             let scan = Scan { start, end, reverse: self.reverse };
@@ -529,9 +549,10 @@ impl IndexCursor {
         let each = self.entries_per_span(self.expected_entries);
         let total =
             if self.merged_parts().is_some() { MAX_BUCKET_SPANS as u32 } else { self.expected_entries };
+        let most = if self.fan_out.is_some() { MAX_BUCKET_SPANS } else { MAX_LOOKUP_KEYS };
         let scans: Vec<(Scan, u32)> = self
             .upcoming()
-            .take(if self.fan_out.is_some() { MAX_BUCKET_SPANS } else { MAX_LOOKUP_KEYS })
+            .take(self.parts_for_entries(self.expected_entries).unwrap_or(most))
             .filter_map(|(scan, is_point)| (!is_point).then_some((scan, each)))
             .collect();
         Ok(cx.txn.prefetch_spans(&scans, total, cx.read).await?)

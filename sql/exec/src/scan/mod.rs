@@ -302,7 +302,7 @@ impl Operator for TableScan {
                         .saturating_mul(4)
                         .max(self.returned)
                         .max(self.scanned as u64)
-                        .max(64),
+                        .max(if cursor.reads_all_buckets() { prefetch::MIN_FILTERED_ENTRIES } else { 64 }),
                     None => u64::MAX,
                 };
                 let mut batch = Batch::default();

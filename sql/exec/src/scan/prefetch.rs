@@ -39,11 +39,8 @@ const MAX_ROW_BYTES: usize = 2 << 20;
 const MAX_LOCAL_SPANS: usize = 256;
 const MAX_LOCAL_LOOKUPS: usize = 4;
 
-/// The outer rows of a correlated subplan's first search of all buckets.
-pub(crate) const FIRST_SEARCHED_ROWS: usize = 32;
-
-/// The entries to prefetch in each bucket if a filter may reject some before a limit is reached.
-const MIN_FILTERED_ENTRIES: u64 = 16;
+/// The first entries to read from buckets if a filter may reject some before a limit is reached.
+pub(super) const MIN_FILTERED_ENTRIES: u64 = 16;
 
 /// How often the lookups of one batch of outer rows are fetched again because the snapshot moved.
 const MAX_REFETCHES: u8 = 3;
@@ -67,8 +64,9 @@ pub(crate) struct IndexLookup {
     /// Whether to fetch the table rows too.
     fetches_rows: bool,
     pub(crate) spans_buckets: bool,
-    /// Whether the plan needs none of the later lookups if this one has an entry.
-    is_sufficient: bool,
+    /// Whether the plan probably needs only `max_entries` entries of any parts, and then none of the
+    /// later lookups.
+    stops_early: bool,
     /// The buckets of those rows, if they are known and [`IndexLookup::find_in`] needs rows.
     row_buckets: Option<AccessPlan>,
 }
@@ -82,7 +80,7 @@ pub(crate) struct LookupPrefetch<'p> {
     scan_sources: Vec<LookupSource<'p>>,
     /// The undivided cursors from the first one on that reads all buckets, and their number of
     /// spans. Each has the other arguments of [`LookupPrefetch::add_reads`], and
-    /// [`IndexLookup::is_sufficient`].
+    /// [`IndexLookup::stops_early`].
     deferred: Vec<IndexCursor>,
     deferred_sources: Vec<(u32, LookupSource<'p>, bool)>,
     deferred_spans: usize,
@@ -139,13 +137,15 @@ impl IndexLookup {
                             BatchDecoder::for_index(table, &layout, access.index, columns).is_some();
                         let least = if spans_buckets && filter.is_some() { MIN_FILTERED_ENTRIES } else { 1 };
                         let max_entries = limit.unwrap_or(u64::MAX).clamp(least, SCAN_ROWS as u64) as u32;
+                        let is_any_order = max_entries == 1 || spans_buckets && access.is_unordered;
+                        let stops_early = limit.is_some() && is_any_order && !has_branch_limits;
                         found.push(IndexLookup {
                             access,
                             layout,
                             max_entries,
                             fetches_rows: needs_rows || !is_covering,
                             spans_buckets,
-                            is_sufficient: max_entries == 1 && !has_branch_limits,
+                            stops_early,
                             row_buckets,
                         });
                     }
@@ -208,7 +208,7 @@ impl<'p> LookupPrefetch<'p> {
                     cursor,
                     lookup.max_entries,
                     (outer_row, lookup.fetches_rows.then_some(lookup)),
-                    lookup.is_sufficient,
+                    lookup.stops_early,
                 );
             }
         }
@@ -227,14 +227,14 @@ impl<'p> LookupPrefetch<'p> {
         cursor: IndexCursor,
         max_entries: u32,
         source: LookupSource<'p>,
-        is_sufficient: bool,
+        stops_early: bool,
     ) {
         if self.keeps_empty_parts || self.deferred.is_empty() && !cursor.reads_all_buckets() {
-            return self.add_reads(cursor, max_entries, source);
+            return self.add_reads(cursor, max_entries, source, MAX_LOOKUPS);
         }
         self.deferred_spans += cursor.span_count();
         self.deferred.push(cursor.for_any_entry(max_entries == 1));
-        self.deferred_sources.push((max_entries, source, is_sufficient));
+        self.deferred_sources.push((max_entries, source, stops_early));
     }
 
     /// Adds the parts of the deferred cursors that may have entries, for as many outer rows as fit.
@@ -245,24 +245,32 @@ impl<'p> LookupPrefetch<'p> {
         let (cursors, sources) =
             (std::mem::take(&mut self.deferred), std::mem::take(&mut self.deferred_sources));
         let mut matched_row = None;
-        for (cursor, (max_entries, source, is_sufficient)) in cursors.into_iter().zip(sources) {
+        for (mut cursor, (max_entries, source, stops_early)) in cursors.into_iter().zip(sources) {
             if matched_row == Some(source.0) {
                 continue;
             }
-            matched_row = (is_sufficient && cursor.starts_with_entry()).then_some(source.0);
+            cursor.divide_spans();
+            let enough = cursor.parts_for_entries(max_entries).filter(|_| stops_early || max_entries == 1);
+            matched_row = (stops_early && enough.is_some()).then_some(source.0);
             if std::mem::replace(&mut last_row, source.0) != source.0 && !self.has_room() {
                 self.end = source.0;
                 break;
             }
-            self.add_reads(cursor, max_entries, source);
+            self.add_reads(cursor, max_entries, source, enough.unwrap_or(MAX_LOOKUPS));
         }
         Ok(())
     }
 
-    fn add_reads(&mut self, mut cursor: IndexCursor, max_entries: u32, source: LookupSource<'p>) {
+    /// Adds the first `count` spans of a cursor.
+    fn add_reads(
+        &mut self,
+        mut cursor: IndexCursor,
+        max_entries: u32,
+        source: LookupSource<'p>,
+        count: usize,
+    ) {
         cursor.divide_spans();
         let max_entries = cursor.entries_per_span(max_entries);
-        let count = if cursor.starts_with_entry() { 1 } else { MAX_LOOKUPS };
         for (scan, is_point) in cursor.upcoming().take(count) {
             if is_point {
                 self.keys.push(scan.start);
@@ -272,12 +280,6 @@ impl<'p> LookupPrefetch<'p> {
                 self.scan_sources.push(source);
             }
         }
-    }
-
-    /// Returns whether the searches of all buckets, which began at the outer row `first`, should
-    /// end here. They are costly and the parent may stop early, so their number grows gradually.
-    fn is_far_ahead(&self, first: usize) -> bool {
-        !self.deferred.is_empty() && self.end >= FIRST_SEARCHED_ROWS + 4 * first
     }
 
     fn has_room(&self) -> bool {
@@ -306,13 +308,22 @@ impl<'p> LookupPrefetch<'p> {
         };
         let keys_read = txn.get_many(&self.keys, PREDICTION, &mut visit).await?;
         let mut scans_read = txn.prefetch_spans(&self.scans, MAX_ENTRIES as u32, PREDICTION).await?;
+        // The outer row and the lookup of the previous scan, and the position of their first key.
+        let (mut previous, mut first_key) = (None, 0);
         for (position, (scan, max_entries)) in self.scans[..scans_read].iter().enumerate() {
             let (outer_row, Some(lookup)) = self.scan_sources[position] else { continue };
             if row_keys.len() >= MAX_ENTRIES {
                 scans_read = position;
                 break;
             }
-            let max_len = row_keys.len() + *max_entries as usize;
+            let source = Some((outer_row, std::ptr::from_ref(lookup).addr()));
+            if std::mem::replace(&mut previous, source) != source || !lookup.stops_early {
+                first_key = row_keys.len();
+            }
+            let max_len = first_key + *max_entries as usize;
+            if row_keys.len() >= max_len {
+                continue;
+            }
             let mut visit = |key: &[u8], value: &[u8]| {
                 row_keys.extend(lookup.row_key(key, value).map(|key| (outer_row, key)));
                 row_keys.len() < max_len
@@ -375,7 +386,6 @@ pub(crate) async fn prefetch_correlated(
         read_row(batch, i, &mut row);
         if set_slots(slots, cx, &row).is_err()
             || !prefetch.add(i, lookups, cx.eval)
-            || prefetch.is_far_ahead(first)
             || !is_remote && prefetch.scans.len() >= MAX_LOCAL_SPANS
         {
             break;

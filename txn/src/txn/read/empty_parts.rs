@@ -36,7 +36,10 @@ impl Txn {
         }
         let view = |txn: &Txn| (txn.snapshot.current(), txn.writes.visible_seq(false));
         let unknown = self.empty_parts.unknown(view(self), spans, stops_at_first);
-        if unknown.len() >= tunable!(MIN_SEARCHED_SPANS) && self.db.cluster_version() >= EMPTY_PARTS {
+        if !unknown.is_empty()
+            && spans.len() >= tunable!(MIN_SEARCHED_SPANS)
+            && self.db.cluster_version() >= EMPTY_PARTS
+        {
             let wire = Vec::from_iter(unknown.iter().cloned().map(|(start, end)| Span { start, end }));
             let found = following_moves!(self, self.read_empty_parts(&wire, stops_at_first).await)?;
             let now = view(self);
@@ -86,6 +89,7 @@ impl Txn {
                 let found = self.confirm(self.last_used(), Purpose::Result, found).await?;
                 for (all, found) in known.iter_mut().zip(found) {
                     (all.empty, all.occupied) = (all.empty | found.empty, all.occupied | found.occupied);
+                    all.is_searched = true;
                 }
             }
         }

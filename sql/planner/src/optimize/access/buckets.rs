@@ -16,17 +16,13 @@ use crate::plan::physical::{AccessPath, KeyCondition, Node, Op, children};
 /// The cost of one span in a batched request to another shard.
 const PART_COST: f64 = 0.3;
 
-/// The costs of searching one of all buckets for a value, which takes a seek, and of reading a part
-/// that is not empty. They are relative to the alternative, a scan of all buckets, which runs in
-/// parallel and from the column cache.
+/// The costs of searching one of all buckets: with a seek, and for a value that the bucket's filter
+/// rejects. Rows with equal values often have the same bucket, which a seek each allows for.
 const SEARCH_COST: f64 = 0.1;
-const FOUND_PART_COST: f64 = 0.8;
+const FILTER_COST: f64 = 0.002;
 
-/// How many times cheaper searches are if they cover most values of an index, and so need few seeks.
-pub const MERGED_SEARCH_GAIN: f64 = 8.0;
-
-/// The assumed number of shards, each of which searches its buckets until it finds an entry.
-const SHARDS: f64 = 3.0;
+/// The cost of one entry in a merge of all buckets, which the gateway must fetch unfiltered.
+const MERGE_COST: f64 = 0.04;
 
 /// Assumed length of an array that is not known at planning time, as in PostgreSQL.
 const ARRAY_LENGTH: f64 = 10.0;
@@ -74,12 +70,15 @@ pub fn is_global(table: &TableDesc, index: usize) -> bool {
     table.distribution_column().is_some() && table.bucket_rule(&table.indexes[index]).is_none()
 }
 
-/// Returns an upper limit for what distribution adds to the cost of the first row of an access.
+/// Returns what distribution adds to the cost of the first row of an access.
 pub fn startup_cost(table: &TableDesc, access: &AccessPath) -> f64 {
-    if !access.spans_buckets(table) {
-        return if is_global(table, access.index) { PART_COST } else { 0.0 };
+    let parts = || access.buckets.as_deref().map_or(f64::MAX, value_count).min(f64::from(BUCKETS));
+    match access.spans_buckets(table) {
+        false => PART_COST * f64::from(is_global(table, access.index)),
+        // Repeated searches share their requests, and skip the empty parts.
+        true if access.buckets.is_none() && !access.prefix.is_empty() => PART_COST + parts() * FILTER_COST,
+        true => PART_COST * parts(),
     }
-    PART_COST * access.buckets.as_deref().map_or(f64::MAX, value_count).min(f64::from(BUCKETS))
 }
 
 /// Returns what distribution adds to the cost of a whole access that finds `entries`. Each value of
@@ -99,29 +98,20 @@ pub fn search_cost(table: &TableDesc, access: &AccessPath, entries: f64) -> f64 
     if access.buckets.is_some() || parts < f64::from(BUCKETS) {
         return PART_COST * parts;
     }
-    if !access.is_correlated() && parts == f64::from(BUCKETS) {
-        return startup;
-    }
-    SEARCH_COST * parts + FOUND_PART_COST * entries.min(parts)
+    startup.max(empty_part_cost(table, access) * parts + SEARCH_COST * entries.min(parts))
 }
 
-/// Returns the cost of a search of all buckets that stops at the first of `entries`.
-pub fn first_entry_cost(entries: f64) -> f64 {
-    SEARCH_COST * f64::from(BUCKETS) * (SHARDS / (1.0 + entries)).min(1.0) + FOUND_PART_COST
+/// Returns what it adds to read `entries` in index order, if they are in many buckets.
+pub fn merge_cost(table: &TableDesc, access: &AccessPath, entries: f64) -> f64 {
+    if access.buckets.is_none() && access.spans_buckets(table) { MERGE_COST * entries } else { 0.0 }
 }
 
-/// Returns the cost of finding out whether `node` has a row, if it only searches all buckets for
-/// the key of an outer row. Such searches are made ahead and in all partitions, and only those
-/// without a filter stop at an entry.
-pub fn existence_cost(node: &Node) -> Option<f64> {
-    match &node.op {
-        Op::TableScan { access, filter, .. } if access.is_correlated() && searches_all_buckets(node) => {
-            Some(if filter.is_none() { node.cost.min(first_entry_cost(node.rows)) } else { node.cost })
-        }
-        Op::Project { input, .. } => existence_cost(input),
-        Op::Append { inputs, .. } if !inputs.is_empty() => inputs.iter().map(existence_cost).sum(),
-        _ => None,
-    }
+/// Returns the cost of finding a part empty in a batch of searches.
+fn empty_part_cost(table: &TableDesc, access: &AccessPath) -> f64 {
+    let kind = |n: usize| table.indexes[access.index].columns[n].ty(table).kind;
+    let is_list = |condition: &KeyCondition| condition.point_count(&kind).is_some();
+    let is_filtered = !access.prefix.is_empty() || access.conditions.iter().any(is_list);
+    if is_filtered { FILTER_COST } else { SEARCH_COST }
 }
 
 /// Returns whether a plan scans a distributed table without selecting buckets.

@@ -424,7 +424,8 @@ pub fn best_scan(
         let spans_buckets = m.access.spans_buckets(table);
         let search = buckets::search_cost(table, &m.access, visited);
         let startup = buckets::startup_cost(table, &m.access).min(search);
-        cost += search;
+        cost +=
+            search + if ordered || reversed { buckets::merge_cost(table, &m.access, visited) } else { 0.0 };
         if !covering {
             // Rows are fetched in full batches, whose waits for memory overlap.
             let mut fetch = visited * (ROW_FETCH_COST + cache_miss_cost(rows) / 2.0);

@@ -97,9 +97,6 @@ pub fn cost_of_rows(node: &Node, limit: Option<f64>) -> f64 {
 /// Returns the cost of finding out whether a node has a row. A filter may reject every row, so a
 /// full scan is assumed to get halfway.
 pub fn existence_cost(node: &Node) -> f64 {
-    if let Some(cost) = buckets::existence_cost(node) {
-        return cost;
-    }
     cost_of_rows(node, Some(if has_full_scan(node) { (node.rows / 2.0).max(1.0) } else { 1.0 }))
 }
 

@@ -100,7 +100,7 @@ impl Lookup {
     pub fn for_join(mut self, kind: JoinKind) -> Lookup {
         if matches!(kind, JoinKind::Semi | JoinKind::Anti) && self.residual.is_none() {
             if self.access.buckets.is_none() && self.access.conditions.is_empty() {
-                self.search_cost = self.search_cost.min(buckets::first_entry_cost(self.entries));
+                self.search_cost = self.search_cost.min(buckets::startup_cost(&self.table, &self.access));
             }
             self.entries = self.entries.min(1.0);
         }

@@ -130,10 +130,14 @@ fn push_limit(node: &mut Node, wanted: u64) {
 }
 
 /// Makes the index scans of an existence test stop at their first entry, unless a filter may reject
-/// it.
+/// it. A search of all buckets starts with a few entries in any case.
 pub fn limit_existence_scans(node: &mut Node) {
     match &mut node.op {
-        Op::TableScan { access, filter: None, limit, .. } if access.is_keyed() => *limit = Some(1),
+        Op::TableScan { table, access, filter, limit, .. }
+            if access.is_keyed() && (filter.is_none() || access.spans_buckets(table)) =>
+        {
+            *limit = Some(1)
+        }
         Op::Project { input, .. } => limit_existence_scans(input),
         Op::Append { inputs, .. } => inputs.iter_mut().for_each(limit_existence_scans),
         _ => {}
