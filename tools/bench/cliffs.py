@@ -33,6 +33,7 @@ from replicated import CairnCluster
 CLIFF_RATIO = 10
 CLIFF_MILLISECONDS = 10
 RUNS = 3
+TIMEOUT_MILLISECONDS = 10_000
 END_MARK = "end of response"
 
 Response = collections.namedtuple("Response", "lines milliseconds")
@@ -136,7 +137,7 @@ def search(args, sessions):
     for setting in args.set:
         cairn.execute("SET {} = '{}'".format(*setting.split("=", 1)))
     for session in sessions:
-        session.execute(f"SET statement_timeout = '{0 if args.rows_only else 10}s'")
+        session.execute(f"SET statement_timeout = {0 if args.rows_only else TIMEOUT_MILLISECONDS}")
     counts = {"different": 0, "cliffs": 0, "timed out": 0}
     queries = orm_queries.generate(random.Random(args.seed), args.orders, args.distributed and tenant_queries.random_template)
     prepared = None
@@ -156,7 +157,7 @@ def search(args, sessions):
             continue
         if any(line.startswith("ERROR") for line in expected.lines):
             sys.exit(f"invalid query: {prepare} {sql}: {expected.lines}")
-        found = cairn.run(sql)
+        found = run_limited(args, cairn, sql, expected.milliseconds)
         if found.lines != expected.lines and not has_timed_out(found):
             counts["different"] += 1
             pairs = itertools.zip_longest(expected.lines, found.lines)
@@ -171,6 +172,16 @@ def search(args, sessions):
         if args.distributed:
             print("On plain tables:", *reference.run(f"EXPLAIN {sql}").lines, "", sep="\n", flush=True)
     return counts
+
+
+def run_limited(args, session, sql, baseline):
+    """Runs a statement with a timeout that is above its limit, given the time of the baseline in ms."""
+    if args.rows_only or 11 * baseline < TIMEOUT_MILLISECONDS:
+        return session.run(sql)
+    session.execute(f"SET statement_timeout = {11 * baseline:.0f}")
+    response = session.run(sql)
+    session.execute(f"SET statement_timeout = {TIMEOUT_MILLISECONDS}")
+    return response
 
 
 def repeat(session, inserts, sql):

@@ -164,6 +164,18 @@ def wait_for_placement(client):
     sys.exit(f"the placement is not satisfied: {problems}")
 
 
+def wait_for_lookup_shard(client):
+    """Waits until the lookup table has left the first shard, and its new shard has kept a leaseholder.
+
+    That happens once, about 30 s after the nodes have joined. Each step ends the read leases.
+    """
+    places = []
+    while len(places) < 8 or len(set(places[-8:])) > 1 or places[-1][0] == 1:
+        assert len(places) < 120, f"the lookup table does not settle: {places}"
+        time.sleep(1)
+        places.append(client.execute("SHOW RANGES FROM TABLE plans").fetchone()[3:5])
+
+
 def check_distant_leases(nodes):
     """Fails if one of `nodes` leads the catalog or the lookup table, which then needs no trip."""
     for node in nodes:
@@ -196,6 +208,7 @@ def run(cluster, network, rtt):
         admin.execute(statement)
     network.delay = rtt / 2e3
     wait_for_placement(admin)
+    wait_for_lookup_shard(admin)
     print("| Measurement | ms |\n|---|--:|")
     for name, (trips, statements) in WORK.items():
         median, high = measure(gateways["us"], statements)
