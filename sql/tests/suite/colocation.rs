@@ -193,7 +193,11 @@ fn wide_results_take_more_requests_and_a_limit_takes_none() {
         // The 17 MB of results do not fit in one response per node.
         let wide = fragments("SELECT repeat(note, 4000) FROM orders JOIN line USING (t, id)").await;
         assert!(wide >= 6, "{wide}");
-        assert_eq!(fragments("SELECT t, count(*) FROM line GROUP BY t ORDER BY t LIMIT 150").await, 0);
+        // For most of the 201 groups, fragments are cheaper than a merge of the buckets.
+        for (limit, expected) in [(60, 0), (150, 3)] {
+            let query = format!("SELECT t, count(*) FROM line GROUP BY t ORDER BY t LIMIT {limit}");
+            assert_eq!(fragments(&query).await, expected, "{query}");
+        }
     });
 }
 
