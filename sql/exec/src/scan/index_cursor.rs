@@ -64,8 +64,8 @@ struct FanOut {
     entries: usize,
     /// See [`IndexCursor::for_any_entry`].
     stops_at_first: bool,
-    /// Whether the empty parts have been left out, so that the next ones probably have entries. They
-    /// may have only deleted ones, so a single prefetch relies on this.
+    /// Whether the empty parts have been left out, so that the next ones probably have entries.
+    /// They may have only deleted ones, so a single prefetch relies on this.
     is_sifted: bool,
 }
 

@@ -64,8 +64,8 @@ pub(crate) struct IndexLookup {
     /// Whether to fetch the table rows too.
     fetches_rows: bool,
     pub(crate) spans_buckets: bool,
-    /// Whether the plan probably needs only `max_entries` entries of any parts, and then none of the
-    /// later lookups.
+    /// Whether the plan probably needs only `max_entries` entries of any parts, and then none of
+    /// the later lookups.
     stops_early: bool,
     /// The buckets of those rows, if they are known and [`IndexLookup::find_in`] needs rows.
     row_buckets: Option<AccessPlan>,
