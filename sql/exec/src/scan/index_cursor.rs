@@ -65,7 +65,7 @@ struct FanOut {
     /// See [`IndexCursor::for_any_entry`].
     stops_at_first: bool,
     /// Whether the empty parts have been left out, so that the next ones probably have entries.
-    /// They may have only deleted ones, so a single prefetch relies on this.
+    /// Those entries may all be deleted, so this is cleared after the first prefetch.
     is_sifted: bool,
 }
 

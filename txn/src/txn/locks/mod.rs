@@ -48,7 +48,7 @@ pub struct PendingLocks {
     pub(super) forbids_moves: bool,
     /// The keys of [`PendingLocks::set_revocable`], locked or not.
     pub(super) revocable: Vec<Bytes>,
-    /// Whether a row lock has ever been on more than a key without a row.
+    /// Whether the transaction has locked an existing row, and not only absent keys.
     pub has_found_row: bool,
 }
 

@@ -16,8 +16,8 @@ use crate::plan::physical::{AccessPath, KeyCondition, Node, Op, children};
 /// The cost of one span in a batched request to another shard.
 const PART_COST: f64 = 0.3;
 
-/// The costs of searching one of all buckets: with a seek, and for a value that the bucket's filter
-/// rejects. Rows with equal values often have the same bucket, which a seek each allows for.
+/// The costs of searching one bucket with a seek, and with its prefix filter alone. An entry that
+/// is found costs one seek, which is less than [`PART_COST`] because entries often share a bucket.
 const SEARCH_COST: f64 = 0.1;
 const FILTER_COST: f64 = 0.002;
 
