@@ -201,7 +201,8 @@ impl Operator for InstrumentedOperator {
     }
 }
 
-/// Returns whether PostgreSQL would have assigned an ID to a transaction for its writes and locks.
+/// Returns whether PostgreSQL would have assigned an ID to a transaction for the rows that it has
+/// written or locked.
 pub fn needs_xid(txn: &cairn_txn::Txn) -> bool {
-    txn.has_writes() || txn.locks.has_found_row && txn.participants.has_locked_rows()
+    txn.has_writes() || txn.locks.has_locked_row && txn.participants.has_locked_rows()
 }

@@ -439,14 +439,12 @@ async fn lock_row(
     if !access.encode_point_key(&writer.layout, cx.eval, &[], key)? {
         return Ok(None);
     }
-    let had_found_row = cx.txn.locks.has_found_row;
     let value = cx.txn.get_locked(key, strength.into()).await?.value;
     counter.add(cx.node, 1, value.is_some().into());
     let Some(value) = value else { return Ok(None) };
     WriteTarget::table(writer).decode_old_row(cx, (&key[..], &value[..]), row).await?;
     row.push(Datum::Bytea(key[..].into()));
     let is_wanted = filter.map_or(Ok(true), |filter| filter.is_true(cx.eval, row))?;
-    cx.txn.locks.has_found_row = had_found_row || is_wanted;
     Ok(is_wanted.then_some(value))
 }
 

@@ -515,6 +515,7 @@ async fn insert_on_conflict(
     let Some(value) = cx.txn.get_locked(&key, Locking::RECHECKED_UPSERT).await?.value else {
         return Err(crate::scan::dangling_entry_error(&key));
     };
+    cx.txn.locks.has_locked_row = true;
     // The statement sees another version if one of its functions, triggers or data-modifying CTEs
     // has written the row.
     if (cx.session.is_some() || state.is_shared)
@@ -816,6 +817,7 @@ impl ChangeState {
     ) -> Result<()> {
         let (writer, width) = (&plan.writer, plan.writer.table.columns.len());
         let key = row_key(writer, stale).expect("a locked row has a key");
+        cx.txn.locks.has_locked_row = true;
         let Some(mut input) = self.rechecker.recheck_target(cx, state, &key, stale).await?.pop() else {
             state.unmark_changed(&key);
             return Ok(());

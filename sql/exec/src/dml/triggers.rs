@@ -494,6 +494,7 @@ impl TableWriter {
         // Lock the row, so that no other transaction changes it while the triggers run.
         let strength = self.change_lock_strength(old, new.as_deref().map(|new| &new[..]));
         let seen = cx.txn.get_locked(key, Locking::rechecked(strength)).await?.value;
+        cx.txn.locks.has_locked_row = true;
         // PostgreSQL says "updated" here even for a deletion.
         check_unmodified(cx, key, seen.as_ref(), "updated").await?;
         // The triggers see NULL in generated columns. The old values are then put back, because

@@ -352,6 +352,7 @@ impl Operator for LockRows {
                     }
                 };
                 let candidates = locked.len();
+                cx.txn.locks.has_locked_row |= candidates > 0;
                 let locked = plan.omit_self_modified(cx, locked).await?;
                 let locked = self.recheck(cx, locked, &changed).await?;
                 if locked.len() == max_rows {

@@ -48,8 +48,9 @@ pub struct PendingLocks {
     pub(super) forbids_moves: bool,
     /// The keys of [`PendingLocks::set_revocable`], locked or not.
     pub(super) revocable: Vec<Bytes>,
-    /// Whether the transaction has locked an existing row, and not only absent keys.
-    pub has_found_row: bool,
+    /// Whether a statement has locked a row for its own sake and not to guard a key, which the
+    /// executor records, or has tried to insert a duplicate.
+    pub has_locked_row: bool,
 }
 
 impl PendingLocks {
@@ -131,7 +132,6 @@ impl Txn {
             return self.check_running();
         }
         let lock: Locking = lock.into();
-        self.locks.has_found_row = true;
         following_moves!(self, async {
             self.check_running()?;
             self.lock_hashed((key, KeyHash::of(key)), lock, LockKind::Row).await.map(drop)
@@ -229,7 +229,6 @@ impl Txn {
                 {
                     self.snapshot.note_later_read(read_ts);
                 }
-                self.locks.has_found_row |= !some.is_empty();
                 found.extend(some.into_iter().map(|position| at + position as usize));
                 if found.len() >= limit {
                     break;

@@ -39,9 +39,7 @@ impl Txn {
             let (value, _) = store.get(key, (self.id, self.writes.visible_seq(lock.sees_all_writes)))?;
             return Ok(LockedVersion { value, changed_at: None });
         }
-        let found = following_moves!(self, self.get_locked_once(key, lock).await)?;
-        self.locks.has_found_row |= found.value.is_some();
-        Ok(found)
+        following_moves!(self, self.get_locked_once(key, lock).await)
     }
 
     /// [`Txn::get_locked`] with an exclusive lock.
@@ -56,6 +54,7 @@ impl Txn {
         // As in PostgreSQL, a duplicate is reported regardless of the snapshot.
         let lock = Locking { on_newer: OnNewer::FindDuplicate, ..Locking::UPSERT };
         let found = self.get_locked(key, lock).await;
+        self.locks.has_locked_row |= found.as_ref().is_ok_and(|found| found.value.is_some());
         match found {
             // The key was absent when it was read earlier, so report a read/write dependency rather
             // than a concurrent update.
