@@ -278,6 +278,30 @@ fn restarted_store_reports_only_dead_peers_as_unresponsive() {
     }
 }
 
+/// The promises to that many stores take several blocks of the support file.
+#[test]
+fn store_supports_400_others_across_a_restart() {
+    let world = World::joining(0, StoreTestingKnobs::default(), 401);
+    world.run(async {
+        for node in 0..world.ids.len() {
+            world.start(node).await;
+            let store = world.store(node).expect("node is running");
+            store.enable_peers().await.expect("the disk works");
+            store.set_members([world.ids[0]]);
+        }
+        let supported = || {
+            let store = world.store(0).expect("node is running");
+            world.ids[1..].iter().filter(|id| store.supports(**id)).count()
+        };
+        world.sleep(1_000).await;
+        assert_eq!(supported(), 400);
+        world.crash(0);
+        world.isolate(0);
+        world.start(0).await;
+        assert_eq!(supported(), 400);
+    });
+}
+
 /// Such a leader keeps requesting support for one heartbeat longer than a dead one.
 #[test]
 fn leader_that_cannot_receive_is_replaced_almost_as_fast_as_a_dead_one() {

@@ -1,7 +1,7 @@
 //! The file in which store liveness persists the support that it has granted.
 //!
 //! The file has two slots that are written alternately, so a torn write never damages the previous
-//! state.
+//! state. A slot consists of every second block of 4 KiB, so both can grow without moving.
 //!
 //! | bytes of a slot | contents |
 //! |---|---|
@@ -20,7 +20,7 @@ use crate::wal::record::{le32, le64};
 use crate::wal::segment::read_full;
 
 const NAME: &str = "support";
-const SLOT_BYTES: usize = 4096;
+const BLOCK_BYTES: usize = 4096;
 const HEADER_BYTES: usize = 24;
 const MAGIC: &[u8; 8] = b"CAIRNSU1";
 
@@ -40,12 +40,14 @@ impl SupportFile {
         let file = disk.open(NAME, true)?;
         // Sync even if the file existed, because its creator may have crashed before this point.
         disk.sync_dir().await?;
-        let mut bytes = vec![0; 2 * SLOT_BYTES];
+        let mut bytes = vec![0; (file.len()? as usize).max(1).next_multiple_of(2 * BLOCK_BYTES)];
         read_full(&*file, 0, &mut bytes)?;
-        let newest = bytes.chunks(SLOT_BYTES).filter_map(read_slot).max_by_key(|(number, _)| *number);
+        let blocks_from = |first| Vec::from_iter(bytes.chunks(BLOCK_BYTES).skip(first).step_by(2));
+        let slots = [0, 1].map(|first| blocks_from(first).concat());
+        let newest = slots.iter().filter_map(|slot| read_slot(slot)).max_by_key(|(number, _)| *number);
         // The very first write may be torn. Once a second write has started, one slot must be
         // valid.
-        let used_slots = bytes.chunks(SLOT_BYTES).filter(|slot| slot.iter().any(|byte| *byte != 0)).count();
+        let used_slots = slots.iter().filter(|slot| slot.iter().any(|byte| *byte != 0)).count();
         if newest.is_none() && used_slots == 2 {
             return Err(Error::Corruption(format!("file {NAME}: neither of its two slots is valid")));
         }
@@ -55,19 +57,18 @@ impl SupportFile {
 
     /// Durably replaces the content.
     pub async fn write(&mut self, content: &[u8], skip_sync: bool) -> Result<()> {
-        if content.len() > SLOT_BYTES - HEADER_BYTES {
-            return Err(Error::Io(format!("file {NAME}: {} bytes do not fit a slot", content.len())));
-        }
         self.writes += 1;
-        let mut slot = Vec::with_capacity(SLOT_BYTES);
+        let mut slot = Vec::with_capacity(BLOCK_BYTES);
         slot.extend_from_slice(MAGIC);
         slot.extend_from_slice(&self.writes.to_le_bytes());
         slot.extend_from_slice(&(content.len() as u32).to_le_bytes());
         let checksum = crc32c::crc32c_append(crc32c::crc32c(&slot), content);
         slot.extend_from_slice(&checksum.to_le_bytes());
         slot.extend_from_slice(content);
-        slot.resize(SLOT_BYTES, 0);
-        self.file.write_at(self.writes % 2 * SLOT_BYTES as u64, &slot)?;
+        slot.resize(slot.len().next_multiple_of(BLOCK_BYTES), 0);
+        for (position, block) in (self.writes % 2..).step_by(2).zip(slot.chunks(BLOCK_BYTES)) {
+            self.file.write_at(position * BLOCK_BYTES as u64, block)?;
+        }
         if skip_sync { Ok(()) } else { self.file.sync().await }
     }
 }
@@ -88,19 +89,20 @@ mod tests {
 
     use super::*;
 
-    /// Crashes during or after each write. Returns how many synced writes were lost and how many
-    /// writes were interrupted.
-    fn lost_and_torn(skip_sync: bool) -> (u32, u32) {
+    /// Crashes during or after each write of the given `lengths`. Returns how many synced writes
+    /// were lost and how many writes were interrupted.
+    fn lost_and_torn(lengths: [usize; 3], skip_sync: bool) -> (u32, u32) {
         let (mut lost, mut torn) = (0, 0);
         for seed in 0..60 {
             let env = Env::new(seed);
             for number in 1..4u8 {
-                env.crash_after_operations((seed % 6) as u32);
+                let content_of = |number: u8| vec![number; lengths[usize::from(number) - 1]];
+                env.crash_after_operations((seed % 10) as u32);
                 let mut synced = false;
                 let written = env.run(async {
                     let disk = env.env().disk;
                     let (mut file, _) = SupportFile::open(&*disk).await.expect("opens");
-                    file.write(&[number; 40], skip_sync).await.expect("written");
+                    file.write(&content_of(number), skip_sync).await.expect("written");
                     synced = env.executor.is_powered();
                     // Cut the power at the next poll, unless it was cut earlier.
                     env.crash_after_polls(0);
@@ -109,7 +111,9 @@ mod tests {
                 assert_eq!(written.err(), Some(Stopped::Crashed));
                 torn += u32::from(!synced);
                 let found = env.block_on(async { SupportFile::open(&*env.env().disk).await });
-                let found = found.ok().and_then(|(_, content)| content).map_or(0, |content| content[0]);
+                let found = found.ok().and_then(|(_, content)| content);
+                assert!(found.as_ref().is_none_or(|content| *content == content_of(content[0])));
+                let found = found.map_or(0, |content| content[0]);
                 lost += u32::from(found < number && synced || found < number - 1);
                 if found < number {
                     break;
@@ -122,8 +126,10 @@ mod tests {
 
     #[test]
     fn synced_writes_survive_and_torn_writes_keep_old_content() {
-        let (lost, torn) = lost_and_torn(false);
-        assert!(lost == 0 && torn > 5, "{lost} lost, {torn} torn");
-        assert!(lost_and_torn(true).0 > 5, "without sync some are lost");
+        for lengths in [[40, 40, 40], [40, 9_000, 20_000], [9_000, 4_072, 40]] {
+            let (lost, torn) = lost_and_torn(lengths, false);
+            assert!(lost == 0 && torn > 5, "{lengths:?}: {lost} lost, {torn} torn");
+            assert!(lost_and_torn(lengths, true).0 > 5, "without sync some are lost");
+        }
     }
 }
