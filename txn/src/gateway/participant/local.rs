@@ -23,6 +23,7 @@ use super::{
 use crate::error::leaseholder_changed;
 use crate::leaseholder::commands::lock::{LockGuard, SkipLockedParams, WaitPolicy};
 use crate::leaseholder::commands::read::{IntentView, RowCallback, ScanChunk};
+use crate::leaseholder::commands::read_batch::SharedScan;
 use crate::leaseholder::commands::write_blocks::WriteBlocksArgs;
 use crate::leaseholder::commands::write_intents::WriteIntentsArgs;
 use crate::leaseholder::commit::CommitArgs;
@@ -232,28 +233,14 @@ impl LocalParticipant {
         scans: &[BatchedScan<'_>],
         at: Timestamp,
     ) -> Result<Vec<Option<SpanPrefix>>, TxnError> {
-        let mut order: Vec<(&Scan, usize)> = scans.iter().map(|(_, scan, _)| &**scan).zip(0..).collect();
-        order.sort_unstable_by_key(|&(scan, index)| (&scan.start, index));
-        let mut previous_end: &[u8] = &[];
-        order.retain(|&(scan, _)| {
-            let is_plain = !scan.reverse && !scan.end.is_empty() && !ctx.skips_locked;
-            let is_included = is_plain
-                && previous_end <= &scan.start[..]
-                && self.leaseholder.owns_span(&scan.start, &scan.end)
-                && !self.may_have_intents_in(scan);
-            if is_included {
-                previous_end = &scan.end[..];
-            }
-            is_included
-        });
-        let spans: Vec<_> = order.iter().map(|&(scan, _)| (&scan.start, &scan.end)).collect();
-        let max_keys = scans.iter().map(|(.., rows)| *rows as usize).max().unwrap_or(0);
-        let prefixes = self.leaseholder.scan_prefixes(&spans, max_keys, at, self.own())?;
-        let mut results = vec![None; scans.len()];
-        for ((scan, index), prefix) in order.into_iter().zip(prefixes) {
+        let shared = Vec::from_iter(scans.iter().map(|(_, scan, max_rows)| {
+            let (start, end) = (&scan.start, &scan.end);
+            (!ctx.skips_locked && self.leaseholder.owns_span(start, end) && !self.may_have_intents_in(scan))
+                .then_some(SharedScan { start, end, reverse: scan.reverse, max_rows: *max_rows })
+        }));
+        let results = self.leaseholder.scan_together(&shared, at, self.own())?;
+        for ((_, scan, _), _) in scans.iter().zip(&results).filter(|(_, rows)| rows.is_some()) {
             self.leaseholder.record_read(self.requester.node, &scan.start);
-            // Without progress, the scan would return its own start as the resume key.
-            results[index] = (prefix.resume.as_ref() != Some(&scan.start)).then_some(prefix);
         }
         Ok(results)
     }

@@ -10,19 +10,26 @@ use std::hint::black_box;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::{GetResult, GetResults, Scanner};
-use cairn_kv::tunable;
+use cairn_kv::{safeguard, tunable};
 use cairn_raft::injected;
 
 use super::read::BlockReader;
 use crate::TxnError;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::{Leaseholder, OwnWrites};
-use crate::rpc::ScanResponse;
+use crate::rpc::{KeyValue, ScanResponse};
 use crate::state::key_hash::{KeyHash, SlotVersion};
 
 /// Maximum number of keys that a batch visits in one span. The cost of opening an iterator matters
 /// little to a longer span, and an ordinary scan is faster per key.
 const MAX_SPAN_KEYS: usize = 64;
+
+/// A span of a bucket with more keys than this is worth a request or a reverse iterator of its own.
+pub(crate) const MAX_SHORT_SPAN_KEYS: usize = 16;
+
+/// A reverse scan that is not short is read twice. A batch tries no more of them once the long ones
+/// outnumber the short ones by this many.
+const REVERSE_TRIES: usize = 4;
 
 /// A batch of scans ends once its rows have this many bytes.
 const MAX_SCAN_BYTES: usize = 1 << 20;
@@ -45,6 +52,15 @@ enum ValueSource {
     Version(usize),
     /// A committed but unresolved value or deletion, and its commit timestamp.
     Intent(Option<Bytes>, Timestamp),
+}
+
+/// One scan of [`Leaseholder::scan_together`]. Its `end` must not be empty.
+pub(crate) struct SharedScan<'a> {
+    pub(crate) start: &'a Bytes,
+    pub(crate) end: &'a Bytes,
+    pub(crate) reverse: bool,
+    /// The number of rows that the reader may need.
+    pub(crate) max_rows: u32,
 }
 
 /// The leading rows of a span.
@@ -117,6 +133,14 @@ impl SpanPrefix {
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut rest = &self.rows[..];
         std::iter::from_fn(move || take_row(&mut rest))
+    }
+
+    /// Returns the rows as the response to a scan at `read_ts`.
+    pub(crate) fn into_response(self, read_ts: Timestamp) -> ScanResponse {
+        let row =
+            |(key, value)| KeyValue { key: self.rows.slice_ref(key), value: self.rows.slice_ref(value) };
+        let rows = self.iter().map(row).collect();
+        ScanResponse { rows, resume: self.resume, read_ts: read_ts.0, applied: Vec::new() }
     }
 
     /// Removes the leading rows whose keys match `condition`.
@@ -208,51 +232,95 @@ impl Leaseholder {
         Ok(others)
     }
 
-    /// Reads the leading rows of the leading `spans` at `ts`, with one iterator. The spans must be
-    /// bounded, ascending and disjoint, belong to this shard and contain no writes of the reader.
-    /// It must confirm the lease afterwards ([`Leaseholder::confirm_read`]). At most `max_keys`
-    /// keys of each span are visited.
-    pub fn scan_prefixes(
+    /// Reads the leading rows of `scans` at `ts`, with one forward iterator. Returns `None` for each
+    /// scan that must be read by itself. The scans must belong to this shard and contain no writes
+    /// of the reader, which must confirm the lease afterwards ([`Leaseholder::confirm_read`]).
+    ///
+    /// A reverse scan takes part only if it is in a bucket and short enough to be read whole. A
+    /// search without the distribution column has such a span in each bucket.
+    pub(crate) fn scan_together(
         &self,
-        spans: &[(&Bytes, &Bytes)],
-        max_keys: usize,
+        scans: &[Option<SharedScan<'_>>],
         ts: Timestamp,
         own: OwnWrites<'_>,
-    ) -> Result<Vec<SpanPrefix>, TxnError> {
-        let mut count = 0;
-        for adjacent in spans.chunk_by(|a, b| a.1 == b.0) {
-            let (start, end) = (adjacent[0].0, adjacent[adjacent.len() - 1].1);
+    ) -> Result<Vec<Option<SpanPrefix>>, TxnError> {
+        let mut results = vec![None; scans.len()];
+        let mut order =
+            Vec::from_iter(scans.iter().enumerate().filter_map(|(at, scan)| Some((scan.as_ref()?, at))));
+        order.retain(|(scan, _)| scan.start < scan.end && (!scan.reverse || self.is_in_bucket(scan.start)));
+        order.sort_unstable_by_key(|(scan, at)| (scan.start, *at));
+        order.dedup_by(|(next, _), (last, _)| next.start < last.end);
+        let mut admitted = 0;
+        for adjacent in order.chunk_by(|(a, _), (b, _)| a.end == b.start) {
+            let (start, end) = (adjacent[0].0.start, adjacent[adjacent.len() - 1].0.end);
             if self.admit_span(start, end, (ts, ts), own).is_err()
                 || !self.intent_holders.committed(start, end, ts).is_empty()
             {
                 break;
             }
-            count += adjacent.len();
+            admitted += adjacent.len();
         }
-        let spans = &spans[..count];
-        let (Some((start, _)), Some((_, end))) = (spans.first(), spans.last()) else { return Ok(Vec::new()) };
+        let order = &order[..admitted];
+        let (Some((first, _)), Some((last, _))) = (order.first(), order.last()) else { return Ok(results) };
         // The iterator must be opened after admission, to see the writes that preceded it.
-        let mut scanner = Scanner::new(self.engine(), start, end, ts, false)?;
+        let mut scanner = Scanner::new(self.engine(), first.start, last.end, ts, false)?;
         self.check_not_collected(ts)?;
-        let max_keys = max_keys.min(tunable!(MAX_SPAN_KEYS));
-        let (mut rows, mut parts) = (Vec::new(), Vec::with_capacity(count));
-        for (start, end) in spans {
-            let first = rows.len();
-            let resume = scanner.for_each_in((start, end), max_keys, &mut |key, value, _| {
-                put_row(&mut rows, key, value);
-                rows.len() < MAX_SCAN_BYTES
-            })?;
-            parts.push((first..rows.len(), resume));
-            if rows.len() >= MAX_SCAN_BYTES {
+        let (mut rows, mut parts, mut tries) = (Vec::new(), Vec::with_capacity(admitted), REVERSE_TRIES);
+        for (scan, at) in order {
+            if scan.reverse && tries == 0 {
+                continue;
+            }
+            let (from, wanted) = (rows.len(), scan.max_rows.max(1) as usize);
+            let max_keys = if scan.reverse { MAX_SHORT_SPAN_KEYS } else { wanted };
+            let max_keys = max_keys.min(tunable!(MAX_SPAN_KEYS));
+            let mut resume =
+                scanner.for_each_in((scan.start, scan.end), max_keys, &mut |key, value, _| {
+                    put_row(&mut rows, key, value);
+                    rows.len() < MAX_SCAN_BYTES
+                })?;
+            let is_full = rows.len() >= MAX_SCAN_BYTES;
+            // Without progress, the scan would return its own start as the resume key.
+            if resume.as_ref().is_some_and(|resume| scan.reverse || resume == scan.start) {
+                rows.truncate(from);
+                tries -= usize::from(scan.reverse);
+            } else {
+                if scan.reverse {
+                    resume = reverse_rows(&mut rows, from, wanted);
+                    tries += 1;
+                }
+                parts.push((*at, from..rows.len(), resume));
+            }
+            if is_full {
                 break;
             }
         }
         let rows = Bytes::from(rows);
-        let prefixes = parts
-            .into_iter()
-            .map(|(place, resume)| SpanPrefix { rows: rows.slice(place), resume: resume.map(Bytes::from) });
-        Ok(prefixes.collect())
+        for (at, place, resume) in parts {
+            let resume = resume.filter(|_| safeguard!(truncate_short_span, true)).map(Bytes::from);
+            results[at] = Some(SpanPrefix { rows: rows.slice(place), resume });
+        }
+        Ok(results)
     }
+
+    /// Returns whether `key` belongs to a distributed table or schema.
+    pub(crate) fn is_in_bucket(&self, key: &[u8]) -> bool {
+        key.first().is_some_and(|first| self.node.config.buckets.contains(first))
+    }
+}
+
+/// Replaces the rows from the offset `from` on by the last `count` of them, in reverse order. If
+/// that leaves some out, returns the key below which they are.
+fn reverse_rows(rows: &mut Vec<u8>, from: usize, count: usize) -> Option<Vec<u8>> {
+    let mut rest = &rows[from..];
+    if take_row(&mut rest).is_none() || rest.is_empty() {
+        return None;
+    }
+    let ascending = Vec::from_iter(rows.drain(from..));
+    let mut rest = &ascending[..];
+    let all = Vec::from_iter(std::iter::from_fn(|| take_row(&mut rest)));
+    let first_kept = all.len().saturating_sub(count);
+    all[first_kept..].iter().rev().for_each(|(key, value)| put_row(rows, key, value));
+    (first_kept > 0).then(|| all[first_kept].0.to_vec())
 }
 
 #[inline]

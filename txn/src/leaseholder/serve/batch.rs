@@ -9,21 +9,16 @@ use cairn_kv::{Timestamp, boxed};
 use prost::Message;
 
 use super::{MAX_RESPONSE_BYTES, SequencedContext};
+use crate::leaseholder::commands::read_batch::{MAX_SHORT_SPAN_KEYS, SharedScan};
 use crate::leaseholder::intents::holder::IntentHolder;
 use crate::leaseholder::{Leaseholder, OwnWrites};
 use crate::rpc::convert::malformed;
 use crate::rpc::{
-    BatchedLock, KeyValue, LockBatchRequest, LockBatchResponse, LockRequest, LockResponse, ObjectLocks,
-    ReadLocked, RequestBody, ResponseBody, ScanBatchRequest, ScanBatchResponse, ScanRequest, ScanResponse,
+    BatchedLock, LockBatchRequest, LockBatchResponse, LockRequest, LockResponse, ObjectLocks, ReadLocked,
+    RequestBody, ResponseBody, ScanBatchRequest, ScanBatchResponse, ScanRequest, ScanResponse,
 };
 use crate::state::key_hash::KeyHash;
 use crate::{CancelToken, LockStrength, TxnError};
-
-/// A span of a bucket with more keys than this is worth an iterator of its own.
-const MAX_SHORT_SPAN_KEYS: u32 = 16;
-
-/// The number of reverse scans that show whether those of a batch are short.
-const TRIED_REVERSE_SCANS: usize = 4;
 
 impl Leaseholder {
     /// Returns whether the shard owns the keys of a batch request, and those that must be absent.
@@ -50,12 +45,7 @@ impl Leaseholder {
         let read_ts = self.read_ts_or_now(batch.scans.first().ok_or_else(malformed)?.read_ts).await?;
         let mut short = vec![None; batch.scans.len()];
         if holder.is_none() {
-            // A reverse scan that is not short is read twice, so the first few decide for the rest.
-            let tried = batch.scans.iter().take(TRIED_REVERSE_SCANS).take_while(|scan| scan.reverse).count();
-            self.read_short_spans(&batch.scans[..tried], read_ts, &mut short[..tried])?;
-            if tried < TRIED_REVERSE_SCANS || short.iter().any(Option::is_some) {
-                self.read_short_spans(&batch.scans[tried..], read_ts, &mut short[tried..])?;
-            }
+            short = self.read_short_spans(&batch.scans, read_ts)?;
             self.confirm_read(read_ts, cancel).await?;
         }
         for (scan, known) in batch.scans.into_iter().zip(short) {
@@ -85,51 +75,29 @@ impl Leaseholder {
         Ok(ResponseBody::ScanBatch(ScanBatchResponse { scans }))
     }
 
-    /// Answers those of `scans` that find few keys in a bucket, with one forward iterator. A search
-    /// without the distribution column has a span in each bucket, and most of them are empty. The
-    /// reader must have no intents, and the caller must confirm the read.
+    /// Answers those of `scans` that find few keys in a bucket. The reader must have no intents,
+    /// and the caller must confirm the read.
     fn read_short_spans(
         &self,
         scans: &[ScanRequest],
         read_ts: Timestamp,
-        results: &mut [Option<ScanResponse>],
-    ) -> Result<(), TxnError> {
-        let is_eligible = |scan: &ScanRequest| {
-            !scan.is_skip_locked_scan
-                && scan.span.start < scan.span.end
-                && scan.span.start.first().is_some_and(|first| self.node.config.buckets.contains(first))
-        };
-        let mut order: Vec<usize> = (0..scans.len()).filter(|at| is_eligible(&scans[*at])).collect();
-        order.sort_by_key(|at| &scans[*at].span.start);
-        order.dedup_by(|next, last| scans[*next].span.start < scans[*last].span.end);
-        let spans: Vec<_> = order.iter().map(|at| (&scans[*at].span.start, &scans[*at].span.end)).collect();
-        let max_keys =
-            scans.iter().map(|scan| scan.max_rows).max().unwrap_or(0).clamp(1, MAX_SHORT_SPAN_KEYS);
-        let found = self.scan_prefixes(&spans, max_keys as usize, read_ts, OwnWrites::default())?;
-        for (at, prefix) in order.into_iter().zip(found) {
-            let scan = &scans[at];
-            if prefix.resume.is_none()
-                || !scan.reverse && prefix.iter().count() >= scan.max_rows.max(1) as usize
-            {
-                let mut rows: Vec<KeyValue> = prefix
-                    .iter()
-                    .map(|(key, value)| KeyValue {
-                        key: Bytes::copy_from_slice(key),
-                        value: Bytes::copy_from_slice(value),
-                    })
-                    .collect();
-                if scan.reverse {
-                    rows.reverse();
-                }
-                results[at] = Some(ScanResponse {
-                    rows,
-                    resume: prefix.resume.filter(|_| cairn_kv::safeguard!(truncate_short_span, true)),
-                    read_ts: read_ts.0,
-                    applied: Vec::new(),
-                });
-            }
-        }
-        Ok(())
+    ) -> Result<Vec<Option<ScanResponse>>, TxnError> {
+        let shared = Vec::from_iter(scans.iter().map(|scan| {
+            let (start, end) = (&scan.span.start, &scan.span.end);
+            let max_rows = scan.max_rows.min(MAX_SHORT_SPAN_KEYS as u32);
+            (!scan.is_skip_locked_scan && self.is_in_bucket(start)).then_some(SharedScan {
+                start,
+                end,
+                reverse: scan.reverse,
+                max_rows,
+            })
+        }));
+        let found = self.scan_together(&shared, read_ts, OwnWrites::default())?;
+        let answers = scans.iter().zip(found).map(|(scan, prefix)| {
+            let chunk = prefix?.into_response(read_ts);
+            (chunk.resume.is_none() || chunk.rows.len() >= scan.max_rows.max(1) as usize).then_some(chunk)
+        });
+        Ok(answers.collect())
     }
 
     #[boxed]
