@@ -18,6 +18,7 @@ use super::disk_full::DiskFullState;
 use super::partial_changes::PartialChanges;
 use super::proposals::ProposalBackoffs;
 use super::read_leases::ReadLeases;
+use super::snapshot_rounds::SnapshotRounds;
 use crate::client::task_slot::TaskSlot;
 use crate::cluster_version::{ClusterVersion, ROW_FORWARDING};
 use crate::leaseholder::Leaseholder;
@@ -37,6 +38,7 @@ pub struct Db {
     pub(crate) partial_changes: PartialChanges,
     /// One shard of each node that held leases when all were last asked; empty if unknown.
     pub(crate) shard_per_node: Mutex<Vec<ShardId>>,
+    pub(crate) snapshot_rounds: SnapshotRounds,
     pub(crate) proposal_backoffs: ProposalBackoffs,
     pub(crate) contention_queues: Arc<ContentionQueues>,
     pub(crate) disk_full: DiskFullState,
@@ -82,6 +84,7 @@ impl Db {
             covered_versions: Mutex::default(),
             partial_changes: PartialChanges::default(),
             shard_per_node: Mutex::default(),
+            snapshot_rounds: SnapshotRounds::default(),
             proposal_backoffs: ProposalBackoffs::default(),
             contention_queues: Arc::default(),
             disk_full: DiskFullState::default(),

@@ -8,6 +8,7 @@
 //! - [`intents`]: the spans in which a large transaction has intents
 //! - [`catalog`], [`partial_changes`]: schema changes across shards, even if some are unavailable
 //! - [`all_nodes`], [`deadlock`], [`lock_holders`], [`snapshots`]: requests that concern all shards
+//! - [`snapshot_rounds`]: one request to each node for many global snapshots
 //! - [`proposals`]: the timestamps that multi-shard commits propose
 //! - [`contention_queue`]: contention queues for read-modify-write transactions
 //! - [`disk_full`]: refuses writes while a node is short of disk space
@@ -25,5 +26,6 @@ pub(crate) mod participant;
 pub(crate) mod proposals;
 pub(crate) mod read;
 pub(crate) mod read_leases;
+pub(crate) mod snapshot_rounds;
 pub(crate) mod snapshots;
 pub mod span_reader;

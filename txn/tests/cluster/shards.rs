@@ -13,6 +13,8 @@ use cairn_txn::{
     CancelToken, Db, DbConfig, ExpectedLock, Isolation, LockKind, LockStrength, TestingKnobs, Txn, TxnError,
     TxnOptions, View,
 };
+use futures_util::FutureExt;
+use futures_util::future::join_all;
 use tokio::sync::Notify;
 
 use super::bytes;
@@ -554,6 +556,37 @@ fn snapshot_includes_writes_acknowledged_by_any_leaseholder() {
     }
     let faults = TestingKnobs { ignore_clock_skew: true, ..TestingKnobs::default() };
     assert!((0..5).any(|seed| misses_acknowledged_write(seed, faults)), "the injected bug was not detected");
+}
+
+#[test]
+fn concurrent_global_snapshots_share_their_requests() {
+    let cluster = Cluster::new(0, DbConfig::default());
+    cluster.run(async {
+        setup_shards(&cluster).await;
+        let (gateway, other) =
+            (cluster.wait_for_leaseholder(b"a", 0).await, cluster.wait_for_leaseholder(b"t", 0).await);
+        let db = cluster.db(gateway).expect("node is running");
+        put_all(&db, Isolation::Serializable, "new").await.expect("commit");
+        get_all(&db, Isolation::RepeatableRead).await.expect("readable");
+        cluster.network.set_link(id(gateway), id(other), delayed(5));
+        let read = async || {
+            let mut txn =
+                db.begin(TxnOptions { isolation: Isolation::RepeatableRead, ..TxnOptions::default() });
+            assert_eq!(txn.get(b"a").await.expect("readable"), Some(bytes("new")));
+            txn.rollback().await;
+        };
+        let (before, start_ms) = (cluster.frames(gateway, other), cluster.now_ms());
+        join_all((0..50).map(|_| read())).await;
+        let (frames, elapsed) = (cluster.frames(gateway, other) - before, cluster.now_ms() - start_ms);
+        assert!(frames <= 5 && elapsed < 10, "{frames} frames in {elapsed} ms");
+        // The others do not depend on the one that would have sent their round.
+        let mut reads = Vec::from_iter((0..5).map(|_| Box::pin(read())));
+        assert!(reads.iter_mut().all(|read| read.now_or_never().is_none()));
+        drop(reads.remove(2));
+        let start_ms = cluster.now_ms();
+        join_all(reads).await;
+        assert!(cluster.now_ms() - start_ms < 10);
+    });
 }
 
 #[test]

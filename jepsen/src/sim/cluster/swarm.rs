@@ -91,6 +91,8 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
     &[("MAX_SEGMENT_ROWS", &[4, 8])],
     // Incremental backups.
     &[("SEGMENT_BYTES", &[100, 300]), ("PATCH_RATIO", &[1])],
+    // Global snapshots that often wait for others to share their requests.
+    &[("MAX_ROUNDS", &[0, 1])],
 ];
 
 /// Returns a schedule for `ms` milliseconds. `generate` returns the events of a given duration at

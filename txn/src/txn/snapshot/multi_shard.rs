@@ -18,7 +18,7 @@
 //!
 //! # Global snapshots with unavailable shards
 //!
-//! The gateway asks each node once (`all_nodes`), but waits only for the maximum offset. No
+//! The gateway asks each node once (`snapshot_rounds`), but waits only for the maximum offset. No
 //! hybrid clock is ahead of all wall clocks, so after that time every clock has passed what any
 //! clock showed at the start. One participant can then issue the timestamp alone, under its
 //! own catalog version. An unavailable shard thus delays unrelated transactions by that time, but
@@ -38,14 +38,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::{Timestamp, boxed};
+use cairn_kv::{Timestamp, boxed, sim_assert};
 use cairn_raft::{Ranges, ShardId, Store, injected};
 use futures_util::future::join_all;
 
 use super::Acquisition;
 use super::scope::ScopeKind;
 use crate::gateway::participant::set::ParticipantHandle;
-use crate::rpc::NodeRequest;
 use crate::txn::moves::following_moves;
 use crate::{Isolation, Txn, TxnError, unless_canceled};
 
@@ -159,7 +158,15 @@ impl Txn {
                         .into_iter()
                         .try_fold(Timestamp::ZERO, |max, ts| ts.map(|ts| ts.max(max)))
                 }
-                None => db.ask_all_nodes(&NodeRequest::default(), expected, cancel).await.map(|(ts, _)| ts),
+                None => {
+                    let own = db.store().hlc().last();
+                    let ts = db.get_global_timestamp(expected, cancel).await;
+                    sim_assert!(
+                        ts.as_ref().ok().is_none_or(|ts| *ts > own),
+                        "a global snapshot is above the clock of its gateway"
+                    );
+                    ts
+                }
             };
             if matches!(ts, Err(TxnError::Retry { .. })) && !Arc::ptr_eq(&known, &db.store().cached_ranges())
             {
