@@ -216,6 +216,13 @@ impl IndexCursor {
         Some(entries as usize).filter(|parts| is_sifted && *parts < self.spans.len())
     }
 
+    /// Returns whether at least `count` parts are next after a search for the empty ones. Most of
+    /// them have an entry, unless that is deleted.
+    pub fn has_parts(&self, count: u32) -> bool {
+        self.fan_out.as_ref().is_some_and(|fan_out| fan_out.is_sifted)
+            && self.spans.len() + self.merged_parts().unwrap_or(0) >= count as usize
+    }
+
     /// Opens a forward cursor over spans that are each within one bucket.
     pub fn over(spans: Vec<Span>, index: &IndexLayout) -> IndexCursor {
         IndexCursor {

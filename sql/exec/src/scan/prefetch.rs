@@ -7,6 +7,7 @@
 //! If all leaseholders are on this node, there are no round trips to save, but the short scans of a
 //! correlated subplan are still read ahead, so that they share one storage iterator.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -67,6 +68,8 @@ pub(crate) struct IndexLookup {
     /// Whether the plan probably needs only `max_entries` entries of any parts, and then none of
     /// the later lookups.
     stops_early: bool,
+    /// Whether the plan needs none of the later lookups if this one has `max_entries` entries.
+    can_suffice: bool,
     /// The buckets of those rows, if they are known and [`IndexLookup::find_in`] needs rows.
     row_buckets: Option<AccessPlan>,
 }
@@ -78,12 +81,12 @@ pub(crate) struct LookupPrefetch<'p> {
     key_sources: Vec<LookupSource<'p>>,
     scans: Vec<(Scan, u32)>,
     scan_sources: Vec<LookupSource<'p>>,
-    /// The undivided cursors from the first one on that reads all buckets, and their number of
-    /// spans. Each has the other arguments of [`LookupPrefetch::add_reads`], and
-    /// [`IndexLookup::stops_early`].
+    /// The undivided cursors from the first one on that reads all buckets, their sources, and their
+    /// number of spans.
     deferred: Vec<IndexCursor>,
-    deferred_sources: Vec<(u32, LookupSource<'p>, bool)>,
+    deferred_sources: Vec<CursorSource<'p>>,
     deferred_spans: usize,
+    postponed: Vec<Postponed<'p>>,
     /// See [`LookupPrefetch::of_all_parts`].
     keeps_empty_parts: bool,
     /// The outer row after the last one added.
@@ -92,6 +95,17 @@ pub(crate) struct LookupPrefetch<'p> {
 
 /// The outer row of a key or span, and the lookup if its table rows are to be fetched.
 type LookupSource<'p> = (usize, Option<&'p IndexLookup>);
+
+/// The other arguments of [`LookupPrefetch::add_reads`] for a cursor, and its lookup if it has one.
+type CursorSource<'p> = (u32, LookupSource<'p>, Option<&'p IndexLookup>);
+
+/// The later lookups of an outer row whose lookup probably [suffices](IndexLookup::can_suffice).
+struct Postponed<'p> {
+    /// The positions of that lookup's scans, and how many entries they must have.
+    scans: Range<usize>,
+    entries: usize,
+    cursors: Vec<(IndexCursor, CursorSource<'p>)>,
+}
 
 /// A table row that a prefetch has found. It may be used only to predict further keys.
 pub(crate) struct PrefetchedRow {
@@ -120,10 +134,12 @@ impl IndexLookup {
     /// fetch the table rows even if the index covers the plan.
     pub(crate) fn find_in(plan: &Node, needs_rows: bool) -> Result<Vec<IndexLookup>> {
         let (mut found, mut nodes) = (Vec::new(), vec![(plan, false)]);
-        let mut has_branch_limits = false;
+        // Without this, the limits of the scans are those of the whole plan, which reads the
+        // branches one after the other.
+        let mut needs_all_branches = false;
         while let Some((node, is_in_branch)) = nodes.pop() {
-            // Otherwise the limits of the scans are those of the whole plan.
-            has_branch_limits |= is_in_branch && matches!(node.op, Op::Limit { .. });
+            needs_all_branches |= is_in_branch && matches!(node.op, Op::Limit { .. })
+                || matches!(&node.op, Op::Append { order, .. } if !order.is_empty());
             match &node.op {
                 Op::TableScan { table, access, columns, limit, filter, .. }
                     if access.is_keyed() && access.nearest_to().is_none() =>
@@ -138,14 +154,15 @@ impl IndexLookup {
                         let least = if spans_buckets && filter.is_some() { MIN_FILTERED_ENTRIES } else { 1 };
                         let max_entries = limit.unwrap_or(u64::MAX).clamp(least, SCAN_ROWS as u64) as u32;
                         let is_any_order = max_entries == 1 || spans_buckets && access.is_unordered;
-                        let stops_early = limit.is_some() && is_any_order && !has_branch_limits;
+                        let is_limited = limit.is_some() && !needs_all_branches;
                         found.push(IndexLookup {
                             access,
                             layout,
                             max_entries,
                             fetches_rows: needs_rows || !is_covering,
                             spans_buckets,
-                            stops_early,
+                            stops_early: is_limited && is_any_order,
+                            can_suffice: is_limited && filter.is_none(),
                             row_buckets,
                         });
                     }
@@ -208,7 +225,7 @@ impl<'p> LookupPrefetch<'p> {
                     cursor,
                     lookup.max_entries,
                     (outer_row, lookup.fetches_rows.then_some(lookup)),
-                    lookup.stops_early,
+                    Some(lookup),
                 );
             }
         }
@@ -218,7 +235,7 @@ impl<'p> LookupPrefetch<'p> {
     /// Like [`LookupPrefetch::add`], for the index entries of an undivided cursor.
     pub(crate) fn add_cursor(&mut self, outer_row: usize, cursor: IndexCursor, max_entries: usize) -> bool {
         self.end = outer_row + 1;
-        self.add_or_defer(cursor, max_entries.min(SCAN_ROWS) as u32, (outer_row, None), false);
+        self.add_or_defer(cursor, max_entries.min(SCAN_ROWS) as u32, (outer_row, None), None);
         self.has_room()
     }
 
@@ -227,38 +244,81 @@ impl<'p> LookupPrefetch<'p> {
         cursor: IndexCursor,
         max_entries: u32,
         source: LookupSource<'p>,
-        stops_early: bool,
+        lookup: Option<&'p IndexLookup>,
     ) {
         if self.keeps_empty_parts || self.deferred.is_empty() && !cursor.reads_all_buckets() {
             return self.add_reads(cursor, max_entries, source, MAX_LOOKUPS);
         }
         self.deferred_spans += cursor.span_count();
         self.deferred.push(cursor.for_any_entry(max_entries == 1));
-        self.deferred_sources.push((max_entries, source, stops_early));
+        self.deferred_sources.push((max_entries, source, lookup));
     }
 
     /// Adds the parts of the deferred cursors that may have entries, for as many outer rows as fit.
-    async fn add_deferred(&mut self, txn: &mut Txn) -> Result<()> {
+    /// With `may_postpone`, it leaves out those after a lookup that probably suffices.
+    async fn add_deferred(&mut self, txn: &mut Txn, may_postpone: bool) -> Result<()> {
         let Some(&(_, (mut last_row, _), _)) = self.deferred_sources.first() else { return Ok(()) };
         IndexCursor::skip_empty_parts(&mut self.deferred, txn).await?;
         self.deferred_spans = 0;
         let (cursors, sources) =
             (std::mem::take(&mut self.deferred), std::mem::take(&mut self.deferred_sources));
-        let mut matched_row = None;
-        for (mut cursor, (max_entries, source, stops_early)) in cursors.into_iter().zip(sources) {
+        let (mut matched_row, mut postponed_row) = (None, None);
+        for (mut cursor, (max_entries, source, lookup)) in cursors.into_iter().zip(sources) {
             if matched_row == Some(source.0) {
                 continue;
             }
+            if let Some(postponed) = self.postponed.last_mut().filter(|_| postponed_row == Some(source.0)) {
+                postponed.cursors.push((cursor, (max_entries, source, lookup)));
+                continue;
+            }
             cursor.divide_spans();
+            let stops_early = lookup.is_some_and(|lookup| lookup.stops_early);
             let enough = cursor.parts_for_entries(max_entries).filter(|_| stops_early || max_entries == 1);
             matched_row = (stops_early && enough.is_some()).then_some(source.0);
             if std::mem::replace(&mut last_row, source.0) != source.0 && !self.has_room() {
                 self.end = source.0;
                 break;
             }
+            let may_suffice = may_postpone
+                && matched_row.is_none()
+                && lookup.is_some_and(|lookup| lookup.can_suffice)
+                && cursor.has_parts(max_entries);
+            let first = self.scans.len();
             self.add_reads(cursor, max_entries, source, enough.unwrap_or(MAX_LOOKUPS));
+            if may_suffice && first < self.scans.len() {
+                let (scans, entries) = (first..self.scans.len(), max_entries as usize);
+                self.postponed.push(Postponed { scans, entries, cursors: Vec::new() });
+                postponed_row = Some(source.0);
+            }
         }
         Ok(())
+    }
+
+    /// Replaces the fetched reads by the postponed cursors that are needed after all, because the
+    /// parts before them hold only deleted entries, for example. Returns whether there are any.
+    async fn resume_postponed(&mut self, txn: &mut Txn) -> Result<bool> {
+        for Postponed { scans, mut entries, cursors } in std::mem::take(&mut self.postponed) {
+            if cursors.is_empty() || self.scan_sources[scans.start].0 >= self.end {
+                continue;
+            }
+            let mut scans = self.scans[scans].iter();
+            while entries > 0
+                && let Some((scan, _)) = scans.next()
+            {
+                let mut count = |_: &[u8], _: &[u8]| {
+                    entries -= 1;
+                    entries > 0
+                };
+                txn.read_span(scan, PREDICTION, &mut count).await?;
+            }
+            for (cursor, source) in cursors.into_iter().filter(|_| entries > 0) {
+                self.deferred.push(cursor);
+                self.deferred_sources.push(source);
+            }
+        }
+        (self.keys, self.key_sources, self.scans, self.scan_sources) = Default::default();
+        self.add_deferred(txn, false).await?;
+        Ok(!self.keys.is_empty() || !self.scans.is_empty())
     }
 
     /// Adds the first `count` spans of a cursor.
@@ -290,8 +350,11 @@ impl<'p> LookupPrefetch<'p> {
     /// table rows that were fetched, by outer row.
     #[boxed]
     pub(crate) async fn run(mut self, txn: &mut Txn) -> Result<(usize, Vec<PrefetchedRow>)> {
-        self.add_deferred(txn).await?;
-        let row_keys = self.fetch_entries(txn).await?;
+        self.add_deferred(txn, true).await?;
+        let mut row_keys = self.fetch_entries(txn).await?;
+        if self.resume_postponed(txn).await? {
+            row_keys.extend(self.fetch_entries(txn).await?);
+        }
         let rows = self.fetch_rows(txn, row_keys).await?;
         Ok((self.end, rows))
     }
@@ -394,7 +457,7 @@ pub(crate) async fn prefetch_correlated(
     if is_remote {
         return Ok(prefetch.run(cx.txn).await?.0);
     }
-    prefetch.add_deferred(cx.txn).await?;
+    prefetch.add_deferred(cx.txn, true).await?;
     cx.txn.prefetch_spans(&prefetch.scans, u32::MAX, PREDICTION).await?;
     Ok(prefetch.end)
 }
