@@ -41,10 +41,14 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Distributes a new schema if `citus.enable_schema_based_sharding` is on.
+    /// Distributes a new schema if `citus.enable_schema_based_sharding` is on. A dump says itself
+    /// which schemas are distributed, and may have restored that setting before them.
     pub(crate) async fn distribute_new_schema(&mut self, id: Oid, name: &str) -> Result<()> {
         let setting = self.eval.session.setting("citus.enable_schema_based_sharding");
-        if name != "public" && setting.is_some_and(|value| parse_bool(&value) == Some(true)) {
+        if name != "public"
+            && !self.is_restoring()
+            && setting.is_some_and(|value| parse_bool(&value) == Some(true))
+        {
             let bucket = self.least_used_bucket();
             self.set_schema_bucket(id, Some(bucket)).await?;
         }

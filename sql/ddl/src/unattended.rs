@@ -24,14 +24,19 @@ impl Ddl<'_> {
                 }
             }
             None if self.extension.is_some() => {}
-            // pg_dump and pg_restore turn this off because objects arrive before those that they
-            // need. The foreign keys and triggers that protect rows come last.
-            None if self.eval.session.setting("check_function_bodies").as_deref() == Some("off") => {
+            // The foreign keys and triggers that protect rows come last.
+            None if self.is_restoring() => {
                 self.pause_row_ttl(table, "A dump is being restored: check_function_bodies is off.");
             }
             None => {}
         }
         table.row_ttl().map(drop)
+    }
+
+    /// Returns whether a dump is probably being restored. pg_dump and pg_restore turn this setting
+    /// off, because objects arrive before those that they need.
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.eval.session.setting("check_function_bodies").as_deref() == Some("off")
     }
 
     /// Pauses the subscriptions, and the TTL of other tables, that would run the code of `object`

@@ -409,6 +409,40 @@ fn a_filtered_existence_test_reads_few_buckets() {
 }
 
 #[test]
+fn the_latest_row_is_looked_for_in_the_latest_partition_first() {
+    let schema = "CREATE TABLE t (org int, id int, n int, PRIMARY KEY (org, id)) PARTITION BY RANGE (id)
+            WITH (distribution_column = org);
+        CREATE TABLE t0 PARTITION OF t FOR VALUES FROM (0) TO (1000);
+        CREATE TABLE t1 PARTITION OF t FOR VALUES FROM (1000) TO (2000);
+        CREATE TABLE t2 PARTITION OF t FOR VALUES FROM (2000) TO (3000);
+        CREATE INDEX ON t (n, id);
+        INSERT INTO t SELECT g / 40, g, g % 20 FROM generate_series(0, 2999) g;
+        INSERT INTO t VALUES (0, 500, 20), (0, 501, 20);
+        SET enable_seqscan = off; SET enable_sort = off";
+    with_gateway(schema, async |cluster, mut client| {
+        let mut bytes = Vec::new();
+        for (table, limit, sum) in [("t2", 1, 59_790), ("t", 1, 60_291), ("t", 3, 179_171)] {
+            let sql = format!(
+                "SELECT sum(id) FROM generate_series(0, 20) g,
+                    LATERAL (SELECT id FROM {table} WHERE n = g ORDER BY id DESC LIMIT {limit}) s => {sum}"
+            )
+            .replace('\n', " ");
+            client.script(&sql).await;
+            let before = *cluster.rpc_bytes.lock();
+            let sent = requests(cluster, &mut client, &sql).await;
+            bytes.push(*cluster.rpc_bytes.lock() - before);
+            assert!(sent[1] <= 6, "{sent:?} in {sql}");
+        }
+        assert!(bytes[1] < bytes[0] * 3 / 2 && bytes[2] < bytes[0] * 2, "{bytes:?}");
+        client.sql("DELETE FROM t2").await;
+        let sql = "SELECT sum(id) FROM generate_series(0, 19) g, \
+            LATERAL (SELECT id FROM t WHERE n = g ORDER BY id DESC LIMIT 1) s => 39790";
+        let sent = requests(cluster, &mut client, sql).await;
+        assert!(sent[1] <= 6, "deleted entries take {sent:?}");
+    });
+}
+
+#[test]
 fn a_login_needs_the_confirmation_of_the_nearby_leaseholder() {
     with_gateway(
         "CREATE ROLE ann; CREATE TABLE t (k int) WITH (distribution_column = k)",
@@ -571,6 +605,21 @@ fn tables_follow_their_schema() {
              SECURITY LABEL FOR selinux ON SCHEMA bare IS 'x' => 0A000
              SET ROLE guest; SECURITY LABEL FOR cairn ON SCHEMA bare IS 'bucket=8' => 42501",
         ).await;
+    });
+}
+
+#[test]
+fn a_dump_keeps_its_shared_schemas_when_new_ones_are_distributed() {
+    with_gateway("SET citus.enable_schema_based_sharding = on", async |_, mut client| {
+        let restore = "SET check_function_bodies = false
+            CREATE SCHEMA shared
+            CREATE SCHEMA acme
+            SECURITY LABEL FOR cairn ON SCHEMA acme IS 'bucket=5'
+            CREATE TABLE shared.plans (id int) WITH (reference_table = true)
+            RESET check_function_bodies
+            CREATE SCHEMA later
+            SELECT schema_name::text FROM citus_schemas ORDER BY 1 => acme,later";
+        client.script(restore).await;
     });
 }
 

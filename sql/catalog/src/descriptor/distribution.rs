@@ -112,7 +112,8 @@ impl TableDesc {
         if self.tablespace != 0 {
             return Err(SqlError::unsupported(
                 "a distributed or reference table outside tablespace pg_default",
-            ));
+            )
+            .hint("Specify TABLESPACE pg_default for it, also if only its schema is distributed."));
         }
         if is_declared && self.schema_bucket().is_some() {
             let message =

@@ -98,7 +98,7 @@ impl Placement {
         }
         if !self.survives_region && self.regions.len() > 1 {
             return Err(invalid("a tablespace that survives a zone has only one region".into())
-                .hint("Add survive = 'region'."));
+                .hint("Specify one region, or 3 to 5 regions with survive = 'region'."));
         }
         for (position, region) in self.regions.iter().enumerate() {
             // Dumps copy the options into a statement without escaping them.

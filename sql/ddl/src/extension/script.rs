@@ -42,9 +42,7 @@ impl Ddl<'_> {
             if let Some(membership) = &mut table.header_mut().membership {
                 membership.dump_condition = Some(condition);
             }
-            if self.catalog().is_cron_job_table(&table)
-                && self.eval.session.setting("check_function_bodies").as_deref() == Some("off")
-            {
+            if self.catalog().is_cron_job_table(&table) && self.is_restoring() {
                 self.pause_cron(&mut table, "A dump is being restored: check_function_bodies is off.");
             }
             self.put_object(table).await?;
