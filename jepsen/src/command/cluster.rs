@@ -34,8 +34,8 @@ pub struct ClusterArgs {
     /// Split ranges into several shards, which different nodes lead.
     #[arg(long)]
     multi_shard: bool,
-    /// Distribute most tables by hash.
-    #[arg(long, requires = "multi_shard")]
+    /// Distribute most tables by hash. Random SQL draws its own distributed tables.
+    #[arg(long, requires = "multi_shard", conflicts_with = "random_sql")]
     distributed: bool,
     /// Let ranges split and merge automatically at tiny sizes, and also merge them manually.
     #[arg(long)]

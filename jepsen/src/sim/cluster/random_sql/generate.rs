@@ -51,7 +51,8 @@ pub const OPTIONAL_SCHEMAS: [(Feature, &str, &str); 5] = [
     ),
     (
         Feature::Distribution,
-        "SELECT create_distributed_table(name::regclass, 'id') FROM unnest('{plain,total,document}'::text[]) name",
+        "SELECT create_distributed_table(name::regclass, 'id') FROM unnest('{plain,total,document}'::text[]) name;
+         CREATE INDEX plain_by_value ON plain (v)",
         "SELECT count(*) FROM plain JOIN total USING (id)",
     ),
 ];
@@ -252,6 +253,12 @@ const ROW_TTL: &[&str] =
      | UPDATE expiring SET ends = 'epoch' WHERE <filter> AND ends IS NULL \
      | SELECT id, v FROM expiring WHERE ends IS NULL"];
 
+// These search all buckets for several values, in either direction, while the values change.
+const BUCKET_SEARCHES: &[&str] = &["UPDATE plain SET v = <k> WHERE id IN (<keys>) \
+     | SET LOCAL enable_seqscan = off; SELECT id, v FROM plain WHERE v IN (<keys>, <k>) \
+     | SET LOCAL enable_seqscan = off; SELECT (SELECT id FROM plain WHERE v = k ORDER BY id DESC LIMIT 1) \
+       FROM unnest(ARRAY[<keys>, <k>]) k"];
+
 const MAINTENANCE: &[&str] = &[
     "CREATE INDEX CONCURRENTLY <t>_built ON <t> (v, id) | DROP INDEX CONCURRENTLY <t>_built",
     "REINDEX INDEX CONCURRENTLY child_parent_idx",
@@ -401,6 +408,9 @@ impl<'s> Generator<'s> {
                 ]),
                 _ => self.one_of(SCHEMA_CHANGES),
             };
+        }
+        if has(Feature::Distribution) && self.rng.one_in(4) {
+            return self.one_of(BUCKET_SEARCHES);
         }
         for (feature, templates) in
             [(Feature::Roles, ROLES), (Feature::Vectors, VECTORS), (Feature::RowTtl, ROW_TTL)]
