@@ -25,7 +25,7 @@ use crate::plan::physical::{ApplyKind, JoinKind, LazySubquery, Node, Op};
 /// Lower limit for the estimated executions of a subquery, unless it certainly runs at most once.
 /// Small estimates are often far too low, and repeating a full scan is the greater risk.
 const MIN_EXECUTIONS: f64 = 10.0;
-/// Total cost of a subquery's executions below which decorrelation is not worth planning.
+/// Cost of a subquery's executions for all outer rows below which decorrelation is not worth planning.
 const MIN_DECORRELATION_COST: f64 = 50.0;
 /// How many times cheaper decorrelation must be than index lookups. It reads whole tables, which
 /// also adds conflicts between SERIALIZABLE transactions.
@@ -213,9 +213,9 @@ impl PhysicalPlanner<'_> {
         let limit = required.limit.filter(|_| path.is_sorted_by(&required.order));
         // The limit may be reached as soon as estimated, or never if few rows pass a condition on
         // the result. The geometric mean of the two is wrong by the smallest factor.
-        let repeated = (rows * limit_fraction(limit, rows).sqrt()).max(MIN_EXECUTIONS) * each;
-        let repeated = if has_full_scan(&node) { repeated } else { repeated / MIN_GAIN_OVER_INDEX };
-        if repeated > MIN_DECORRELATION_COST
+        let compared = if has_full_scan(&node) { each } else { each / MIN_GAIN_OVER_INDEX };
+        let repeated = (rows * limit_fraction(limit, rows).sqrt()).max(MIN_EXECUTIONS) * compared;
+        if rows.max(MIN_EXECUTIONS) * compared > MIN_DECORRELATION_COST
             && self.may_try(OptimizerRule::Decorrelation)
             && !Properties::of(self.cx, input).is_single_row()
             && let Some(order) = written_order(input, &path.columns)
