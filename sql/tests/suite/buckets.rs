@@ -443,6 +443,18 @@ fn the_latest_row_is_looked_for_in_the_latest_partition_first() {
 }
 
 #[test]
+fn the_few_rows_of_a_long_scan_share_their_searches() {
+    let schema = "CREATE TABLE t (org int, n int) WITH (distribution_column = org); CREATE INDEX ON t (n);
+        INSERT INTO t SELECT g, g * 4000 FROM generate_series(1, 30) g; SET enable_seqscan = off";
+    with_gateway(schema, async |cluster, mut client| {
+        let sql = "SELECT sum(org), max(name) FROM (SELECT g, 'n' || g AS name FROM generate_series(1, 160000) g \
+            WHERE g % 4000 = 0 OFFSET 0) few, LATERAL (SELECT org FROM t WHERE n = g LIMIT 1) s => 465|n96000";
+        let sent = requests(cluster, &mut client, sql).await;
+        assert!(sent[1] <= 8, "{sent:?}");
+    });
+}
+
+#[test]
 fn a_login_needs_the_confirmation_of_the_nearby_leaseholder() {
     with_gateway(
         "CREATE ROLE ann; CREATE TABLE t (k int) WITH (distribution_column = k)",

@@ -286,8 +286,10 @@ struct Apply {
     hashed: Option<Box<HashedExists>>,
 }
 
-/// The outer rows of the first search of all buckets.
+/// The outer rows of the first search of all buckets, and of the next ones. Later searches take half
+/// as many rows as came before, which bounds the work that a limit makes useless.
 const FIRST_SEARCHED_ROWS: usize = 32;
+const NEXT_SEARCHED_ROWS: usize = 128;
 
 /// Size limit of the memoization cache.
 const MAX_MEMO_BYTES: usize = 1 << 18;
@@ -353,8 +355,12 @@ impl Apply {
 pub struct InputReader {
     input: Box<dyn Operator>,
     row_at_a_time: bool,
-    /// Otherwise, the limit on the rows of the next batch. It grows with each.
+    /// Otherwise, the limit on the rows of the next batch. It grows with `returned`.
     max_rows: usize,
+    returned: usize,
+    /// Whether small batches are combined, because each costs requests and all rows are wanted.
+    combines: bool,
+    is_exhausted: bool,
     /// A batch that is returned in parts, and the index of its next row.
     pending: Option<(Batch, usize)>,
 }
@@ -378,7 +384,15 @@ impl Plan for Arc<ApplyPlan> {
 
 impl InputReader {
     pub fn new(input: Box<dyn Operator>, row_at_a_time: bool) -> InputReader {
-        InputReader { input, row_at_a_time, max_rows: usize::MAX, pending: None }
+        InputReader {
+            input,
+            row_at_a_time,
+            max_rows: usize::MAX,
+            returned: 0,
+            combines: false,
+            is_exhausted: false,
+            pending: None,
+        }
     }
 
     /// Starts with a small batch if a subquery searches all buckets, since the parent may stop early.
@@ -392,13 +406,14 @@ impl InputReader {
     /// Starts with a small batch if each row `is_costly`.
     #[must_use]
     pub fn growing_if(self, is_costly: bool) -> InputReader {
-        if is_costly { InputReader { max_rows: FIRST_SEARCHED_ROWS, ..self } } else { self }
+        if is_costly { InputReader { max_rows: FIRST_SEARCHED_ROWS, combines: true, ..self } } else { self }
     }
 
     /// See [`Operator::set_demand`]. `has_effects` tells whether the reader has side effects for
     /// each row.
     pub fn set_demand(&mut self, rows: usize, has_effects: bool) {
         self.row_at_a_time |= rows != ALL_ROWS && has_effects;
+        self.combines &= rows == ALL_ROWS;
         self.input.set_demand(rows);
     }
 
@@ -409,15 +424,28 @@ impl InputReader {
 
     /// Returns the next rows as a dense batch.
     pub async fn next(&mut self, cx: &mut Context<'_>) -> Result<Option<Batch>> {
-        let (batch, next) = match self.pending.take() {
+        let (mut batch, next) = match self.pending.take() {
             Some(pending) => pending,
+            None if self.is_exhausted => return Ok(None),
             None => match self.input.next(cx).await? {
                 Some(batch) => (batch.compact(), 0),
                 None => return Ok(None),
             },
         };
+        // A selective scan can return one row for each batch.
+        while self.combines && !self.row_at_a_time && next == 0 && batch.rows < FIRST_SEARCHED_ROWS {
+            let Some(more) = self.input.next(cx).await?.map(Batch::compact) else {
+                self.is_exhausted = true;
+                break;
+            };
+            for (column, more) in batch.columns.iter_mut().zip(&more.columns) {
+                Arc::make_mut(column).extend(more);
+            }
+            batch.rows += more.rows;
+        }
         let end = next + (batch.rows - next).min(if self.row_at_a_time { 1 } else { self.max_rows });
-        self.max_rows = self.max_rows.saturating_mul(4);
+        self.returned += end - next;
+        self.max_rows = self.max_rows.max(NEXT_SEARCHED_ROWS).max(self.returned / 2);
         if end < batch.rows {
             self.pending = Some((batch.clone(), end));
         }
