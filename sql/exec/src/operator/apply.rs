@@ -286,8 +286,8 @@ struct Apply {
     hashed: Option<Box<HashedExists>>,
 }
 
-/// The outer rows of the first search of all buckets, and of the next ones. Later searches take half
-/// as many rows as came before, which bounds the work that a limit makes useless.
+/// The outer rows of the first search of all buckets, and of the next ones. Later searches take
+/// half as many rows as came before, which bounds the work that a limit makes useless.
 const FIRST_SEARCHED_ROWS: usize = 32;
 const NEXT_SEARCHED_ROWS: usize = 128;
 

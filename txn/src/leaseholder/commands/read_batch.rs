@@ -232,9 +232,9 @@ impl Leaseholder {
         Ok(others)
     }
 
-    /// Reads the leading rows of `scans` at `ts`, with one forward iterator. Returns `None` for each
-    /// scan that must be read by itself. The scans must belong to this shard and contain no writes
-    /// of the reader, which must confirm the lease afterwards ([`Leaseholder::confirm_read`]).
+    /// Reads the leading rows of `scans` at `ts`, with one forward iterator. Returns `None` for
+    /// each scan that must be read by itself. The scans must belong to this shard and contain no
+    /// writes of the reader, which must then confirm the lease ([`Leaseholder::confirm_read`]).
     ///
     /// A reverse scan takes part only if it is in a bucket and short enough to be read whole. A
     /// search without the distribution column has such a span in each bucket.

@@ -25,7 +25,7 @@ use crate::plan::physical::{ApplyKind, JoinKind, LazySubquery, Node, Op};
 /// Lower limit for the estimated executions of a subquery, unless it certainly runs at most once.
 /// Small estimates are often far too low, and repeating a full scan is the greater risk.
 const MIN_EXECUTIONS: f64 = 10.0;
-/// Cost of a subquery's executions for all outer rows below which decorrelation is not worth planning.
+/// Cost of a subquery for all outer rows below which decorrelation is not worth planning.
 const MIN_DECORRELATION_COST: f64 = 50.0;
 /// How many times cheaper decorrelation must be than index lookups. It reads whole tables, which
 /// also adds conflicts between SERIALIZABLE transactions.
