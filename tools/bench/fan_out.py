@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Measures the two costs that involve every node: store liveness, and global snapshots.
 
-It starts a cluster of each size with a distributed table, and observes it while it is idle. Clients
-of one node then read single rows as fast as they can. Messages are counted as in scaling.py, which
-has the same prerequisites.
+It starts a cluster of each size, and observes it while it is idle. Unless --clients is empty, the
+cluster has a distributed table, of which the clients of one node then read single rows as fast as they
+can. Messages are counted as in scaling.py, which has the same prerequisites.
 """
 
 import argparse
