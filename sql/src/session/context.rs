@@ -133,7 +133,7 @@ pub struct SessionCounters {
     pub seeded: Option<SeededRng>,
     /// Counter for naming unnamed PL/pgSQL cursors.
     pub cursors: u64,
-    /// The open transaction has asked for its ID, or has rolled back writes or row locks.
+    /// The open transaction has an ID, whatever writes and row locks it now has.
     pub has_xid: bool,
 }
 
@@ -794,6 +794,8 @@ impl SessionView for SessionContext {
                 let counters = effects.counters_mut();
                 Arc::make_mut(&mut counters.currval).insert(sequence, value);
                 counters.last = Some(sequence);
+                // PostgreSQL assigns an ID in the calls that it logs, which clients cannot foresee.
+                counters.has_xid |= table.is_logged();
                 if let (Some(attempt), Some(taken)) = (&self.attempt, &effects.sequences.taken)
                     && taken.values().map(Vec::len).sum::<usize>() >= super::shipping::MAX_SEQUENCE_VALUES
                 {
@@ -849,8 +851,10 @@ impl SessionView for SessionContext {
         // disable retries.
         effects.volatile_log.mark_unrepeatable();
         effects.setvals.insert(desc.state_id, (desc.counter(), SequenceState { value, called: is_called }));
+        let counters = effects.counters_mut();
+        counters.has_xid |= table.is_logged();
         if is_called {
-            Arc::make_mut(&mut effects.counters_mut().currval).insert(sequence, value);
+            Arc::make_mut(&mut counters.currval).insert(sequence, value);
         }
         Ok(value)
     }

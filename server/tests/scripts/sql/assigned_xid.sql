@@ -53,6 +53,26 @@ ROLLBACK TO s;
 TABLE assigned;
 COMMIT;
 
+-- Some table locks and changes of sequences count too.
+CREATE SEQUENCE s;
+CREATE UNLOGGED SEQUENCE unlogged;
+CREATE TEMPORARY SEQUENCE temporary;
+BEGIN;
+LOCK t IN EXCLUSIVE MODE;
+SELECT nextval('unlogged'), setval('unlogged', 5), nextval('temporary'), setval('temporary', 5);
+TABLE assigned;
+LOCK t;
+TABLE assigned;
+ROLLBACK AND CHAIN;
+SELECT nextval('s');
+TABLE assigned;
+ROLLBACK AND CHAIN;
+SELECT currval('s');
+TABLE assigned;
+SELECT setval('s', 5, false);
+TABLE assigned;
+ROLLBACK;
+
 -- A routine on another node passes the request on to its session.
 CREATE FUNCTION ask() RETURNS bool LANGUAGE plpgsql AS 'BEGIN PERFORM FROM t; RETURN txid_current() > 0; END';
 BEGIN;

@@ -97,9 +97,14 @@ impl Catalog {
 }
 
 impl TableDesc {
+    /// Returns whether PostgreSQL would write the changes of this relation to its log.
+    pub fn is_logged(&self) -> bool {
+        !self.is_temporary() && !self.unlogged
+    }
+
     /// Returns whether a publication can include this relation.
     pub fn is_publishable(&self) -> bool {
-        self.kind == DescriptorKind::Table && !self.is_temporary() && !self.unlogged
+        self.kind == DescriptorKind::Table && self.is_logged()
     }
 
     /// Returns the index whose key identifies a row to subscribers. A deferrable key cannot.

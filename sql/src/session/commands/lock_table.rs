@@ -47,6 +47,10 @@ pub(crate) async fn lock_table(cx: &mut CommandContext<'_>, lock: &LockTable) ->
         _ => WRITE_PRIVILEGES,
     }
     .union(Privileges::MAINTAIN);
+    if lock.strength == LockStrength::AccessExclusive {
+        // PostgreSQL logs this lock for its standbys, under the transaction's ID.
+        cx.effects().counters_mut().has_xid = true;
+    }
     // LOCK has no plan whose failure would trigger a catalog refresh, so refresh now to see
     // tables and grants from other nodes.
     cx.refresh_catalog().await?;
