@@ -45,14 +45,18 @@ impl Ddl<'_> {
     /// which schemas are distributed, and may have restored that setting before them.
     pub(crate) async fn distribute_new_schema(&mut self, id: Oid, name: &str) -> Result<()> {
         let setting = self.eval.session.setting("citus.enable_schema_based_sharding");
-        if name != "public"
-            && !self.is_restoring()
-            && setting.is_some_and(|value| parse_bool(&value) == Some(true))
-        {
-            let bucket = self.least_used_bucket();
-            self.set_schema_bucket(id, Some(bucket)).await?;
+        if name == "public" || setting.is_none_or(|value| parse_bool(&value) != Some(true)) {
+            return Ok(());
         }
-        Ok(())
+        if self.is_restoring() {
+            let message = format!(
+                "ignoring citus.enable_schema_based_sharding for schema \"{name}\" while check_function_bodies is off"
+            );
+            self.notice(SqlState::SUCCESS, message);
+            return Ok(());
+        }
+        let bucket = self.least_used_bucket();
+        self.set_schema_bucket(id, Some(bucket)).await
     }
 
     /// Gives a new table the bucket of its schema. A dump without security labels has only the

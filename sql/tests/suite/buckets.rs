@@ -632,6 +632,9 @@ fn a_dump_keeps_its_shared_schemas_when_new_ones_are_distributed() {
             CREATE SCHEMA later
             SELECT schema_name::text FROM citus_schemas ORDER BY 1 => acme,later";
         client.script(restore).await;
+        let (mut output, create) = (TextSink::default(), "SET check_function_bodies = off; CREATE SCHEMA s");
+        client.0.simple_query(create, &mut output).await.expect(create);
+        assert!(output.notices.concat().starts_with("ignoring citus.enable_schema_based_sharding"));
     });
 }
 
