@@ -72,6 +72,22 @@ fn an_exists_under_an_ordered_limit_hashes_its_keys() {
 }
 
 #[test]
+fn cheap_probes_under_a_limit_are_compared_with_a_hash_table() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        let query = "SELECT id FROM t WHERE id = 7 OR EXISTS (SELECT FROM u WHERE u.k = t.k AND n > 1) \
+                     ORDER BY id LIMIT 1";
+        let schema = "CREATE TABLE t (id int PRIMARY KEY, k int); CREATE TABLE u (k int PRIMARY KEY, n int)
+            INSERT INTO t SELECT g, g % 9 FROM generate_series(1, 200) g
+            INSERT INTO u SELECT g, g FROM generate_series(1, 5) g
+            ANALYZE";
+        client.script(&format!("{schema}\n{query} => 2")).await;
+        let plan = client.sql(&format!("EXPLAIN {query}")).await.concat();
+        assert!(plan.contains("HashAggregate"), "{plan}");
+    });
+}
+
+#[test]
 fn an_existence_test_stops_probing_if_its_limit_comes_late() {
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);
