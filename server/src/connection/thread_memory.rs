@@ -75,6 +75,7 @@ impl ThreadMemory {
     pub async fn release_when_idle(&self) {
         loop {
             self.became_idle.notified().await;
+            crate::node::thread_cache::release();
             mi_collect(true);
             #[cfg(target_os = "linux")]
             release_unused_stack();

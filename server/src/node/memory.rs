@@ -10,7 +10,7 @@ use libmimalloc_sys::{mi_malloc, mi_realloc};
 use mimalloc::MiMalloc;
 use rustix::process::{Resource, getrlimit};
 
-use super::file_blocks;
+use super::{file_blocks, thread_cache};
 
 /// Smallest budget, in bytes. The node's own heap counts against the budget too.
 pub const MIN_BUDGET: usize = 64 << 20;
@@ -21,15 +21,18 @@ const FALLBACK_LIMIT: u64 = 4 << 30;
 /// mimalloc, with every allocation counted against the budget, except blocks that files back.
 pub struct CountingAllocator;
 
-// SAFETY: every method forwards its arguments to mimalloc or to `file_blocks`, which recognizes its
-// own blocks. Counting does not unwind.
+// SAFETY: every method forwards its arguments to mimalloc, to `thread_cache` if the layout has a
+// size class, or to `file_blocks`, which recognizes its own blocks. Counting does not unwind.
 unsafe impl GlobalAlloc for CountingAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if let Some(class) = size_class(layout.size(), layout.align()) {
+            return counted(thread_cache::allocate(class), layout.size());
+        }
         if let Some(block) = file_block(layout) {
             return block;
         }
-        let block = match is_aligned_by_default(layout.size(), layout.align()) {
+        let block = match is_aligned_by_default(layout) {
             true => unsafe { mi_malloc(layout.size()) }.cast(),
             false => unsafe { MiMalloc.alloc(layout) },
         };
@@ -38,6 +41,13 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if let Some(class) = size_class(layout.size(), layout.align()) {
+            let block = thread_cache::allocate(class);
+            if !block.is_null() {
+                unsafe { block.write_bytes(0, layout.size()) };
+            }
+            return counted(block, layout.size());
+        }
         if let Some(block) = file_block(layout) {
             return block;
         }
@@ -46,6 +56,10 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        if let Some(class) = size_class(layout.size(), layout.align()) {
+            record_free(layout.size());
+            return unsafe { thread_cache::free(block, class) };
+        }
         if file_blocks::contains(block, layout.size()) {
             return unsafe { file_blocks::free(block, layout.size()) };
         }
@@ -55,18 +69,28 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        if file_blocks::contains(block, layout.size()) || may_use_file(size) {
+        if size_class(size.min(layout.size()), layout.align()).is_some()
+            || file_blocks::contains(block, layout.size())
+            || may_use_file(size)
+        {
             return unsafe { relocate(block, layout, size) };
         }
         // The old and the new block both count while the contents are copied.
         record_allocation(size);
-        let moved: *mut u8 = match is_aligned_by_default(size.min(layout.size()), layout.align()) {
+        let moved: *mut u8 = match is_aligned_by_default(layout) {
             true => unsafe { mi_realloc(block.cast(), size) }.cast(),
             false => unsafe { MiMalloc.realloc(block, layout, size) },
         };
         record_free(if moved.is_null() { size } else { layout.size() });
         moved
     }
+}
+
+/// Returns the class of a block in [`thread_cache`], if it has one.
+#[inline]
+fn size_class(size: usize, align: usize) -> Option<usize> {
+    (size <= thread_cache::MAX_BYTES && align <= thread_cache::GRANULE_BYTES)
+        .then(|| thread_cache::class_of(size))
 }
 
 #[inline]
@@ -79,7 +103,6 @@ fn file_block(layout: Layout) -> Option<*mut u8> {
 }
 
 /// Reallocates by copying. It has the contract of [`GlobalAlloc::realloc`].
-#[cold]
 unsafe fn relocate(block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
     unsafe {
         let moved = CountingAllocator.alloc(Layout::from_size_align_unchecked(size, layout.align()));
@@ -91,12 +114,12 @@ unsafe fn relocate(block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
     }
 }
 
-/// Returns whether every block of `size` bytes has this alignment, as C's `malloc` guarantees.
-/// [`MiMalloc`] always asks for an aligned block, which costs about 200 more instructions unless
-/// the size is small or a power of two.
+/// Returns whether C's `malloc` aligns a block that is too large for a size class. [`MiMalloc`]
+/// always asks for an aligned block, which costs about 200 more instructions unless the size is a
+/// power of two.
 #[inline]
-fn is_aligned_by_default(size: usize, align: usize) -> bool {
-    align <= 2 * size_of::<usize>() && align <= size
+fn is_aligned_by_default(layout: Layout) -> bool {
+    layout.align() <= thread_cache::GRANULE_BYTES
 }
 
 #[inline]

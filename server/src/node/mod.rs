@@ -12,6 +12,7 @@ pub mod layers;
 pub mod memory;
 pub mod startup;
 pub mod store_directory;
+pub(crate) mod thread_cache;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
