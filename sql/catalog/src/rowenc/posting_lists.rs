@@ -40,6 +40,8 @@ pub struct SortedPostings {
 /// Merges the posting lists of several batches into index entries in key order.
 pub struct PostingMerge<'a> {
     parts: &'a [SortedPostings],
+    /// Whether the rows of all parts together are in the order of their primary keys.
+    is_ordered: bool,
     /// The next prefix of each part that is not exhausted, with the positions of both.
     heads: BinaryHeap<Reverse<(&'a [u8], usize, usize)>>,
     /// The current term, and the primary keys of its remaining entries.
@@ -126,7 +128,9 @@ impl<'a> PostingMerge<'a> {
     pub fn new(parts: &'a [SortedPostings]) -> PostingMerge<'a> {
         let filled = parts.iter().enumerate().filter(|(_, part)| !part.prefixes.ends.is_empty());
         let heads = filled.map(|(number, part)| Reverse((part.prefixes.get(0), number, 0))).collect();
-        PostingMerge { parts, heads, prefix: &[], primary_keys: Vec::new().into_iter() }
+        let keys = parts.iter().map(|part| &part.primary_keys);
+        let is_ordered = keys.flat_map(|keys| (0..keys.ends.len()).map(|row| keys.get(row))).is_sorted();
+        PostingMerge { parts, is_ordered, heads, prefix: &[], primary_keys: Vec::new().into_iter() }
     }
 
     /// Packs the next entries into a load command, which exceeds `bytes` by less than one entry.
@@ -160,8 +164,9 @@ impl<'a> PostingMerge<'a> {
                 PeekMut::pop(head);
             }
         }
-        // This takes linear time if the table was read in the order of its primary key.
-        primary_keys.sort_unstable();
+        if !self.is_ordered {
+            primary_keys.sort_unstable();
+        }
         (self.prefix, self.primary_keys) = (prefix, primary_keys.into_iter());
         true
     }
@@ -199,6 +204,13 @@ mod tests {
 
     #[test]
     fn merged_lists_have_the_keys_that_inserts_write() {
+        check_merge(|part, n| n * 7919 % 1000 * 3 + part);
+        check_merge(|part, n| n * 3 + part);
+        check_merge(|part, n| part * 1000 + n);
+    }
+
+    /// `key_of` returns the primary key of a row from its part and its position there.
+    fn check_merge(key_of: fn(i64, i64) -> i64) {
         let column = |kind, attnum| ColumnDesc { ty: Type::new(kind), attnum, ..ColumnDesc::default() };
         let index =
             |id, column| IndexDesc { id, columns: vec![IndexColumn::new(column)], ..IndexDesc::default() };
@@ -212,8 +224,8 @@ mod tests {
         let (mut expected, mut parts) = (Vec::new(), vec![PostingBatch::default().sort()]);
         for part in 0..3 {
             let mut batch = PostingBatch::default();
-            // The keys are out of order, and some arrays repeat an element.
-            for key in (0..1000).map(|n| n * 7919 % 1000 * 3 + part) {
+            // Some arrays repeat an element.
+            for key in (0..1000).map(|n| key_of(part, n)) {
                 let elements = [key % 2, key % 3, key % 11, key % 17].map(Datum::Int8).to_vec();
                 let array = if key % 50 == 0 { Datum::Null } else { Datum::array(TypeKind::Int8, elements) };
                 let (row, mut primary_key) = ([Datum::Int8(key), array], Vec::new());
