@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_sql_catalog::activity::{ActivityDeltas, TableKey};
+use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::settings::{Settings, parse_bool};
 use cairn_sql_catalog::{TableDesc, TableStats};
 use cairn_sql_types::{Oid, Result, SqlState};
@@ -30,6 +31,9 @@ const STABLE_PAUSE_FACTOR: u64 = 100;
 
 /// The same for a table that has grown or shrunk, whose plans are more likely to be wrong.
 const RESIZED_PAUSE_FACTOR: u64 = 10;
+
+/// Unresolved intents postpone a scan only up to this multiple of the changes that make it due.
+const MAX_POSTPONED_LIMITS: f64 = 2.0;
 
 /// Starts the node's worker, which ends with the node.
 pub fn start(node: &Arc<ExecEnv>) {
@@ -159,8 +163,16 @@ impl Worker {
         let has_changed = activity.modified as f64 > limit;
         // Rows can be uncounted: after a crash, a rewrite, or a copy from a template database.
         let is_unknown = stats.is_none() || activity.counted_at == 0;
-        let Some(last) = self.last_scans.get(&table.id) else { return has_changed || is_unknown };
         let is_resized = is_unknown || (activity.live as f64 - rows).abs() > limit;
+        // A scan would compete with the resolution of a bulk update, and with the statements that
+        // often follow it.
+        if has_changed && !is_resized && activity.modified as f64 <= MAX_POSTPONED_LIMITS * limit {
+            let (start, end) = TableLayout::new(table).primary().storage().bounds();
+            if node.db().has_unresolved_commit(&start, &end) {
+                return false;
+            }
+        }
+        let Some(last) = self.last_scans.get(&table.id) else { return has_changed || is_unknown };
         let pause = match is_resized && !last.has_failed {
             true => last.duration_nanos * RESIZED_PAUSE_FACTOR,
             false => (last.duration_nanos * STABLE_PAUSE_FACTOR).max(MIN_INTERVAL_NANOS),
