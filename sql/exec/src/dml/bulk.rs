@@ -672,6 +672,8 @@ struct ChangeBuffer {
     /// back. A unique key may not, because an upsert locks it before it waits for the row.
     entries: Vec<(Row, bool)>,
     bytes: usize,
+    /// Buffers for encoding, which would otherwise grow again for each row.
+    scratch: [Vec<u8>; 2],
 }
 
 struct RowDetails {
@@ -696,10 +698,11 @@ impl ChangeBuffer {
         writer.check_row(new, eval)?;
 
         let first_new = self.entries.len();
-        let mut key = Vec::with_capacity(old_key.len());
-        writer.layout.row_key(new, &mut key)?;
+        let [before, after] = &mut self.scratch;
+        after.clear();
+        writer.layout.row_key(new, after)?;
         // The entries of a deferrable unique constraint are not unique themselves.
-        let mut keeps_keys = key == old_key
+        let mut keeps_keys = after == old_key
             && (writer.key_constraints.is_none()
                 || writer.change_lock_strength(old, Some(new)) != LockStrength::Exclusive);
         for index in writer.layout.indexes.iter().skip(1) {
@@ -714,26 +717,27 @@ impl ChangeBuffer {
                 self.entries.extend(added_keys.into_iter().map(|key| ((key, Some(Bytes::new())), true)));
                 continue;
             }
-            let (mut before, mut after) = (Vec::new(), Vec::new());
-            let old_kind = index.encode_entry(old, &old_key[PREFIX_LEN..], &eval.text, &mut before)?;
-            let kind = index.encode_entry(new, &old_key[PREFIX_LEN..], &eval.text, &mut after)?;
+            before.clear();
+            after.clear();
+            let old_kind = index.encode_entry(old, primary_key, &eval.text, before)?;
+            let kind = index.encode_entry(new, primary_key, &eval.text, after)?;
             if before != after {
                 keeps_keys = old_kind != EntryKind::Unique && kind != EntryKind::Unique;
                 if old_kind != EntryKind::Absent {
-                    self.entries.push(((before.into(), None), !index.unique));
+                    self.entries.push(((Bytes::copy_from_slice(before), None), !index.unique));
                 }
                 if kind != EntryKind::Absent {
                     let value = IndexLayout::entry_value(kind, &old_key[PREFIX_LEN..]);
-                    self.entries.push(((after.into(), Some(value)), !index.unique));
+                    self.entries.push(((Bytes::copy_from_slice(after), Some(value)), !index.unique));
                 }
             }
         }
-        let mut value = Vec::with_capacity(64);
-        if !keeps_keys || !writer.layout.small_row_value(new, eval.xid(), &mut value)? {
+        after.clear();
+        if !keeps_keys || !writer.layout.small_row_value(new, eval.xid(), after)? {
             self.entries.truncate(first_new);
             return Ok(false);
         }
-        self.rows.push((key.into(), Some(value.into())));
+        self.rows.push((Bytes::copy_from_slice(old_key), Some(Bytes::copy_from_slice(after))));
         Ok(true)
     }
 
@@ -758,9 +762,10 @@ impl ChangeBuffer {
                 self.entries.extend(keys.into_iter().map(|key| ((key, None), true)));
                 continue;
             }
-            let mut entry = Vec::with_capacity(old_key.len() + 16);
-            if index.encode_entry(old, &old_key[PREFIX_LEN..], text, &mut entry)? != EntryKind::Absent {
-                self.entries.push(((entry.into(), None), !index.unique));
+            let [entry, _] = &mut self.scratch;
+            entry.clear();
+            if index.encode_entry(old, &old_key[PREFIX_LEN..], text, entry)? != EntryKind::Absent {
+                self.entries.push(((Bytes::copy_from_slice(entry), None), !index.unique));
             }
         }
         self.rows.push((Bytes::copy_from_slice(old_key), None));
