@@ -122,6 +122,7 @@ impl Transaction {
         cancel: &'a CancelToken,
     ) -> Context<'a> {
         let isolation = self.options.isolation;
+        self.txn.options.has_one_statement = !self.shared;
         Context {
             txn: &mut self.txn,
             node: node.env(),
@@ -258,6 +259,7 @@ impl Session {
             lock_timeout: self.settings.timeout("lock_timeout"),
             is_strict: !self.settings.flag("cairn.retry_conflicts"),
             is_resumable: false,
+            has_one_statement: false,
             attempt: None,
             temporary: self.temp_space.tables().cloned(),
         };

@@ -25,6 +25,34 @@ impl Client {
 }
 
 #[test]
+fn few_rows_with_many_terms_are_inserted_in_bulk() {
+    let config = DbConfig { resolve_lag_micros: 1_000_000, ..config() };
+    with_configured_nodes(1, config, |_, nodes| async move {
+        let mut client = Client::new(&nodes[0], 1);
+        let schema = "CREATE TABLE p (id int PRIMARY KEY); INSERT INTO p VALUES (1)
+            CREATE TABLE t (id int PRIMARY KEY, p int NOT NULL REFERENCES p, terms int[])
+            CREATE INDEX ON t USING gin (terms)
+            SET enable_seqscan = off; SET default_transaction_isolation = 'read committed'";
+        client.script(schema).await;
+        let insert = |first: u32, parent: u32, terms: u32| {
+            let terms = format!("ARRAY(SELECT generate_series(g, g + {terms} - 1))");
+            format!("INSERT INTO t SELECT g, {parent}, {terms} FROM generate_series({first}, {first} + 99) g")
+        };
+        for (first, terms, has_intents) in [(1000, 10, false), (2000, 50, true)] {
+            client.sql(&insert(first, 1, terms)).await;
+            assert_eq!(nodes[0].db().has_unresolved_commit(b"", b""), has_intents);
+            let (duplicate, orphans) = (insert(first - 99, 1, terms), insert(first + 100, 2, terms));
+            // The first row that fails decides the error.
+            let both =
+                insert(first + 99, 1, terms).replace(", 1, ", &format!(", nullif({first} + 150, g), "));
+            assert_eq!(client.run(&both).await.unwrap_err().state(), SqlState::UNIQUE_VIOLATION);
+            let count = format!("SELECT count(*) FROM t WHERE terms @> ARRAY[{first} + 99]");
+            client.script(&format!("{duplicate} => 23505\n{orphans} => 23503\n{count} => {terms}")).await;
+        }
+    });
+}
+
+#[test]
 fn copy_has_the_same_outcome_with_and_without_workers() {
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);

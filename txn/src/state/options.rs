@@ -34,6 +34,9 @@ pub struct TxnOptions {
     /// ([`crate::leaseholder::lease::resume`]). It then uses RPCs even with a local leaseholder,
     /// which is slower.
     pub is_resumable: bool,
+    /// Whether the transaction is expected to commit after the running statement. It affects only
+    /// speed.
+    pub has_one_statement: bool,
     /// Set in the copy of a transaction in which a worker runs a shipped statement.
     pub attempt: Option<Arc<Attempt>>,
     /// The session's temporary objects. A read-only transaction may write them.

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
 use cairn_kv::mvcc::block::Row;
 use cairn_kv::{boxed, tunable};
+use cairn_sql_catalog::IndexMethod;
 use cairn_sql_catalog::activity::{RowChange, TableKey};
 use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch, SortedEntries};
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
@@ -309,6 +310,50 @@ async fn insert_buffered(
         }
     }
     txn.finish_expected_locks().await
+}
+
+/// The entries of a row with ordinary indexes. It relates the threshold of bulk writes in rows to
+/// one in entries.
+const TYPICAL_ENTRIES_PER_ROW: u64 = 4;
+
+/// The entries in GIN indexes of the rows that an INSERT has written individually.
+///
+/// A row can have dozens, so a few rows may be worth a bulk write. The rows and their unique keys
+/// are not held back, and so conflict and fail in the order of the input, as in PostgreSQL.
+#[derive(Debug, Default)]
+pub(super) struct HeldTerms(pub Vec<Bytes>);
+
+impl HeldTerms {
+    /// Returns whether an INSERT that nothing observes should hold its entries back.
+    pub fn may_pay_off(txn: &Txn, writer: &TableWriter) -> bool {
+        // Intents would slow down later statements, and keep a SERIALIZABLE transaction from
+        // committing at its snapshot. Each bucket or partition would need blocks of its own.
+        writer.table.indexes.iter().any(|index| index.method == IndexMethod::Gin)
+            && txn.options.has_one_statement
+            && txn.options.attempt.is_none()
+            && !txn.options.tracks_reads()
+            && writer.members.is_none()
+            && writer.layout.primary().bucket_key.is_none()
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.0.len() >= 2 * tunable!(MAX_ENTRIES)
+    }
+
+    /// Writes the entries. They go to the write buffer unless `is_final`, because later intent
+    /// blocks could not overlap theirs.
+    #[boxed]
+    pub async fn write(mut self, txn: &mut Txn, is_final: bool) -> Result<()> {
+        if is_final && self.0.len() as u64 >= txn.db.bulk_threshold_rows() * TYPICAL_ENTRIES_PER_ROW {
+            self.0.sort_unstable();
+            txn.insert_dependent_keys(self.0.into_iter().map(|key| (key, Bytes::new())).collect()).await?;
+        } else {
+            for key in self.0 {
+                txn.put_new(key, Bytes::new()).await?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Buffered inserts into a table and its partitions.

@@ -17,7 +17,7 @@ use cairn_sql_types::batch::{Batch, Column, ColumnValues};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
 use cairn_txn::{LockStrength, Locking};
 
-use super::bulk::{InputRow, InsertBuffers, PendingChanges};
+use super::bulk::{HeldTerms, InputRow, InsertBuffers, PendingChanges};
 use super::expected_locks::{expect_changes, expect_inserts, expect_merges};
 use super::foreign_key::ForeignKeyChecks;
 use super::pipeline::{
@@ -291,7 +291,12 @@ impl Operator for ModifyTable {
             let Some(batch) = self.input.next(cx).await? else {
                 let (mut state, mut output) = (self.writes.take(), ReturningBuffer::new(None));
                 match &mut self.kind {
-                    ModifyKind::Insert(plan, insert_state) => insert_state.flush(plan, cx).await?,
+                    ModifyKind::Insert(plan, insert_state) => {
+                        if let Some(held) = state.held_terms.take() {
+                            held.write(cx.txn, true).await?;
+                        }
+                        insert_state.flush(plan, cx).await?
+                    }
                     ModifyKind::Change(plan, changes) => {
                         changes.write_pending(plan, &mut state, cx, true, &mut output).await?;
                         changes.pending.write_entries(cx.txn).await?
@@ -416,6 +421,14 @@ async fn insert(
     };
     let mut output = ReturningBuffer::new(plan.returning.as_ref().map(|_| kinds()));
     let may_buffer = plan.returning.is_none() && !has_observers(&plan.writer, state, cx);
+    if insert_state.rows == 0
+        && batch.rows > 1
+        && may_buffer
+        && plan.on_conflict.is_none()
+        && HeldTerms::may_pay_off(cx.txn, &plan.writer)
+    {
+        state.held_terms = Some(HeldTerms::default());
+    }
     let locked_rows = if may_buffer && plan.on_conflict.is_none() {
         batch.rows.min(super::bulk::threshold_rows(cx.txn).saturating_sub(insert_state.rows + 1) as usize)
     } else {
@@ -443,6 +456,10 @@ async fn insert(
         let row_id = row_ids;
         row_ids += 1;
         insert_state.rows += 1;
+        let is_bulk = may_buffer && insert_state.rows >= super::bulk::threshold_rows(cx.txn);
+        if let Some(held) = state.held_terms.take_if(|held| is_bulk || held.is_full()) {
+            held.write(cx.txn, false).await?;
+        }
         if let Some(conflict) = &plan.on_conflict {
             let Some(target) = prepare_insert(cx, &plan.writer, &mut row, row_id).await? else { continue };
             let written = insert_on_conflict(target, conflict, state, insert_state, cx, &mut row).await?;
@@ -453,7 +470,7 @@ async fn insert(
             output.push(
                 target.root_row(&row).iter().chain([&Datum::Oid(target.writer.table.id), &xmax]).chain(old),
             );
-        } else if may_buffer && insert_state.rows >= super::bulk::threshold_rows(cx.txn) {
+        } else if is_bulk {
             let Some(target) = prepare_insert(cx, &plan.writer, &mut row, row_id).await? else { continue };
             insert_state.bulk.add(target, state, &row, cx, insert_state.rows)?;
             output.push([]);

@@ -17,7 +17,7 @@ use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::large_value::has_references;
 use cairn_sql_catalog::rowenc::layout::{EntryKind, IndexLayout, TableLayout};
 use cairn_sql_catalog::rowenc::row::xid_of;
-use cairn_sql_catalog::{ColumnDesc, IndexColumn, IndexDesc, TableDesc, conflict_operator};
+use cairn_sql_catalog::{ColumnDesc, IndexColumn, IndexDesc, IndexMethod, TableDesc, conflict_operator};
 use cairn_sql_expr::readable::readable;
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_planner::plan::physical::Assignment;
@@ -27,6 +27,7 @@ use cairn_txn::{LockStrength, Locking, Txn};
 use hashbrown::HashSet;
 use parking_lot::Mutex;
 
+use super::bulk::HeldTerms;
 use super::foreign_key::{ForeignKeyChecks, StatementEvents, TableKeyConstraints};
 use super::large_values::LockedRow;
 use super::policies::PolicyChecks;
@@ -143,6 +144,8 @@ pub struct WriteState {
     pub reserved_bytes: usize,
     /// Events for the constraint checks and AFTER triggers at the end of the statement.
     pub events: StatementEvents,
+    /// Set while an INSERT holds back its entries in GIN indexes.
+    pub(super) held_terms: Option<HeldTerms>,
     key: Vec<u8>,
     entry: Vec<u8>,
     old_entry: Vec<u8>,
@@ -645,6 +648,14 @@ impl TableWriter {
         for (position, index) in self.layout.indexes.iter().enumerate().skip(1) {
             match index.inverted_keys(row, &key[PREFIX_LEN..], &eval.text)? {
                 Some(keys) => {
+                    let index = &self.table.indexes[position];
+                    if let Some(held) = &mut state.held_terms
+                        && index.method == IndexMethod::Gin
+                        && !index.is_incomplete
+                    {
+                        held.0.extend(keys);
+                        continue;
+                    }
                     for key in keys {
                         self.put_new_entry(txn, position, key, Bytes::new()).await?;
                     }
