@@ -23,7 +23,7 @@ use cairn_kv::engine::{
     EntrySource, PrefixFilters, RowCache, SstWriter, ValueSink, WriteBatch, WriteOp,
 };
 use cairn_kv::thresholds::{self, FilterThresholds, SharedThresholds, Thresholds};
-use cairn_kv::version::escape;
+use cairn_kv::version::{HEADER_LEN, escape};
 use cairn_kv::{Error, Result, gc, local_keys};
 use parking_lot::Mutex;
 use rocksdb::compaction_filter::{CompactionFilter, Decision};
@@ -309,7 +309,7 @@ impl RocksEngine {
         let is_short_of_space = options.reserve.as_ref().is_some_and(|reserve| reserve.make_room().is_some());
         let suspended = is_short_of_space || options.damage.is_set();
         let families = Cf::ALL.map(|cf| {
-            let mut family = family_options(cf, &cache, &thresholds);
+            let mut family = family_options(cf, true, &cache, &thresholds);
             family.set_disable_auto_compactions(suspended);
             ColumnFamilyDescriptor::new(cf.name(), family)
         });
@@ -569,13 +569,13 @@ impl RocksEngine {
         Ok(overlaps)
     }
 
-    fn new_sst_writer(&self, cf: Cf) -> Result<RocksSstWriter> {
+    fn new_sst_writer(&self, cf: Cf, has_rows: bool) -> Result<RocksSstWriter> {
         self.prepare_file_write()?;
         let dir = self.path.join(STAGING_DIR);
         std::fs::create_dir_all(&dir).map_err(|error| staging_error(&dir, &error))?;
         let number = self.next_sst_number.fetch_add(1, Ordering::Relaxed);
         let unfinished = dir.join(format!("{number}{UNFINISHED_SUFFIX}"));
-        let options = Box::new(family_options(cf, &self.cache, &self.thresholds));
+        let options = Box::new(family_options(cf, has_rows, &self.cache, &self.thresholds));
         // SAFETY: the writer borrows the options, which are boxed in the same struct and dropped
         // after it.
         let writer = SstFileWriter::create(unsafe { &*std::ptr::from_ref(&*options) });
@@ -585,19 +585,21 @@ impl RocksEngine {
 
     /// Writes the SST file for a bulk load. Returns `None` if there are no entries.
     fn write_bulk_load(&self, cf: Cf, entries: &mut EntrySource<'_>) -> Result<Option<BulkLoadSst>> {
-        let mut stage = self.new_sst_writer(cf)?;
-        let (mut first, mut last) = (Vec::new(), Vec::new());
+        let (mut stage, mut first, mut last) = (None, Vec::new(), Vec::new());
         entries(&mut |key, value| {
-            if first.is_empty() {
-                first.extend_from_slice(key);
-            }
+            let stage = match &mut stage {
+                Some(stage) => stage,
+                None => {
+                    first.extend_from_slice(key);
+                    // The rows of a table precede the entries of its indexes.
+                    stage.insert(self.new_sst_writer(cf, value.len() > HEADER_LEN)?)
+                }
+            };
             last.clear();
             last.extend_from_slice(key);
             stage.put(key, value)
         })?;
-        if first.is_empty() {
-            return Ok(None);
-        }
+        let Some(mut stage) = stage else { return Ok(None) };
         // `finish` syncs the file.
         stage.writer.finish().map_err(|error| write_error("load", error))?;
         #[cfg(target_os = "linux")]
@@ -857,7 +859,7 @@ impl Engine for RocksEngine {
     }
 
     fn create_sst(&self, cf: Cf) -> Result<Box<dyn SstWriter>> {
-        let (table, small_ssts) = (self.new_sst_writer(cf)?, Arc::clone(&self.small_ssts));
+        let (table, small_ssts) = (self.new_sst_writer(cf, true)?, Arc::clone(&self.small_ssts));
         Ok(Box::new(BatchingSstWriter { table, cf, batch: WriteBatch::default(), bytes: 0, small_ssts }))
     }
 
@@ -1195,7 +1197,9 @@ fn db_options(options: &RocksOptions, read_only: bool) -> Options {
     db
 }
 
-fn family_options(cf: Cf, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> Options {
+/// `has_rows` is false for a bulk load of index entries without values. They are mostly scanned,
+/// and include no deletions.
+fn family_options(cf: Cf, has_rows: bool, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_block_size(8 << 10);
@@ -1203,8 +1207,11 @@ fn family_options(cf: Cf, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> 
     // Pinned index and filter blocks are charged to the cache but need no cache lookup.
     table.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
     // The hash index costs about 1 byte per entry and makes point reads 7% faster (measured).
-    table.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
-    table.set_data_block_hash_ratio(0.75);
+    // Seeks, which are the only reads of `history`, do not use it.
+    if has_rows && cf != Cf::History {
+        table.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
+        table.set_data_block_hash_ratio(0.75);
+    }
     table.set_optimize_filters_for_memory(true);
     // Decompression is the largest cost of reading a block from the page cache. Like PostgreSQL's
     // pglz, compress only what shrinks by a quarter. The C API has no function for this option.
@@ -1245,7 +1252,9 @@ fn family_options(cf: Cf, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> 
             // or absent keys skip the memtable.
             family.set_memtable_whole_key_filtering(true);
             family.set_memtable_prefix_bloom_ratio(0.004);
-            family.add_compact_on_deletion_collector_factory(1 << 10, 1 << 9, 0.5);
+            if has_rows {
+                family.add_compact_on_deletion_collector_factory(1 << 10, 1 << 9, 0.5);
+            }
             family.set_periodic_compaction_seconds(24 * 3600);
         }
         Cf::History => {
