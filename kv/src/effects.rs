@@ -125,7 +125,7 @@ impl ResolveSpan {
             ages.resize(ages.len() + index.len(), 0);
             let (Some(first), Some(last)) = (keys.first(), keys.last()) else { continue };
             let mut data =
-                AscendingReader::new(engine, Cf::Data, first, last).expecting(&keys).for_uncached_keys();
+                AscendingReader::new(engine, Cf::Data, first, last).expecting(&keys).for_existing_keys();
             for (position, key) in positions.into_iter().zip(&keys) {
                 if !data.get(key, &mut stored)? {
                     continue;
@@ -566,7 +566,7 @@ impl<'a> Applier<'a> {
         let existing: Vec<Bytes> = unknown.map(|(_, intent)| intent.key.clone()).collect();
         let mut data = AscendingReader::new(self.engine, Cf::Data, &first.key, &last.key)
             .expecting(&existing)
-            .for_uncached_keys();
+            .for_existing_keys();
         let (mut written, mut versions) = (Vec::with_capacity(intents.len()), Vec::new());
         let before = self.batch.ops.len();
         for (position, CommittedIntent { key, value, fresh, .. }) in intents.iter().enumerate() {

@@ -50,7 +50,7 @@ pub trait SpaceReserve: std::fmt::Debug + Send + Sync {
 #[derive(Clone, Debug)]
 pub struct RocksOptions {
     /// Capacity of the block cache, which all column families share, and of the row and column
-    /// caches. Those take up to 1/4 and 3/8. Memory is allocated on demand.
+    /// caches. Those take up to 5/8 and 3/8. Memory is allocated on demand.
     pub cache_bytes: usize,
     /// Background threads for flushes and compactions.
     pub background_jobs: i32,
@@ -135,6 +135,8 @@ pub struct RocksEngine {
     budget: CacheBudget,
     /// The part of `cache_bytes` that the block cache leaves to the other caches and `budget`.
     lent_bytes: AtomicUsize,
+    /// The size of the filters and block indexes in the block cache, as of the last flush.
+    pinned_bytes: AtomicUsize,
     thresholds: Arc<SharedThresholds>,
     read: ReadOptions,
     read_without_caching: ReadOptions,
@@ -336,11 +338,12 @@ impl RocksEngine {
         let mut write = WriteOptions::default();
         write.disable_wal(true);
         Ok(RocksEngine {
+            pinned_bytes: AtomicUsize::new(cache.get_pinned_usage()),
             handles,
             db,
             path: path.to_path_buf(),
             cache,
-            rows: RowCache::new(options.cache_bytes / 4),
+            rows: RowCache::new(row_cache_capacity(options.cache_bytes, 0)),
             columns: ColumnCache::new(options.cache_bytes / 8 * 3),
             filters: PrefixFilters::new(options.cache_bytes / 16),
             cache_bytes: options.cache_bytes,
@@ -640,10 +643,15 @@ impl RocksEngine {
         self.rows.bytes()
     }
 
-    /// Resizes the block cache to what the other caches leave, in steps of 1/64 of their capacity.
+    /// Resizes the row cache, and then the block cache, to what the other caches leave. It does so
+    /// in steps of 1/64 of their total capacity.
     fn share_cache(&self) {
-        let cached = self.rows.bytes() + self.columns.bytes() + self.filters.bytes();
-        let used = (cached + self.budget.used()).min(self.cache_bytes);
+        let others = self.columns.bytes() + self.filters.bytes() + self.budget.used();
+        let rows = row_cache_capacity(self.cache_bytes, others + self.pinned_bytes.load(Ordering::Relaxed));
+        if rows.abs_diff(self.rows.capacity()) > self.cache_bytes / 64 {
+            self.rows.set_capacity(rows);
+        }
+        let used = (self.rows.bytes() + self.rows.spare_bytes() + others).min(self.cache_bytes);
         if used.abs_diff(self.lent_bytes.load(Ordering::Relaxed)) > self.cache_bytes / 64 {
             self.lent_bytes.store(used, Ordering::Relaxed);
             self.cache.clone().set_capacity(self.cache_bytes - used);
@@ -744,6 +752,10 @@ impl Engine for RocksEngine {
         self.rows.warm(keys, |keys, found| self.multi_get(keys, found))
     }
 
+    fn is_cached(&self, key: &[u8]) -> bool {
+        self.rows.contains(key)
+    }
+
     fn get_flushed(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool> {
         self.get_with(cf, key, &self.read_flushed, out)
     }
@@ -803,6 +815,8 @@ impl Engine for RocksEngine {
             .flush_cfs_opt(&handles, &options)
             .map_err(|error| self.damage.observe(write_error("flush", error)))?;
         self.overwritten_skipped.store(0, Ordering::Relaxed);
+        // This visits every entry of the cache, so reads cannot afford it.
+        self.pinned_bytes.store(self.cache.get_pinned_usage(), Ordering::Relaxed);
         Ok(())
     }
 
@@ -1158,6 +1172,14 @@ impl CompactionFilter for GcFilter {
     fn name(&self) -> &CStr {
         c"cairn.garbage"
     }
+}
+
+/// Returns the limit of the row cache, if the other caches and pinned blocks take `others` bytes.
+///
+/// A cached row saves a search of the whole tree, and a cached block only a copy from the operating
+/// system's cache. Blocks keep a quarter, because indexes are scanned.
+fn row_cache_capacity(cache_bytes: usize, others: usize) -> usize {
+    (cache_bytes / 4 * 3).saturating_sub(others).clamp(cache_bytes / 8 * 2, cache_bytes / 8 * 5)
 }
 
 /// The number of level-0 files at which RocksDB stops all writes.

@@ -303,6 +303,24 @@ fn only_compactions_that_fit_run_while_space_is_short() {
 }
 
 #[test]
+fn row_cache_leaves_room_for_blocks_and_other_caches() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = RocksOptions { cache_bytes: 16 << 20, ..RocksOptions::default() };
+    let engine = RocksEngine::open(dir.path(), &options).unwrap();
+    let mut batch = WriteBatch::default();
+    (0..16_000_u32).for_each(|key| batch.put(Cf::Data, key.to_be_bytes().to_vec(), vec![1; 1000]));
+    engine.write(&batch).unwrap();
+    assert!(engine.is_cached(&15_999_u32.to_be_bytes()) && !engine.is_cached(&5_000_u32.to_be_bytes()));
+    let mebibytes = || {
+        engine.get(Cf::Data, b"absent", &mut Vec::new()).unwrap();
+        [engine.row_cache_usage(), engine.block_cache_capacity()].map(|bytes| (bytes + (1 << 19)) >> 20)
+    };
+    assert_eq!(mebibytes(), [10, 6]);
+    let _charge = engine.cache_budget().try_charge(4 << 20).expect("a quarter fits");
+    assert_eq!(mebibytes(), [8, 4]);
+}
+
+#[test]
 fn block_cache_shrinks_by_what_higher_layers_charge() {
     let dir = tempfile::tempdir().unwrap();
     let options = RocksOptions { cache_bytes: 64 << 20, ..RocksOptions::default() };

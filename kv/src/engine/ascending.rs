@@ -34,8 +34,10 @@ pub struct AscendingReader<'a> {
     bounds: (Vec<u8>, Vec<u8>),
     /// Opened at a requested key. It never seeks, because that would end paged iteration.
     iter: Option<Box<dyn EngineIter + Send + 'a>>,
-    /// See [`AscendingReader::for_uncached_keys`].
+    /// See [`AscendingReader::for_existing_keys`].
     reads_blocks: bool,
+    /// The steps of `iter` that cost as much as a point lookup.
+    steps_per_lookup: usize,
     /// The steps that `iter` may take before point lookups would have been cheaper.
     steps_left: usize,
     /// The number of keys for which `iter` has been used.
@@ -58,6 +60,7 @@ impl<'a> AscendingReader<'a> {
             bounds,
             iter: None,
             reads_blocks: false,
+            steps_per_lookup: 0,
             steps_left: 0,
             iterated_keys: 0,
             point_reads_left: INITIAL_POINT_READS,
@@ -74,10 +77,10 @@ impl<'a> AscendingReader<'a> {
         AscendingReader { expected, ..self }
     }
 
-    /// Declares that most keys exist but are not in the row cache, so that an iterator pays off
+    /// Declares that most keys exist. Unless they are in the row cache, an iterator then pays off
     /// even if they are further apart. The column family must be `data`.
     #[must_use]
-    pub fn for_uncached_keys(self) -> AscendingReader<'a> {
+    pub fn for_existing_keys(self) -> AscendingReader<'a> {
         assert_eq!(self.cf, Cf::Data, "only `data` has bulk iterators");
         AscendingReader { reads_blocks: true, ..self }
     }
@@ -89,7 +92,12 @@ impl<'a> AscendingReader<'a> {
             self.point_reads_left -= 1;
             return self.get_point(key, out);
         }
-        let steps = if self.reads_blocks { STEPS_PER_BLOCK_LOOKUP } else { STEPS_PER_CHEAP_LOOKUP };
+        if self.iter.is_none() {
+            // Keys that were read or written together are cached together.
+            let is_cheap = !self.reads_blocks || self.engine.is_cached(key);
+            self.steps_per_lookup = if is_cheap { STEPS_PER_CHEAP_LOOKUP } else { STEPS_PER_BLOCK_LOOKUP };
+        }
+        let steps = self.steps_per_lookup;
         let iter = match &mut self.iter {
             Some(iter) => iter,
             None => {

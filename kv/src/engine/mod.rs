@@ -249,6 +249,10 @@ pub trait Engine: Send + Sync {
     fn warm(&self, _keys: &[Bytes]) -> Result<usize> {
         Ok(0)
     }
+    /// Returns whether the row cache has this key of `data`. The answer must affect only speed.
+    fn is_cached(&self, _key: &[u8]) -> bool {
+        false
+    }
     /// Like [`Engine::get`], but reads only flushed state.
     fn get_flushed(&self, cf: Cf, key: &[u8], out: &mut Vec<u8>) -> Result<bool>;
     /// Opens an iterator over `[lower, upper)`. An empty `upper` means unbounded.

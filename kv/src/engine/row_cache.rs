@@ -42,10 +42,13 @@ const MAX_VALUE_BYTES: usize = 4 << 10;
 /// their unused capacity.
 const ENTRY_OVERHEAD_BYTES: usize = 112;
 
+/// The part of that overhead which stays allocated when the entry is removed.
+const SLOT_BYTES: usize = 96;
+
 /// The part of a full cache that keeps the entries that have been used again. The rest holds the
-/// newest entries. It is far larger than S3-FIFO's usual tenth, because a written row is often read
+/// newest entries. That is far more than S3-FIFO's usual tenth, because a written row is often read
 /// only much later, and because the entries of a dropped table stay in the main queue.
-const MAIN_QUEUE_FRACTION: f64 = 0.4;
+const MAIN_QUEUE_FRACTION: f64 = 0.25;
 
 /// Each stripe has its own lock, and at least [`MIN_STRIPE_BYTES`] if there are several.
 const MAX_STRIPES: usize = u64::BITS as usize;
@@ -58,9 +61,6 @@ const CACHE_LINE_BYTES: usize = 64;
 
 /// The number of classes of key prefixes that can be voided separately.
 const PREFIX_CLASSES: u64 = 1024;
-
-/// A write with this many operations adds no rows to a cache that is nearly full.
-const MIN_BULK_WRITE_OPS: usize = 2048;
 
 /// A cache of `data` entries. Its engine must pass all changes of `data` through it.
 pub struct RowCache {
@@ -77,14 +77,20 @@ pub struct RowCache {
     /// The number of ingestions in progress. No entry is used meanwhile.
     ingestions: AtomicUsize,
     bytes: HeapUsage,
-    capacity: usize,
+    /// The slots of removed entries that have not been reused.
+    spare_bytes: HeapUsage,
+    capacity: AtomicUsize,
 }
 
+/// By the checksum of the key. Keys with the same checksum replace each other.
+type Entries = Cache<u32, Entry, EntryBytes, DefaultHashBuilder>;
+
 struct Stripe {
-    /// By the checksum of the key. Keys with the same checksum replace each other.
-    entries: Cache<u32, Entry, EntryBytes, DefaultHashBuilder>,
+    entries: Entries,
     /// The number of the last write of any of its keys.
     last_write: u64,
+    /// The number of entries by which `entries` is below its peak.
+    spare_slots: usize,
 }
 
 struct Entry {
@@ -112,7 +118,7 @@ impl RowCache {
             options.weight_capacity((capacity / stripes) as u64).hot_allocation(MAIN_QUEUE_FRACTION);
             let options = options.build().expect("the capacity is set");
             let entries = Cache::with_options(options, EntryBytes, hasher, lifecycle);
-            RwLock::new(Stripe { entries, last_write: 0 })
+            RwLock::new(Stripe { entries, last_write: 0, spare_slots: 0 })
         };
         RowCache {
             stripes: (0..stripes).map(stripe).collect(),
@@ -122,13 +128,35 @@ impl RowCache {
             used_classes: (0..PREFIX_CLASSES).map(|_| AtomicBool::new(false)).collect(),
             ingestions: AtomicUsize::new(0),
             bytes: HeapUsage::default(),
-            capacity,
+            spare_bytes: HeapUsage::default(),
+            capacity: AtomicUsize::new(capacity),
         }
     }
 
-    /// Returns the memory in use, in bytes.
+    /// Returns the limit in bytes.
+    pub fn capacity(&self) -> usize {
+        self.capacity.load(Ordering::Relaxed)
+    }
+
+    /// Changes the limit, and evicts the entries that exceed it.
+    pub fn set_capacity(&self, capacity: usize) {
+        self.capacity.store(capacity, Ordering::Relaxed);
+        for stripe in &self.stripes {
+            self.change(&mut stripe.write(), |entries| {
+                // A concurrent call may have set a newer limit.
+                entries.set_capacity((self.capacity() / self.stripes.len()) as u64);
+            });
+        }
+    }
+
+    /// Returns the memory of the entries, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes.get()
+    }
+
+    /// Returns the memory that removed entries have left allocated, in bytes.
+    pub fn spare_bytes(&self) -> usize {
+        self.spare_bytes.get()
     }
 
     /// Like [`super::Engine::get`] for `data`. Calls `read` if the key is not cached.
@@ -184,6 +212,12 @@ impl RowCache {
             self.admit(&keys[position], value, finished);
             found(missing[position], value);
         })
+    }
+
+    /// Like [`super::Engine::is_cached`]. It does not count as a use of the entry.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        let ((stripe, id), finished) = (self.stripe_of(key), self.finished.load(Ordering::SeqCst));
+        stripe.read().entries.peek(&id).is_some_and(|entry| self.valid_value(entry, key, finished).is_some())
     }
 
     /// Like [`super::Engine::warm`]. `read` is as for [`RowCache::get_many`].
@@ -258,7 +292,6 @@ impl RowCache {
                 deletes_range = true;
             }
         }
-        let would_displace = batch.ops.len() >= MIN_BULK_WRITE_OPS && self.bytes() > self.capacity / 4 * 3;
         for op in &batch.ops {
             let (key, value) = match op {
                 // The range may include the key.
@@ -270,7 +303,6 @@ impl RowCache {
             let mut stripe = stripe.write();
             stripe.last_write = number;
             match value.filter(|value| is_cacheable(value)) {
-                Some(_) if would_displace && stripe.entries.peek(&id).is_none() => {}
                 Some(value) => self.set(&mut stripe, id, Some(Entry::new(key, value, number))),
                 None if self.used_class(key).load(Ordering::Relaxed) => self.set(&mut stripe, id, None),
                 None => {}
@@ -300,8 +332,8 @@ impl RowCache {
     }
 
     /// Calls `ingest`, which must add `entries` to `data`, where none of their keys exists. Caches
-    /// them only while the cache is less than half full, so that a large load displaces no rows and
-    /// takes little from the block cache.
+    /// them only while the cache is less than a fifth full. Such rows are adjacent, so their blocks
+    /// hold them in less memory.
     pub fn ingest_new(
         &self,
         entries: &mut EntrySource<'_>,
@@ -309,7 +341,7 @@ impl RowCache {
     ) -> Result<()> {
         let finished = self.finished.load(Ordering::SeqCst);
         ingest(entries)?;
-        let has_room = || self.bytes() < self.capacity / 2;
+        let has_room = || self.bytes() < self.capacity() / 5;
         if !has_room() {
             return Ok(());
         }
@@ -348,18 +380,26 @@ impl RowCache {
 
     /// Adds, replaces or removes an entry.
     fn set(&self, stripe: &mut Stripe, id: u32, entry: Option<Entry>) {
-        let before = stripe.entries.weight();
-        match entry {
+        self.change(stripe, |entries| match entry {
             Some(entry) => {
                 let is_used = self.used_class(&entry.key_and_value[..entry.key_len]);
                 if !is_used.load(Ordering::Relaxed) {
                     is_used.store(true, Ordering::Relaxed);
                 }
-                stripe.entries.insert(id, entry);
+                entries.insert(id, entry);
             }
-            None => drop(stripe.entries.remove(&id)),
-        }
-        self.bytes.grow(stripe.entries.weight().wrapping_sub(before) as usize);
+            None => drop(entries.remove(&id)),
+        });
+    }
+
+    /// Changes the entries of a stripe, and accounts for their memory.
+    fn change(&self, stripe: &mut Stripe, change: impl FnOnce(&mut Entries)) {
+        let (weight, slots) = (stripe.entries.weight(), stripe.entries.len() + stripe.spare_slots);
+        change(&mut stripe.entries);
+        self.bytes.grow(stripe.entries.weight().wrapping_sub(weight) as usize);
+        let spare = slots.saturating_sub(stripe.entries.len());
+        let added = spare.wrapping_sub(std::mem::replace(&mut stripe.spare_slots, spare));
+        self.spare_bytes.grow(added.wrapping_mul(SLOT_BYTES));
     }
 }
 
@@ -454,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn new_rows_fill_half_of_the_cache_and_void_nothing() {
+    fn new_rows_fill_a_fifth_of_the_cache_and_void_nothing() {
         let cache = RowCache::new(1 << 20);
         let key = |number: u32| format!("table {number:05}");
         cache.write(&put("table", 1), || Ok(())).unwrap();
@@ -463,21 +503,28 @@ mod tests {
         cache.ingest_new(entries, |_| Err(Error::Io("the disk is full".into()))).unwrap_err();
         assert!(!is_cached(&cache, &key(0)));
         cache.ingest_new(entries, |_| Ok(())).unwrap();
-        let cached = ["table", &key(0), &key(1_000), &key(2_000)].map(|key| is_cached(&cache, key));
+        let cached = ["table", &key(0), &key(500), &key(800)].map(|key| is_cached(&cache, key));
         assert_eq!(cached, [true, true, true, false]);
     }
 
     #[test]
-    fn bulk_write_to_a_full_cache_only_replaces_rows() {
+    fn shrinking_evicts_and_growing_admits() {
         let cache = RowCache::new(1 << 20);
         let key = |number: u32| format!("row {number:05}");
-        for (rows, number) in [(0..2_800, 1), (2_000..9_000, 5)] {
+        let write = |rows: std::ops::Range<u32>| {
             let mut batch = WriteBatch::default();
-            rows.for_each(|row| batch.put(Cf::Data, key(row), value(number)));
+            rows.for_each(|row| batch.put(Cf::Data, key(row), value(1)));
             cache.write(&batch, || Ok(())).unwrap();
-        }
-        let cached = [1_999, 2_000, 8_999].map(|row| get(&cache, &MemEngine::default(), key(row).as_bytes()));
-        assert_eq!(cached, [Some(value(1)), Some(value(5)), None]);
+        };
+        write(0..9_000);
+        assert!(cache.bytes() > 1 << 19 && cache.contains(key(8_999).as_bytes()));
+        cache.set_capacity(1 << 18);
+        assert!(cache.bytes() <= 1 << 18 && !cache.contains(key(7_000).as_bytes()));
+        assert!((2_000..3_000).contains(&(cache.spare_bytes() / SLOT_BYTES)));
+        cache.set_capacity(1 << 22);
+        write(0..9_000);
+        assert_eq!(cache.spare_bytes(), 0);
+        assert!((0..9_000).all(|row| cache.contains(key(row).as_bytes())));
     }
 
     #[test]
