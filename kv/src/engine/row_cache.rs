@@ -45,6 +45,9 @@ const ENTRY_OVERHEAD_BYTES: usize = 112;
 /// The part of that overhead which stays allocated when the entry is removed.
 const SLOT_BYTES: usize = 96;
 
+/// A stripe is rebuilt once its capacity is less than this multiple of its spare slots.
+const CAPACITY_PER_SPARE_BYTE: u64 = 16;
+
 /// The part of a full cache that keeps the entries that have been used again. The rest holds the
 /// newest entries. That is far more than S3-FIFO's usual tenth, because a written row is often read
 /// only much later, and because the entries of a dropped table stay in the main queue.
@@ -113,12 +116,11 @@ impl RowCache {
     pub fn new(capacity: usize) -> RowCache {
         let stripes = (capacity / MIN_STRIPE_BYTES).clamp(1, MAX_STRIPES);
         let stripe = |_| {
-            let (hasher, lifecycle) = (DefaultHashBuilder::default(), DefaultLifecycle::default());
-            let mut options = OptionsBuilder::new();
-            options.weight_capacity((capacity / stripes) as u64).hot_allocation(MAIN_QUEUE_FRACTION);
-            let options = options.build().expect("the capacity is set");
-            let entries = Cache::with_options(options, EntryBytes, hasher, lifecycle);
-            RwLock::new(Stripe { entries, last_write: 0, spare_slots: 0 })
+            RwLock::new(Stripe {
+                entries: new_entries((capacity / stripes) as u64),
+                last_write: 0,
+                spare_slots: 0,
+            })
         };
         RowCache {
             stripes: (0..stripes).map(stripe).collect(),
@@ -154,7 +156,8 @@ impl RowCache {
         self.bytes.get()
     }
 
-    /// Returns the memory that removed entries have left allocated, in bytes.
+    /// Returns the memory that removed entries have left allocated, in bytes. It is at most a
+    /// sixteenth of the capacity.
     pub fn spare_bytes(&self) -> usize {
         self.spare_bytes.get()
     }
@@ -396,11 +399,24 @@ impl RowCache {
     fn change(&self, stripe: &mut Stripe, change: impl FnOnce(&mut Entries)) {
         let (weight, slots) = (stripe.entries.weight(), stripe.entries.len() + stripe.spare_slots);
         change(&mut stripe.entries);
+        let mut spare = slots.saturating_sub(stripe.entries.len());
+        // Wide rows that replace narrow ones leave most slots unused.
+        if (spare * SLOT_BYTES) as u64 * CAPACITY_PER_SPARE_BYTE > stripe.entries.capacity() {
+            let mut rebuilt = new_entries(stripe.entries.capacity());
+            stripe.entries.drain().for_each(|(id, entry)| rebuilt.insert(id, entry));
+            (stripe.entries, spare) = (rebuilt, 0);
+        }
         self.bytes.grow(stripe.entries.weight().wrapping_sub(weight) as usize);
-        let spare = slots.saturating_sub(stripe.entries.len());
         let added = spare.wrapping_sub(std::mem::replace(&mut stripe.spare_slots, spare));
         self.spare_bytes.grow(added.wrapping_mul(SLOT_BYTES));
     }
+}
+
+fn new_entries(capacity: u64) -> Entries {
+    let mut options = OptionsBuilder::new();
+    options.weight_capacity(capacity).hot_allocation(MAIN_QUEUE_FRACTION);
+    let options = options.build().expect("the capacity is set");
+    Cache::with_options(options, EntryBytes, DefaultHashBuilder::default(), DefaultLifecycle::default())
 }
 
 impl Entry {
@@ -520,11 +536,24 @@ mod tests {
         assert!(cache.bytes() > 1 << 19 && cache.contains(key(8_999).as_bytes()));
         cache.set_capacity(1 << 18);
         assert!(cache.bytes() <= 1 << 18 && !cache.contains(key(7_000).as_bytes()));
-        assert!((2_000..3_000).contains(&(cache.spare_bytes() / SLOT_BYTES)));
+        assert_eq!(cache.spare_bytes(), 0);
         cache.set_capacity(1 << 22);
         write(0..9_000);
-        assert_eq!(cache.spare_bytes(), 0);
         assert!((0..9_000).all(|row| cache.contains(key(row).as_bytes())));
+    }
+
+    #[test]
+    fn wide_rows_do_not_keep_the_slots_of_narrow_ones() {
+        let (cache, mut most_spare) = (RowCache::new(1 << 20), 0);
+        for row in 0..12_000 {
+            let (mut batch, key) = (WriteBatch::default(), format!("row {row:05}"));
+            batch.put(Cf::Data, key.clone(), vec![0; HEADER_LEN + if row < 10_000 { 1 } else { 1_000 }]);
+            cache.write(&batch, || Ok(())).unwrap();
+            assert!(cache.contains(key.as_bytes()));
+            most_spare = most_spare.max(cache.spare_bytes());
+        }
+        assert!((1 << 15..=1 << 16).contains(&most_spare), "{most_spare}");
+        assert!(cache.bytes() > 1_000_000);
     }
 
     #[test]
