@@ -321,7 +321,10 @@ const TYPICAL_ENTRIES_PER_ROW: u64 = 4;
 /// A row can have dozens, so a few rows may be worth a bulk write. The rows and their unique keys
 /// are not held back, and so conflict and fail in the order of the input, as in PostgreSQL.
 #[derive(Debug, Default)]
-pub(super) struct HeldTerms(pub Vec<Bytes>);
+pub(super) struct HeldTerms {
+    keys: Vec<Bytes>,
+    bytes: usize,
+}
 
 impl HeldTerms {
     /// Returns whether an INSERT that nothing observes should hold its entries back.
@@ -336,19 +339,24 @@ impl HeldTerms {
             && writer.layout.primary().bucket_key.is_none()
     }
 
+    pub fn add(&mut self, keys: Vec<Bytes>) {
+        self.bytes += keys.iter().map(Bytes::len).sum::<usize>();
+        self.keys.extend(keys);
+    }
+
     pub fn is_full(&self) -> bool {
-        self.0.len() >= 2 * tunable!(MAX_ENTRIES)
+        self.keys.len() >= 2 * tunable!(MAX_ENTRIES) || self.bytes >= 2 * MAX_BYTES
     }
 
     /// Writes the entries. They go to the write buffer unless `is_final`, because later intent
     /// blocks could not overlap theirs.
     #[boxed]
     pub async fn write(mut self, txn: &mut Txn, is_final: bool) -> Result<()> {
-        if is_final && self.0.len() as u64 >= txn.db.bulk_threshold_rows() * TYPICAL_ENTRIES_PER_ROW {
-            self.0.sort_unstable();
-            txn.insert_dependent_keys(self.0.into_iter().map(|key| (key, Bytes::new())).collect()).await?;
+        if is_final && self.keys.len() as u64 >= txn.db.bulk_threshold_rows() * TYPICAL_ENTRIES_PER_ROW {
+            self.keys.sort_unstable();
+            txn.insert_dependent_keys(self.keys.into_iter().map(|key| (key, Bytes::new())).collect()).await?;
         } else {
-            for key in self.0 {
+            for key in self.keys {
                 txn.put_new(key, Bytes::new()).await?;
             }
         }

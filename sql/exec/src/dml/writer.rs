@@ -653,7 +653,7 @@ impl TableWriter {
                         && index.method == IndexMethod::Gin
                         && !index.is_incomplete
                     {
-                        held.0.extend(keys);
+                        held.add(keys);
                         continue;
                     }
                     for key in keys {
