@@ -86,6 +86,24 @@ fn batched_follower_syncs_rarely_and_joins_quorum_quickly() {
 }
 
 #[test]
+fn occasional_reads_of_the_clock_do_not_wait_for_the_disk() {
+    let mut world = World::new(1, StoreTestingKnobs::default());
+    world.config = support::small_config();
+    world.run(async {
+        let leader = world.start_all().await;
+        world.sleep(1_000).await;
+        let store = world.store(leader).expect("the leader is running");
+        store.now().await.expect("the store is open");
+        let before = store.stats().syncs;
+        for _ in 0..40 {
+            world.sleep(70).await;
+            assert!(store.try_now().is_some());
+        }
+        assert!(store.stats().syncs - before <= 24, "{} syncs", store.stats().syncs - before);
+    });
+}
+
+#[test]
 fn a_killed_leader_is_replaced_within_a_second() {
     let mut longest = 0;
     for seed in 0..60 {

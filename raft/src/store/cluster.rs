@@ -512,9 +512,12 @@ impl StoreInner {
     }
 
     /// Returns how far ahead of the clock its durable bound is set (invariant `clock-bound`).
+    ///
+    /// A store with peers waits out the lead when it restarts. With a short lead, however, a store
+    /// that only reads syncs often, and a read after a pause waits for the disk.
     pub(crate) fn hlc_lead_micros(&self) -> u64 {
-        let lead = self.config.hlc_lead_micros;
-        if self.cluster.has_peers() { lead.min(self.config.liveness.max_offset_micros / 2) } else { lead }
+        let (lead, support) = (self.config.hlc_lead_micros, self.config.liveness.support.as_micros() as u64);
+        if self.cluster.has_peers() { lead.min(support / 2) } else { lead }
     }
 
     /// Advances the hybrid clock to another node's reading. Returns false if the reading exceeds

@@ -91,7 +91,7 @@ pub struct StoreConfig {
     /// Flush when the memtables reach this size.
     pub flush_memtable_bytes: u64,
     /// How far ahead of the clock its durable bound is set (invariant `clock-bound`). With peers,
-    /// this is capped at half the maximum clock offset.
+    /// this is capped at half of [`LivenessConfig::support`].
     pub hlc_lead_micros: u64,
     /// Size of the log retained for lagging followers. A follower that lags further gets a
     /// snapshot.
