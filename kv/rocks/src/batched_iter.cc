@@ -6,8 +6,8 @@
 // pages.
 //
 // Visibility is the same as in RocksDB's iterator: the newest version of each key as of one
-// sequence number, unless that version is a deletion. At a range tombstone or a blob value we fall
-// back to RocksDB's iterator, which skips a deleted range in one step. It also serves seeks and
+// sequence number, unless that version is a deletion. At a blob value or a deleted range of a file
+// we fall back to RocksDB's iterator, which skips the range in one step. It also serves seeks and
 // reverse iteration. Both read the same SuperVersion, so concurrent compactions do not affect the
 // result.
 
@@ -72,7 +72,7 @@ struct State {
   ReadOptions options;
   std::string lower, upper;
   Slice lower_bound, upper_bound;
-  // Number of superseded versions skipped in memtables.
+  // Number of superseded or range-deleted versions skipped in memtables.
   mutable size_t superseded = 0;
 
   const InternalKeyComparator& order() const { return data->internal_comparator(); }
@@ -197,14 +197,17 @@ class Run {
       key_bytes += key.size();
       last_ = Slice(copy, key.size());
       has_last_ = true;
-      if (type == kTypeBlobIndex ||
-          (!removed_.IsEmpty() &&
-           removed_.ShouldDelete(ParsedInternalKey(last_, sequence, type), RangeDelPositioningMode::kForwardTraversal))) {
+      const bool is_removed =
+          !removed_.IsEmpty() &&
+          removed_.ShouldDelete(ParsedInternalKey(last_, sequence, type), RangeDelPositioningMode::kForwardTraversal);
+      if (is_removed && least_->tables == nullptr) {
+        // RocksDB would step over these too, because newer entries may lie between them.
+        state_.superseded++;
+      } else if (is_removed || type == kTypeBlobIndex) {
         hands_over_ = true;
         least_ = nullptr;
         break;
-      }
-      if (type == kTypeValue) {
+      } else if (type == kTypeValue) {
         const Slice value = least_->entries->value();
         page_[count++] = Entry{last_.data(), last_.size(), value.data(), value.size()};
         value_bytes += value.size();

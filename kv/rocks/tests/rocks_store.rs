@@ -261,6 +261,10 @@ fn overwritten_entries_skipped_are_counted_until_a_flush() {
         engine.overwritten_entries_skipped()
     };
     assert_eq!([scan(), scan()], [2, 4]);
+    let mut batch = WriteBatch::default();
+    batch.delete_range(Cf::Data, b"a".to_vec(), b"b".to_vec());
+    engine.write(&batch).unwrap();
+    assert_eq!(scan(), 7, "a range deletion also overwrites");
     engine.flush().unwrap();
     assert_eq!(scan(), 0);
 }
