@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
 use std::ptr::NonNull;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cairn_kv::damage::DamageFlag;
@@ -148,6 +148,9 @@ pub struct RocksEngine {
     reserve: Option<Arc<dyn SpaceReserve>>,
     /// Whether automatic compactions are off. Locked while that option changes.
     compactions_suspended: Mutex<bool>,
+    /// The options of new SST files, by column family and `has_rows` ([`family_options`]). Creating
+    /// them takes about a millisecond.
+    sst_options: [[OnceLock<Arc<Options>>; 2]; 4],
     /// Counter for naming unfinished SST files.
     next_sst_number: AtomicU64,
     /// See [`Engine::overwritten_entries_skipped`].
@@ -359,6 +362,7 @@ impl RocksEngine {
             damage: options.damage.clone(),
             reserve: options.reserve.clone(),
             compactions_suspended: Mutex::new(suspended),
+            sst_options: Default::default(),
             next_sst_number: AtomicU64::new(0),
             overwritten_skipped: AtomicU64::new(0),
             bulk_reads: AtomicU64::new(0),
@@ -578,9 +582,10 @@ impl RocksEngine {
         std::fs::create_dir_all(&dir).map_err(|error| staging_error(&dir, &error))?;
         let number = self.next_sst_number.fetch_add(1, Ordering::Relaxed);
         let unfinished = dir.join(format!("{number}{UNFINISHED_SUFFIX}"));
-        let options = Box::new(family_options(cf, has_rows, &self.cache, &self.thresholds));
-        // SAFETY: the writer borrows the options, which are boxed in the same struct and dropped
-        // after it.
+        let create = || Arc::new(family_options(cf, has_rows, &self.cache, &self.thresholds));
+        let options = Arc::clone(self.sst_options[cf as usize][usize::from(has_rows)].get_or_init(create));
+        // SAFETY: the writer borrows the options, to which the same struct has a reference that is
+        // dropped after it.
         let writer = SstFileWriter::create(unsafe { &*std::ptr::from_ref(&*options) });
         writer.open(&unfinished).map_err(|error| write_error("stage", error))?;
         Ok(RocksSstWriter { writer, _options: options, unfinished, finished: false })
@@ -1060,7 +1065,7 @@ fn prefetch_file(path: &Path, len: u64) {
 struct RocksSstWriter {
     /// Dropped before the options.
     writer: SstFileWriter<'static>,
-    _options: Box<Options>,
+    _options: Arc<Options>,
     unfinished: PathBuf,
     finished: bool,
 }
@@ -1220,7 +1225,7 @@ fn db_options(options: &RocksOptions, read_only: bool) -> Options {
 }
 
 /// `has_rows` is false for a bulk load of index entries without values. They are mostly scanned,
-/// and include no deletions.
+/// are looked up only if they exist, and include no deletions.
 fn family_options(cf: Cf, has_rows: bool, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
@@ -1255,7 +1260,9 @@ fn family_options(cf: Cf, has_rows: bool, cache: &Cache, thresholds: &Arc<Shared
     // files.
     family.set_target_file_size_base(16 << 20);
     family.set_target_file_size_multiplier(2);
-    family.set_max_bytes_for_level_base(256 << 20);
+    // Each compaction of level 0 rewrites the whole base level, which should therefore be about as
+    // large as a few flushes. With RocksDB's default of 256 MiB, it would be all of a small store.
+    family.set_max_bytes_for_level_base(64 << 20);
     family.set_level_compaction_dynamic_level_bytes(true);
     family.set_compression_type(DBCompressionType::Lz4);
     #[cfg(batched_iterator)]
@@ -1268,13 +1275,13 @@ fn family_options(cf: Cf, has_rows: bool, cache: &Cache, thresholds: &Arc<Shared
     }
     match cf {
         Cf::Data => {
-            table.set_bloom_filter(10.0, false);
             family.set_arena_block_size(256 << 10);
             // A 512 KiB Bloom filter, enough for the keys of one flush, lets most reads of flushed
             // or absent keys skip the memtable.
             family.set_memtable_whole_key_filtering(true);
             family.set_memtable_prefix_bloom_ratio(0.004);
             if has_rows {
+                table.set_bloom_filter(10.0, false);
                 family.add_compact_on_deletion_collector_factory(1 << 10, 1 << 9, 0.5);
             }
             family.set_periodic_compaction_seconds(24 * 3600);
