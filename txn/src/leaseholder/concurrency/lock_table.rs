@@ -314,8 +314,9 @@ impl LockTable {
     /// Returns whether a transaction other than `owner` holds any key from `first` to `last`.
     pub fn is_any_held_by_other(&self, owner: LockOwner, first: &Bytes, last: &Bytes) -> bool {
         let inner = self.inner.lock();
-        let mut between = inner.entries.iter().filter(|entry| *first <= entry.key.0 && entry.key.0 <= *last);
-        between.any(|entry| entry.holders.iter().any(|hold| hold.requester.owner != owner))
+        // Most locks are those of the bulk writer itself, and reading a key is a cache miss.
+        let is_foreign = |entry: &&KeyLocks| entry.holders.iter().any(|hold| hold.requester.owner != owner);
+        inner.entries.iter().filter(is_foreign).any(|entry| *first <= entry.key.0 && entry.key.0 <= *last)
     }
 
     /// Returns whether a transaction of `node` blocks one of another node, on a row or on an object
