@@ -60,6 +60,7 @@ pub async fn raise_thresholds(leaseholder: Weak<Leaseholder>, config: DbConfig) 
             Ok(now) => raised = Some(current.max(now)),
             // The lease is moving, and the next leaseholder will raise them.
             Err(TxnError::Retry { .. }) => {}
+            Err(_) if leaseholder.has_lost_lease() => {}
             Err(error) => tracing::warn!(%error, "failed to raise the GC thresholds"),
         }
     }
