@@ -11,7 +11,7 @@ use super::super::args::*;
 use super::super::{Body, Builtin};
 
 fn md5_hex(data: &[u8]) -> Datum {
-    Datum::text(md5(data).iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+    Datum::text(format!("{:032x}", u128::from_be_bytes(md5(data))))
 }
 
 pub(super) static FUNCTIONS: &[Builtin] = &[
