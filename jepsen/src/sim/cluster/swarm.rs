@@ -93,6 +93,8 @@ const TUNABLES: &[&[(&str, &[u64])]] = &[
     &[("SEGMENT_BYTES", &[100, 300]), ("PATCH_RATIO", &[1])],
     // Global snapshots that often wait for others to share their requests.
     &[("MAX_ROUNDS", &[0, 1])],
+    // Sorts of bulk writes that merge several parts in memory.
+    &[("PART_KEY_BYTES", &[1, 60])],
 ];
 
 /// Returns a schedule for `ms` milliseconds. `generate` returns the events of a given duration at

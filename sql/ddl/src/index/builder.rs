@@ -6,7 +6,7 @@
 //! Entries are encoded and sorted in *parts* on background tasks. The parts that fit in memory form
 //! a *run*, which is merged and written in *chunks* of one command each. The entries of
 //! inverted indexes are kept as posting lists until they are written. Runs that would overlap go
-//! through a temporary file and are merged once more ([`SpilledRuns`]).
+//! through a temporary file and are merged once more ([`EntryRuns`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use cairn_sql_exec::dml::writer::describe_key;
 use cairn_sql_exec::node::IndexBuildGuard;
 use cairn_sql_exec::scan::whole_table::FullTableReader;
 use cairn_sql_exec::spill::TempFile;
-use cairn_sql_exec::spill::entry_runs::{BLOCK_BYTES, SpilledRuns, unpack};
+use cairn_sql_exec::spill::entry_runs::{BLOCK_BYTES, EntryRuns, unpack};
 use cairn_sql_exec::vector_index::SegmentBuilder;
 use cairn_sql_exec::{ExecEnv, MemoryAccount};
 use cairn_sql_expr::{EvalContext, SessionView};
@@ -63,7 +63,7 @@ pub struct IndexBuilder<'a> {
     memory: usize,
     account: &'a MemoryAccount,
     /// Runs that have not been loaded yet.
-    spilled: Option<SpilledRuns>,
+    spilled: Option<EntryRuns>,
     /// Whether any of the indexes is unique.
     unique: bool,
     /// Size of the input rows at which a part is started, in bytes.
@@ -245,7 +245,7 @@ impl<'a> IndexBuilder<'a> {
                 // Only the first run of a unique index decides, because a merge is not checked
                 // against the runs that were loaded before.
                 if self.spilled.is_none() && (self.runs == 0 || !self.unique) && !self.has_sorted_input() {
-                    self.spilled = Some(SpilledRuns::new(TempFile::create_for(self.node, self.account)?));
+                    self.spilled = Some(EntryRuns::in_file(TempFile::create_for(self.node, self.account)?));
                 }
                 self.write_run(txn).await?;
                 // Only a single merge finds all duplicates.
@@ -380,7 +380,7 @@ impl<'a> IndexBuilder<'a> {
 
     /// Returns the error for a duplicate `key` among the packed `entries` of a rewrite. The new rows
     /// exist only in the temporary file.
-    fn find_spilled_duplicate(&self, spilled: &SpilledRuns, entries: &[u8], key: &[u8]) -> Result<SqlError> {
+    fn find_spilled_duplicate(&self, spilled: &EntryRuns, entries: &[u8], key: &[u8]) -> Result<SqlError> {
         let layout = &self.encoder.layout;
         let value = unpack(entries).find(|entry| entry.0 == key).expect("the key is among the entries").1;
         let (position, row_key) =

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use cairn_kv::effects::BulkLoad;
 use cairn_kv::mvcc::block::Row;
 use cairn_kv::{boxed, tunable};
@@ -659,7 +659,7 @@ impl PendingChanges {
     /// call this before it ends.
     pub(super) async fn write_entries(&mut self, txn: &mut Txn) -> Result<()> {
         while !self.held.is_empty() {
-            let writes = self.held.pop()?;
+            let writes = self.held.pop(MAX_BYTES)?;
             Box::pin(txn.write_dependent_keys(&writes)).await?;
         }
         Ok(())
@@ -727,6 +727,28 @@ struct ChangeBuffer {
     bytes: usize,
     /// Buffers for encoding, which would otherwise grow again for each row.
     scratch: [Vec<u8>; 2],
+    /// Separate, because a transaction may keep a key long after it has written the value.
+    keys: Arena,
+    values: Arena,
+}
+
+/// Copies keys and values into shared allocations, which are freed together after the batch.
+#[derive(Default)]
+struct Arena(BytesMut);
+
+impl Arena {
+    const CHUNK_BYTES: usize = 32 << 10;
+
+    fn copy(&mut self, bytes: &[u8]) -> Bytes {
+        if bytes.len() > Arena::CHUNK_BYTES / 8 {
+            return Bytes::copy_from_slice(bytes);
+        }
+        if self.0.capacity() < bytes.len() {
+            self.0 = BytesMut::with_capacity(Arena::CHUNK_BYTES);
+        }
+        self.0.extend_from_slice(bytes);
+        self.0.split().freeze()
+    }
 }
 
 struct RowDetails {
@@ -777,11 +799,11 @@ impl ChangeBuffer {
             if before != after {
                 keeps_keys = old_kind != EntryKind::Unique && kind != EntryKind::Unique;
                 if old_kind != EntryKind::Absent {
-                    self.entries.push(((Bytes::copy_from_slice(before), None), !index.unique));
+                    self.entries.push(((self.keys.copy(before), None), !index.unique));
                 }
                 if kind != EntryKind::Absent {
                     let value = IndexLayout::entry_value(kind, &old_key[PREFIX_LEN..]);
-                    self.entries.push(((Bytes::copy_from_slice(after), Some(value)), !index.unique));
+                    self.entries.push(((self.keys.copy(after), Some(value)), !index.unique));
                 }
             }
         }
@@ -790,7 +812,7 @@ impl ChangeBuffer {
             self.entries.truncate(first_new);
             return Ok(false);
         }
-        self.rows.push((Bytes::copy_from_slice(old_key), Some(Bytes::copy_from_slice(after))));
+        self.rows.push((self.keys.copy(old_key), Some(self.values.copy(after))));
         Ok(true)
     }
 
@@ -818,10 +840,10 @@ impl ChangeBuffer {
             let [entry, _] = &mut self.scratch;
             entry.clear();
             if index.encode_entry(old, &old_key[PREFIX_LEN..], text, entry)? != EntryKind::Absent {
-                self.entries.push(((Bytes::copy_from_slice(entry), None), !index.unique));
+                self.entries.push(((self.keys.copy(entry), None), !index.unique));
             }
         }
-        self.rows.push((Bytes::copy_from_slice(old_key), None));
+        self.rows.push((self.keys.copy(old_key), None));
         Ok(true)
     }
 

@@ -77,6 +77,9 @@ const MAX_JOIN_KEY_SPANS: usize = 65_536;
 /// Number of rows to fetch from the primary index at once.
 pub(crate) const LOOKUP_ROWS: usize = 512;
 
+/// Size of the sorted row keys that a scan takes at a time, in bytes.
+const SORTED_KEY_BYTES: usize = 256 << 10;
+
 /// A row that is fetched from any bucket counts as this many scanned rows.
 const SPREAD_ROW_WEIGHT: usize = 4;
 
@@ -615,7 +618,7 @@ impl PendingLookups {
             }
         }
         if !self.sorter.is_empty() {
-            self.keys.extend(self.sorter.pop()?.into_iter().map(|(key, _)| key));
+            self.keys.extend(self.sorter.pop(SORTED_KEY_BYTES)?.into_iter().map(|(key, _)| key));
         }
         Ok(())
     }

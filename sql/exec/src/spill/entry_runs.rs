@@ -19,57 +19,69 @@ pub const BLOCK_BYTES: usize = 64 << 10;
 /// The lengths of the key and the value, as [`cairn_kv::effects::BulkLoad::pack`] writes them.
 const HEADER_BYTES: usize = 8;
 
-/// Sorted runs in a temporary file. Equal keys are merged in any order.
-pub struct SpilledRuns {
-    file: Arc<TempFile>,
+/// Sorted runs, in a temporary file or by default in memory. Equal keys are merged in any order.
+#[derive(Clone, Default)]
+pub struct EntryRuns {
+    file: Option<Arc<TempFile>>,
     /// The runs that have entries left, with the smallest key first.
     runs: BinaryHeap<Reverse<RunCursor>>,
-    /// The offsets and lengths of the blocks of all runs.
-    blocks: Vec<(u64, usize)>,
+    /// The blocks of all runs in the file.
+    written: Vec<Block>,
 }
 
+#[derive(Clone)]
+enum Block {
+    Memory(Bytes),
+    File { offset: u64, len: usize },
+}
+
+#[derive(Clone)]
 struct RunCursor {
-    block: Vec<u8>,
+    block: Bytes,
     /// The offset of the current entry in `block`.
     offset: usize,
-    /// The offsets and lengths of the remaining blocks in the file.
-    remaining: VecDeque<(u64, usize)>,
+    remaining: VecDeque<Block>,
 }
 
-impl SpilledRuns {
-    pub fn new(file: Arc<TempFile>) -> SpilledRuns {
-        SpilledRuns { file, runs: BinaryHeap::new(), blocks: Vec::new() }
+impl EntryRuns {
+    pub fn in_file(file: Arc<TempFile>) -> EntryRuns {
+        EntryRuns { file: Some(file), ..EntryRuns::default() }
     }
 
-    /// Writes a run, given as blocks of packed entries.
+    /// Adds a run, given as blocks of packed entries.
     pub fn add(&mut self, blocks: impl Iterator<Item = Result<Bytes>>) -> Result<()> {
-        let write = |block: Bytes| Ok((self.file.append(&block)?, block.len()));
-        let remaining = blocks.map(|block| write(block?)).collect::<Result<_>>()?;
-        let mut run = RunCursor { block: Vec::new(), offset: 0, remaining };
-        self.blocks.extend(run.remaining.iter().copied());
-        if run.read_block(&self.file)? {
+        let store = |block: Bytes| match &self.file {
+            Some(file) => Ok(Block::File { offset: file.append(&block)?, len: block.len() }),
+            None => Ok(Block::Memory(block)),
+        };
+        let remaining = blocks.map(|block| store(block?)).collect::<Result<_>>()?;
+        let mut run = RunCursor { block: Bytes::new(), offset: 0, remaining };
+        if self.file.is_some() {
+            self.written.extend(run.remaining.iter().cloned());
+        }
+        if run.read_block(self.file.as_deref())? {
             self.runs.push(Reverse(run));
         }
         Ok(())
     }
 
-    /// Reads all blocks again, including the entries that have been removed.
+    /// Reads all blocks of the file again, including the entries that have been removed.
     pub fn for_each_block(&self, visit: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
-        self.blocks.iter().try_for_each(|(offset, len)| {
-            let mut block = vec![0; *len];
-            self.file.read(*offset, &mut block)?;
-            visit(&block)
-        })
+        self.written.iter().try_for_each(|block| visit(&block.read(self.file.as_deref())?))
     }
 
-    /// Returns the memory in use, in bytes.
+    pub fn is_empty(&self) -> bool {
+        self.runs.is_empty()
+    }
+
+    /// Returns the memory of the runs' current blocks, in bytes.
     pub fn memory(&self) -> usize {
         self.runs.len() * BLOCK_BYTES
     }
 
     /// Removes the smallest entries, up to `bytes` but at least one. Returns `None` at the end.
     pub fn pack(&mut self, bytes: usize) -> Result<Option<Bytes>> {
-        let mut packed = Vec::with_capacity(bytes);
+        let mut packed = Vec::with_capacity(if self.is_empty() { 0 } else { bytes });
         while let Some(mut first) = self.runs.peek_mut() {
             let run = &mut first.0;
             let len = HEADER_BYTES + run.length_at(0) + run.length_at(4);
@@ -79,7 +91,7 @@ impl SpilledRuns {
             packed.extend_from_slice(&run.block[run.offset..][..len]);
             if run.offset + len < run.block.len() {
                 run.offset += len;
-            } else if !run.read_block(&self.file)? {
+            } else if !run.read_block(self.file.as_deref())? {
                 PeekMut::pop(first);
             }
         }
@@ -98,14 +110,25 @@ pub fn unpack(mut packed: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
+impl Block {
+    fn read(&self, file: Option<&TempFile>) -> Result<Bytes> {
+        match self {
+            Block::Memory(block) => Ok(block.clone()),
+            Block::File { offset, len } => {
+                let mut block = vec![0; *len];
+                file.expect("the block was written to it").read(*offset, &mut block)?;
+                Ok(block.into())
+            }
+        }
+    }
+}
+
 impl RunCursor {
     /// Moves to the next block, if there is one. Otherwise, or after an error, the current entry
     /// stays valid, because the heap may still compare it.
-    fn read_block(&mut self, file: &TempFile) -> Result<bool> {
-        let Some((offset, len)) = self.remaining.pop_front() else { return Ok(false) };
-        let mut block = vec![0; len];
-        file.read(offset, &mut block)?;
-        (self.block, self.offset) = (block, 0);
+    fn read_block(&mut self, file: Option<&TempFile>) -> Result<bool> {
+        let Some(block) = self.remaining.pop_front() else { return Ok(false) };
+        (self.block, self.offset) = (block.read(file)?, 0);
         Ok(true)
     }
 
