@@ -201,7 +201,7 @@ class Run {
           !removed_.IsEmpty() &&
           removed_.ShouldDelete(ParsedInternalKey(last_, sequence, type), RangeDelPositioningMode::kForwardTraversal);
       if (is_removed && least_->tables == nullptr) {
-        // RocksDB would step over these too, because newer entries may lie between them.
+        // Newer entries may lie between these, so RocksDB cannot seek past them in their memtable.
         state_.superseded++;
       } else if (is_removed || type == kTypeBlobIndex) {
         hands_over_ = true;

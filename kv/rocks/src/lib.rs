@@ -1225,7 +1225,7 @@ fn db_options(options: &RocksOptions, read_only: bool) -> Options {
 }
 
 /// `has_rows` is false for a bulk load of index entries without values. They are mostly scanned,
-/// are looked up only if they exist, and include no deletions.
+/// and include no deletions.
 fn family_options(cf: Cf, has_rows: bool, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
@@ -1261,8 +1261,8 @@ fn family_options(cf: Cf, has_rows: bool, cache: &Cache, thresholds: &Arc<Shared
     family.set_target_file_size_base(16 << 20);
     family.set_target_file_size_multiplier(2);
     // Each compaction of level 0 rewrites the whole base level, which should therefore be about as
-    // large as a few flushes. With RocksDB's default of 256 MiB, it would be all of a small store.
-    family.set_max_bytes_for_level_base(64 << 20);
+    // large as the files that trigger it. A larger one would be all of a small store's `data`.
+    family.set_max_bytes_for_level_base(if cf == Cf::Data { 64 << 20 } else { 256 << 20 });
     family.set_level_compaction_dynamic_level_bytes(true);
     family.set_compression_type(DBCompressionType::Lz4);
     #[cfg(batched_iterator)]
@@ -1275,13 +1275,13 @@ fn family_options(cf: Cf, has_rows: bool, cache: &Cache, thresholds: &Arc<Shared
     }
     match cf {
         Cf::Data => {
+            table.set_bloom_filter(10.0, false);
             family.set_arena_block_size(256 << 10);
             // A 512 KiB Bloom filter, enough for the keys of one flush, lets most reads of flushed
             // or absent keys skip the memtable.
             family.set_memtable_whole_key_filtering(true);
             family.set_memtable_prefix_bloom_ratio(0.004);
             if has_rows {
-                table.set_bloom_filter(10.0, false);
                 family.add_compact_on_deletion_collector_factory(1 << 10, 1 << 9, 0.5);
             }
             family.set_periodic_compaction_seconds(24 * 3600);
