@@ -108,7 +108,8 @@ impl Txn {
     /// `changed`.
     async fn update_under_locks(&mut self, rows: &[Row], changed: &mut Vec<Bytes>) -> Result<(), TxnError> {
         let lock = |(key, value): &Row| ExpectedLock {
-            key: key.clone(),
+            // The lock may outlive the batch, whose keys share their memory.
+            key: Bytes::copy_from_slice(key),
             strength: if value.is_some() { LockStrength::NO_KEY_UPDATE } else { LockStrength::Exclusive },
             kind: LockKind::RowWithValue,
         };
