@@ -87,8 +87,7 @@ fn batched_follower_syncs_rarely_and_joins_quorum_quickly() {
 
 #[test]
 fn occasional_reads_of_the_clock_do_not_wait_for_the_disk() {
-    let mut world = World::new(1, StoreTestingKnobs::default());
-    world.config = support::small_config();
+    let world = World::new(1, StoreTestingKnobs::default());
     world.run(async {
         let leader = world.start_all().await;
         world.sleep(1_000).await;

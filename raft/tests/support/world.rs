@@ -84,7 +84,7 @@ impl World {
             stores: RefCell::new(vec![None; initial_voters.len()]),
             latches: RefCell::default(),
             initial_voters,
-            config: StoreConfig { hlc_lead_micros: 50_000, faults, ..small_config() },
+            config: StoreConfig { faults, ..small_config() },
             splits: false,
             shard_splits: false,
             shard_merges: false,
