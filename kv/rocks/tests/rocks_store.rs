@@ -358,6 +358,9 @@ fn bulk_scans_keep_part_of_a_span_that_exceeds_the_cache() {
     }
     engine.write(&batch).unwrap();
     engine.flush().unwrap();
+    // The write has filled the row cache, which would leave less than half of the cache to blocks.
+    drop(engine);
+    let engine = RocksEngine::open(dir.path(), &options).unwrap();
     assert!(engine.is_bulk_span(&[], &[]).unwrap());
     assert!(!engine.is_bulk_span(&[], &10u32.to_be_bytes()).unwrap());
 
