@@ -1,8 +1,9 @@
 //! Automatic ANALYZE on two nodes, in simulated time.
 
 use cairn_sql_exec::statistics::worker;
+use cairn_txn::DbConfig;
 
-use crate::nodes::{Client, with_nodes};
+use crate::nodes::{Client, config, with_configured_nodes, with_nodes};
 
 /// Runs a test with a client at the leaseholder and one at another node, which has loaded table
 /// `t`.
@@ -40,6 +41,30 @@ fn analyzes_after_load_and_after_enough_cluster_wide_changes() {
         local.sql("UPDATE t SET v = 2 WHERE k <= 300").await;
         wait(&mut remote).await;
         assert_eq!(state(&mut remote).await, "2 1800 1800 0");
+    });
+}
+
+#[test]
+fn unresolved_bulk_update_postpones_analysis_up_to_twice_the_limit() {
+    let config = DbConfig { resolve_lag_micros: 120_000_000, ..config() };
+    with_configured_nodes(1, config, |_, nodes| async move {
+        worker::start(nodes[0].env());
+        let mut client = Client::new(&nodes[0], 1);
+        client
+            .sql("CREATE TABLE t (k int PRIMARY KEY, v int) WITH (autovacuum_analyze_threshold = 2000)")
+            .await;
+        client.sql("INSERT INTO t SELECT i, 1 FROM generate_series(1, 6000) i").await;
+        client.sql("SELECT pg_sleep(160)").await;
+        // More than 2,600 changed rows make an analysis due.
+        let cases = [(3000, "1 6000 6000 3000", "2 6000 6000 0"), (6000, "3 6000 6000 0", "3 6000 6000 0")];
+        for (rows, unresolved, resolved) in cases {
+            client.sql(&format!("UPDATE t SET v = v + 1 WHERE k <= {rows}")).await;
+            for (has_intents, expected) in [(true, unresolved), (false, resolved)] {
+                wait(&mut client).await;
+                assert_eq!(nodes[0].db().has_unresolved_commit(b"", b""), has_intents);
+                assert_eq!(state(&mut client).await, expected);
+            }
+        }
     });
 }
 
