@@ -164,11 +164,14 @@ impl Channel {
     pub const ALL: [Channel; 4] = [Channel::Liveness, Channel::Raft, Channel::Request, Channel::Snapshot];
 }
 
+/// Maximum size of a frame (invariant `command-size-limit`).
+pub const MAX_FRAME_BYTES: usize = 16 << 20;
+
 /// Carries frames between the nodes of a cluster. The sender's identity is reliable, but frames may
 /// be lost, duplicated, reordered or delayed.
 pub trait Transport: Send + Sync {
     /// Queues a frame without blocking. Drops the frame if the queue is full or the peer is
-    /// unreachable.
+    /// unreachable. Panics if it exceeds [`MAX_FRAME_BYTES`].
     fn send(&self, to: NodeId, channel: Channel, frame: Bytes);
     /// Waits for the next frame on `channel` and returns it with its sender. Only one task at a
     /// time may wait on each channel.

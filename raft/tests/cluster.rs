@@ -8,10 +8,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::env::Runtime;
+use cairn_kv::env::{MAX_FRAME_BYTES, Runtime};
 use cairn_kv::sim::{Link, SimRng};
 use cairn_raft::store::FIRST_SHARD;
-use cairn_raft::{ProposeError, StoreTestingKnobs};
+use cairn_raft::{ProposeError, StoreConfig, StoreTestingKnobs};
+use futures_util::future::join_all;
 
 use super::support::nemesis::run_nemesis;
 use super::support::world::{MAX_CLOCK_SKEW_MICROS, World};
@@ -82,6 +83,38 @@ fn batched_follower_syncs_rarely_and_joins_quorum_quickly() {
                 baseline.len()
             );
         });
+    }
+}
+
+/// The leader sends the whole backlog in one step once a follower has answered its probe. The
+/// simulated network asserts the size of each frame.
+#[test]
+fn a_backlog_of_uncommitted_commands_is_sent_in_small_frames() {
+    const COMMAND_BYTES: usize = 1 << 20;
+    const COMMANDS: usize = 2 * MAX_FRAME_BYTES / COMMAND_BYTES;
+    let mut world = World::new(1, StoreTestingKnobs::default());
+    world.config.segment_bytes = StoreConfig::default().segment_bytes;
+    let value = "v".repeat(COMMAND_BYTES);
+    let keys: Vec<String> = (0..COMMANDS).map(|number| format!("k{number}")).collect();
+    world.run(async {
+        let leader = world.start_all().await;
+        world.write(leader, "1").await;
+        world.isolate(leader);
+        let writes = join_all(keys.iter().map(|key| world.put(leader, key, &value, 5_000)));
+        let reconnect = async {
+            world.sleep(100).await;
+            // On slow links, most of the backlog is still uncommitted when the second follower
+            // answers.
+            for (from, to) in world.ids.iter().flat_map(|from| world.ids.iter().map(move |to| (*from, *to))) {
+                world.network.set_link(from, to, Link { nanos_per_byte: 8, ..Link::default() });
+            }
+        };
+        let (results, ()) = tokio::join!(writes, reconnect);
+        assert!(results.iter().all(|result| matches!(result, Some(Ok(())))), "{results:?}");
+        world.sleep(1_000).await;
+    });
+    for machine in &world.machines {
+        assert!(keys.iter().all(|key| read(&*machine.engine, key).as_ref() == Some(&value)));
     }
 }
 

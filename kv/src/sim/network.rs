@@ -9,7 +9,7 @@ use std::task::{Poll, Wake, Waker};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::env::{BoxFuture, Channel, NodeId, Runtime, Transport};
+use crate::env::{BoxFuture, Channel, MAX_FRAME_BYTES, NodeId, Runtime, Transport};
 
 use super::Env;
 use super::executor::SimRuntime;
@@ -211,6 +211,7 @@ struct Endpoint {
 
 impl Transport for Endpoint {
     fn send(&self, to: NodeId, channel: Channel, frame: Bytes) {
+        assert!(frame.len() <= MAX_FRAME_BYTES, "a {channel:?} frame has {} bytes", frame.len());
         // A node whose power was cut during the current poll sends nothing more.
         if !self.runtime.is_running() {
             return;

@@ -82,8 +82,10 @@ impl AppendBatch {
         self.entries += append.entries.len();
         self.uncommitted.extend(append.entries.last().map(|last| (envelope.shard, last.index, now_nanos)));
         self.shards.insert(envelope.shard);
-        // Consecutive appends become one, which the follower steps and answers once.
-        if let Some(last) = self.messages.iter_mut().rfind(|last| last.0.shard == envelope.shard)
+        // Consecutive appends become one, which the follower steps and answers once. One step can
+        // add a follower's whole backlog, which must still fit into frames.
+        if self.bytes < MAX_BATCH_BYTES
+            && let Some(last) = self.messages.iter_mut().rfind(|last| last.0.shard == envelope.shard)
             && (last.1.to, last.1.term) == (append.to, append.term)
             && last.1.index + last.1.entries.len() as u64 == append.index
         {

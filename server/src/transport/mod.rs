@@ -61,8 +61,6 @@ use wire::Hello;
 pub use link::NodeConnector;
 pub use wire::take_frame;
 
-const MAX_FRAME_BYTES: usize = 16 << 20;
-
 /// Capacity of each send queue. Frames that do not fit are dropped.
 const QUEUE_BYTES: usize = 64 << 20;
 

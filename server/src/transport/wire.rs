@@ -11,15 +11,15 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
-use cairn_kv::env::{Channel, NodeId};
+use cairn_kv::env::{Channel, MAX_FRAME_BYTES, NodeId};
 use cairn_txn::cluster_version::VersionRange;
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::NodeIdentity;
 use super::link::{FrameWriter, NodeConnector};
-use super::{MAX_FRAME_BYTES, NodeIdentity};
 pub use crate::proto::Hello;
 use crate::tls::{NodeProtocol, Stream};
 
