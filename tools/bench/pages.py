@@ -61,6 +61,7 @@ STEPS = {
     "zones-mix": zones_step("mix --zone all"),
     "zones-queue": zones_step("queue"),
     "zones-everyday": zones_step("everyday"),
+    "zones-everyday-near": zones_step("everyday --zone near"),
     "busy": bench_step("--busy", limit_minutes=120),
     "results": bench_step("", "--seconds 5 --scales 20"),
     "tpcc": bench_step("--tpcc"),

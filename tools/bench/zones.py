@@ -120,7 +120,7 @@ def main():
         postgres, cairn = (statistics.median(seconds[name][peer] for seconds in runs) for peer in ("postgres", "cairn"))
         rows.append({"name": name, "postgres": postgres, "cairn": cairn, "ratio": round(postgres / cairn, 3)})
         print(f"| {name} | {postgres * 1e3:,.2f} | {cairn * 1e3:,.2f} | {postgres / cairn:.2f} |")
-    ratios = [row["ratio"] for row in rows]
+    ratios = [row["postgres"] / row["cairn"] for row in rows]
     mean = statistics.geometric_mean(ratios)
     if args.workload != "mix":
         print(f"| **Geometric mean** | | | **{mean:.2f}** |\n| **Worst** | | | **{min(ratios):.2f}** |")
