@@ -178,6 +178,10 @@ regions: setup $(if $(CAIRN),,release) ## check tablespaces on nine nodes in thr
 bench-zones: setup postgresql $(if $(CAIRN),,release) ## compare with PostgreSQL under network delay; for ARGS see tools/bench/zones.py --help
 	clients=$$(.ci/clients suite) && $$clients/py/bin/python tools/bench/zones.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(ARGS)
 
+.PHONY: bench-baseline
+bench-baseline: setup postgresql $(if $(CAIRN),,release) ## compare with the release build in OLD on one node; for ARGS see tools/bench/baseline.py --help
+	clients=$$(.ci/clients benchmarks) && $$clients/py/bin/python tools/bench/baseline.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) --baseline "$(OLD)" $(ARGS)
+
 .PHONY: bench-large bench-vectors
 bench-large: setup postgresql $(if $(CAIRN),,release) ## load, index, back up and restore 12 GB under traffic; for ARGS see tools/bench/large.py --help
 	clients=$$(.ci/clients suite) && $$clients/py/bin/python tools/bench/large.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(ARGS)

@@ -146,7 +146,7 @@ def compare(name, values, less_is_better):
     return {"name": name, **medians, "ratio": round(ratio, 3)}
 
 
-def pgbench(args, peers, name, script, mode, clients):
+def pgbench(args, peers, name, script, mode, clients, compare=compare):
     rates = {peer.name: [] for peer in peers}
     for _ in range(args.runs):
         for peer in peers:

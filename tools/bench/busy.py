@@ -225,14 +225,18 @@ def bulk(conn, peer, args):
     yield "p99 of other writers", others["p99"]
     # Other writers would keep the server from becoming idle, so the second tenth has none.
     wait_until_idle(conn, peer)
-    name, condition = "update and delete a tenth alone", f"at < {args.busy_rows // 5}"
-    committed = timed(conn, f"UPDATE payments SET state = 'archived' WHERE {condition}")
-    committed += timed(conn, f"DELETE FROM payments WHERE {condition}")
-    yield name + UNTIL_IDLE, committed + wait_until_idle(conn, peer)
+    committed = update_and_delete(conn, args.busy_rows // 5)
+    yield "update and delete a tenth alone" + UNTIL_IDLE, committed + wait_until_idle(conn, peer)
     # The second expression cannot use the index.
     for oldest in ("min(at)", "min(at + 0)"):
         if conn.execute(f"SELECT {oldest} FROM payments").fetchone() != (args.busy_rows // 5,):
             sys.exit(f"{peer.name}: {oldest} is wrong after the DELETE")
+
+
+def update_and_delete(conn, end):
+    """Updates and then deletes the rows before row number `end`. Returns the milliseconds of both."""
+    statements = "UPDATE payments SET state = 'archived'", "DELETE FROM payments"
+    return sum(timed(conn, f"{statement} WHERE at < {end}") for statement in statements)
 
 
 def reload(conn, peer, args):
