@@ -3,7 +3,8 @@
 
 Each workload gets new stores with a cache of 1 GiB. The builds take turns, and a ratio is the median
 over those pairs of runs, so a slow phase of the machine affects both alike. Above 1, the build in
---cairn is faster. The answers of TPC-H must agree, and the other workloads check their data.
+--cairn is faster. The answers of TPC-H must agree, and pgbench, TPC-C and the bulk changes check
+their data. sysbench checks nothing.
 
 Needs sysbench and the packages in .ci/clients-benchmarks.txt.
 """
@@ -41,6 +42,8 @@ def main():
     parser.add_argument("--seconds", type=int, default=2, help="duration of one run of transactions")
     parser.add_argument("--busy-rows", type=int, default=6_000_000, help="rows in the table for the bulk changes")
     args = parser.parse_args(namespace=argparse.Namespace(smoke=False))
+    if args.runs < 2 and "tpch" in args.workloads:
+        parser.error("TPC-H needs at least 2 runs, because it reports the first separately")
     print("| Benchmark | Baseline | Cairn | Ratio | Range of the pairs |\n|---|--:|--:|--:|--:|")
     for name in args.workloads:
         with servers(args) as peers:
