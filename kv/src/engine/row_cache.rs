@@ -58,9 +58,7 @@ const MAX_STRIPES: usize = u64::BITS as usize;
 const MIN_STRIPE_BYTES: usize = 1 << 20;
 
 /// The number of keys that are looked up together. Their stripes are locked meanwhile.
-const GROUP_KEYS: usize = 16;
-
-const CACHE_LINE_BYTES: usize = 64;
+const GROUP_KEYS: usize = 32;
 
 /// The number of classes of key prefixes that can be voided separately.
 const PREFIX_CLASSES: u64 = 1024;
@@ -243,7 +241,8 @@ impl RowCache {
     ///
     /// A lookup in a large cache mostly waits for memory. The CPU overlaps the waits of several
     /// lookups only if no atomic update lies between them. All locks are therefore taken first, and
-    /// the entries are loaded before their use is counted.
+    /// the entries are loaded before their use is counted. The loops that load them must also be
+    /// short, and not branch on what they find, or the CPU cannot run far enough ahead.
     fn get_group(&self, keys: &[Bytes], finished: u64, mut visit: impl FnMut(usize, Option<&[u8]>)) {
         type Group<T> = SmallVec<[T; GROUP_KEYS]>;
         let ids: Group<u32> = keys.iter().map(|key| crc32c::crc32c(key)).collect();
@@ -256,12 +255,17 @@ impl RowCache {
             locked.push(self.stripes[number].read());
             wanted &= wanted - 1;
         }
-        let entries = |id: &u32| &locked[usize::from(guard_of[self.stripe_number(*id)])].entries;
-        let candidates: Group<&Entry> = ids.iter().filter_map(|id| entries(id).peek(id)).collect();
-        let lines = candidates.iter().flat_map(|entry| entry.key_and_value.iter().step_by(CACHE_LINE_BYTES));
-        black_box(lines.fold(0, |sum, byte| sum ^ *byte));
-        for (position, (key, id)) in keys.iter().zip(&ids).enumerate() {
-            visit(position, entries(id).get(id).and_then(|entry| self.valid_value(entry, key, finished)));
+        let cache_of = |id: &u32| &locked[usize::from(guard_of[self.stripe_number(*id)])].entries;
+        let caches: Group<&Entries> = ids.iter().map(cache_of).collect();
+        let mut candidates = [None; GROUP_KEYS];
+        for ((candidate, cache), id) in candidates.iter_mut().zip(&caches).zip(&ids) {
+            *candidate = cache.peek(id);
+        }
+        for Entry { key_and_value: bytes, .. } in candidates.into_iter().flatten() {
+            black_box(bytes[0] ^ bytes[bytes.len() / 2] ^ bytes[bytes.len() - 1]);
+        }
+        for (position, ((key, cache), id)) in keys.iter().zip(&caches).zip(&ids).enumerate() {
+            visit(position, cache.get(id).and_then(|entry| self.valid_value(entry, key, finished)));
         }
     }
 
