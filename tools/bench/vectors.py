@@ -2,7 +2,7 @@
 """Compares Cairn's vector index with pgvector's HNSW on the embeddings from embeddings.py.
 
 Needs the packages in .ci/clients-benchmarks.txt. Each server runs prepared queries from one client,
-at its lowest hnsw.ef_search that reaches the recall.
+at its lowest hnsw.ef_search that reaches the recall. If pgvector never does, it runs at its maximum.
 
 With --clustered the vectors are synthetic, and Cairn also searches a sixteenth of them.
 """
@@ -21,7 +21,7 @@ from pgvector.psycopg import register_vector
 from peers import Cairn, Postgres, progress
 
 MIN_RECALL = 0.95
-EFFORTS = [10, 15, 20, 25, 30, 35, 40, 50, 60, 80, 120, 200, 400]
+EFFORTS = [10, 15, 20, 25, 30, 35, 40, 50, 60, 80, 120, 200, 400, 700, 1000]
 ROUNDS = 5
 
 
@@ -29,7 +29,7 @@ class Table:
     """A table of embeddings, with its own connection."""
 
     def __init__(self, peer, name):
-        self.name, self.label = name, f"{peer.name} {name}"
+        self.name, self.label, self.is_peer = name, f"{peer.name} {name}", isinstance(peer, Postgres)
         self.db = psycopg.connect(host="127.0.0.1", port=peer.port, user="postgres", autocommit=True)
         self.db.execute("CREATE EXTENSION IF NOT EXISTS vector; SET maintenance_work_mem = '3GB'")
         self.db.execute(f"CREATE TABLE {name} (id int PRIMARY KEY, embedding vector(384))")
@@ -63,7 +63,7 @@ class Table:
             rate, found = self.search(queries)
             recall = np.mean([len(neighbors[n].intersection(ids)) / 10 for n, ids in enumerate(found)])
             progress(f"{self.label}: ef_search {effort}, recall {recall:.3f}, {rate:.0f} queries/s")
-            if recall >= MIN_RECALL:
+            if recall >= MIN_RECALL or effort == EFFORTS[-1] and self.is_peer:
                 return f"ef_search {effort}, recall {recall:.3f}"
         sys.exit(f"{self.label} does not reach a recall of {MIN_RECALL}")
 
