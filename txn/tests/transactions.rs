@@ -1195,11 +1195,12 @@ fn committed_writes_stay_visible_during_intent_resolution() {
 #[test]
 fn scan_over_many_tombstones_triggers_compaction() {
     const ROWS: u32 = 12_000;
-    let world = World::new(15);
+    let (mut world, engine) = (World::new(15), Arc::new(cairn_kv::engine::MemEngine::new()));
+    world.engine = engine.clone();
     let db = world.open(DbConfig::default());
-    let engine = Arc::clone(&world.engine);
+    let stored = Arc::clone(&world.engine);
     let stored_entries = move || {
-        let mut iter = engine.iter(Cf::Data, b"k", b"l").expect("an iterator");
+        let mut iter = stored.iter(Cf::Data, b"k", b"l").expect("an iterator");
         let mut entries = 0;
         iter.seek_to_first();
         while iter.valid() {
@@ -1210,17 +1211,7 @@ fn scan_over_many_tombstones_triggers_compaction() {
     };
     world.executor.run(async move {
         let runtime = Arc::clone(&db.store().env().runtime);
-        for value in [Some("1"), None] {
-            let mut txn = begin(&db);
-            for row in 0..ROWS {
-                let key = format!("k{row:05}");
-                match value {
-                    Some(value) => put(&mut txn, &key, value).await,
-                    None => txn.delete(bytes(&key)).await.expect("delete"),
-                }
-            }
-            txn.commit().await.expect("commit");
-        }
+        insert_and_delete(&db, ROWS).await;
         assert_eq!(scan(&mut begin(&db), "k", "l", false, 100).await, "");
         runtime.sleep(Duration::from_secs(1)).await;
         assert_eq!(stored_entries(), ROWS, "tombstones are kept for a while");
@@ -1233,7 +1224,44 @@ fn scan_over_many_tombstones_triggers_compaction() {
         assert_eq!(scan(&mut begin(&db), "k", "l", false, 100).await, "");
         runtime.sleep(Duration::from_secs(1)).await;
         assert_eq!(stored_entries(), 0);
+        assert_eq!(engine.compactions(Cf::History), 0, "no old version has expired");
     });
+}
+
+#[test]
+fn scan_over_many_tombstones_removes_expired_versions() {
+    let world = World::new(15);
+    let db = world.open(DbConfig { gc_ttl_micros: 5_000_000, ..DbConfig::default() });
+    let engine = Arc::clone(&world.engine);
+    let has_history = move || {
+        let mut iter = engine.iter(Cf::History, b"k", b"l").expect("an iterator");
+        iter.seek_to_first();
+        iter.valid()
+    };
+    world.executor.run(async move {
+        let runtime = Arc::clone(&db.store().env().runtime);
+        insert_and_delete(&db, 12_000).await;
+        runtime.sleep(Duration::from_secs(20)).await;
+        assert!(has_history(), "no scan has triggered a compaction");
+        assert_eq!(scan(&mut begin(&db), "k", "l", false, 100).await, "");
+        runtime.sleep(Duration::from_secs(1)).await;
+        assert!(!has_history());
+    });
+}
+
+/// Leaves a tombstone and an old version for each of `rows` keys that start with `k`.
+async fn insert_and_delete(db: &Arc<Db>, rows: u32) {
+    for value in [Some("1"), None] {
+        let mut txn = begin(db);
+        for row in 0..rows {
+            let key = format!("k{row:05}");
+            match value {
+                Some(value) => put(&mut txn, &key, value).await,
+                None => txn.delete(bytes(&key)).await.expect("delete"),
+            }
+        }
+        txn.commit().await.expect("commit");
+    }
 }
 
 /// VACUUM of a large table takes a long time, so it must be cancelable.

@@ -56,6 +56,8 @@ struct State {
     unflushed_bytes: u64,
     /// The value set by [`MemEngine::set_l0_files`].
     l0_files: u64,
+    /// See [`MemEngine::compactions`].
+    compactions: [u64; 4],
     /// Staged SST files, which survive a crash.
     staged: Arc<Mutex<BTreeMap<String, MemSst>>>,
 }
@@ -95,6 +97,7 @@ impl MemEngine {
                 flushing: None,
                 unflushed_bytes: 0,
                 l0_files: 0,
+                compactions: [0; 4],
                 staged: Arc::default(),
             }),
             thresholds: SharedThresholds::default(),
@@ -122,6 +125,11 @@ impl MemEngine {
     /// Sets the reported number of level-0 files, to simulate slow compactions.
     pub fn set_l0_files(&self, l0_files: u64) {
         self.state.write().l0_files = l0_files;
+    }
+
+    /// Returns how many spans of the column family have been compacted.
+    pub fn compactions(&self, cf: Cf) -> u64 {
+        self.state.read().compactions[cf as usize]
     }
 
     /// Returns the total size of the values that iterators have returned, counting every call.
@@ -273,6 +281,7 @@ impl Engine for MemEngine {
             }
         };
         let mut state = self.state.write();
+        state.compactions[cf as usize] += 1;
         collect(&mut state.current);
         collect(&mut state.flushed);
         if let Some(maps) = &mut state.flushing {

@@ -380,7 +380,7 @@ pub async fn clear(
         }
     }
     for (start, end) in group_bucket_parts(large, &leaseholder.node.config.buckets, true, size)? {
-        compact(leaseholder, &start, &end).await?;
+        compact(leaseholder, &[Cf::Data, Cf::History], &start, &end).await?;
     }
     Ok(())
 }
@@ -497,7 +497,7 @@ pub fn report_dead_entries(leaseholder: &Arc<Leaseholder>, start: &[u8], end: &[
     }
     let sweeper = Arc::clone(leaseholder);
     let task = async move {
-        if let Err(error) = compact(&sweeper, &start, &end).await {
+        if let Err(error) = compact_scanned(&sweeper, start, end).await {
             tracing::warn!(%error, "failed to compact a span with many dead entries");
         }
         sweeper.compactions.lock().is_compacting = false;
@@ -505,10 +505,27 @@ pub fn report_dead_entries(leaseholder: &Arc<Leaseholder>, start: &[u8], end: &[
     leaseholder.store.env().runtime.spawn("compaction for a scan", Box::pin(task));
 }
 
-/// Flushes and compacts `[start, end)` to reclaim disk space.
-async fn compact(leaseholder: &Arc<Leaseholder>, start: &[u8], end: &[u8]) -> Result<(), TxnError> {
+/// Compacts a span in which a scan has skipped dead entries.
+///
+/// Old versions expire much later than tombstones. Until then, a compaction of `history` would only
+/// copy them, which costs far more than reading them.
+async fn compact_scanned(leaseholder: &Arc<Leaseholder>, start: Bytes, end: Bytes) -> Result<(), TxnError> {
+    let (threshold, from, to) = (leaseholder.store.thresholds().gc, start.clone(), end.clone());
+    let measure = move |engine: &dyn Engine| measure_history(engine, &from, &to, threshold);
+    let history = with_engine(leaseholder, "garbage scan", measure).await?;
+    let families: &[Cf] = if history.has_expired { &[Cf::Data, Cf::History] } else { &[Cf::Data] };
+    compact(leaseholder, families, &start, &end).await
+}
+
+/// Flushes the engine, and compacts `[start, end)` in `families` to reclaim disk space.
+async fn compact(
+    leaseholder: &Arc<Leaseholder>,
+    families: &[Cf],
+    start: &[u8],
+    end: &[u8],
+) -> Result<(), TxnError> {
     flush(leaseholder).await?;
-    for cf in [Cf::Data, Cf::History] {
+    for &cf in families {
         let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
         let work = move |engine: &dyn Engine| engine.compact(cf, &start, &end);
         with_engine(leaseholder, "compaction", work).await?;
