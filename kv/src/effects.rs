@@ -567,8 +567,11 @@ impl<'a> Applier<'a> {
         let mut data = AscendingReader::new(self.engine, Cf::Data, &first.key, &last.key)
             .expecting(&existing)
             .for_existing_keys();
-        let (mut written, mut versions) = (Vec::with_capacity(intents.len()), Vec::new());
-        let before = self.batch.ops.len();
+        // These buffers take megabytes, so growing them would copy each row again.
+        let sizes = intents.iter().map(|intent| intent.value.as_ref().map_or(0, Bytes::len));
+        let mut versions = Vec::with_capacity(intents.len() * version::HEADER_LEN + sizes.sum::<usize>());
+        let (mut written, before) = (Vec::with_capacity(intents.len()), self.batch.ops.len());
+        self.batch.ops.reserve(2 * intents.len() + locks.len() + 1);
         for (position, CommittedIntent { key, value, fresh, .. }) in intents.iter().enumerate() {
             let supplied;
             let newest = match age(position) {
@@ -586,7 +589,6 @@ impl<'a> Applier<'a> {
         }
         self.ingest_history(before)?;
         let versions = Bytes::from(versions);
-        self.batch.ops.reserve(written.len() + 1);
         let mut start = 0;
         for (key, end) in written {
             self.batch.put(Cf::Data, key, versions.slice(start..end));

@@ -244,7 +244,8 @@ pub fn take_bytes<'a>(input: &mut &'a [u8]) -> Result<Option<Cow<'a, [u8]>>> {
         BYTES => Some(match reader.plain_bytes() {
             Some(bytes) => Cow::Borrowed(bytes),
             None => {
-                let mut bytes = Vec::new();
+                // Most such strings are short, such as the terms of a spatial index.
+                let mut bytes = Vec::with_capacity(reader.rest.len().min(64));
                 reader.bytes(&mut bytes)?;
                 Cow::Owned(bytes)
             }
