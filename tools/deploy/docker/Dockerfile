@@ -1,4 +1,4 @@
-# From the repository root: docker build -f tools/deploy/docker/Dockerfile -t cairn:0.1.0 .
+# From the repository root: docker build -f tools/deploy/docker/Dockerfile -t cairn:0.2.0 .
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /src

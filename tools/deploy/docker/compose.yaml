@@ -3,7 +3,7 @@
 name: cairn
 
 x-node: &node
-  image: cairn:0.1.0
+  image: cairn:0.2.0
   pull_policy: never
   environment:
     CAIRN_INSECURE: "true"

@@ -7,4 +7,4 @@ resources:
   - statefulset.yaml
 images:
   - name: cairn
-    newTag: 0.1.0
+    newTag: 0.2.0
