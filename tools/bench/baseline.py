@@ -122,13 +122,24 @@ def measure_bulk(args, peers):
     for tenths, peer in itertools.product(range(1, BULK_RUNS + 1), peers):
         with busy.connect(peer) as conn:
             end = args.busy_rows * tenths // 10
+            read_into_page_cache(peer)
             committed[peer.name].append(busy.update_and_delete(conn, end))
             idle[peer.name].append(committed[peer.name][-1] + busy.wait_until_idle(conn, peer))
             progress(f"{peer.name}: {committed[peer.name][-1]:.0f} ms, and {idle[peer.name][-1]:.0f} ms until idle")
             if conn.execute("SELECT min(at) FROM payments").fetchone() != (end,):
                 sys.exit(f"{peer.name}: min(at) is wrong after the DELETE")
+            # That query starts a compaction, which would slow down the other build's turn.
+            busy.wait_until_idle(conn, peer)
     yield compare("update and delete a tenth, until the commit, ms", committed, less_is_better=True)
     yield compare("update and delete a tenth, until idle, ms", idle, less_is_better=True)
+
+
+def read_into_page_cache(peer):
+    """Reads the SST files. Otherwise a build loses more of them, the longer the other one runs."""
+    for path in (peer.store / "data").glob("*.sst"):
+        with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
+            while file.read(1 << 20):
+                pass
 
 
 WORKLOADS = {
