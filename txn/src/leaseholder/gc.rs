@@ -158,7 +158,7 @@ pub async fn collect(
     let scanned = spans.clone();
     let scan = move |engine: &dyn Engine| {
         let found = scanned.into_iter().map(|(start, end)| {
-            let history = measure_history(engine, &start, &end, raised.gc)?;
+            let history = measure_history(engine, &start, &end, raised.gc, u64::MAX)?;
             let dead_end = find_dead_data(engine, &start, &end, (!is_full).then_some(history))?;
             Ok(GarbageStats { dead_end, history, start, end })
         });
@@ -254,16 +254,18 @@ struct HistoryStats {
     has_expired: bool,
 }
 
+/// Measures the first `max_versions` superseded versions in the span.
 fn measure_history(
     engine: &dyn Engine,
     start: &[u8],
     end: &[u8],
     threshold: Timestamp,
+    max_versions: u64,
 ) -> cairn_kv::Result<HistoryStats> {
     let (mut iter, mut stats) =
         (engine.iter(Cf::History, start, &physical_end(end))?, HistoryStats::default());
     iter.seek_to_first();
-    while let Some((key, value)) = iter.entry() {
+    while let Some((key, value)) = iter.entry().filter(|_| stats.versions < max_versions) {
         stats.versions += 1;
         stats.bytes += (key.len() + value.len()) as u64;
         stats.has_expired |= version::header(key, value)?.ts <= threshold;
@@ -508,11 +510,11 @@ pub fn report_dead_entries(leaseholder: &Arc<Leaseholder>, start: &[u8], end: &[
 /// Compacts a span in which a scan has skipped dead entries.
 ///
 /// Old versions expire much later than tombstones. Until then, a compaction of `history` would only
-/// copy them, which costs far more than reading them.
+/// copy them. The first versions stand for the span, because reading all would fill the block cache.
 async fn compact_scanned(leaseholder: &Arc<Leaseholder>, start: Bytes, end: Bytes) -> Result<(), TxnError> {
     let (threshold, from, to) = (leaseholder.store.thresholds().gc, start.clone(), end.clone());
-    let measure = move |engine: &dyn Engine| measure_history(engine, &from, &to, threshold);
-    let history = with_engine(leaseholder, "garbage scan", measure).await?;
+    let sample = move |engine: &dyn Engine| measure_history(engine, &from, &to, threshold, MIN_SEARCHED_KEYS);
+    let history = with_engine(leaseholder, "garbage scan", sample).await?;
     let families: &[Cf] = if history.has_expired { &[Cf::Data, Cf::History] } else { &[Cf::Data] };
     compact(leaseholder, families, &start, &end).await
 }
