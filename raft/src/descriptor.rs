@@ -8,11 +8,17 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use cairn_kv::env::NodeId;
 use cairn_kv::version::{in_span, is_at_or_after};
+use prost::Message as _;
 
-use crate::ShardId;
 use crate::command::{
     AbsorbedShard, BoundaryChange, Range, RangeDescriptor, ReplicaRole, SHARD_FORMAT, ShardDescriptor,
 };
+use crate::{ProposeError, ShardId};
+
+/// Maximum encoded size of a shard's ranges, about 25,000 with short keys (invariant
+/// `command-size-limit`). The list travels in one command or request, and takes up to four times
+/// as much as [`RangeDescriptor`]s.
+const MAX_RANGE_LIST_BYTES: usize = 1 << 20;
 
 impl ShardDescriptor {
     /// Returns the role of each store that has a replica.
@@ -132,6 +138,17 @@ impl ShardDescriptor {
         merged.absorbed.extend_from_slice(&source.absorbed);
         merged.absorbed.push(AbsorbedShard { source: source.shard, target: self.shard });
         merged
+    }
+
+    /// Fails if this shard may not change to `next`, because its list of ranges would grow beyond
+    /// [`MAX_RANGE_LIST_BYTES`]. A longer list that 0.1.0 has created may shrink.
+    pub(crate) fn check_growth(&self, next: &ShardDescriptor) -> Result<(), ProposeError> {
+        let size = |shard: &ShardDescriptor| shard.ranges.iter().map(Range::encoded_len).sum::<usize>();
+        let (bytes, limit) = (size(next), MAX_RANGE_LIST_BYTES);
+        if bytes > limit && bytes > size(self) {
+            return Err(ProposeError::TooLarge { what: "a shard's range list", bytes, limit });
+        }
+        Ok(())
     }
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::env::NodeId;
-use cairn_raft::{ShardId, Store};
+use cairn_raft::{ProposeError, ShardId, Store};
 
 use crate::{RetryReason, TxnError, UnavailableCause};
 
@@ -53,6 +53,14 @@ pub fn commit_abandoned() -> TxnError {
 pub fn store_unavailable(error: impl std::fmt::Display) -> TxnError {
     // No transaction outcome depends on it, so even an ambiguous result only means unavailability.
     TxnError::Unavailable(UnavailableCause::Store(error.to_string()))
+}
+
+/// Converts the error of a split or merge. Only one that exceeds a limit is permanent.
+pub(crate) fn range_change_failed(error: ProposeError) -> TxnError {
+    match error {
+        ProposeError::TooLarge { .. } => TxnError::TooLarge(error.to_string()),
+        _ => store_unavailable(error),
+    }
 }
 
 /// Describes the full disk that keeps `shard` from committing anything, if `store` knows of one.

@@ -106,9 +106,14 @@ impl RaftLoop {
             return Ok(None);
         }
         replica.check_stable_descriptor()?;
-        // Allocate only after the checks, because a rejected caller may retry very often.
-        let range = if current.is_none() { self.allocate_id(inner)? } else { 0 };
-        Ok(Some(BoundaryChange { key, split_reason: wanted.map(i32::from), range }))
+        let mut change = BoundaryChange { key, split_reason: wanted.map(i32::from), range: 0 };
+        if current.is_none() {
+            let divided = replica.descriptor.with_boundary(&change).expect("the shard owns the key");
+            replica.descriptor.check_growth(&divided)?;
+            // Allocate only after the checks, because a rejected caller may retry very often.
+            change.range = self.allocate_id(inner)?;
+        }
+        Ok(Some(change))
     }
 
     /// Allocates an id for a range or shard. Fails if this incarnation has exhausted its block.

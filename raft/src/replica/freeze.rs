@@ -116,7 +116,7 @@ impl RaftLoop {
         if source.members() != target.members() {
             return refusal("they do not have their replicas on the same nodes");
         }
-        Ok(())
+        target.check_growth(&target.merge(source))
     }
 
     /// Returns whether a replica must not take a lease, because it is frozen and this store does

@@ -200,7 +200,12 @@ impl RaftLoop {
         let id = self.allocate_id(inner)?;
         let boundary = BoundaryChange { key: start.clone(), split_reason: Some(reason.into()), range: id };
         let split = before.with_boundary(&boundary).and_then(|divided| divided.split(spans, id));
-        split.ok_or_else(|| ProposeError::Unavailable(format!("shard {shard} cannot be split at this key")))
+        let Some((parent, child)) = split else {
+            return Err(ProposeError::Unavailable(format!("shard {shard} cannot be split at this key")));
+        };
+        before.check_growth(&parent)?;
+        before.check_growth(&child)?;
+        Ok((parent, child))
     }
 
     /// Starts the replica of a shard that was split from `of`. During recovery, its log may already

@@ -236,9 +236,11 @@ pub enum ProposeError {
     /// Definitely not applied: the lease changed or the store is rejecting new work.
     #[error("shard is not available: {0}")]
     Unavailable(String),
-    /// The command exceeds the size limit (invariant `command-size-limit`).
-    #[error("command of {bytes} bytes exceeds the limit of {limit}")]
+    /// The command or its result exceeds a size limit (invariant `command-size-limit`).
+    #[error("{what} of {bytes} bytes exceeds the limit of {limit}")]
     TooLarge {
+        /// A noun for what is too large.
+        what: &'static str,
         /// Encoded size.
         bytes: usize,
         /// The limit.
@@ -564,7 +566,7 @@ impl Store {
     ) -> Result<Applied, ProposeError> {
         let bytes = effects.encoded_len();
         if bytes > MAX_COMMAND_BYTES {
-            return Err(ProposeError::TooLarge { bytes, limit: MAX_COMMAND_BYTES });
+            return Err(ProposeError::TooLarge { what: "command", bytes, limit: MAX_COMMAND_BYTES });
         }
         let payload = encode_command(lease.sequence, &effects);
         let clock = &*self.inner.env.clock;

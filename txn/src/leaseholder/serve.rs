@@ -165,7 +165,7 @@ impl Leaseholder {
 
     /// Rejects a request for keys of another shard, and includes this node's range cache.
     fn wrong_shard(&self) -> ResponseBody {
-        ResponseBody::WrongShard(rpc::Descriptors::of(&self.store.cached_ranges()))
+        ResponseBody::WrongShard(rpc::Descriptors::of(&self.store.cached_ranges(), &*self.store.env().rng))
     }
 
     fn not_leaseholder(&self, was_started: bool) -> ResponseBody {

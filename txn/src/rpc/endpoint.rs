@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
-use cairn_kv::env::{BoxFuture, Channel, Env, ThreadPriority};
+use cairn_kv::env::{BoxFuture, Channel, Env, MAX_FRAME_BYTES, ThreadPriority};
 use cairn_raft::store::RelayRoutes;
 use cairn_raft::{Store, child_span, trace};
 use futures_util::StreamExt;
@@ -266,6 +266,14 @@ impl RpcEndpoint {
     fn send(&self, to: NodeId, mut frame: Frame) {
         frame.piggybacked = self.piggybacked.lock().remove(&to).unwrap_or_default();
         let frame = Bytes::from(frame.encode_to_vec());
+        if frame.len() > MAX_FRAME_BYTES - relay::MAX_OVERHEAD_BYTES {
+            // Callers must cope with lost frames anyway, and the transport would stop the node.
+            return tracing::error!(
+                to,
+                bytes = frame.len(),
+                "dropped a request or response that is too large"
+            );
+        }
         match self.routes.relay_for(to) {
             None => self.env.transport.send(to, Channel::Request, frame),
             Some(through) => relay::send(&self.env, through, to, frame),

@@ -1,7 +1,12 @@
 //! The protobuf messages of the gateway-leaseholder protocol ([`crate::rpc`]).
 //! They are defined in `proto/rpc.proto`.
 
+use std::sync::Arc;
+
+use cairn_kv::env::Rng;
 use cairn_raft::Ranges;
+use cairn_raft::command::RangeDescriptor;
+use prost::Message as _;
 
 use crate::LockStrength;
 pub use crate::proto::request::Body as RequestBody;
@@ -75,9 +80,26 @@ impl OpenLock {
     }
 }
 
+/// Leaves a part of [`super::MAX_MESSAGE_BYTES`] for the rest of a response.
+const MAX_DESCRIPTORS_BYTES: usize = 4 << 20;
+
 impl Descriptors {
-    pub(crate) fn of(ranges: &Ranges) -> Descriptors {
-        Descriptors { ranges: ranges.iter().map(|range| (**range).clone()).collect() }
+    /// Returns all of `ranges` if they fit in a response, and otherwise some whole shards. Those
+    /// start at a random one, so that repeated requests obtain them all.
+    pub(crate) fn of(ranges: &Ranges, rng: &dyn Rng) -> Descriptors {
+        let size = |range: &Arc<RangeDescriptor>| range.encoded_len();
+        let copy = |range: &Arc<RangeDescriptor>| (**range).clone();
+        if ranges.iter().map(size).sum::<usize>() <= MAX_DESCRIPTORS_BYTES {
+            return Descriptors { ranges: ranges.iter().map(copy).collect() };
+        }
+        let (shards, mut bytes) = (ranges.shard_ids(), 0);
+        let (last, first) = shards.split_at(rng.next_u64() as usize % shards.len());
+        let chosen = first.iter().chain(last).take_while(|shard| {
+            let is_first = bytes == 0;
+            bytes += ranges.of_shard(**shard).map(size).sum::<usize>();
+            is_first || bytes <= MAX_DESCRIPTORS_BYTES
+        });
+        Descriptors { ranges: chosen.flat_map(|shard| ranges.of_shard(*shard)).map(copy).collect() }
     }
 }
 

@@ -11,6 +11,8 @@
 //!   This delivers missed updates, and details that do not affect correctness: splits within a
 //!   shard, replica placement and index sizes. No descriptors are sent if both caches have the same
 //!   digest.
+//!
+//! A cache that is too large for one response is sent in random parts.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Weak};
@@ -128,7 +130,10 @@ impl Router {
             let leaseholder = self.find_shard(shard_id).and_then(|shard| shard.leaseholder());
             Some(LedShard { shard_id, lease, sizes: leaseholder.and_then(|at| at.sizes_for(node)) })
         });
-        let ranges = if digest(&known) == peer_digest { Vec::new() } else { Descriptors::of(&known).ranges };
+        let ranges = match digest(&known) == peer_digest {
+            true => Vec::new(),
+            false => Descriptors::of(&known, &*store.env().rng).ranges,
+        };
         let is_drained = store.is_drained(self.node);
         GossipResponse {
             ranges,

@@ -704,3 +704,65 @@ fn snapshot_copies_all_spans_of_a_shard_and_spares_those_between() {
         assert_eq!(found.expect("read"), vec![Some(bytes("1")); 3]);
     });
 }
+
+/// Returns a key of nearly the maximum size.
+fn long_key(prefix: &str) -> Bytes {
+    [prefix.as_bytes(), &[b'x'; 60_000]].concat().into()
+}
+
+/// Splits at long keys that start with `prefix` until that is refused. Returns how many succeeded.
+async fn split_until_refused(cluster: &Cluster, node: usize, prefix: &str) -> usize {
+    for count in 0..200 {
+        let at = long_key(&format!("{prefix}{count:03}"));
+        match run_at(cluster, node, |db| async move { db.split(&at).await }).await {
+            Ok(()) => {}
+            Err(TxnError::TooLarge(_)) => return count,
+            Err(error) => panic!("{error}"),
+        }
+    }
+    panic!("no split was refused");
+}
+
+#[test]
+fn a_shard_keeps_its_list_of_ranges_small() {
+    let cluster = five_node_cluster(1);
+    cluster.run(async {
+        let first = cluster.start_all().await;
+        assert_eq!(split_until_refused(&cluster, 4, "m").await, 8);
+        // A new shard has room again, but the two can then not be merged.
+        cluster.split_new_shard(&bytes("z"), first).await;
+        assert_eq!(split_until_refused(&cluster, 4, "z").await, 8);
+        let merged = run_at(&cluster, first, |db| async move { db.merge(&bytes("z")).await }).await;
+        assert!(matches!(merged, Err(TxnError::TooLarge(_))), "{merged:?}");
+        // A new leaseholder sends the list to all nodes.
+        assert!(cluster.transfer_lease_of(b"a", (first + 1) % 3).await);
+        run_at(&cluster, 4, |db| put_all(db, Isolation::ReadCommitted, "1".into())).await.expect("written");
+    });
+}
+
+#[test]
+fn a_node_learns_more_descriptors_than_fit_in_a_frame() {
+    let cluster = five_node_cluster(2);
+    cluster.run(async {
+        let first = cluster.start_all().await;
+        cluster.crash(4);
+        let prefixes: Vec<String> = (0..20).map(|shard| format!("m{shard:02}")).collect();
+        for prefix in prefixes.iter().rev() {
+            cluster.split_new_shard(&bytes(prefix), first).await;
+            split_until_refused(&cluster, first, prefix).await;
+        }
+        cluster.start(4).await;
+        cluster.sleep_ms(2_000).await;
+        let write = |db: Arc<Db>| async move {
+            let mut txn = db.begin(TxnOptions::default());
+            for prefix in prefixes {
+                txn.put(bytes(&prefix), bytes("1")).await?;
+            }
+            txn.commit().await
+        };
+        run_at(&cluster, 4, write).await.expect("written");
+        cluster.sleep_ms(30_000).await;
+        let known = |node| cluster.db(node).expect("node is running").store().cached_ranges();
+        assert_eq!(known(4).start_keys().len(), known(first).start_keys().len());
+    });
+}

@@ -22,7 +22,7 @@ use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{FaultPoint, Lease, ProposeError, SplitReason, injected};
 
 use super::gate::Move;
-use crate::error::{leaseholder_changed, store_unavailable};
+use crate::error::{leaseholder_changed, range_change_failed};
 use crate::leaseholder::Leaseholder;
 use crate::{CancelToken, TxnError, UnavailableCause, unless_canceled};
 
@@ -60,7 +60,7 @@ impl Leaseholder {
     /// Splits the range that contains `at`, as a manual split.
     pub async fn split(&self, at: &Bytes) -> Result<(), TxnError> {
         self.store.split(at).await.map_err(|error| match self.lease() {
-            Ok(_) => store_unavailable(error),
+            Ok(_) => range_change_failed(error),
             Err(over) => over,
         })
     }
@@ -88,7 +88,7 @@ impl Leaseholder {
         // The gates of a later lease of the target would be open.
         target.map_or(Ok(()), Leaseholder::check_lease)?;
         self.store.fault_point(FaultPoint::SplitAllowed, self.shard_id).await;
-        change.await.map_err(store_unavailable)
+        change.await.map_err(range_change_failed)
     }
 
     /// Reports to a simulation that this leaseholder is about to serve, unless it may be deposed.
