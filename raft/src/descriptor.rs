@@ -18,7 +18,11 @@ use crate::{ProposeError, ShardId};
 /// Maximum encoded size of a shard's ranges, about 25,000 with short keys (invariant
 /// `command-size-limit`). The list travels in one command or request, and takes up to four times
 /// as much as [`RangeDescriptor`]s.
-const MAX_RANGE_LIST_BYTES: usize = 1 << 20;
+pub(crate) const MAX_RANGE_LIST_BYTES: usize = 1 << 20;
+
+/// A change that adds more to the list may fill only half of it. A few long keys then cannot
+/// prevent the splits that tablespaces and distributed tables need.
+const MAX_SMALL_GROWTH_BYTES: usize = 1 << 10;
 
 impl ShardDescriptor {
     /// Returns the role of each store that has a replica.
@@ -144,8 +148,10 @@ impl ShardDescriptor {
     /// [`MAX_RANGE_LIST_BYTES`]. A longer list that 0.1.0 has created may shrink.
     pub(crate) fn check_growth(&self, next: &ShardDescriptor) -> Result<(), ProposeError> {
         let size = |shard: &ShardDescriptor| shard.ranges.iter().map(Range::encoded_len).sum::<usize>();
-        let (bytes, limit) = (size(next), MAX_RANGE_LIST_BYTES);
-        if bytes > limit && bytes > size(self) {
+        let (before, bytes) = (size(self), size(next));
+        let is_small = bytes <= before + MAX_SMALL_GROWTH_BYTES;
+        let limit = if is_small { MAX_RANGE_LIST_BYTES } else { MAX_RANGE_LIST_BYTES / 2 };
+        if bytes > limit && bytes > before {
             return Err(ProposeError::TooLarge { what: "a shard's range list", bytes, limit });
         }
         Ok(())

@@ -75,4 +75,4 @@ pub use txn::snapshot::statement::{OuterView, ReadView, View};
 pub use txn::writes::Writes;
 pub use txn::writes::forwarding::RowVersion;
 pub use txn::writes::savepoint::Savepoint;
-pub use txn::{Txn, Value, shipping};
+pub use txn::{MAX_KEY_BYTES, Txn, Value, shipping};

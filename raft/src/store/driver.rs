@@ -143,13 +143,16 @@ impl WorkItem {
     fn bytes(&self) -> usize {
         match self {
             WorkItem::Propose { payload, .. } => payload.len(),
+            WorkItem::Split { .. } => crate::descriptor::MAX_RANGE_LIST_BYTES,
             _ => self.received_bytes(),
         }
     }
 
     fn received_bytes(&self) -> usize {
         match self {
-            WorkItem::Receive { frame, .. } => frame.messages.iter().map(|m| m.raft.len()).sum(),
+            WorkItem::Receive { frame, .. } => {
+                frame.messages.iter().map(|m| m.raft.len() + m.start.len()).sum()
+            }
             _ => 0,
         }
     }

@@ -397,7 +397,7 @@ impl RaftLoop {
             let mut frame = RaftFrame::new(incarnation, hlc);
             let mut bytes = 0;
             for message in messages {
-                bytes += message.raft.len();
+                bytes += message.encoded_len();
                 frame.messages.push(message);
                 if bytes >= FRAME_BYTES {
                     inner.env.transport.send(store, Channel::Raft, frame.encode_to_vec().into());

@@ -137,6 +137,15 @@ impl Store {
         Ok(())
     }
 
+    /// Returns whether [`Store::merge_shards`] would fail with [`ProposeError::TooLarge`]. Returns
+    /// false unless this store has replicas of both shards.
+    pub fn is_merge_too_large(&self, source: ShardId, target: ShardId) -> bool {
+        let (Some(source), Some(target)) = (self.descriptor(source), self.descriptor(target)) else {
+            return false;
+        };
+        target.start < source.start && target.check_growth(&target.merge(&source)).is_err()
+    }
+
     /// Changes the boundary at `key` under `lease`, or else under the current lease.
     async fn change_boundary(
         &self,

@@ -38,6 +38,21 @@ fn error_state(state: &str) -> Result<String, String> {
 }
 
 #[tokio::test]
+async fn split_keys_are_limited_in_size_and_number() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), &[]);
+    let client = connect(&node).await;
+    client.batch_execute("CREATE TABLE t (k text PRIMARY KEY)").await.unwrap();
+    let split = async |key: &str| run(&client, &format!("ALTER TABLE t SPLIT AT VALUES ({key})")).await;
+    assert_eq!(split("repeat('a', 70000)").await, error_state("54000"));
+    for letter in 'a'..='d' {
+        split(&format!("repeat('{letter}', 60000)")).await.unwrap();
+    }
+    assert_eq!(split("repeat('e', 60000)").await, error_state("54000"));
+    split("'short'").await.unwrap();
+}
+
+#[tokio::test]
 #[ignore = "long"]
 async fn huge_inputs_succeed_or_fail_in_bounded_memory() {
     let root = tempfile::tempdir().unwrap();

@@ -728,10 +728,10 @@ fn a_shard_keeps_its_list_of_ranges_small() {
     let cluster = five_node_cluster(1);
     cluster.run(async {
         let first = cluster.start_all().await;
-        assert_eq!(split_until_refused(&cluster, 4, "m").await, 8);
-        // A new shard has room again, but the two can then not be merged.
+        assert_eq!(split_until_refused(&cluster, 4, "m").await, 4);
+        // Short keys still fit. A new shard has room again, but the two can then not be merged.
         cluster.split_new_shard(&bytes("z"), first).await;
-        assert_eq!(split_until_refused(&cluster, 4, "z").await, 8);
+        assert_eq!(split_until_refused(&cluster, 4, "z").await, 4);
         let merged = run_at(&cluster, first, |db| async move { db.merge(&bytes("z")).await }).await;
         assert!(matches!(merged, Err(TxnError::TooLarge(_))), "{merged:?}");
         // A new leaseholder sends the list to all nodes.
@@ -746,7 +746,7 @@ fn a_node_learns_more_descriptors_than_fit_in_a_frame() {
     cluster.run(async {
         let first = cluster.start_all().await;
         cluster.crash(4);
-        let prefixes: Vec<String> = (0..20).map(|shard| format!("m{shard:02}")).collect();
+        let prefixes: Vec<String> = (0..40).map(|shard| format!("m{shard:02}")).collect();
         for prefix in prefixes.iter().rev() {
             cluster.split_new_shard(&bytes(prefix), first).await;
             split_until_refused(&cluster, first, prefix).await;

@@ -24,7 +24,7 @@ use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_system::cairn_internal::objects::StoreObjects;
 use cairn_sql_types::{Datum, Oid, Type, TypeKind};
 use cairn_txn::strength::StrengthSet;
-use cairn_txn::{Db, LockStrength, Txn, TxnError, TxnOptions};
+use cairn_txn::{Db, LockStrength, MAX_KEY_BYTES, Txn, TxnError, TxnOptions};
 
 use super::context::CommandContext;
 use crate::session::context::SessionContext;
@@ -184,6 +184,10 @@ pub(crate) async fn split_at(cx: &mut CommandContext<'_>, split: &SplitAt) -> Re
         let mut key = key::index_prefix(index.id).to_vec();
         for (value, column) in values.iter().zip(columns) {
             key::put_datum(&mut key, value, column.kind, column.descending, column.nulls_first);
+        }
+        if key.len() > MAX_KEY_BYTES && !split.is_merge {
+            let message = format!("a split key of {} bytes exceeds the limit of {MAX_KEY_BYTES}", key.len());
+            return Err(SqlError::new(SqlState::PROGRAM_LIMIT, message));
         }
         keys.push(Bytes::from(key));
     }

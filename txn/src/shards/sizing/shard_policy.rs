@@ -172,6 +172,7 @@ impl ShardPolicy {
             _ if is_joining_group => None,
             _ => merge_target(leaseholder, is_small, is_cold)?,
         };
+        let target = target.filter(|target| !store.is_merge_too_large(leaseholder.shard_id, *target));
         if let Some(shard_id) =
             target.filter(|target| !router.differ_in_tablespace([leaseholder.shard_id, *target]))
         {
