@@ -16,12 +16,12 @@ use crate::command::{
 use crate::{ProposeError, ShardId};
 
 /// Maximum encoded size of a shard's ranges, about 25,000 with short keys (invariant
-/// `command-size-limit`). The list travels in one command or request, and takes up to four times
-/// as much as [`RangeDescriptor`]s.
+/// `command-size-limit`). The list travels in one command or request. It is about four times as
+/// large in the form of [`RangeDescriptor`]s.
 pub(crate) const MAX_RANGE_LIST_BYTES: usize = 1 << 20;
 
-/// A change that adds more to the list may fill only half of it. A few long keys then cannot
-/// prevent the splits that tablespaces and distributed tables need.
+/// A change that adds more bytes than this may use only half of [`MAX_RANGE_LIST_BYTES`]. A few
+/// long keys then cannot prevent the splits that tablespaces and distributed tables need.
 const MAX_SMALL_GROWTH_BYTES: usize = 1 << 10;
 
 impl ShardDescriptor {

@@ -510,7 +510,7 @@ pub fn report_dead_entries(leaseholder: &Arc<Leaseholder>, start: &[u8], end: &[
 /// Compacts a span in which a scan has skipped dead entries.
 ///
 /// Old versions expire much later than tombstones. Until then, a compaction of `history` would only
-/// copy them. The first versions stand for the span, because reading all would fill the block cache.
+/// copy them. Only the first versions are examined, so as not to fill the block cache.
 async fn compact_scanned(leaseholder: &Arc<Leaseholder>, start: Bytes, end: Bytes) -> Result<(), TxnError> {
     let (threshold, from, to) = (leaseholder.store.thresholds().gc, start.clone(), end.clone());
     let sample = move |engine: &dyn Engine| measure_history(engine, &from, &to, threshold, MIN_SEARCHED_KEYS);

@@ -110,8 +110,8 @@ impl RpcServer for Db {
     }
 }
 
-/// Encodes a response about the whole node, whose size nothing else limits. One that does not fit in
-/// a frame becomes an error, because the caller would otherwise keep repeating its request.
+/// Encodes a response about the whole node, whose size nothing else limits. One that does not fit
+/// in a frame becomes an error, because the caller would otherwise keep repeating its request.
 fn encode_node_response(body: Option<ResponseBody>) -> Bytes {
     let mut response = Response { version: WIRE_VERSION, body, ..Response::default() };
     let bytes = response.encoded_len();
