@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
-use cairn_kv::env::{BoxFuture, MAX_FRAME_BYTES};
+use cairn_kv::env::BoxFuture;
 use cairn_raft::injected;
 use cairn_raft::store::FIRST_SHARD;
 use prost::Message;
 
+use crate::Db;
 use crate::client::not_leaseholder_response;
 use crate::rpc::endpoint::RpcServer;
 use crate::rpc::{NodeId, Request, RequestBody, Response, ResponseBody, TxnKeys, WIRE_VERSION, WaitQueues};
-use crate::{Db, TxnError};
 
 impl Db {
     /// Executes an encoded request from another node and returns the encoded response. The caller
@@ -25,7 +25,8 @@ impl Db {
 
     /// Like [`Db::serve`], for a decoded request. `None` stands for one that failed to decode.
     async fn serve_decoded(&self, request: Option<Request>) -> Bytes {
-        let response = encode_node_response;
+        let response =
+            |body| Response { version: WIRE_VERSION, body, ..Response::default() }.encode_to_vec().into();
         match &request {
             Some(Request { body: Some(RequestBody::Broadcast(question)), .. }) => {
                 return response(
@@ -108,16 +109,4 @@ impl RpcServer for Db {
     fn keeps_abandoned_calls(&self) -> bool {
         injected!(self.config.faults, keep_abandoned_fragments)
     }
-}
-
-/// Encodes a response about the whole node, whose size nothing else limits. One that does not fit
-/// in a frame becomes an error, because the caller would otherwise keep repeating its request.
-fn encode_node_response(body: Option<ResponseBody>) -> Bytes {
-    let mut response = Response { version: WIRE_VERSION, body, ..Response::default() };
-    let bytes = response.encoded_len();
-    if bytes > MAX_FRAME_BYTES - (1 << 20) {
-        let error = TxnError::TooLarge(format!("a response of {bytes} bytes exceeds the limit"));
-        response.body = Some(ResponseBody::Failed(error.into()));
-    }
-    response.encode_to_vec().into()
 }

@@ -33,8 +33,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::boxed;
 use cairn_kv::env::{BoxFuture, Channel, Env, MAX_FRAME_BYTES, ThreadPriority};
+use cairn_kv::{boxed, probe};
 use cairn_raft::store::RelayRoutes;
 use cairn_raft::{Store, child_span, trace};
 use futures_util::StreamExt;
@@ -45,7 +45,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::handoff::Handoffs;
 use super::inline_tasks::{InlineSpawner, InlineTaskQueue};
-use super::{CallError, NodeId, Reads, Request, RequestBody, RpcClient, relay};
+use super::{CallError, NodeId, Reads, Request, RequestBody, Response, RpcClient, WIRE_VERSION, relay};
 use crate::proto::{Frame, FrameKind, RequestKind};
 
 /// Minimum interval between probes for a call, in addition to the round-trip time.
@@ -72,6 +72,9 @@ const MAX_SERVED: usize = 16_384;
 
 /// Maximum total size of their requests.
 const MAX_SERVED_BYTES: usize = 256 << 20;
+
+/// Maximum size of a request or response. The rest of a frame is for piggybacked responses.
+const MAX_BODY_BYTES: usize = MAX_FRAME_BYTES - (1 << 20);
 
 /// Larger requests never count as cheap.
 const MAX_CHEAP_BYTES: usize = 4 << 10;
@@ -266,14 +269,6 @@ impl RpcEndpoint {
     fn send(&self, to: NodeId, mut frame: Frame) {
         frame.piggybacked = self.piggybacked.lock().remove(&to).unwrap_or_default();
         let frame = Bytes::from(frame.encode_to_vec());
-        if frame.len() > MAX_FRAME_BYTES - relay::MAX_OVERHEAD_BYTES {
-            // Callers must cope with lost frames anyway, and the transport would stop the node.
-            return tracing::error!(
-                to,
-                bytes = frame.len(),
-                "dropped a request or response that is too large"
-            );
-        }
         match self.routes.relay_for(to) {
             None => self.env.transport.send(to, Channel::Request, frame),
             Some(through) => relay::send(&self.env, through, to, frame),
@@ -374,7 +369,12 @@ impl RpcEndpoint {
             response = trace::within(span, response);
         }
         let task = async move {
-            let response = Frame::of_call(FrameKind::Response, call_id, response.await);
+            let mut body = response.await;
+            if exceeds_frame(from, &body) {
+                // An error could deny the effects of the request. No body leaves them unknown.
+                body = Response { version: WIRE_VERSION, ..Response::default() }.encode_to_vec().into();
+            }
+            let response = Frame::of_call(FrameKind::Response, call_id, body);
             let calls = Arc::clone(&in_progress.calls);
             drop(in_progress);
             if mode == ExecutionMode::InlinePiggybacked {
@@ -442,6 +442,9 @@ impl RpcEndpoint {
 
     #[boxed]
     async fn call_remote(&self, node: NodeId, request: Bytes) -> Result<Bytes, CallError> {
+        if exceeds_frame(node, &request) {
+            return Err(CallError::NotSent(format!("a request of {} bytes is too large", request.len())));
+        }
         let call_id = (self.incarnation, self.next_call.fetch_add(1, Ordering::Relaxed));
         let (sender, mut events) = mpsc::unbounded_channel();
         let now = self.env.clock.monotonic_nanos();
@@ -474,6 +477,17 @@ impl RpcEndpoint {
             }
         }
     }
+}
+
+/// Returns whether a request or response for the node `to` is too large to send (invariant
+/// `command-size-limit`). Its producer lacks a limit, so this fails a simulation.
+fn exceeds_frame(to: NodeId, body: &[u8]) -> bool {
+    let bytes = body.len();
+    if bytes > MAX_BODY_BYTES {
+        assert!(!probe::is_active(), "a request or response has {bytes} bytes");
+        tracing::error!(to, bytes, "a request or response is too large to send");
+    }
+    bytes > MAX_BODY_BYTES
 }
 
 /// The receive loop. Runs until the endpoint is dropped.

@@ -19,9 +19,6 @@ use crate::proto::{Frame, FrameKind};
 /// Interval between calls of [`ping_lost_peers`].
 pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Upper bound on the bytes that relaying adds to a frame.
-pub(super) const MAX_OVERHEAD_BYTES: usize = 64;
-
 /// How long a route lasts without a ping or a reply.
 const ROUTE_LIFETIME_NANOS: u64 = 300_000_000;
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::env::NodeId;
+use cairn_kv::env::{MAX_FRAME_BYTES, NodeId};
 use cairn_kv::sim::Link;
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::store::FIRST_SHARD;
@@ -764,5 +764,29 @@ fn a_node_learns_more_descriptors_than_fit_in_a_frame() {
         cluster.sleep_ms(30_000).await;
         let known = |node| cluster.db(node).expect("node is running").store().cached_ranges();
         assert_eq!(known(4).start_keys().len(), known(first).start_keys().len());
+    });
+}
+
+#[test]
+fn a_call_that_does_not_fit_in_a_frame_fails_at_once() {
+    let cluster = five_node_cluster(3);
+    cluster.run(async {
+        cluster.start_all().await;
+        let huge = || Bytes::from(vec![0; MAX_FRAME_BYTES]);
+        for node in 0..5 {
+            let respond = move |question: Bytes| if question == "huge" { huge() } else { question };
+            cluster.db(node).expect("node is running").set_broadcast_handler(Box::new(respond));
+        }
+        let responses = async |question: Bytes| {
+            let start_ms = cluster.now_ms();
+            let count = run_at(&cluster, 0, |db| async move { db.broadcast(question).await.len() }).await;
+            assert!(cluster.now_ms() < start_ms + 50, "the call was repeated");
+            count
+        };
+        let others = responses(bytes("?")).await;
+        assert!(others > 0);
+        assert_eq!(responses(bytes("huge")).await, 0);
+        assert_eq!(responses(huge()).await, 0);
+        assert_eq!(responses(bytes("?")).await, others);
     });
 }
