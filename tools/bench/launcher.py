@@ -83,7 +83,7 @@ class Node:
         return int(re.search(rf"{field}:\s+(\d+)", status)[1]) / 1024
 
     def stop(self):
-        Cluster([self]).stop()
+        stop_nodes([self])
 
     def kill(self):
         if self.process:
@@ -123,20 +123,25 @@ class Cluster:
         return {(r["shard_id"], node["node"]) for node in nodes for r in node["replicas"] if r["role"] == "voter"}
 
     def stop(self):
-        """Shuts the nodes down. None is running afterwards, even if this fails."""
-        running = [node for node in self.nodes if node.process]
-        for node in running:
-            node.process.terminate()
-        try:
-            failed = [node.name for node in running if node.process.wait(timeout=TIMEOUT_SECONDS) != 0]
-        finally:
-            self.kill()
-        if failed:
-            sys.exit(f"{', '.join(failed)} did not shut down cleanly")
+        stop_nodes(self.nodes)
 
     def kill(self):
         for node in self.nodes:
             node.kill()
+
+
+def stop_nodes(nodes):
+    """Shuts the nodes down. None is running afterwards, even if this fails."""
+    running = [node for node in nodes if node.process]
+    for node in running:
+        node.process.terminate()
+    try:
+        failed = [node.name for node in running if node.process.wait(timeout=TIMEOUT_SECONDS) != 0]
+    finally:
+        for node in running:
+            node.kill()
+    if failed:
+        sys.exit(f"{', '.join(failed)} did not shut down cleanly")
 
 
 @contextlib.contextmanager
