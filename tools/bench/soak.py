@@ -29,6 +29,9 @@ from soak_workloads import Bank, Client, SchemaChanges, Values, Vectors
 RECORD_BYTES = 2048
 # The size of the table `records` over the cache size. The average node has three fifths of it.
 RECORDS_TO_CACHE = 26
+# Shards of this size are balanced by their number. With this many, even a node that has a replica of
+# each of the dozen other shards gets enough records.
+RECORD_SHARDS = 40
 SAMPLE_SECONDS = 10
 MAX_STALL_SECONDS = 120
 
@@ -44,7 +47,7 @@ class Soak:
         self.repository = f"file://{root}/backups"
         self.bank, self.vectors, self.ddl = Bank(), Vectors(), SchemaChanges()
         rows = RECORDS_TO_CACHE * args.cache_mib * MIB // RECORD_BYTES
-        self.records = Values("records", rows, 10, [RECORD_BYTES], scan_rows=40)
+        self.records = Values("records", rows, RECORD_SHARDS, [RECORD_BYTES], scan_rows=40)
         self.documents = Values("documents", 40, 1, [16 << 10, 64 << 10, 256 << 10, 512 << 10, 2 * MIB], scan_rows=1)
         self.published = [self.bank, self.documents, self.vectors]
         self.workloads = [*self.published, self.records]
