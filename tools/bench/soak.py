@@ -29,9 +29,10 @@ from soak_workloads import Bank, Client, SchemaChanges, Values, Vectors
 RECORD_BYTES = 2048
 # The size of the table `records` over the cache size. The average node has three fifths of it.
 RECORDS_TO_CACHE = 26
-# Shards of this size are balanced by their number. With this many, even a node that has a replica of
-# each of the dozen other shards gets enough records.
-RECORD_SHARDS = 40
+# Shards of this size are balanced by their number, and the dozen other shards count as about 21,
+# because those with buckets count several times. With this many, even a node that has a replica of
+# each of them gets enough records.
+RECORD_SHARDS = 50
 SAMPLE_SECONDS = 10
 MAX_STALL_SECONDS = 120
 
@@ -63,7 +64,7 @@ class Soak:
         self.attempt("placement", lambda: wait_for("enough data on every node", self.is_spread, 300))
         self.run_workloads()
         is_intact = self.check("The cluster has exactly the acknowledged rows", lambda: self.verify(self.cluster))
-        self.check("Every notification has arrived", lambda: wait_for("notifications", self.listener.receive))
+        self.check("Every notification has arrived", self.listener.receive)
         self.check("The tablespace is in place", lambda: self.verify_placement(self.cluster))
         is_intact &= self.check("The subscriber has the same rows", self.verify_subscriber)
         is_intact &= self.check("The replicas are identical", self.verify_replicas)

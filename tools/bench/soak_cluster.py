@@ -51,6 +51,7 @@ class Node(launcher.Node):
         self.cluster, self.cache_mib = cluster, cluster.args.cache_mib
         # False from just before an intended exit until the next start.
         self.should_run = False
+        self.pauses = 0
         self.log.write_text("")
 
     def start(self):
@@ -172,6 +173,7 @@ class Nemesis:
         self.journal.event(f"pause of {node.name} for {seconds:.1f} s")
         node.process.send_signal(signal.SIGSTOP)
         time.sleep(seconds)
+        node.pauses += 1
         node.process.send_signal(signal.SIGCONT)
 
     def decommission(self):

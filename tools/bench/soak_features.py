@@ -62,12 +62,15 @@ class Listener:
         self.connection.execute(f"LISTEN {feature.table}")
 
     def receive(self, _client=None):
-        """Returns whether the notifications of all writes so far have arrived."""
-        for notification in list(self.connection.notifies(timeout=0)):
-            key, version = map(int, notification.payload.split())
-            previous, self.versions[key] = self.versions[key], version
-            assert version == previous + 1, f"row {key}: notified of version {version} after {previous}"
-        return self.versions == self.feature.versions
+        """Waits for the notifications of all writes that have begun. Each is retried until it commits."""
+        due = list(self.feature.versions)
+        while any(version < wanted for version, wanted in zip(self.versions, due)):
+            notifications = list(self.connection.notifies(timeout=120, stop_after=1))
+            assert notifications, f"notified of the versions {self.versions}, but not of {due}"
+            for notification in notifications:
+                key, version = map(int, notification.payload.split())
+                previous, self.versions[key] = self.versions[key], version
+                assert version == previous + 1, f"row {key}: notified of version {version} after {previous}"
 
 
 # A node without the lease ships the call. Only the advisory lock keeps the trigger from losing an

@@ -85,13 +85,15 @@ class Journal:
             if seconds is not None:
                 self.latencies[source.partition("/")[0]].append(1000 * seconds)
 
-    def error(self, source, error, node="node-1", was_stopped=False):
-        """Records a SQL error. A running node may end a session only after an unknown outcome."""
+    def error(self, source, error, node="node-1", was_stopped=False, was_paused=False):
+        """Records a SQL error, as a failure unless the state of the node during the operation explains it."""
         code = error.sqlstate or "connection lost"
         self.count(source, code)
         # An unknown outcome ends the session if the transaction has changed a temporary table.
         is_unknown = code == "40003" or code == "57P01" and "unknown outcome" in str(error)
-        if code in ROLLED_BACK or is_unknown or was_stopped and error.sqlstate in (None, "57P01"):
+        # A paused node cannot report its locks to a new leaseholder.
+        has_lost_locks = was_paused and code == "57P01" and "advisory locks were lost" in str(error)
+        if code in ROLLED_BACK or is_unknown or has_lost_locks or was_stopped and error.sqlstate in (None, "57P01"):
             self.write("error", f"{source}: {code} at {node}: {error}")
         else:
             self.fail(source, f"{code} at {node}: {error}")

@@ -49,11 +49,12 @@ class Client:
         for attempt in itertools.count():
             if time.monotonic() > self.expiry or self.connection.closed:
                 self.reconnect()
+            pauses = self.node.pauses
             try:
                 return work(self.connection)
             except psycopg.Error as error:
                 was_stopped = not self.node.should_run or self.node.process is not self.process
-                self.journal.error(self.name, error, self.node.name, was_stopped)
+                self.journal.error(self.name, error, self.node.name, was_stopped, self.node.pauses != pauses)
                 if error.sqlstate not in ROLLED_BACK:
                     self.is_uncertain, self.expiry = True, 0
                 time.sleep(random.uniform(0, 0.01 * 2 ** min(attempt, 8)))
