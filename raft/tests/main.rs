@@ -5,6 +5,7 @@ mod disk_health;
 mod log;
 mod membership;
 mod outages;
+mod promises;
 mod repair;
 mod scripts;
 mod shards;

@@ -22,6 +22,7 @@ use super::membership::{self, ReplicaChange, conf_state, is_joint, next_replica,
 use super::proposals::PendingProposal;
 use super::{ApplyOutcome, Replica, members};
 use crate::command::{Body, Payload, ShardDescriptor, encode_change};
+use crate::lease::promise::Promises;
 use crate::liveness::{ClockReading, StoreLiveness};
 use crate::store::Applied;
 use crate::store::waiter::Reply;
@@ -55,10 +56,11 @@ impl Replica {
         &mut self,
         change: &ReplicaChange,
         liveness: &StoreLiveness,
+        promises: &Promises,
         now: Timestamp,
         reply: Option<Reply>,
     ) -> std::result::Result<(), (String, Option<Reply>)> {
-        match self.prepare_change(change, liveness, now) {
+        match self.prepare_change(change, liveness, promises, now) {
             Err(reason) => return Err((reason, reply)),
             Ok(None) => {
                 if let Some(reply) = reply {
@@ -99,6 +101,7 @@ impl Replica {
         &self,
         change: &ReplicaChange,
         liveness: &StoreLiveness,
+        promises: &Promises,
         now: Timestamp,
     ) -> std::result::Result<Option<membership::PlannedChange>, String> {
         let shard = self.shard;
@@ -110,6 +113,9 @@ impl Replica {
         let raft = &self.raw.raft;
         if raft.has_pending_conf() || raft.lead_transferee.is_some() || self.is_changing_descriptor() {
             return Err(format!("another change of shard {shard} is under way"));
+        }
+        if promises.is_in_force(shard, fortification.until()) {
+            return Err(format!("the voters of shard {shard} do not yet support its read leases"));
         }
         let planned = membership::plan(&self.descriptor, change)?;
         if let ReplicaChange::Voters(stores) = change {
@@ -144,8 +150,13 @@ impl Replica {
     }
 
     /// Leaves a joint configuration. If this replica is being demoted, or has been, it transfers
-    /// the leadership instead.
-    pub(super) fn maybe_leave_joint(&mut self, liveness: &StoreLiveness, now: ClockReading) {
+    /// the leadership instead, once its promises have expired. It makes no new ones meanwhile.
+    pub(super) fn maybe_leave_joint(
+        &mut self,
+        liveness: &StoreLiveness,
+        promises: &Promises,
+        now: ClockReading,
+    ) {
         if !self.is_changing_voters() || self.lease().is_none() {
             return;
         }
@@ -155,7 +166,7 @@ impl Replica {
         };
         if stays(self.id) {
             // On failure, the next tick retries.
-            let _ = self.propose_change(&ReplicaChange::LeaveJoint, liveness, now.hlc, None);
+            let _ = self.propose_change(&ReplicaChange::LeaveJoint, liveness, promises, now.hlc, None);
             return;
         }
         let mut next: Vec<NodeId> =
@@ -164,7 +175,7 @@ impl Replica {
         let members = self.descriptor.members();
         next.sort_by_key(|store| members.get(store) != Some(&crate::command::ReplicaRole::VoterIncoming));
         for store in next {
-            if self.transfer_leadership(store, now).is_ok() {
+            if self.transfer_leadership(store, promises, now).is_ok() {
                 self.lease_state.needs_publish = true;
                 return;
             }

@@ -16,6 +16,7 @@ use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Replica;
+use crate::lease::promise::Promises;
 use crate::liveness::{ClockReading, StoreLiveness};
 use crate::store::cluster::TICK;
 use crate::wal::shard_log::FIRST_TERM;
@@ -167,13 +168,15 @@ impl Replica {
 
     /// Transfers leadership, and with it the lease, to the replica on `store`, which must have all
     /// committed entries. Proposals in flight are not lost: either the target has them or this
-    /// replica continues with them.
+    /// replica continues with them. Fails while a promise for read leases is in force.
     pub(crate) fn transfer_leadership(
         &mut self,
         store: NodeId,
+        promises: &Promises,
         now: ClockReading,
     ) -> std::result::Result<(), String> {
         let shard = self.shard;
+        let _exclusion = promises.exclude(shard, now.hlc)?;
         if cairn_kv::safeguard!(s01_transfer_leadership, !self.is_leader() || self.has_started_transfer()) {
             return Err(format!("this replica of shard {shard} does not lead"));
         }

@@ -65,7 +65,7 @@ impl RaftLoop {
         if let Err(refusal) = self.check_can_merge(inner, (source, lease), target, now) {
             return reply.send(Err(refusal));
         }
-        let _promises = match inner.exclude_promises(source) {
+        let _promises = match inner.promises.exclude(source, inner.hlc.reading()) {
             Ok(guard) => guard,
             Err(reason) => return reply.send(Err(ProposeError::Unavailable(reason))),
         };
@@ -176,7 +176,7 @@ impl RaftLoop {
         let (index, term) = (frozen.state.index, frozen.state.term);
         let payload = if frozen.is_leader()
             && frozen.store_lacking(index).is_none()
-            && let Ok(_promises) = inner.exclude_promises(target)
+            && let Ok(_promises) = inner.promises.exclude(target, inner.hlc.reading())
         {
             let first_lease_after_merge = absorbing.state.lease_sequence + 1;
             let merged = absorbing.descriptor.merge(&frozen.descriptor);

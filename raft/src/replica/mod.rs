@@ -53,6 +53,7 @@ use crate::ShardId;
 use crate::command::{ShardDescriptor, ShardState};
 use crate::lease::closed_timestamp::PendingClose;
 use crate::lease::fortification::{FollowerAck, Fortification};
+use crate::lease::promise::Promises;
 use crate::liveness::{ClockReading, StoreLiveness};
 use crate::store::checksum::ExpectedChecksums;
 use crate::store::{Lease, StoreInner, StoreTestingKnobs};
@@ -254,6 +255,7 @@ impl Replica {
         &mut self,
         received: ReceivedMessage,
         liveness: &StoreLiveness,
+        promises: &Promises,
         now: ClockReading,
     ) -> Result<()> {
         let ReceivedMessage { from, incarnation, follow_epoch, min_follower_index, message } = received;
@@ -301,7 +303,9 @@ impl Replica {
                 }
             }
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
-                if !self.may_vote_for(from, &message, liveness, now) {
+                if !self.may_vote_for(from, &message, liveness, now)
+                    || promises.is_in_force(self.shard, now.hlc)
+                {
                     return Ok(());
                 }
                 self.on_vote_request(from, &message, liveness, now);
@@ -347,6 +351,7 @@ impl Replica {
     pub(crate) fn tick(
         &mut self,
         liveness: &StoreLiveness,
+        promises: &Promises,
         now: ClockReading,
         leader_timeout: Duration,
         sync_nanos: u64,
@@ -361,7 +366,7 @@ impl Replica {
                 && !self.is_changing_voters();
             if !self.check_transfer_timeout(now, step_nanos) {
                 self.tick_snapshots(now);
-                self.maybe_leave_joint(liveness, now);
+                self.maybe_leave_joint(liveness, promises, now);
                 is_idle &= !self.send_heartbeats(liveness, now);
             }
             sim_assert!(
@@ -372,6 +377,9 @@ impl Replica {
                 "a learner keeps a lease only while no voter can take it"
             );
             return Ok(is_idle);
+        }
+        if promises.is_in_force(self.shard, now.hlc) {
+            return Ok(false);
         }
         self.maybe_campaign(liveness, now, leader_timeout, step_nanos, random)
     }
@@ -573,13 +581,46 @@ mod tests {
             let message = Message { msg_type: kind as i32, from, to: 2, term, ..Message::default() };
             let received =
                 ReceivedMessage { from, incarnation: 1, follow_epoch: 0, min_follower_index: 0, message };
-            replica.receive(received, &liveness, now).expect("taken");
+            replica.receive(received, &liveness, &Promises::new(0), now).expect("taken");
         }
         assert_eq!(
             (replica.raw.raft.term, replica.follow_epoch(1)),
             (3, 1),
             "replica 1 still relies on the promise"
         );
+    }
+
+    #[test]
+    fn deposed_leader_neither_votes_nor_campaigns_during_a_read_lease() {
+        let replicas = [1, 2, 3]
+            .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
+            .to_vec();
+        let descriptor = ShardDescriptor { format: 1, shard: 1, replicas, ..ShardDescriptor::default() };
+        let at = |micros: u64| ClockReading {
+            hlc: Timestamp::from_micros(micros),
+            wall_micros: micros,
+            nanos: micros * 1000,
+        };
+        let liveness = StoreLiveness::recover(None, LivenessConfig::default(), at(0)).expect("new");
+        let promises = Promises::new(100_000);
+        promises.insert(1, Timestamp::from_micros(1_400_000));
+        for (micros, has_expired) in [(1_000_000, false), (1_450_000, false), (1_500_001, true)] {
+            let (state, log) = (ShardState::default(), ShardLog::new(1, Default::default()));
+            let mut replica =
+                Replica::new(&descriptor, 2, 2, state, log, StoreTestingKnobs::default()).expect("starts");
+            for now in [at(micros - 1), at(micros)] {
+                let is_idle =
+                    replica.tick(&liveness, &promises, now, Duration::ZERO, 0, || 0).expect("ticks");
+                assert!(!is_idle, "it must campaign after the promise");
+            }
+            assert_eq!(replica.raw.raft.state == StateRole::PreCandidate, has_expired, "at {micros}");
+            let msg_type = MessageType::MsgRequestVote as i32;
+            let message = Message { msg_type, from: 3, to: 2, term: 4, ..Message::default() };
+            let received =
+                ReceivedMessage { from: 3, incarnation: 1, follow_epoch: 0, min_follower_index: 0, message };
+            replica.receive(received, &liveness, &promises, at(micros)).expect("taken");
+            assert_eq!(replica.raw.raft.vote == 3, has_expired, "at {micros}");
+        }
     }
 
     #[test]
@@ -604,10 +645,10 @@ mod tests {
         let begin = || StoreLiveness::recover(None, LivenessConfig::default(), at(0)).expect("new");
         let (mut liveness, now, later) = (begin(), at(1_000_000), at(2_000_000));
         liveness.receive(1, &begin().request(2, now), now);
-        replica.receive(heartbeat(), &liveness, now).expect("taken");
+        replica.receive(heartbeat(), &liveness, &Promises::new(0), now).expect("taken");
         assert!(liveness.withdraw(later));
         replica.campaign().expect("campaigns");
-        replica.receive(heartbeat(), &liveness, later).expect("taken");
+        replica.receive(heartbeat(), &liveness, &Promises::new(0), later).expect("taken");
         assert_eq!(replica.raw.raft.state, StateRole::PreCandidate);
     }
 
@@ -639,7 +680,7 @@ mod tests {
             let message = Message { log_term, index: log_term, ..message };
             let received =
                 ReceivedMessage { from, incarnation: 1, follow_epoch: 0, min_follower_index: 0, message };
-            replica.receive(received, &liveness, now).expect("taken");
+            replica.receive(received, &liveness, &Promises::new(0), now).expect("taken");
             assert_eq!((replica.raw.raft.term, replica.raw.raft.vote), expected, "asked for term {term}");
         }
     }

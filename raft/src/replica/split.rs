@@ -169,7 +169,7 @@ impl RaftLoop {
             Ok(descriptors) => descriptors,
             Err(refusal) => return reply.send(Err(refusal)),
         };
-        let _promises = match inner.exclude_promises(shard) {
+        let _promises = match inner.promises.exclude(shard, inner.hlc.reading()) {
             Ok(guard) => guard,
             Err(reason) => return reply.send(Err(ProposeError::Unavailable(reason))),
         };

@@ -194,7 +194,7 @@ impl RaftLoop {
         {
             // raft-rs sees a snapshot that it already has, and acknowledges it to the leader.
             let liveness = inner.cluster.liveness.read();
-            replica.receive(received, &liveness, inner.read_clocks())?;
+            replica.receive(received, &liveness, &inner.promises, inner.read_clocks())?;
         }
         self.replicas.insert(shard, replica);
         self.register_replica(shard);

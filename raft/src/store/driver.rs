@@ -27,7 +27,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use cairn_kv::effects::Effects;
 use cairn_kv::env::{BoxFuture, NodeId};
-use cairn_kv::{Result, Timestamp};
+use cairn_kv::{Result, Timestamp, sim_assert};
 use raft::eraftpb::{self, Entry, EntryType, HardState};
 
 use super::cluster::DISK_STALL_NANOS;
@@ -593,7 +593,9 @@ impl RaftLoop {
                 WorkItem::ChangeReplicas { shard, change, reply } => {
                     let liveness = inner.cluster.liveness.read();
                     let refused = match self.touch(shard) {
-                        Some(replica) => replica.propose_change(&change, &liveness, now, Some(reply)).err(),
+                        Some(replica) => replica
+                            .propose_change(&change, &liveness, &inner.promises, now, Some(reply))
+                            .err(),
                         None => Some((format!("no shard {shard} in this store"), Some(reply))),
                     };
                     if let Some((reason, Some(reply))) = refused {
@@ -741,8 +743,7 @@ impl RaftLoop {
         self.ranking.prefer(to);
         self.batched_appends.entry(to).or_default().expedite();
         let replica = self.touch(shard).ok_or_else(|| format!("no shard {shard} in this store"))?;
-        let _promises = inner.exclude_promises(shard)?;
-        replica.transfer_leadership(to, inner.read_clocks())?;
+        replica.transfer_leadership(to, &inner.promises, inner.read_clocks())?;
         self.leadership_changed(inner, shard);
         Ok(())
     }
@@ -758,6 +759,10 @@ impl RaftLoop {
             // Another shard may have served some of the keys up to this timestamp.
             inner.hlc.observe(replica.lease_floor());
             let Some(start) = inner.hlc.try_now() else { return Ok(LeaseProposals::NeedBound) };
+            sim_assert!(
+                start > inner.promises.highest(*shard),
+                "a lease starts above the promises of earlier ones"
+            );
             self.replicas.get_mut(shard).expect("the replica exists").propose_lease(start)?;
             inner.metrics.leases.inc();
             self.awake.insert(*shard);
@@ -943,6 +948,11 @@ impl RaftLoop {
             new_shards.push((shard, new));
         }
         if stats.lease_changed || stats.members_changed {
+            sim_assert!(
+                replica.last_holder() == Some(inner.identity.store)
+                    || replica.lease_floor() >= inner.promises.highest(shard),
+                "a lease starts above the promises of earlier ones"
+            );
             if let Some((_, fortification)) = replica.leadership() {
                 fortification.update(&inner.cluster.liveness.read());
             }

@@ -136,7 +136,7 @@ impl RaftLoop {
                 inner.cluster.wake_ticker();
             }
             let is_append_response = message.msg_type() == MessageType::MsgAppendResponse;
-            replica.receive(received, liveness, now)?;
+            replica.receive(received, liveness, &inner.promises, now)?;
             replica.sync_leadership(liveness);
             if is_append_response
                 && let Some(overtaken) = self.replicas[&shard].overtaken_by(from, &self.ranking)
@@ -266,7 +266,8 @@ impl RaftLoop {
                 continue;
             };
             let (leader_timeout, random) = (inner.config.liveness.support, || inner.env.rng.next_u64());
-            let is_idle = replica.tick(&liveness, now, leader_timeout, self.sync_nanos, random)?;
+            let is_idle =
+                replica.tick(&liveness, &inner.promises, now, leader_timeout, self.sync_nanos, random)?;
             replica.sync_leadership(&liveness);
             if replica.should_query_membership(now) {
                 // Also ask the stores in the newest cached descriptor. All of this replica's known

@@ -44,6 +44,7 @@ use crate::command::{RangeDescriptor, ReplicaRole, ShardDescriptor, decode_shard
 use crate::lease::changes::{LeaseChanges, LeaseNotifier};
 use crate::lease::closed_timestamp::{ClosedTimestamp, ClosedTimestamps};
 use crate::lease::fortification::Fortification;
+use crate::lease::promise::Promises;
 use crate::liveness::{ClockReading, LivenessConfig, StoreLiveness};
 use crate::replica::Replica;
 use crate::replica::membership::{self, ReplicaChange};
@@ -818,7 +819,7 @@ pub(crate) struct StoreInner {
     pub(crate) queue: Mutex<WorkQueue>,
     pub(crate) leases: RwLock<BTreeMap<ShardId, (Lease, Arc<Fortification>)>>,
     /// Locked before `leases`.
-    pub(crate) promises: Mutex<crate::lease::promise::Promises>,
+    pub(crate) promises: Promises,
     /// The store that leads each shard, as far as the local replica knows.
     leaders: RwLock<BTreeMap<ShardId, NodeId>>,
     lease_notifier: LeaseNotifier,
@@ -851,6 +852,7 @@ impl StoreInner {
         // Enforce a minimum lead, or the bound could never get ahead of the clock.
         let hlc_lead_micros = config.hlc_lead_micros.max(1_000);
         let config = StoreConfig { hlc_lead_micros, ..config };
+        let promises = Promises::new(config.liveness.max_offset_micros);
         StoreInner {
             this,
             env,
@@ -861,7 +863,7 @@ impl StoreInner {
             change_buffer: ChangeBuffer::default(),
             queue: Mutex::default(),
             leases: RwLock::default(),
-            promises: Mutex::default(),
+            promises,
             leaders: RwLock::default(),
             lease_notifier: LeaseNotifier::default(),
             cluster: Cluster::new(liveness),

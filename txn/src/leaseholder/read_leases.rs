@@ -166,10 +166,7 @@ impl Leaseholder {
         );
         if state.spans.is_empty() {
             self.read_leases.is_any.store(false, Ordering::SeqCst);
-            // A later lease of this store may have promises of its own.
-            if !self.has_lost_lease() {
-                self.store.withdraw_promises(self.shard_id);
-            }
+            self.store.withdraw_promises(self.shard_id, self.lease);
         }
     }
 
@@ -282,7 +279,7 @@ impl Leaseholder {
     }
 
     /// Waits until every clock has passed `until`.
-    pub(crate) async fn wait_for_expiry(&self, until: Timestamp) {
+    async fn wait_for_expiry(&self, until: Timestamp) {
         while let left = self.time_until_expiry(until)
             && !left.is_zero()
         {

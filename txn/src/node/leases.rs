@@ -137,12 +137,6 @@ pub(super) async fn start_leaseholder(db: &Arc<Db>, shard: &Shard, lease: Lease)
     let (router, gateway) = (Arc::downgrade(&db.router), Arc::downgrade(db));
     let leaseholder =
         Arc::new(Leaseholder::new(Arc::clone(store), &db.node_state, router, gateway, shard.id, lease));
-    // An earlier lease of this store may have ended before its read leases.
-    let promised = store.promised_until(shard.id);
-    if !promised.is_zero() {
-        leaseholder.wait_for_expiry(promised).await;
-        leaseholder.record_span(b"", b"", promised);
-    }
     // Collect them before recovery, which must leave their intents in place.
     let (reported, handed_over) =
         if store.is_alone() { Default::default() } else { collect_txns(db, shard, &leaseholder).await };
