@@ -2,9 +2,9 @@
 # psycopg 3.3.10 with its binary package and PostgreSQL 18.6: over TLS, a poll for notifications
 # returns only one of those that have arrived.
 #
-# A client that calls `notifies(timeout=0)` now and then expects everything that is waiting, and gets
-# it without TLS. The call makes libpq read once. With TLS, one read returns one record, and the
-# server sends the notification of each commit in its own record. Such a client therefore falls
+# A client that calls `notifies(timeout=0)` now and then expects everything that is waiting, and
+# gets it without TLS. The call makes libpq read once. With TLS, one read returns one record, and
+# the server sends the notification of each commit in its own record. Such a client therefore falls
 # ever further behind once TLS is on, without an error, if commits are more frequent than polls.
 #
 # Observed, after 20 commits:

@@ -11,8 +11,8 @@
 //! - It changes the members only if the current voters support it beyond the promise. A quorum of
 //!   the next configuration overlaps one of the current, but not those of earlier ones.
 //!
-//! A restart forgets the promises, but then the store takes no part in elections for the duration of
-//! support, and no promise is longer.
+//! A restart forgets the promises, but then the store takes no part in elections for the duration
+//! of support, and no promise is longer.
 
 use std::collections::BTreeMap;
 
