@@ -27,7 +27,7 @@ from concurrent.futures import ThreadPoolExecutor
 import bench
 import chart
 import scaling_chart
-from peers import PG_VERSION, progress
+from peers import PG_VERSION, progress, ticks
 from replicated import server_commit
 
 HERE = pathlib.Path(__file__).resolve().parent
@@ -206,13 +206,6 @@ def run(command, out, limit_minutes, args):
     shutil.rmtree(scratch, ignore_errors=True)
     if code != 0:
         raise RuntimeError(f"exit code {code}" if code else "interrupted" if args.interrupted else f"exceeded {limit_minutes} minutes")
-
-
-def ticks():
-    """Returns the stolen and the total CPU ticks of all cores since boot (see proc_stat(5))."""
-    with open("/proc/stat") as stat:
-        counts = [int(count) for count in stat.readline().split()[1:9]]
-    return counts[-1], sum(counts)
 
 
 def render(pages):

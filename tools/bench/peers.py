@@ -25,6 +25,13 @@ PG_VERSION = subprocess.check_output([PG_BIN / "postgres", "--version"], text=Tr
 os.environ["PATH"] = f"{PG_BIN}{os.pathsep}{os.environ['PATH']}"
 
 
+def ticks():
+    """Returns the stolen and the total CPU ticks of all cores since boot (see proc_stat(5))."""
+    with open("/proc/stat") as stat:
+        counts = [int(count) for count in stat.readline().split()[1:9]]
+    return counts[-1], sum(counts)
+
+
 def progress(line):
     print(f"{time.monotonic() - START_TIME:4.0f} s  {line}", file=sys.stderr, flush=True)
 

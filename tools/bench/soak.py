@@ -20,7 +20,7 @@ import threading
 import time
 
 import psycopg
-from peers import Postgres
+from peers import Postgres, ticks
 from soak_cluster import MIB, Cluster, Nemesis, disk_mib, wait_for
 from soak_features import FEATURES, ROUTINES, Listener
 from soak_report import MIN_DATA_TO_CACHE, Journal, report
@@ -54,6 +54,7 @@ class Soak:
         self.workloads = [*self.published, self.records]
         # The time of each workload's latest success, and the live MiB on each node.
         self.last_progress, self.live_mib = {}, {}
+        self.ticks = ticks()
 
     def run(self):
         version = self.cluster.cli("--version").strip()
@@ -244,6 +245,9 @@ class Soak:
     def sample(self):
         sources = {node.name: node.sample() | {"live_mib": self.live_mib.get(node.number, 0)} for node in self.cluster.nodes}
         stores_mib, backups_mib = sum(node["disk_mib"] for node in sources.values()), disk_mib(self.root / "backups")
+        before, self.ticks = self.ticks, ticks()
+        stolen, elapsed = (now - was for now, was in zip(self.ticks, before))
+        sources["machine"] = {"steal_percent": 100 * stolen / elapsed}
         self.journal.sample(sources | {"cluster": {"stores_mib": stores_mib}, "backups": {"disk_mib": backups_mib}})
         for name, latest in list(self.last_progress.items()):
             if self.journal.now() - latest > MAX_STALL_SECONDS:

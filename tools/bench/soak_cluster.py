@@ -42,7 +42,9 @@ class Node(launcher.Node):
     """A node that requires TLS and authentication. It listens on 3 ports, starting at `port`."""
 
     def __init__(self, cluster, name, port):
-        options = ["--certs-dir", cluster.certs, "--max-sql-memory", "1GiB"]
+        # The summary of changed keys grows with the budget. With 512 MiB or more, it would take
+        # most of the run to fill, and look like a leak.
+        options = ["--certs-dir", cluster.certs, "--max-sql-memory", "256MiB"]
         # With the defaults, the store would take much of the run to reach its steady size.
         options += ["--history-retention", "1min", "--dead-node-timeout", "1min"]
         # With one region and a zone for each node, a tablespace can exist, and any placement is valid.

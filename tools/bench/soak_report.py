@@ -33,6 +33,7 @@ CHARTS = [
     ("descriptors", "File descriptors", "descriptors"),
     ("latency", "Median latency with retries, ms", "median_ms"),
     ("latency-max", "Maximum latency with retries, ms", "max_ms"),
+    ("steal", "CPU steal time, %", "steal_percent"),
     ("archive-lag", "Lag of the continuous backup, s", "backup_archive_lag_seconds"),
     ("slot-lag", "Lag of the subscriber, s", "replication_slot_lag_seconds"),
 ]
