@@ -168,7 +168,7 @@ impl Cluster {
     }
 
     /// Returns whether the store cannot serve its leases, and so must not request support.
-    fn is_stalled(&self, nanos: u64) -> bool {
+    pub(super) fn is_stalled(&self, nanos: u64) -> bool {
         self.sync_began_nanos().is_some_and(|began| nanos >= began + DISK_STALL_NANOS)
             || self.watchdog.raft_loop.has_passed(nanos)
             || self.watchdog.workers.has_passed(nanos)

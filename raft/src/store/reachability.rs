@@ -57,6 +57,12 @@ impl Store {
         self.is_unresponsive(node) && self.relay_routes().relay_for(node).is_none()
     }
 
+    /// Returns whether this store has stopped requesting support, because its log or its threads
+    /// have stalled.
+    pub fn is_giving_up_support(&self) -> bool {
+        self.inner.cluster.is_stalled(self.inner.env.clock.monotonic_nanos())
+    }
+
     /// Returns whether `node` has answered a heartbeat within half a support duration, which shows
     /// that the link works in both directions. Returns `None` if it is sent no heartbeats.
     pub fn has_link_to(&self, node: NodeId) -> Option<bool> {

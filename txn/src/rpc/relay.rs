@@ -5,7 +5,9 @@
 //! pings end and the route expires. The RPC protocol tolerates the resulting loss and reordering.
 //!
 //! The pings start before liveness support expires, so a gateway that a relay reaches is not
-//! fenced. A dead node answers none, so its failover takes no longer.
+//! fenced. A dead node answers none, so its failover takes no longer. A node with a stalled disk
+//! neither sends nor answers any: its relay is about to withdraw support and drop its frames, and
+//! the next leaseholder would wait for it until the route had expired.
 
 use std::time::Duration;
 
@@ -27,6 +29,9 @@ const ROUTE_LIFETIME_NANOS: u64 = 300_000_000;
 pub(crate) fn ping_lost_peers(store: &Store, peers: &[NodeId], round: usize) {
     let (env, routes) = (store.env(), store.relay_routes());
     routes.expire(env.clock.monotonic_nanos().saturating_sub(ROUTE_LIFETIME_NANOS));
+    if store.is_giving_up_support() {
+        return;
+    }
     for &node in peers.iter().filter(|node| store.has_link_to(**node) == Some(false)) {
         let linked: Vec<NodeId> = peers.iter().copied().filter(|peer| is_linked(store, *peer)).collect();
         let current = routes.relay_for(node).filter(|relay| linked.contains(relay));
@@ -54,6 +59,7 @@ pub(super) fn receive(store: &Store, from: NodeId, frame: Frame) -> Option<(Node
     }
     let inner = Frame::decode(frame.body).ok()?;
     match inner.kind() {
+        FrameKind::Ping if store.is_giving_up_support() => return None,
         FrameKind::Ping => send(env, from, peer, encode(FrameKind::Pong, 0, Bytes::new())),
         FrameKind::Pong => {}
         _ => return Some((peer, inner)),

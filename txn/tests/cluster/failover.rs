@@ -299,6 +299,29 @@ fn transaction_survives_a_hung_sync_on_its_own_node() {
     }
 }
 
+/// The peers of a node with a hung disk lose their links to it at different times, so one can still
+/// relay a ping for the other. That route is useless once the relay has withdrawn its support, and
+/// the next leaseholder must not wait for a response through it.
+#[test]
+fn a_relay_does_not_prolong_the_failover_after_a_hung_sync() {
+    let outage_ms = |seed: u64| {
+        let cluster = Cluster::new(seed, DbConfig { relays_requests: true, ..with_rows() });
+        cluster.run(async {
+            let leader = cluster.start_all().await;
+            let other = cluster.db((leader + 1) % NODES).expect("node is running");
+            cluster.sleep_ms(1_000 + seed * 7).await;
+            cluster.machines[leader].env.disk.set_sync_nanos(5_000_000_000, 5_000_000_000);
+            let began = cluster.now_ms();
+            put_with_retry(&other, "a", "1").await.expect("put");
+            cluster.now_ms() - began
+        })
+    };
+    // The node requests support for another 200 ms, and the support lasts 500 ms. That leaves
+    // 100 ms for the election and the commit.
+    let outages: Vec<u64> = (0..100).map(outage_ms).collect();
+    assert!(outages.iter().all(|ms| *ms < 800), "{outages:?}");
+}
+
 /// The snapshot stays readable under this lease and the next, and the reads are still validated at
 /// commit.
 #[test]
