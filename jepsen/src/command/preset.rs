@@ -31,8 +31,8 @@ pub struct SearchArgs {
     /// Number of faults in each real cluster.
     #[arg(long, default_value_t = 25)]
     faults: u64,
-    /// Longest unavailability after a fault. Five nodes get twice as long on 2 cores, which they
-    /// saturate.
+    /// Longest unavailability after a fault. On 2 cores, five nodes must meet it only without the
+    /// workloads.
     #[arg(long, default_value_t = 1000)]
     max_gap_ms: u64,
 }
@@ -102,16 +102,19 @@ fn search_commands(arguments: &SearchArgs) -> Vec<String> {
     simulate("--multi-shard --spares 2 --check-coverage", coverage_seeds);
     simulate("--mixed", seeds);
 
+    // Five nodes and their workloads saturate 2 cores. Their gaps then measure the wait for a CPU,
+    // which can exceed 2 s without any failover.
     let has_spare_cores = std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 2);
-    for (name, options, gap_ms) in [
-        ("single-shard", "--single-shard", max_gap_ms),
-        ("multi-shard", "", max_gap_ms),
-        ("distributed", "--distributed", max_gap_ms),
-        ("five", "--nodes 5", if has_spare_cores { max_gap_ms } else { 2 * max_gap_ms }),
+    let limit = format!("--max-gap-ms {max_gap_ms}");
+    for (name, options, is_limited) in [
+        ("single-shard", "--single-shard", true),
+        ("multi-shard", "", true),
+        ("distributed", "--distributed", true),
+        ("five-probe", "--nodes 5 --probe-only --probe-ms 10", true),
+        ("five", "--nodes 5", has_spare_cores),
     ] {
-        lines.push(format!(
-            "real --seed {seed} --faults {faults} --max-gap-ms {gap_ms} --out jepsen-out/{name} {options}"
-        ));
+        let limit = if is_limited { limit.as_str() } else { "" };
+        lines.push(format!("real --seed {seed} --faults {faults} {limit} --out jepsen-out/{name} {options}"));
     }
     lines
 }
