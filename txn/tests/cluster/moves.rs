@@ -370,6 +370,36 @@ fn slow_batch_of_intents_outlasts_any_number_of_moves() {
 }
 
 /// The gateway is so far away that a lease often ends before a claim arrives or is answered.
+/// The flush routes by the ranges from before the split, and reaches the leaseholder from after it.
+#[test]
+fn flush_survives_the_split_of_a_shard_that_it_has_not_reached() {
+    for offset in [0, 1] {
+        let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1_000, ..DbConfig::default() });
+        cluster.run(async {
+            let first = cluster.start_all().await;
+            let db = cluster.db((first + offset) % NODES).unwrap();
+            db.create_shard(&bytes("h"), &bytes("w"), &CancelToken::default()).await.unwrap();
+            cluster.sleep_ms(300).await;
+            slow_down(&cluster, FaultPoint::IntentsWritten, 400);
+            let mut txn = begin(&db, Isolation::Serializable);
+            txn.begin_statement().await.unwrap();
+            for key in ["c", "k", "p"] {
+                txn.put(bytes(key), bytes("1")).await.unwrap();
+            }
+            let split = async {
+                cluster.sleep_ms(50).await;
+                perform(&cluster, &db, Move::Split).await;
+            };
+            let (flushed, ()) = join(txn.put(bytes("q"), vec![0; 1_000].into()), split).await;
+            flushed.and(txn.commit().await).unwrap_or_else(|error| panic!("gateway {offset}: {error}"));
+            cluster.sleep_ms(2_000).await;
+            for db in (0..NODES).filter_map(|node| cluster.db(node)) {
+                assert_eq!(db.describe_unfinished(), "", "gateway {offset}");
+            }
+        });
+    }
+}
+
 #[test]
 fn claim_outlasts_any_number_of_moves() {
     for pause_ms in [0, 10, 20, 30, 40] {

@@ -630,6 +630,15 @@ impl Participant {
         }
     }
 
+    /// Fails if a local leaseholder does not own `spans`, because its lease has begun after a split
+    /// that the transaction has not followed. With such spans the participant would be detached,
+    /// although its lease goes on, and nothing would release its locks and intents. A remote
+    /// participant releases them when it is dropped.
+    pub(crate) fn check_intent_spans(&self, spans: &[(Bytes, Bytes)]) -> Result<(), TxnError> {
+        let Participant::Local(local) = self else { return Ok(()) };
+        spans.iter().try_for_each(|(start, end)| local.leaseholder.check_span(start, end))
+    }
+
     /// Registers the transaction as having intents. `coverage` is that of the shard's keys.
     pub(crate) fn register_intents(&mut self, identity: &TxnIdentity, coverage: u64) -> Result<(), TxnError> {
         match self {

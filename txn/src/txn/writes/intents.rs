@@ -439,6 +439,16 @@ impl Txn {
     ) -> Result<(), TxnError> {
         self.options.require_gateway(DeclineReason::LargeState)?;
         let (shard_id, coverage) = (handle.shard_id(), self.routed_coverage(handle));
+        // Copy the keys, which may share their buffer with a large value.
+        let (start, end) = (Bytes::copy_from_slice(first), Bytes::from(next_key(last)));
+        let parts = divide_span(&self.moves.ranges, &start, &end).into_iter();
+        let mut spans: Vec<_> =
+            parts.filter(|part| part.0 == shard_id).map(|(_, start, end)| (start, end)).collect();
+        if spans.is_empty() {
+            // The gateway has not begun to route by key, and the leaseholder will refuse these.
+            spans.push((start, end));
+        }
+        self.participants[handle].participant.check_intent_spans(&spans)?;
         if self.intents.is_none() {
             let (identity, ignored, spans) = (self.new_identity(first.clone()), Vec::new(), BTreeMap::new());
             self.intents = Some(Box::new(Intents {
@@ -451,15 +461,6 @@ impl Txn {
         }
         let intents = self.intents.as_deref_mut().expect("initialized above");
         self.participants[handle].participant.register_intents(&intents.identity, coverage)?;
-        // Copy the keys, which may share their buffer with a large value.
-        let (start, end) = (Bytes::copy_from_slice(first), Bytes::from(next_key(last)));
-        let parts = divide_span(&self.moves.ranges, &start, &end).into_iter();
-        let mut spans: Vec<_> =
-            parts.filter(|part| part.0 == shard_id).map(|(_, start, end)| (start, end)).collect();
-        if spans.is_empty() {
-            // The gateway has not begun to route by key, and the leaseholder will refuse these.
-            spans.push((start, end));
-        }
         intents
             .spans
             .entry(shard_id)
