@@ -34,6 +34,23 @@ fn cluster_recovers_from_each_operation() {
     }
 }
 
+/// The starting node reads from the damaged one, which has no other voter to give its lease to.
+#[test]
+fn node_starts_while_the_leaseholder_is_damaged() {
+    ScaleCluster::run(1, Topology::local(3), async |cluster| {
+        cluster.create_tables(1, 1).await;
+        cluster.drain(2);
+        cluster.sleep(500).await;
+        cluster.crash(1);
+        cluster.sleep(1_000).await;
+        cluster.corrupt(0, u64::MAX, false);
+        cluster.start(1);
+        cluster.sleep(2_000).await;
+        assert!(cluster.is_serving(1));
+        assert_eq!(cluster.sql(1, "SELECT sum(n) FROM t").await, ["0"]);
+    });
+}
+
 #[test]
 fn node_with_a_stalled_disk_becomes_unready_and_recovers() {
     ScaleCluster::run(1, Topology::local(3), async |cluster| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_kv::engine::SharedEngine;
 use cairn_kv::env::Env;
 use cairn_raft::{Store, StoreConfig, StoreError};
-use cairn_sql::session::SqlNode;
+use cairn_sql::session::{SqlNode, may_have_intact_replica};
 use cairn_sql::{SqlError, SqlState};
 use cairn_sql_catalog::descriptor::tablespace::TABLESPACE_BYTES;
 use cairn_sql_catalog::rowenc::bucket::BUCKET_BYTES;
@@ -97,6 +97,9 @@ const RETRIES_BEFORE_LOGGING: u32 = 40;
 
 /// Runs a startup step, retrying while its range is unavailable because there is no leader or this
 /// node has not found it yet. `work` must be idempotent.
+///
+/// It also retries while the leaseholder's store is damaged. This node may be the only one that can
+/// take the lease, and so must keep running.
 pub async fn retry_until_available<T, F: Future<Output = Result<T, SqlError>>>(
     db: &Db,
     work: impl Fn() -> F,
@@ -104,7 +107,7 @@ pub async fn retry_until_available<T, F: Future<Output = Result<T, SqlError>>>(
     let mut retries = 0;
     loop {
         let error = match work().await {
-            Err(error) if is_transient(&error) => error,
+            Err(error) if is_transient(&error) || may_have_intact_replica(db, &error) => error,
             done => return done,
         };
         retries += 1;

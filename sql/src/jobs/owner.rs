@@ -24,7 +24,7 @@ use crate::backup::export::BackupJob;
 use crate::backup::restore::RestoreJob;
 use crate::proto::{JobError, JobKind, JobProgress, JobRecord, JobSpec, JobState};
 use crate::replication::subscriber::worker::SubscriptionJob;
-use crate::session::SqlNode;
+use crate::session::{SqlNode, may_have_intact_replica};
 use crate::{Result, SqlState};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -158,7 +158,7 @@ impl Claim {
             let Err(error) = outcome else { continue };
             let may_retry = match error.state() {
                 SqlState::CANNOT_CONNECT_NOW | SqlState::COMPLETION_UNKNOWN | SqlState::DEADLOCK => true,
-                state if state == SqlState::IO_ERROR || self.node.may_have_intact_replica(&error) => {
+                state if state == SqlState::IO_ERROR || may_have_intact_replica(self.node.db(), &error) => {
                     is_continuous || retries < MAX_IO_RETRIES
                 }
                 _ => error.fields().retryable,

@@ -93,6 +93,7 @@ pub use node::cluster_sessions::SessionSignal;
 pub use node::metrics::SqlMetrics;
 pub use node::{SessionEntry, SqlNode};
 pub use notice_queue::NoticeObserver;
+pub use retry::corruption::may_have_intact_replica;
 pub(crate) use routine::statement::CollectingSink;
 pub use timeout::{Timeout, TimeoutKind};
 

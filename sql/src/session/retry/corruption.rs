@@ -6,20 +6,19 @@
 use std::time::Duration;
 
 use cairn_kv::boxed;
+use cairn_txn::Db;
 
-use crate::session::{Session, SqlNode};
+use crate::session::Session;
 use crate::{SqlError, SqlState};
 
 /// The delay before each retry, in milliseconds. A lease transfer usually fits in the first.
 const DELAYS_MS: [u64; 5] = [100, 200, 400, 800, 1600];
 
-impl SqlNode {
-    /// Returns whether `error` reports a damaged store, and another replica may take over.
-    pub(crate) fn may_have_intact_replica(&self, error: &SqlError) -> bool {
-        error.state() == SqlState::DATA_CORRUPTED
-            && error.message().starts_with("storage corruption")
-            && !self.db().store().is_alone()
-    }
+/// Returns whether `error` reports a damaged store, and another replica may take over.
+pub fn may_have_intact_replica(db: &Db, error: &SqlError) -> bool {
+    error.state() == SqlState::DATA_CORRUPTED
+        && error.message().starts_with("storage corruption")
+        && !db.store().is_alone()
 }
 
 impl Session {
@@ -28,7 +27,7 @@ impl Session {
     #[boxed]
     pub(crate) async fn wait_for_intact_replica(&mut self, error: &SqlError, tries: u32) -> bool {
         let store = self.node.db().store();
-        if !self.node.may_have_intact_replica(error)
+        if !may_have_intact_replica(self.node.db(), error)
             || self.routines.is_nested()
             || self.routines.is_unrepeatable()
         {

@@ -40,7 +40,7 @@
 //!   conflict under REPEATABLE READ). The client decides how to continue.
 
 pub(crate) mod conflict;
-mod corruption;
+pub(super) mod corruption;
 pub(crate) mod effect_log;
 pub(crate) mod volatile_log;
 
