@@ -3,7 +3,7 @@
 //! The seed enables a subset of the points, and the schedule arms them at random times. An armed
 //! point stays armed until some node reaches it, so rare steps are hit as often as common ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,6 +100,8 @@ pub struct FaultPoints {
     /// Faults that an armed point has asked the nemesis to inject.
     pub(super) requested: Mutex<Vec<FaultEvent>>,
     stats: Mutex<FaultPointStats>,
+    /// The nodes that have logged the marker of a Raft snapshot and not yet ingested all its files.
+    pub(super) ingesting: Mutex<BTreeSet<usize>>,
 }
 
 impl FaultPoints {
@@ -141,9 +143,16 @@ impl FaultPoints {
 
 /// Installs the hook on the store of a node.
 pub(super) fn attach(world: &Arc<SimCluster>, node: usize, store: &Store) {
+    // Recovery has completed any interrupted ingestion.
+    world.fault_points.ingesting.lock().remove(&node);
     let world = Arc::downgrade(world);
     store.set_fault_hook(Box::new(move |point, shard_ids| {
         let world = world.upgrade()?;
+        if point == FaultPoint::SnapshotMarkerLogged {
+            world.fault_points.ingesting.lock().insert(node);
+        } else if point == FaultPoint::SnapshotIngested {
+            world.fault_points.ingesting.lock().remove(&node);
+        }
         if COMMIT_STEPS.contains(&point)
             && let Some(pause) = world.interceptor.intercept(node, point, shard_ids)
         {

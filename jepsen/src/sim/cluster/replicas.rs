@@ -18,7 +18,8 @@ impl SimCluster {
     ///
     /// `before_crash` has an index for each shard that no replica had passed at the last crash. A
     /// node that is behind it is not compared: until it has replayed its log, it may have files
-    /// that later entries have ingested (invariant `logical-checksum`).
+    /// that later entries have ingested (invariant `logical-checksum`). Neither is a node that is
+    /// ingesting a Raft snapshot, because its applied state is ingested after the data.
     pub fn compare_replicas(
         &self,
         before_crash: &BTreeMap<ShardId, u64>,
@@ -34,9 +35,10 @@ impl SimCluster {
             let stored = stored_shards(&machine.engine).map_err(failed)?;
             let may_be_replaying =
                 stored.iter().any(|(shard, index)| before_crash.get(&shard.shard).is_some_and(|i| index < i));
+            let is_ingesting = self.fault_points.ingesting.lock().contains(&node);
             for (shard, index) in stored {
                 applied.entry(shard.shard).or_default().push(index);
-                if !may_be_replaying {
+                if !may_be_replaying && !is_ingesting {
                     let first = *first_holders.entry((shard.shard, index)).or_insert(node);
                     shared.entry(first).or_default().push(shard);
                 }
