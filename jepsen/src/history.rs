@@ -108,7 +108,7 @@ pub struct Element {
 pub struct Job {
     /// Outcome of its insert.
     pub added: Outcome,
-    /// A worker has locked it, whatever the outcome of that transaction.
+    /// A worker has locked it or may have, whatever the outcome of that transaction.
     pub is_taken: bool,
     /// Its completion was acknowledged to a worker.
     pub is_done: bool,
@@ -119,7 +119,7 @@ pub struct Job {
 pub struct DequeueCounts {
     /// Attempts that have started.
     pub started: u64,
-    /// Attempts whose result is known.
+    /// Attempts whose result is known and whose transaction has ended.
     pub ended: u64,
 }
 

@@ -5,8 +5,8 @@
 //! completion. Therefore:
 //! - Every job is either pending or completed, never both and never neither.
 //! - The completion of a job is acknowledged to at most one worker.
-//! - A worker that searches while no other does must find a job, if an untouched one was
-//!   acknowledged before.
+//! - A worker that searches while no other is in a transaction must find a job, if an untouched one
+//!   was acknowledged before.
 //!
 //! With [`ClientContext::by_index`], a completed job stays in the table with a different state.
 //! Workers search by key or through an index on the state, which may be in another shard. A stale
@@ -50,7 +50,23 @@ async fn complete_job<C: Client>(client: &mut C, context: &ClientContext) -> Res
         0 => client.begin().await?,
         _ => client.begin_read_committed().await?,
     }
-    let Some(job) = take(client, context).await? else {
+    let job = take(client, context).await?;
+    // A retry of the transaction repeats the search, which therefore counts as running until the
+    // end. If it locks another job, the transaction fails, and the lock may outlast the error.
+    let outcome = finish(client, context, job).await;
+    recorder.invoke(|h| {
+        h.dequeues.ended += 1;
+        if outcome.is_err() {
+            h.jobs.values_mut().for_each(|job| job.is_taken = true);
+        }
+    });
+    outcome
+}
+
+/// Ends the transaction of a search, and usually completes the job that it has found.
+async fn finish<C: Client>(client: &mut C, context: &ClientContext, job: Option<i64>) -> Result<(), OpError> {
+    let recorder = &context.recorder;
+    let Some(job) = job else {
         client.commit().await?;
         context.pause(Duration::from_millis(1)).await;
         return Ok(());
@@ -80,7 +96,7 @@ async fn complete_job<C: Client>(client: &mut C, context: &ClientContext) -> Res
 }
 
 /// Locks the first unlocked job. Reports a violation if none is found although one must be
-/// available.
+/// available. The caller counts the end of a successful search.
 async fn take<C: Client>(client: &mut C, context: &ClientContext) -> Result<Option<i64>, OpError> {
     let recorder = &context.recorder;
     // A job that no worker has ever received is not locked, unless a concurrent search is locking
@@ -98,9 +114,7 @@ async fn take<C: Client>(client: &mut C, context: &ClientContext) -> Result<Opti
         if let Some(job) = taken.and_then(|job| h.jobs.get_mut(&job)) {
             job.is_taken = true;
         }
-        let is_alone = before.started == before.ended && h.dequeues.started == before.started + 1;
-        h.dequeues.ended += 1;
-        is_alone
+        before.started == before.ended && h.dequeues.started == before.started + 1
     });
     if let (None, Some(job), true) = (taken, waiting, is_alone) {
         recorder.report_violation(format!("job {job} is pending, but a search found no job"));
