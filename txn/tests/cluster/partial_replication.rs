@@ -525,18 +525,19 @@ async fn forget_a_shard(cluster: &Cluster) -> usize {
 }
 
 /// Even after a rollback to a savepoint, the transaction's record would have to be anchored at the
-/// rejected key.
+/// rejected key. A local leaseholder rejects the key before it becomes the anchor.
 #[test]
-fn large_transaction_whose_first_key_was_rejected_must_retry() {
+fn large_transaction_is_not_anchored_at_a_rejected_key() {
     let cluster = five_node_cluster(0);
     cluster.run(async {
         let leaseholder = forget_a_shard(&cluster).await;
         let remote = 1 - leaseholder;
         cluster.wait_for_leaseholder(b"t", 3_000).await;
         for (node, written) in
-            [(remote, None), (remote, Some("a")), (leaseholder, Some("a")), (leaseholder, Some("t"))]
+            [(remote, None), (remote, Some("a")), (leaseholder, Some("t")), (leaseholder, Some("a"))]
         {
-            let mut txn = cluster.db(node).expect("node is running").begin(TxnOptions::default());
+            let db = cluster.db(node).expect("node is running");
+            let mut txn = db.begin(TxnOptions::default());
             assert_eq!(txn.get_for_update(b"a").await.expect("free"), Some(bytes("1")));
             let savepoint = txn.writes.savepoint();
             assert!(is_retryable(&txn.insert_new(vec![(bytes("l"), bytes("2"))]).await));
@@ -545,7 +546,13 @@ fn large_transaction_whose_first_key_was_rejected_must_retry() {
                 txn.put(bytes(key), bytes("2")).await.expect("buffered");
             }
             let outcome = txn.commit().await;
-            assert!(is_retryable(&outcome), "{node}, {written:?}: {outcome:?}");
+            if let Some(key) = written.filter(|_| node == leaseholder) {
+                outcome.expect(key);
+                let read = db.begin(TxnOptions::default()).get(key.as_bytes()).await;
+                assert_eq!(read.expect(key), Some(bytes("2")));
+            } else {
+                assert!(is_retryable(&outcome), "{node}, {written:?}: {outcome:?}");
+            }
         }
     });
 }
