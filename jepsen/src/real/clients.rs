@@ -1,10 +1,10 @@
-//! The workload clients of a real cluster. Each moves on to the next node when its connection
-//! fails.
+//! The workload clients of a real cluster. Each has a home node. It moves on to the next node when
+//! its connection fails, and returns later.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_kv::env::Runtime;
 use cairn_kv::sim::SimRng;
@@ -28,6 +28,11 @@ enum ClientRole {
     /// clients.
     ReadCommitted,
 }
+
+/// How long a client stays at another node before it tries its home node again. If it never
+/// returned, all clients would gather at the node that has run longest. That node would be
+/// overloaded, and the others would not be tested as gateways.
+const AWAY_TIME: Duration = Duration::from_secs(2);
 
 /// Default maximum pause between two steps. It bounds the size of the in-memory histories.
 const MAX_THINK_TIME: Duration = Duration::from_millis(30);
@@ -136,16 +141,23 @@ async fn run_client(
 ) {
     let mut next = nodes.iter().cycle();
     let mut connection = None;
+    let mut return_at = None;
     while !context.is_stopped() {
+        if return_at.take_if(|at| *at <= Instant::now()).is_some() {
+            (next, connection) = (nodes.iter().cycle(), None);
+        }
         let client = match connection.take_if(|client: &mut SocketClient| client.is_open()) {
             Some(client) => connection.insert(client),
-            None => match SocketClient::open(*next.next().expect("a cluster has nodes")).await {
-                Ok(client) => connection.insert(client),
-                Err(_) => {
+            None => {
+                let node = *next.next().expect("a cluster has nodes");
+                let opened = SocketClient::open(node).await;
+                return_at = (node != nodes[0]).then(|| Instant::now() + AWAY_TIME);
+                let Ok(client) = opened else {
                     sleep(RECONNECT_DELAY).await;
                     continue;
-                }
-            },
+                };
+                connection.insert(client)
+            }
         };
         let step = match role {
             ClientRole::Workload => cairn_kv::outlined(workload::step(workload, client, &context)).await,
