@@ -17,6 +17,7 @@
 //! - `snapshot`: catching up a replica with a snapshot.
 //! - [`debug`]: inspection of a stopped store.
 //! - [`trace`]: spans for distributed tracing.
+//! - [`histogram`]: latency metrics.
 
 #[macro_use]
 mod injected_bugs;
@@ -24,6 +25,7 @@ mod injected_bugs;
 pub mod command;
 pub mod debug;
 mod descriptor;
+pub mod histogram;
 mod lease;
 pub mod liveness;
 pub mod message;

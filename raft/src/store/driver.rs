@@ -33,7 +33,6 @@ use raft::eraftpb::{self, Entry, EntryType, HardState};
 use super::cluster::DISK_STALL_NANOS;
 use super::flush::flush_engine;
 use super::message_handling::{InboundMessage, TickScope};
-use super::metrics;
 use super::open::RecoveredReplicas;
 use super::waiter::{CommitNotifier, Reply, Signal, WaitGuard, Waiter};
 use crate::ShardId;
@@ -998,7 +997,7 @@ impl RaftLoop {
         self.log.append(&mut self.record).await?;
         inner.cluster.sync_ended();
         let elapsed = inner.env.clock.monotonic_nanos() - began;
-        inner.metrics.sync.observe(metrics::seconds(elapsed));
+        inner.metrics.sync.observe(elapsed);
         // Cap outliers. A stalled sync says little about the next one, and a restart would have to
         // wait for the inflated bound.
         let capped = elapsed.min(DISK_STALL_NANOS.max(2 * self.sync_nanos));

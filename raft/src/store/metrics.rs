@@ -1,16 +1,17 @@
 //! A store's Prometheus metrics, served at the node's `/metrics` endpoint.
 
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
+
+use crate::histogram::LatencyHistogram;
 
 /// A store's metrics; clones share their values.
 #[derive(Clone)]
 pub struct StoreMetrics {
     /// Log sync latency in seconds.
-    pub(crate) sync: Histogram,
+    pub(crate) sync: LatencyHistogram,
     /// Proposal latency in seconds, including group commit, replication and apply.
-    pub(crate) propose: Histogram,
+    pub(crate) propose: LatencyHistogram,
     /// Leases proposed by new leaders on this store.
     pub(crate) leases: Counter,
     /// Snapshots that were sent completely.
@@ -22,7 +23,7 @@ pub struct StoreMetrics {
 impl Default for StoreMetrics {
     fn default() -> StoreMetrics {
         // From 16 µs to half a second.
-        let seconds = || Histogram::new(exponential_buckets(16e-6, 2.0, 16));
+        let seconds = || LatencyHistogram::new(16);
         StoreMetrics {
             sync: seconds(),
             propose: seconds(),
@@ -53,9 +54,4 @@ impl StoreMetrics {
             registry.register(name, help, counter.clone());
         }
     }
-}
-
-/// Converts nanoseconds to seconds.
-pub(crate) fn seconds(nanos: u64) -> f64 {
-    nanos as f64 * 1e-9
 }

@@ -583,7 +583,7 @@ impl Store {
                 reply,
             })
             .await;
-        self.inner.metrics.propose.observe(metrics::seconds(clock.monotonic_nanos() - began));
+        self.inner.metrics.propose.observe(clock.monotonic_nanos() - began);
         outcome
     }
 

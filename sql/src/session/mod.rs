@@ -707,7 +707,7 @@ impl Session {
     /// `sql` is the text of a simple query.
     fn record_execution(&self, started: u64, failed: bool, sql: Option<&str>) {
         let (metrics, nanos) = (self.node.metrics(), self.monotonic_nanos() - started);
-        metrics.execution.observe(nanos as f64 * 1e-9);
+        metrics.execution.observe(nanos);
         self.monitoring.stats.active_micros.add(nanos / 1000);
         if failed {
             metrics.errors.inc();

@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use cairn_raft::histogram::LatencyHistogram;
 use cairn_sql_catalog::replication_slot::{ReplicationSlot, SlotLag};
 use cairn_sql_exec::RunningFragments;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
 /// A node's SQL metrics. Clones share the same values.
 #[derive(Clone, Debug)]
 pub struct SqlMetrics {
     /// Latency in seconds of each simple query, Execute, and Sync that commits.
-    pub(crate) execution: Histogram,
+    pub(crate) execution: LatencyHistogram,
     /// Number of those messages that ended in an error.
     pub(crate) errors: Counter,
     /// The time of the cluster's latest backup in seconds since the Unix epoch, or 0.
@@ -83,7 +83,7 @@ impl SlotMetrics {
 impl Default for SqlMetrics {
     fn default() -> SqlMetrics {
         // Buckets from 16 µs to about 30 s.
-        let execution = Histogram::new(exponential_buckets(16e-6, 2.0, 22));
+        let execution = LatencyHistogram::new(22);
         SqlMetrics {
             execution,
             errors: Counter::default(),
