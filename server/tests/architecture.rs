@@ -112,7 +112,7 @@ const TXN_LAYERS: &[&[&str]] = &[
     &["sequence"],
     &["config"],
     &["cluster_version"],
-    &["cancel"],
+    &["cancel", "single_flight"],
     &["error"],
     &["proto"],
 ];

@@ -31,7 +31,7 @@ use cairn_sql_catalog::system::CatalogCacheBudget;
 use cairn_sql_catalog::system::inspect::InspectedStore;
 use cairn_sql_catalog::{Catalog, Descriptor, FIRST_USER_OID, settings};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
-use cairn_txn::{CancelToken, CatalogVersion, Db, LockEntry, Txn, TxnOptions, unless_canceled};
+use cairn_txn::{CancelToken, CatalogVersion, Db, LockEntry, SingleFlight, Txn, TxnOptions, unless_canceled};
 use parking_lot::{Mutex, RwLock};
 
 use crate::parallel::WorkerPool;
@@ -122,7 +122,7 @@ pub struct ExecEnv {
     /// `catalog` includes all changes by other nodes as long as the leaseholder's watch equals this
     /// one. Written after `version`, so it must be read before `version`.
     watch: Mutex<CatalogVersion>,
-    refresh_lock: tokio::sync::Mutex<()>,
+    refresh_lock: SingleFlight,
     /// Number of schema changes between the start of their commit and their publication. A commit
     /// releases its locks before the cache has the new descriptors. While this is non-zero, a
     /// session that has just locked an object must therefore wait before it trusts the cache.
@@ -200,7 +200,7 @@ impl ExecEnv {
             catalog_cache_budget: CatalogCacheBudget::new(db.store().engine().cache_budget()),
             version: AtomicU64::new(1),
             watch: Mutex::new(watch),
-            refresh_lock: tokio::sync::Mutex::new(()),
+            refresh_lock: SingleFlight::default(),
             publishing: AtomicU32::new(0),
             publication: Arc::default(),
             supervisor: OnceLock::new(),
@@ -353,16 +353,10 @@ impl ExecEnv {
         // Many sessions may refresh at once. One load serves all sessions whose watch is no newer
         // than it. If each asked for the watch while holding the lock, the last would wait one
         // round trip per earlier session after every lease change.
-        let is_busy = self.refresh_lock.try_lock().is_err();
+        let is_busy = self.refresh_lock.is_busy();
         let latest = if is_busy { Some(self.db.fetch_catalog_version().await?) } else { None };
         let is_current = || latest.is_some_and(|latest| latest <= self.watch());
-        if is_current() {
-            return Ok(());
-        }
-        let _guard = self.refresh_lock.lock().await;
-        if is_current() {
-            return Ok(());
-        }
+        let Some(_guard) = self.refresh_lock.lock_unless(is_current).await else { return Ok(()) };
         loop {
             // Read the version first. If a commit is abandoned meanwhile, the version changes and
             // the watch must be requested again.

@@ -81,7 +81,7 @@ pub(crate) struct PartialChanges {
     locked: Mutex<Vec<Bytes>>,
     is_any_locked: AtomicBool,
     /// Lets concurrent transactions share a reading.
-    pub(crate) reading: tokio::sync::Mutex<()>,
+    pub(crate) reading: crate::SingleFlight,
     lock_resolver: OnceLock<LockResolver>,
 }
 

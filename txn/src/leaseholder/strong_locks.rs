@@ -37,7 +37,7 @@ use crate::rpc::convert::malformed;
 use crate::rpc::{NodeId, RequestBody, ResponseBody};
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
-use crate::{CancelToken, LockEntry, LockStrength, TxnError};
+use crate::{CancelToken, LockEntry, LockStrength, SingleFlight, TxnError};
 
 /// A blocked request refreshes the list at intervals that grow between these bounds.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -56,7 +56,7 @@ pub(crate) struct StrongLocks {
     /// The tick at which the last successful refresh began.
     refreshed_at: AtomicU64,
     /// Lets concurrent requests share a refresh.
-    refreshing: tokio::sync::Mutex<()>,
+    refreshing: SingleFlight,
 }
 
 /// A leaseholder's access to its node's list.
@@ -109,10 +109,8 @@ impl StrongLocks {
     /// holder that blocks the caller, or zero.
     async fn refresh(&self, routing: &dyn Routing, awaited: NodeId) -> Result<(), TxnError> {
         let called_at = self.tick();
-        let _guard = self.refreshing.lock().await;
-        if self.refreshed_at.load(Ordering::SeqCst) > called_at {
-            return Ok(());
-        }
+        let is_done = || self.refreshed_at.load(Ordering::SeqCst) > called_at;
+        let Some(_guard) = self.refreshing.lock_unless(is_done).await else { return Ok(()) };
         let (began_at, request) = (self.tick(), RequestBody::ListStrongLocks(awaited));
         let response = routing.send_to_shard(FIRST_SHARD, request).await?;
         let ResponseBody::Locks(held) = response else { return Err(malformed()) };

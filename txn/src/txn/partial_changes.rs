@@ -92,7 +92,7 @@ impl Db {
         let Some(key) = self.config.partial_change_key.as_ref().filter(|_| known.read_at() < mark) else {
             return Ok(());
         };
-        let _guard = unless_canceled(cancel, known.reading.lock()).await?;
+        let _guard = unless_canceled(cancel, known.reading.lock_unless(|| known.read_at() >= mark)).await?;
         while known.read_at() < mark {
             let mut txn = self.begin(TxnOptions { cancel: cancel.clone(), ..TxnOptions::default() });
             let (count, read_at) = (decode_count(txn.get(key).await?)?, txn.read_ts().await?);
