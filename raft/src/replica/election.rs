@@ -15,7 +15,7 @@ use cairn_kv::{Error, Result};
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
-use super::Replica;
+use super::{ReceivedMessage, Replica};
 use crate::lease::promise::Promises;
 use crate::liveness::{ClockReading, StoreLiveness};
 use crate::store::cluster::TICK;
@@ -27,6 +27,10 @@ const FIRST_CAMPAIGN_JITTER: Duration = Duration::from_millis(40);
 
 /// Range of the random delay after a failed election.
 const RETRY_JITTER: Duration = Duration::from_millis(150);
+
+/// How long a pre-vote request is kept if a promise forbids the vote. By then, a candidate that is
+/// still campaigning has sent another.
+const MAX_PRE_VOTE_DEFERRAL: Duration = Duration::from_millis(250);
 
 /// How long a leader waits for a leadership transfer to complete.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(200);
@@ -109,6 +113,9 @@ pub(super) struct ElectionState {
     was_last_leader: bool,
     /// The most recent leadership transfer started by this replica.
     transfer: Option<LeadershipTransfer>,
+    /// The last pre-vote request that the promise has forbidden, and the monotonic time until which
+    /// it is kept.
+    deferred_pre_vote: Option<(Box<ReceivedMessage>, u64)>,
 }
 
 impl ElectionState {
@@ -254,6 +261,35 @@ impl Replica {
         }
         !self.is_bound_by_promise(liveness)
             || self.election.following.is_some_and(|leader| leader.store == store)
+    }
+
+    /// Keeps a refused pre-vote request until the promise to the leader ends. Voters withdraw their
+    /// support at slightly different times, so the first campaign usually comes too early. To the
+    /// protocol, this is a delay in the network.
+    pub(super) fn defer_pre_vote(
+        &mut self,
+        request: ReceivedMessage,
+        liveness: &StoreLiveness,
+        now: ClockReading,
+    ) {
+        if request.message.msg_type() == MessageType::MsgRequestPreVote && self.is_bound_by_promise(liveness)
+        {
+            let until_nanos = now.nanos + MAX_PRE_VOTE_DEFERRAL.as_nanos() as u64;
+            self.election.deferred_pre_vote = Some((Box::new(request), until_nanos));
+        }
+    }
+
+    /// Returns the deferred pre-vote request, if the promise has ended and the request is recent.
+    pub(super) fn take_deferred_pre_vote(
+        &mut self,
+        liveness: &StoreLiveness,
+        now: ClockReading,
+    ) -> Option<ReceivedMessage> {
+        if self.is_bound_by_promise(liveness) {
+            return None;
+        }
+        let (request, until_nanos) = self.election.deferred_pre_vote.take()?;
+        (now.nanos < until_nanos).then_some(*request)
     }
 
     /// Returns whether all promises of the store's earlier incarnations have expired.

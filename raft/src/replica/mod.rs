@@ -306,6 +306,9 @@ impl Replica {
                 if !self.may_vote_for(from, &message, liveness, now)
                     || promises.is_in_force(self.shard, now.hlc)
                 {
+                    let request =
+                        ReceivedMessage { from, incarnation, follow_epoch, min_follower_index, message };
+                    self.defer_pre_vote(request, liveness, now);
                     return Ok(());
                 }
                 self.on_vote_request(from, &message, liveness, now);
@@ -380,6 +383,9 @@ impl Replica {
         }
         if promises.is_in_force(self.shard, now.hlc) {
             return Ok(false);
+        }
+        if let Some(request) = self.take_deferred_pre_vote(liveness, now) {
+            self.receive(request, liveness, promises, now)?;
         }
         self.maybe_campaign(liveness, now, leader_timeout, step_nanos, random)
     }
@@ -553,23 +559,54 @@ mod tests {
     use crate::command::{ReplicaDescriptor, ReplicaRole};
     use crate::liveness::LivenessConfig;
 
-    #[test]
-    fn late_messages_from_reelected_leader_keep_the_promise() {
+    /// Returns the replica on store 2 of a new shard with three voters.
+    fn second_of_three() -> Replica {
         let replicas = [1, 2, 3]
             .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
             .to_vec();
         let descriptor = ShardDescriptor { format: 1, shard: 1, replicas, ..ShardDescriptor::default() };
         let (state, log) = (ShardState::default(), ShardLog::new(1, Default::default()));
-        let mut replica =
-            Replica::new(&descriptor, 2, 2, state, log, StoreTestingKnobs::default()).expect("starts");
-        let at = |micros: u64| ClockReading {
-            hlc: Timestamp::from_micros(micros),
-            wall_micros: micros,
-            nanos: micros * 1000,
-        };
-        let begin = || StoreLiveness::recover(None, LivenessConfig::default(), at(0)).expect("new");
-        let (mut liveness, now) = (begin(), at(1_000_000));
-        liveness.receive(1, &begin().request(2, now), now);
+        Replica::new(&descriptor, 2, 2, state, log, StoreTestingKnobs::default()).expect("starts")
+    }
+
+    fn at(micros: u64) -> ClockReading {
+        ClockReading { hlc: Timestamp::from_micros(micros), wall_micros: micros, nanos: micros * 1000 }
+    }
+
+    fn new_liveness() -> StoreLiveness {
+        StoreLiveness::recover(None, LivenessConfig::default(), at(0)).expect("new")
+    }
+
+    #[test]
+    fn recent_pre_vote_request_is_answered_when_the_promise_ends() {
+        for (asked_micros, expected) in [(1_900_000, true), (1_100_000, false)] {
+            let (mut replica, mut liveness, promises) = (second_of_three(), new_liveness(), Promises::new(0));
+            liveness.receive(1, &new_liveness().request(2, at(1_000_000)), at(1_000_000));
+            for (from, kind, term, micros) in [
+                (1, MessageType::MsgHeartbeat, 3, 1_000_000),
+                (3, MessageType::MsgRequestPreVote, 4, asked_micros),
+            ] {
+                let message = Message { msg_type: kind as i32, from, to: 2, term, ..Message::default() };
+                let received =
+                    ReceivedMessage { from, incarnation: 1, follow_epoch: 0, min_follower_index: 0, message };
+                replica.receive(received, &liveness, &promises, at(micros)).expect("taken");
+            }
+            let mut is_granted = |liveness: &StoreLiveness, now| {
+                replica.tick(liveness, &promises, now, Duration::ZERO, 0, || 0).expect("ticks");
+                let mut sent = replica.raw.raft.msgs.iter();
+                sent.any(|sent| sent.msg_type() == MessageType::MsgRequestPreVoteResponse && !sent.reject)
+            };
+            assert!(!is_granted(&liveness, at(1_950_000)), "the leader is still supported");
+            assert!(liveness.withdraw(at(2_000_000)));
+            assert_eq!(is_granted(&liveness, at(2_000_000)), expected, "asked at {asked_micros}");
+        }
+    }
+
+    #[test]
+    fn late_messages_from_reelected_leader_keep_the_promise() {
+        let mut replica = second_of_three();
+        let (mut liveness, now) = (new_liveness(), at(1_000_000));
+        liveness.receive(1, &new_liveness().request(2, now), now);
         assert!(liveness.may_vote_after_restart(now) && liveness.supports(1) == Some(1));
         for (from, kind, term) in [
             (1, MessageType::MsgHeartbeat, 3),
@@ -592,22 +629,11 @@ mod tests {
 
     #[test]
     fn deposed_leader_neither_votes_nor_campaigns_during_a_read_lease() {
-        let replicas = [1, 2, 3]
-            .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
-            .to_vec();
-        let descriptor = ShardDescriptor { format: 1, shard: 1, replicas, ..ShardDescriptor::default() };
-        let at = |micros: u64| ClockReading {
-            hlc: Timestamp::from_micros(micros),
-            wall_micros: micros,
-            nanos: micros * 1000,
-        };
-        let liveness = StoreLiveness::recover(None, LivenessConfig::default(), at(0)).expect("new");
+        let liveness = new_liveness();
         let promises = Promises::new(100_000);
         promises.insert(1, Timestamp::from_micros(1_400_000));
         for (micros, has_expired) in [(1_000_000, false), (1_450_000, false), (1_500_001, true)] {
-            let (state, log) = (ShardState::default(), ShardLog::new(1, Default::default()));
-            let mut replica =
-                Replica::new(&descriptor, 2, 2, state, log, StoreTestingKnobs::default()).expect("starts");
+            let mut replica = second_of_three();
             for now in [at(micros - 1), at(micros)] {
                 let is_idle =
                     replica.tick(&liveness, &promises, now, Duration::ZERO, 0, || 0).expect("ticks");
@@ -625,26 +651,14 @@ mod tests {
 
     #[test]
     fn heartbeat_from_unsupported_leader_keeps_candidacy() {
-        let replicas = [1, 2, 3]
-            .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
-            .to_vec();
-        let descriptor = ShardDescriptor { format: 1, shard: 1, replicas, ..ShardDescriptor::default() };
-        let (state, log) = (ShardState::default(), ShardLog::new(1, Default::default()));
-        let mut replica =
-            Replica::new(&descriptor, 2, 2, state, log, StoreTestingKnobs::default()).expect("starts");
-        let at = |micros: u64| ClockReading {
-            hlc: Timestamp::from_micros(micros),
-            wall_micros: micros,
-            nanos: micros * 1000,
-        };
+        let mut replica = second_of_three();
         let heartbeat = || {
             let msg_type = MessageType::MsgHeartbeat as i32;
             let message = Message { msg_type, from: 1, to: 2, term: 3, ..Message::default() };
             ReceivedMessage { from: 1, incarnation: 1, follow_epoch: 0, min_follower_index: 0, message }
         };
-        let begin = || StoreLiveness::recover(None, LivenessConfig::default(), at(0)).expect("new");
-        let (mut liveness, now, later) = (begin(), at(1_000_000), at(2_000_000));
-        liveness.receive(1, &begin().request(2, now), now);
+        let (mut liveness, now, later) = (new_liveness(), at(1_000_000), at(2_000_000));
+        liveness.receive(1, &new_liveness().request(2, now), now);
         replica.receive(heartbeat(), &liveness, &Promises::new(0), now).expect("taken");
         assert!(liveness.withdraw(later));
         replica.campaign().expect("campaigns");
@@ -654,21 +668,9 @@ mod tests {
 
     #[test]
     fn later_term_entry_releases_promise_to_old_leader() {
-        let replicas = [1, 2, 3]
-            .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
-            .to_vec();
-        let descriptor = ShardDescriptor { format: 1, shard: 1, replicas, ..ShardDescriptor::default() };
-        let (state, log) = (ShardState::default(), ShardLog::new(1, Default::default()));
-        let mut replica =
-            Replica::new(&descriptor, 2, 2, state, log, StoreTestingKnobs::default()).expect("starts");
-        let at = |micros: u64| ClockReading {
-            hlc: Timestamp::from_micros(micros),
-            wall_micros: micros,
-            nanos: micros * 1000,
-        };
-        let begin = || StoreLiveness::recover(None, LivenessConfig::default(), at(0)).expect("new");
-        let (mut liveness, now) = (begin(), at(1_000_000));
-        liveness.receive(1, &begin().request(2, now), now);
+        let mut replica = second_of_three();
+        let (mut liveness, now) = (new_liveness(), at(1_000_000));
+        liveness.receive(1, &new_liveness().request(2, now), now);
         for (from, kind, term, log_term, expected) in [
             (1, MessageType::MsgHeartbeat, 3, 0, (3, 0)),
             (3, MessageType::MsgRequestVote, 4, 3, (3, 0)),
