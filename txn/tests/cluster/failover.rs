@@ -284,15 +284,10 @@ fn transaction_survives_a_hung_sync_on_its_own_node() {
             assert_eq!(txn.get_for_update(b"a").await.expect("free"), None);
             txn.put(bytes("a"), bytes("1")).await.expect("put");
             assert!(txn.make_resumable().await);
-            let disk = &cluster.machines[leader].env.disk;
-            disk.set_sync_nanos(1_200_000_000, 1_200_000_000);
-            let recovers = async {
-                cluster.sleep_ms(100).await;
-                disk.set_sync_nanos(100_000, 1_000_000);
-            };
-            let (written, ()) = futures_util::join!(put_with_retry(&other, "b", "1"), recovers);
-            written.expect("put");
+            cluster.machines[leader].env.disk.stall_until((cluster.now_ms() + 1_200) * 1_000_000);
+            put_with_retry(&other, "b", "1").await.expect("put");
             cluster.sleep_ms(4_000).await;
+            assert!(!db.has_lease(), "seed {seed}");
             assert_ne!(cluster.wait_for_leader(1_000).await, leader, "seed {seed}");
             txn.commit().await.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         });
