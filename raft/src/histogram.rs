@@ -19,7 +19,7 @@ pub struct LatencyHistogram(Arc<Totals>);
 
 #[derive(Debug)]
 struct Totals {
-    /// In nanoseconds, 1,000 busy sessions would overflow the sum in 7 months.
+    /// Microseconds, because 1,000 busy sessions would overflow a sum of nanoseconds in 7 months.
     sum_micros: AtomicU64,
     /// The observations in each bucket. The last bucket has no upper bound.
     counts: Box<[AtomicU64]>,

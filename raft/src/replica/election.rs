@@ -28,8 +28,8 @@ const FIRST_CAMPAIGN_JITTER: Duration = Duration::from_millis(40);
 /// Range of the random delay after a failed election.
 const RETRY_JITTER: Duration = Duration::from_millis(150);
 
-/// How long a pre-vote request is kept if a promise forbids the vote. By then, a candidate that is
-/// still campaigning has sent another.
+/// How long a pre-vote request is kept if a promise forbids the vote. By then, a nearby candidate
+/// that is still campaigning has sent another.
 const MAX_PRE_VOTE_DEFERRAL: Duration = Duration::from_millis(250);
 
 /// How long a leader waits for a leadership transfer to complete.
